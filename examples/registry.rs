@@ -1,6 +1,6 @@
 //! A service registry. Each node publishes the services of its host, and a client follows the instances of `orders`.
 //! An instance disappears when its node withdraws it or is declared dead, and some seconds after its node has stopped.
-//! A client that is itself cut off keeps the instances that it has.
+//! A client that is itself cut off keeps the instances that it cannot hear, and deaths alone never leave it without any.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own terminal:
@@ -43,21 +43,21 @@ pub(crate) struct Client {
     key: String,
     watch: StateWatch,
     instances: BTreeMap<NodeId, SocketAddr>,
-    reported: Option<Vec<SocketAddr>>,
+    reported: Vec<SocketAddr>,
 }
 
 impl Client {
     pub(crate) fn new(state: &State, service: &str) -> Self {
         let key = key(service);
         Self {
-            watch: state.watch(&key).with_grace(GRACE),
+            watch: state.watch(&key).with_grace(GRACE).keep_missing(),
             key,
             instances: BTreeMap::new(),
-            reported: None,
+            reported: Vec::new(),
         }
     }
 
-    /// Waits until the instances have changed and the node is sure of them. Returns `None` when the node has stopped.
+    /// Waits until the instances have changed. Returns `None` when the node has stopped.
     pub(crate) fn next_instances(&mut self) -> Option<Vec<SocketAddr>> {
         loop {
             self.watch.receiver().recv().ok()?;
@@ -66,8 +66,8 @@ impl Client {
             }
 
             let instances: Vec<SocketAddr> = self.instances.values().copied().collect();
-            if self.watch.incomplete().is_none() && self.reported.as_ref() != Some(&instances) {
-                self.reported = Some(instances.clone());
+            if self.reported != instances {
+                self.reported.clone_from(&instances);
                 return Some(instances);
             }
         }

@@ -154,7 +154,7 @@ pub mod members {
         names::{BootId, ClusterName},
         node::{JoinOutcome, LeaveReport, Profile, ShutdownReport, WeakNode},
         observe::{
-            contact::{NoContact, SomeNodes},
+            contact::{MissingMember, NoContact, SomeNodes},
             rows::{MemberInfo, MemberStatus, PeerInfo},
         },
         wire::record::MAX_TAG_BYTES,

@@ -28,7 +28,7 @@ ENV PATH=/usr/bin:/bin \
 # QUIC, gossip.
 EXPOSE 7946/udp 7947/udp
 VOLUME /var/lib/nodosum
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["nodosum", "wait", "--in-contact", "--timeout", "2s"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["nodosum", "wait", "--joined", "--timeout", "2s"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["nodosum"]
 CMD ["run"]

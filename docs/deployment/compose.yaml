@@ -23,6 +23,7 @@ services:
     environment:
       NODOSUM_SECRET_FILE: /etc/nodosum/secret
       NODOSUM_SEED: node:7946
+      NODOSUM_GIVE_UP_AFTER: 10m
       # A new container has a new name, so it must not inherit the state of an earlier one.
       NODOSUM_STATE_DIR: /run/nodosum/state
     restart: unless-stopped

@@ -42,13 +42,15 @@ spec:
             - {name: NODOSUM_SEED, value: "nodosum:7946"}
             # The same list as in statefulset.yaml.
             - {name: NODOSUM_VOTER, value: "nodosum-0,nodosum-1,nodosum-2"}
+            # After the loss of half of the pods or more, the rest stops waiting for them.
+            - {name: NODOSUM_GIVE_UP_AFTER, value: 10m}
             - {name: NODOSUM_SECRET_FILE, value: /etc/nodosum/secret}
             # Makes /run/nodosum the node's default directory, in which it opens its socket to the directory's group.
             - {name: XDG_RUNTIME_DIR, value: /run}
           # The application starts only when the node has joined, so an update that cannot join stops at its first pod.
           # There is no readiness probe, because trouble in the cluster should not take the application out of its Service.
           startupProbe:
-            exec: {command: [nodosum, wait, --in-contact, --timeout, 2s]}
+            exec: {command: [nodosum, wait, --joined, --timeout, 2s]}
             periodSeconds: 1
             timeoutSeconds: 5
             failureThreshold: 120

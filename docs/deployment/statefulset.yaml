@@ -85,6 +85,8 @@ spec:
             - {name: NODOSUM_SEED, value: "nodosum:7946"}
             # Every node of the cluster needs the same list.
             - {name: NODOSUM_VOTER, value: "nodosum-0,nodosum-1,nodosum-2"}
+            # After the loss of half of the pods or more, the rest stops waiting for them.
+            - {name: NODOSUM_GIVE_UP_AFTER, value: 10m}
             - {name: NODOSUM_SECRET_FILE, value: /etc/nodosum/secret}
             # Makes /run/nodosum the node's default directory, in which it opens its socket to the directory's group.
             # So every container of the pod that mounts the volume `run` can use the node.
@@ -93,9 +95,9 @@ spec:
             - {name: quic, containerPort: 7946, protocol: UDP}
             - {name: gossip, containerPort: 7947, protocol: UDP}
           readinessProbe:
-            # A pod is ready only while it is in contact with the others, and a voter only once it votes. So a rolling
-            # update keeps the quorum of leases, and a bad one stops at its first pod.
-            exec: {command: [nodosum, wait, --in-contact, --voting, --timeout, 2s]}
+            # A pod is ready once it has joined, and a voter while it votes and reaches a quorum. So a rolling update
+            # keeps the quorum of leases, a bad one stops at its first pod, and the loss of other pods changes nothing.
+            exec: {command: [nodosum, wait, --joined, --quorum, --timeout, 2s]}
             periodSeconds: 5
             timeoutSeconds: 5
           livenessProbe:

@@ -31,6 +31,16 @@ const MAX_PAUSE: Duration = Duration::from_millis(250);
 /// The time that a member gets for one answer, including the dial of an on-demand connection.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// For this long after a write, a leave waits until the peers have it. A peer that takes longer is in trouble.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause between two questions of a leaving node: half the time between two published versions.
+const FLUSH_PAUSE: Duration = Duration::from_millis(10);
+
+/// The time that relays get to bring a write to the members without a connection. Asking those would take a handshake
+/// each, and a fleet that shuts down would dial itself.
+const RELAY_TIME: Duration = Duration::from_millis(500);
+
 #[derive(Clone, PartialEq, prost::Message)]
 struct Question {
     /// The boot id of the asking process.
@@ -106,6 +116,38 @@ impl Receipts {
 
             let pause = ((now() - started_at) / 10).clamp(MIN_PAUSE, MAX_PAUSE);
             thread::sleep(pause.min(remaining));
+        }
+    }
+
+    /// Lets a recent write of this node, `me`, arrive before it leaves, at most until `latest`. Members do not fetch the
+    /// map of one that has left, so a watch with a grace period would keep what the write has removed.
+    pub(crate) fn flush(&self, me: &NodeId, latest: Instant) {
+        let snapshot = &self.app.context().snapshot;
+        let (Some(written_at), Some(own)) = (snapshot.state.written_at(), snapshot.state.map(me))
+        else {
+            return;
+        };
+        let deadline = latest.min(written_at + FLUSH_TIMEOUT);
+
+        let mut peers: BTreeMap<NodeId, Progress> = BTreeMap::new();
+        while now() < deadline && !snapshot.is_stopped() {
+            let mut is_flushed = true;
+            for node in snapshot.living_others() {
+                if snapshot.peer(&node).is_some() {
+                    let before = peers.remove(&node).unwrap_or(Progress::Lacks);
+                    let progress = self.advance(&node, before, own.version());
+                    if matches!(progress, Progress::Asked(_) | Progress::Lacks) {
+                        is_flushed = false;
+                    }
+                    peers.insert(node, progress);
+                } else if now() < written_at + RELAY_TIME {
+                    is_flushed = false;
+                }
+            }
+            if is_flushed {
+                return;
+            }
+            thread::sleep(FLUSH_PAUSE);
         }
     }
 

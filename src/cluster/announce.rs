@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::Cluster;
 use crate::{
     names::{BootId, NodeId},
-    observe::rows::MemberStatus,
+    observe::{contact::Fate, rows::MemberStatus},
 };
 
 /// How long a living member must be out of reach before this node announces a later version. By then, one that has
@@ -53,6 +53,27 @@ impl Cluster {
     pub fn living_process(&self, node: &NodeId) -> Option<BootId> {
         let member = self.swim.member(node)?;
         member.status.is_here().then_some(member.record.record.boot)
+    }
+
+    /// Returns what has become of `node`, as of the last [`standing`](Self::standing). `awaits_map` is true if it has a
+    /// map of which this node holds no version.
+    pub fn fate(&self, node: &NodeId, awaits_map: bool) -> Fate {
+        match self.living_process(node) {
+            Some(boot) if awaits_map => return Fate::Unheard(boot),
+            Some(boot) => return Fate::Living(boot),
+            None => {}
+        }
+
+        let member = self.swim.member(node);
+        if member.is_some_and(|member| member.record.record.left) {
+            Fate::Left
+        } else if self.contact.losses.contains(node) || !self.has_joined() {
+            Fate::Missing
+        } else if self.status(node) == Some(MemberStatus::Dead) || self.roster.is_dead(node) {
+            Fate::Dead
+        } else {
+            Fate::Unknown
+        }
     }
 
     /// Returns the version that the state of `node` has at least, or `None` if the member does not announce it.

@@ -20,7 +20,7 @@
 //! in the list of members. If the peer is still not a member after 2 s, they learn of the
 //! connection anyway.
 //!
-//! **Pushes.** Events and changed records go over the standing connections at once (`push`). Gossip carries them too.
+//! **Pushes.** Events, joins and changed records go over the standing connections at once (`push`). Gossip carries them too.
 //!
 //! **Events of applications.** A node must not deliver events that were created
 //! before it joined the cluster. So each node numbers its events, and sends a [`Control::EventClock`] on each new
@@ -276,6 +276,7 @@ impl Cluster {
             if side == Side::Dialed && (!was_alive || rings_differ) {
                 self.syncs.plan(now, connection, SyncCause::Own);
             }
+            self.await_if_asked(now, peer);
         }
         is_kept
     }
@@ -514,6 +515,7 @@ impl Cluster {
         self.swim.is_joining = !seeds.is_empty();
         let round = self.mesh.join(now, seeds);
         self.start = Start::Joining { round };
+        self.ask_former_members(now);
     }
 
     /// Starts to leave the cluster. The node tells its peers that it leaves. It dials no more peers
@@ -690,6 +692,7 @@ impl Cluster {
                 self.on_swim_action(now, action);
             } else if let Some(event) = self.swim.poll_event() {
                 self.events.push_back(Event::Member(event.clone()));
+                self.relay_if_join(now, &event);
                 self.on_member_event(now, &event);
             } else if let Some(action) = self.mesh.poll_action() {
                 self.contact.joining.note_progress();
@@ -803,7 +806,8 @@ impl Cluster {
         self.events.push_back(Event::Peer(event.clone()));
         self.contact.joining.note_progress();
         match event {
-            mesh::Event::Connected { node, .. } => {
+            mesh::Event::Connected { node, connection } => {
+                self.push_recent_joins(now, &node, connection);
                 self.unmet.insert(node.clone(), now + MEET_TIMEOUT);
                 self.report_if_met(now, &node);
             }

@@ -1,5 +1,5 @@
-//! Pushes updates over the connections that already stand: events, queries, and records with new tags or addresses, or
-//! that announce a node's first shared state.
+//! Pushes updates over the connections that already stand: events, queries, joins, and records with new tags or
+//! addresses, or that announce a node's first shared state.
 //!
 //! Gossip needs several rounds to reach everybody, and a push needs one trip per hop. A push is only a shortcut: it
 //! opens no connection and is not repeated. Every update is also gossiped, which repairs what a push has missed.
@@ -8,9 +8,13 @@
 //! it on. In a large cluster, each node *relays* a new update once, to its at most eight near members. These
 //! connections form a graph of logarithmic diameter. Either way, the number of frames grows linearly with the cluster.
 //!
-//! **Which records.** The records of joining, restarting and renewing members are not pushed, because thousands of them
-//! can come at once, and their receivers may lack the certificates. Refutations are not pushed either, because other
-//! nodes can provoke them. Relaying records also has a rate limit, for the case that all members change their tags.
+//! **Which records.** Renewals are not pushed, because nothing waits for them, and neither are the refutations of
+//! suspects, because other nodes can provoke them. Relaying records has a rate limit, for the case that all members
+//! change their tags.
+//!
+//! **Joins.** In a large cluster, most members never shake hands with a joiner. So each node relays the record of a member
+//! that is new or back, with its certificate. A new peer gets the recent joins, which it may have missed while it was
+//! joining itself. When very many join at once, relaying stops, because syncs carry them at a fraction of the cost.
 //!
 //! **Floods.** Relaying events has a rate limit for each origin, so that a hostile member cannot flood the cluster.
 //!
@@ -28,19 +32,19 @@ use std::{
 };
 
 use crate::{
-    membership::{MAX_OWN_PENDING, RESERVED_SEQ, SignedEvent, VerifiedEvent},
+    membership::{self, MAX_OWN_PENDING, RESERVED_SEQ, SignedEvent, VerifiedEvent},
     names::{ConnectionId, NodeId},
     pure,
     wire::{
-        control::Control,
+        control::{Control, Join},
         record::{Record, VerifiedRecord},
     },
 };
 
 use super::Cluster;
 
-/// The maximum number of unconfirmed updates on a connection. An update has at most 1 KiB, so they take at most a
-/// quarter of the control stream's queue, and a quarter of the connection's queue of commands.
+/// The maximum number of unconfirmed updates on a connection. An update has at most 1 KiB and a join twice that, so
+/// they take at most half of the control stream's queue, and a quarter of the connection's queue of commands.
 pub(super) const WINDOW: usize = 64;
 
 /// The number of updates that one probe confirms. With half a window, updates still flow while a probe is in flight.
@@ -62,6 +66,17 @@ pub(super) const RELAY_INTERVAL: Duration = Duration::from_secs(1);
 /// at which an honest origin can go on.
 pub(super) const EVENT_RELAY_INTERVAL: Duration = Duration::from_millis(20);
 
+/// More joins than this within [`JOIN_WINDOW`] are a flood. The window covers the time that a joiner needs to connect to
+/// its near members.
+pub(super) const MAX_RECENT_JOINS: usize = 32;
+const JOIN_WINDOW: Duration = Duration::from_secs(2);
+
+/// How long a flood counts as going on. It arrives in waves, by syncs that are up to 4 s apart.
+pub(super) const FLOOD_PAUSE: Duration = Duration::from_secs(5);
+
+/// A larger join is left to syncs; see [`WINDOW`]. The usual one has 800 bytes.
+const MAX_JOIN_BYTES: usize = 1_920;
+
 /// The longest time for which a leave waits for confirmations. An older event is not worth waiting for, unless it is
 /// still in a queue.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,6 +85,7 @@ pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 enum Update {
     Event(Arc<SignedEvent>),
     Record(Arc<VerifiedRecord>),
+    Join(Arc<VerifiedRecord>),
 }
 
 impl Update {
@@ -81,6 +97,10 @@ impl Update {
         match self {
             Self::Event(event) => Control::UserEvent(SignedEvent::clone(event)),
             Self::Record(record) => Control::Record(record.signed.clone()),
+            Self::Join(record) => Control::Join(Box::new(Join {
+                record: record.signed.clone(),
+                certificate: record.certificate.to_vec(),
+            })),
         }
     }
 }
@@ -161,6 +181,9 @@ pub(super) struct Pushes {
     record_relays: TokenBucket,
     /// One bucket for each member whose events this node has relayed.
     event_relays: BTreeMap<NodeId, TokenBucket>,
+    /// The members that have joined within [`JOIN_WINDOW`], the oldest first.
+    recent_joins: VecDeque<(Instant, NodeId)>,
+    flood_until: Instant,
     own_event_at: Option<Instant>,
     /// While a leave waits for confirmations, its deadline.
     pub(super) flush_until: Option<Instant>,
@@ -172,6 +195,8 @@ impl Pushes {
             queues: BTreeMap::new(),
             record_relays: TokenBucket { full_at: now },
             event_relays: BTreeMap::new(),
+            recent_joins: VecDeque::new(),
+            flood_until: now,
             own_event_at: None,
             flush_until: None,
         }
@@ -190,6 +215,10 @@ impl Pushes {
             .entry(origin.clone())
             .or_insert(TokenBucket { full_at: now })
             .try_acquire(now, MAX_OWN_PENDING as u32, EVENT_RELAY_INTERVAL)
+    }
+
+    fn forget_old_joins(&mut self, now: Instant) {
+        self.recent_joins.retain(|(at, _)| now < *at + JOIN_WINDOW);
     }
 
     /// Returns whether a leave could overtake an event of this node.
@@ -243,6 +272,68 @@ impl Cluster {
         {
             self.relay(&Update::Record(record), &[from, &before.node]);
         }
+    }
+
+    /// Relays the record of a member that has joined, restarted or come back.
+    pub(super) fn relay_if_join(&mut self, now: Instant, event: &membership::Event) {
+        let (membership::Event::Up { node }
+        | membership::Event::Updated {
+            node,
+            boot_changed: true,
+            ..
+        }) = event
+        else {
+            return;
+        };
+        // To a joiner, all members are new.
+        if self.swim.is_joining {
+            return;
+        }
+
+        let pushes = &mut self.pushes;
+        pushes.forget_old_joins(now);
+        if pushes.recent_joins.len() == MAX_RECENT_JOINS {
+            pushes.recent_joins.pop_front();
+            pushes.flood_until = now + self.swim.strain().longer(FLOOD_PAUSE);
+        }
+        pushes.recent_joins.push_back((now, node.clone()));
+
+        if let Some(join) = self.join_of(now, node) {
+            self.relay(&join, &[node]);
+        }
+    }
+
+    /// Pushes the recent joins to a peer that has just connected.
+    pub(super) fn push_recent_joins(
+        &mut self,
+        now: Instant,
+        peer: &NodeId,
+        connection: ConnectionId,
+    ) {
+        self.pushes.forget_old_joins(now);
+        let joins: Vec<Update> = self
+            .pushes
+            .recent_joins
+            .iter()
+            .filter(|(_, node)| node != peer)
+            .filter_map(|(_, node)| self.join_of(now, node))
+            .collect();
+        for join in joins {
+            self.push(connection, &join);
+        }
+    }
+
+    /// Returns the join of `node`, if this node pushes it now.
+    fn join_of(&self, now: Instant, node: &NodeId) -> Option<Update> {
+        if !self.swim.is_large() || now < self.pushes.flood_until || self.swim.strain().is_high() {
+            return None;
+        }
+        let member = self.swim.member(node)?;
+        let bytes = member.record.signed.payload.len() + member.record.certificate.len();
+        if !member.status.is_here() || bytes > MAX_JOIN_BYTES {
+            return None;
+        }
+        Some(Update::Join(Arc::clone(member.record)))
     }
 
     /// Handles the peer's confirmation of pushed updates.

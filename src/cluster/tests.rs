@@ -3,7 +3,10 @@
 use std::slice;
 
 use super::{
-    push::{EVENT_RELAY_INTERVAL, FLUSH_TIMEOUT, MAX_WAITING, RELAY_BURST, RELAY_INTERVAL, WINDOW},
+    push::{
+        EVENT_RELAY_INTERVAL, FLOOD_PAUSE, FLUSH_TIMEOUT, MAX_RECENT_JOINS, MAX_WAITING,
+        RELAY_BURST, RELAY_INTERVAL, WINDOW,
+    },
     sync_schedule::{NEXT_PEER_DELAY, SYNC_TIMEOUT},
     *,
 };
@@ -525,4 +528,52 @@ fn a_record_that_gossip_has_overtaken_starts_no_sync() {
     cluster.handle_record(now, LINK, record(2, 1, 9));
     cluster.pass_on(now);
     assert_eq!(syncs(&mut cluster, now).len(), 1);
+}
+
+/// Lets a member join, and returns to how many peers the node relays that.
+fn relays_of_join(cluster: &mut Cluster, now: Instant, number: u8) -> usize {
+    cluster
+        .swim
+        .handle_heard(now, &name(2), record(number, 1, number));
+    frames(cluster, now)
+        .iter()
+        .filter(|(_, frame)| matches!(frame, Control::Join(_)))
+        .count()
+}
+
+#[test]
+fn a_join_is_relayed_once_but_neither_in_a_flood_nor_in_a_full_mesh() {
+    let (mut cluster, start) = first_of_forty(32);
+    let now = start + FLOOD_PAUSE;
+    assert!((1..=8).contains(&relays_of_join(&mut cluster, now, 41)));
+    assert_eq!(relays_of_join(&mut cluster, now, 41), 0);
+
+    let relayed = (42..80)
+        .filter(|number| relays_of_join(&mut cluster, now, *number) > 0)
+        .count();
+    assert_eq!(relayed, MAX_RECENT_JOINS - 1);
+    assert_eq!(relays_of_join(&mut cluster, now + FLOOD_PAUSE / 2, 80), 0);
+    assert!(relays_of_join(&mut cluster, now + FLOOD_PAUSE, 81) > 0);
+
+    let (mut cluster, start) = first_of_forty(256);
+    assert_eq!(relays_of_join(&mut cluster, start + FLOOD_PAUSE, 41), 0);
+}
+
+#[test]
+fn a_cluster_that_grows_past_the_limit_keeps_its_connections() {
+    let (mut cluster, now) = first_of_forty(41);
+    for number in 41..=50 {
+        cluster
+            .swim
+            .handle_heard(now, &name(2), record(number, 1, number));
+    }
+    cluster.pass_on(now);
+
+    assert!(cluster.swim.is_large());
+    assert!(
+        !cluster
+            .actions
+            .contains(&Action::Mesh(mesh::Action::MakeRoom))
+    );
+    assert_eq!(cluster.mesh.connected().count(), 39);
 }

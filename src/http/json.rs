@@ -22,11 +22,12 @@ use crate::{
     lease::VoterState,
     names::{ClusterName, NodeId},
     observe::certificates::CertificateSource,
+    observe::contact::MissingMember,
     observe::rows::{
         self, ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts, EventCounts,
         MemberCounts, MemberInfo, MemberStatus, RefusedCounts, SeedInfo, Side,
     },
-    sys::process,
+    sys::{process, waker},
 };
 
 /// The value of the key `schema`. It rises if a key changes its meaning, its type or its unit.
@@ -240,6 +241,25 @@ pub(super) fn closed_connection(closed: rows::ClosedConnection) -> ClosedConnect
     }
 }
 
+/// A member that the node misses.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Missing {
+    pub node: NodeId,
+    pub remaining_seconds: Option<Seconds>,
+}
+
+impl Missing {
+    fn of(member: &MissingMember) -> Self {
+        let remaining = member
+            .deadline
+            .map(|at| at.saturating_duration_since(waker::now()));
+        Self {
+            node: member.node.clone(),
+            remaining_seconds: remaining.map(Seconds),
+        }
+    }
+}
+
 /// The answer to `nodosum status`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Status {
@@ -256,6 +276,11 @@ pub struct Status {
     pub no_contact_reason: Option<String>,
     pub no_contact: Option<String>,
     pub state_incomplete: Option<String>,
+    /// `None` if an older node has not sent it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub joined: Option<bool>,
+    #[serde(default)]
+    pub missing: Vec<Missing>,
     pub leaving: bool,
     pub members: MemberCounts,
     pub connections: ConnectionCounts,
@@ -330,6 +355,8 @@ pub fn status(status: &rows::Status) -> Status {
         no_contact_reason: status.contact.err().map(|why| why.as_str().to_owned()),
         no_contact: status.contact.err().map(|why| why.to_string()),
         state_incomplete: status.state_incomplete.as_ref().map(ToString::to_string),
+        joined: Some(status.joined),
+        missing: status.missing.iter().map(Missing::of).collect(),
         leaving: status.leaving,
         members: status.members,
         connections: status.connections,

@@ -137,7 +137,8 @@ impl Watch {
     }
 
     /// With `?contact`, the node is ready only while it is in contact with its cluster. With `?voter`, a voter needs that
-    /// too, and must vote. A rolling restart then stops one voter at a time.
+    /// too, and must vote. A rolling restart then stops one voter at a time. `?joined` and `?quorum` are their
+    /// counterparts that survive the loss of other members.
     fn readiness(&self, head: &Head) -> Response {
         let stage = self.checks();
         let mut checks = vec![stage.reactor, stage.joined, stage.member];
@@ -156,7 +157,31 @@ impl Watch {
             });
         }
 
-        if wants_voter {
+        if head.value("joined").is_some() {
+            let standing = self.shared.snapshot.standing();
+            let mut check = Check::passed("cluster");
+            if !standing.has_joined {
+                check.problem = standing.contact.err().map(|why| why.to_string());
+            }
+            checks.push(check);
+        }
+
+        let wants_quorum = head.value("quorum").is_some();
+        if wants_quorum {
+            let mut check = Check::passed("quorum");
+            if self
+                .shared
+                .leases
+                .as_ref()
+                .and_then(|it| it.reaches_quorum())
+                == Some(false)
+            {
+                check.problem = Some("this voter reaches no quorum of the voters".to_owned());
+            }
+            checks.push(check);
+        }
+
+        if wants_voter || wants_quorum {
             let problem = match state {
                 None | Some(VoterState::Voting) => None,
                 Some(state) => Some(state.to_string()),

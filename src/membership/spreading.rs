@@ -275,8 +275,8 @@ impl Swim {
     /// Spreads the record of a member that is new or has a new certificate.
     ///
     /// In a large cluster, this node gossips the certificate with the record, if both fit into one
-    /// datagram. Most nodes there never get the certificate in a handshake. Certificates are big, so
-    /// two limits apply:
+    /// datagram. Most nodes there never get the certificate in a handshake. Certificates are big, and
+    /// `cluster` relays joins over connections, so two limits apply:
     ///
     /// - This node sends the pair half as many times as other news.
     /// - It skips a pair that arrives less than one probe interval after the previous pair. Other nodes

@@ -397,16 +397,30 @@ impl Mesh {
             .is_some_and(|other| other.is_connected() && other.addr == peer.addr)
     }
 
+    /// Dials a member that is gone at once, and like a seed without a slot. The caller limits their number.
+    pub fn dial_former(&mut self, node: &NodeId) -> Option<ConnectionId> {
+        if self.peers.get(node)?.due.is_none() || self.is_addr_taken(node) {
+            return None;
+        }
+        self.set_due(node, None);
+        Some(self.dial_in_class(node, DialClass::Seed))
+    }
+
     pub(super) fn dial_peer(&mut self, node: &NodeId) {
+        self.dial_in_class(node, self.peers[node].dial_class());
+    }
+
+    fn dial_in_class(&mut self, node: &NodeId, class: DialClass) -> ConnectionId {
         let peer = self.peer_mut(node);
         peer.contact_mut().dials += 1;
         let dial = Dial {
             node: Some(node.clone()),
             addr: peer.addr.expect("only a peer with an address is due"),
-            class: peer.dial_class(),
+            class,
         };
         let connection = self.begin_dial(dial);
         self.peer_mut(node).contact_mut().dialling = Some(connection);
+        connection
     }
 
     pub(super) fn begin_dial(&mut self, dial: Dial) -> ConnectionId {

@@ -73,6 +73,8 @@ pub struct Config {
     /// How long this node continues to dial a dead member. The default is a week, which is longer
     /// than most outages. The time counts only while this node runs.
     pub remember_for: Duration,
+    /// How long a node without a majority misses a member while some other member answers. `None` means for ever.
+    pub give_up_after: Option<Duration>,
     /// The maximum number of connected peers.
     ///
     /// If the cluster has more members than this, this node stays connected only to its near members,
@@ -100,6 +102,7 @@ impl Default for Config {
         Self {
             max_dials: 8,
             remember_for: Duration::from_secs(7 * 24 * 60 * 60),
+            give_up_after: None,
             max_connections: 256,
             max_peers: 2 * 16_384,
             max_hints: 256,
@@ -544,6 +547,11 @@ impl Mesh {
         self.config.max_connections
     }
 
+    /// Returns [`Config::give_up_after`].
+    pub fn give_up_after(&self) -> Option<Duration> {
+        self.config.give_up_after
+    }
+
     /// Returns true if an application waits for a connection to `node`.
     pub fn is_asked_for(&self, now: Instant, node: &NodeId) -> bool {
         self.peers
@@ -572,8 +580,9 @@ impl Mesh {
     /// Returns true if `connection` is a dial in progress to a member that has died or left. Another
     /// node may use that member's address by now.
     pub fn is_long_shot(&self, connection: ConnectionId) -> bool {
-        self.dial(connection)
-            .is_some_and(|dial| dial.class == DialClass::Gone)
+        self.dial(connection).is_some_and(|dial| {
+            dial.node.is_some() && matches!(dial.class, DialClass::Gone | DialClass::Seed)
+        })
     }
 
     /// Returns the state of one peer, or `None` if this node does not know the peer.

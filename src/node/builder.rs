@@ -44,6 +44,7 @@ pub enum Profile {
     #[default]
     Lan,
     /// For nodes on several continents. A node probes one member every 5 s, and waits 3 s for a direct answer.
+    /// Connections are pinged as rarely.
     Wan,
     /// For nodes on one machine. A node probes one member each second, and waits 200 ms for a direct answer. The node
     /// declares a suspected member dead earlier than with [`Lan`](Self::Lan).
@@ -177,6 +178,8 @@ impl Builder {
             Profile::Wan => membership::Config::wan(),
             Profile::Local => membership::Config::local(),
         };
+        // The 5 s of `wan` are a third of the idle timeout, which peers of all versions share.
+        self.transport.ping_interval = self.membership.probe_interval;
         self
     }
 
@@ -217,6 +220,16 @@ impl Builder {
     /// while this node is stopped does not count. Default: a week.
     pub fn remember_for(mut self, duration: Duration) -> Self {
         self.mesh.remember_for = duration;
+        self
+    }
+
+    /// Lets a node that has lost half of the members or more give up on each after `duration`, and so regain
+    /// [contact](Node::contact) without an operator. The time runs only while some other member answers.
+    ///
+    /// The price: two or more nodes that are cut off for longer call themselves a cluster. Leases and
+    /// [`Node::majority`] are not affected. Ten minutes suit most clusters. Default: the node never gives up.
+    pub fn give_up_after(mut self, duration: Duration) -> Self {
+        self.mesh.give_up_after = Some(duration);
         self
     }
 

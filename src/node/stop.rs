@@ -107,6 +107,7 @@ impl Handle {
             leases.withdraw(WITHDRAW_TIMEOUT.min(timeout / 2));
         }
         self.shared.apps.deferred.await_empty(halfway);
+        self.shared.receipts.flush(&self.shared.node, halfway);
 
         // If a peer does not confirm the leave, the reactor replies only at `deadline`. So this function
         // must wait a little longer than that.

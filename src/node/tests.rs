@@ -15,7 +15,7 @@ use crate::{
     names::{ClusterName, NodeId},
     node::{
         Node,
-        builder::Builder,
+        builder::{Builder, Profile},
         checks::check_seed,
         sockets::{advertised, with_port},
         stop::LEAVE_TIMEOUT,
@@ -538,4 +538,14 @@ fn names_that_contradict_the_certificate_are_refused() {
         error,
         StartError::Identity(IdentityError::Contradiction { .. })
     ));
+}
+
+#[test]
+fn the_profile_wan_pings_rarely_but_thrice_within_the_idle_timeout_of_any_peer() {
+    let usual = transport::Config::default();
+    let wan = builder().profile(Profile::Wan);
+    assert_eq!(wan.transport.ping_interval, usual.idle_timeout / 3);
+
+    let lan = wan.profile(Profile::Lan);
+    assert_eq!(lan.transport.ping_interval, usual.ping_interval);
 }

@@ -1,8 +1,8 @@
 //! Why a node is out of contact with its cluster, and why its view of the shared state is incomplete.
 
-use std::fmt;
+use std::{fmt, time::Instant};
 
-use crate::names::NodeId;
+use crate::names::{BootId, NodeId};
 
 /// The reason why a node is not in contact with its cluster; see [`Node::contact`](crate::Node::contact).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,7 +13,8 @@ pub enum NoContact {
     /// The node has seeds other than itself, and has not met any member since its start.
     NoSeedReached,
     /// At most half of the members answer. The node cannot tell whether the others have crashed, or are cut off from it.
-    /// If they are gone for good, call [`force_leave`](crate::Node::force_leave) for each.
+    /// If they are gone for good, call [`force_leave`](crate::Node::force_leave) for each, or set
+    /// [`give_up_after`](crate::Builder::give_up_after).
     #[non_exhaustive]
     Minority {
         /// The members that answer, including this node.
@@ -102,6 +103,33 @@ impl fmt::Display for Incomplete {
 }
 
 impl std::error::Error for Incomplete {}
+
+/// A member that may be alive although this node does not hear from it; see [`Status::missing`](crate::Status::missing).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MissingMember {
+    /// The member.
+    pub node: NodeId,
+    /// When this node gives up on it. `None` while too few members answer for the time to run.
+    pub deadline: Option<Instant>,
+}
+
+/// What a node knows about the owner of some shared state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    /// This process is alive or suspect, and the node has its map, if there is one.
+    Living(BootId),
+    /// This process is alive or suspect, but its map has not arrived or does not fit.
+    Unheard(BootId),
+    /// It may be alive, although the node does not list it so.
+    Missing,
+    /// It has said farewell.
+    Left,
+    /// It is dead, and the node has given up on it.
+    Dead,
+    /// It was forced out, denied or forgotten, or has never been a member.
+    Unknown,
+}
 
 /// One or more nodes, of which only one is named, because there can be thousands.
 #[derive(Debug, Clone, PartialEq, Eq)]

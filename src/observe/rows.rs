@@ -14,7 +14,7 @@ use crate::{
     names::{BootId, CaId, ClusterName, Fingerprint, KeyId, NodeId},
     observe::{
         certificates::CertificateStatus,
-        contact::{Incomplete, NoContact},
+        contact::{Incomplete, MissingMember, NoContact},
     },
 };
 
@@ -563,6 +563,12 @@ pub struct Status {
     pub ready: bool,
     /// Whether the node is in contact with its cluster; see [`Node::contact`](crate::Node::contact).
     pub contact: Result<(), NoContact>,
+    /// True if the node has [joined](crate::Ready::Joined).
+    pub joined: bool,
+    /// If the node is a voter, whether more than half of the voters are alive and within its reach.
+    pub reaches_quorum: Option<bool>,
+    /// The first 64 members that the node misses.
+    pub missing: Vec<MissingMember>,
     /// Why the node's view of the shared state is incomplete, if it is; see
     /// [`State::incomplete`](crate::State::incomplete).
     pub state_incomplete: Option<Incomplete>,

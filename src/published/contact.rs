@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{Snapshot, Stage};
 use crate::{
     cluster::Standing,
-    observe::contact::{Incomplete, NoContact},
+    observe::contact::{Incomplete, MissingMember, NoContact},
     sys::waker::now,
 };
 
@@ -14,6 +14,7 @@ pub(super) struct PublishedStanding {
     standing: Standing,
     /// The reactor runs again before this time, unless the process is paused or the reactor hangs.
     expires_at: Option<Instant>,
+    missing: Vec<MissingMember>,
 }
 
 impl Default for PublishedStanding {
@@ -21,6 +22,7 @@ impl Default for PublishedStanding {
         Self {
             standing: Standing::without_contact(NoContact::Joining),
             expires_at: None,
+            missing: Vec::new(),
         }
     }
 }
@@ -36,10 +38,8 @@ impl Snapshot {
         let mut published = self.standing.lock();
         let has_changed = published.standing != standing;
         let was_expired = published.is_expired();
-        *published = PublishedStanding {
-            standing,
-            expires_at,
-        };
+        published.standing = standing;
+        published.expires_at = expires_at;
         drop(published);
 
         if has_changed || was_expired {
@@ -48,6 +48,14 @@ impl Snapshot {
         if was_expired {
             self.state.wake_watchers();
         }
+    }
+
+    pub(crate) fn show_missing_members(&self, missing: Vec<MissingMember>) {
+        self.standing.lock().missing = missing;
+    }
+
+    pub(crate) fn missing_members(&self) -> Vec<MissingMember> {
+        self.standing.lock().missing.clone()
     }
 
     pub(crate) fn standing(&self) -> Standing {
@@ -100,6 +108,7 @@ mod tests {
         let (_, woken) = snapshot.state.subscribe("");
         let in_contact = Standing {
             contact: Ok(()),
+            has_joined: true,
             has_majority: true,
             unaccounted: None,
         };

@@ -105,6 +105,16 @@ impl Snapshot {
         self.row(node).is_some_and(|row| row.is_on_demand())
     }
 
+    /// Returns true if `node` is this node, or a living member that is connected or would be dialled on demand.
+    pub(crate) fn reaches(&self, node: &NodeId) -> bool {
+        let Some(row) = self.row(node) else {
+            return false;
+        };
+        row.is_member(|member| member.is_self)
+            || row.is_on_demand()
+            || (row.is_member(|member| member.status.is_here()) && self.peer(node).is_some())
+    }
+
     /// Returns the other members that are alive or suspect, and all connected peers.
     pub(crate) fn others(&self) -> BTreeSet<NodeId> {
         let mut others = self.living_others();

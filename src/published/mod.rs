@@ -7,8 +7,7 @@
 mod closed;
 mod connections;
 mod contact;
-pub(crate) mod grace;
-mod members;
+pub(crate) mod members;
 mod ready;
 mod routing;
 pub(crate) mod state;

@@ -36,6 +36,9 @@ pub enum Ready {
     /// The node is in contact with its cluster; see [`Node::contact`](crate::Node::contact). Wait for this before you
     /// rely on the list of members.
     InContact,
+    /// The node has got the members of its cluster, or is the first one. Unlike [`InContact`](Self::InContact), this
+    /// stays true when other members fail, so it suits a readiness probe.
+    Joined,
 }
 
 impl fmt::Display for Ready {
@@ -46,6 +49,7 @@ impl fmt::Display for Ready {
             Self::Peers(count) => write!(f, "{count} peers connected"),
             Self::Members(count) => write!(f, "{count} members alive"),
             Self::FullMesh => f.write_str("full mesh"),
+            Self::Joined => f.write_str("joined"),
             Self::InContact => f.write_str("in contact"),
         }
     }
@@ -134,6 +138,7 @@ impl Snapshot {
         let connected = self.peers.read().len();
         match ready {
             Ready::Started => self.stage() != Stage::Joining,
+            Ready::Joined => self.has_reached(Ready::Started) && self.standing().has_joined,
             Ready::InContact => self.has_reached(Ready::Started) && self.standing().contact.is_ok(),
             Ready::Peers(count) => connected >= count,
             Ready::Members(count) => self.alive_count() >= count,
@@ -151,7 +156,7 @@ impl Snapshot {
 
         let mut missing = match ready {
             Ready::Started | Ready::FullMesh => Vec::new(),
-            Ready::InContact => {
+            Ready::InContact | Ready::Joined => {
                 // The node may have made contact just after the timeout.
                 let why = self.standing().contact.err().unwrap_or(NoContact::Joining);
                 return self.explain_no_contact(why);

@@ -14,14 +14,13 @@ use std::{
 use crossbeam_channel::{Receiver, Sender};
 use parking_lot::Mutex;
 
-use super::grace::{Grace, Kept};
 use crate::{
     names::{BootId, NodeId},
     observe::{
-        contact::{Incomplete, NoContact},
+        contact::{Fate, Incomplete, NoContact},
         state::{MemberState, StateStats},
     },
-    state::{Counters, Edit, Map},
+    state::{Counters, Edit, Keeper, Kept, Map},
     sys::waker::now,
 };
 
@@ -35,10 +34,10 @@ pub(crate) enum Change {
         boot: BootId,
         map: Arc<Map>,
     },
-    /// The member has left or restarted.
-    Retired,
-    /// The member is dead or no longer trusted, or its map does not fit.
+    /// The process is no living member any more, or its map does not fit.
     Dropped,
+    /// The certificate that vouched for the map is no longer trusted.
+    Distrusted,
 }
 
 /// Everything that a watch reports, at one moment.
@@ -46,6 +45,8 @@ pub(crate) enum Change {
 pub(crate) struct Moment {
     pub(crate) view: View,
     pub(crate) kept: Kept,
+    /// True if the watch reports which entries are kept.
+    pub(crate) marks_kept: bool,
     pub(crate) incomplete: Option<Incomplete>,
 }
 
@@ -73,10 +74,9 @@ pub(crate) struct StateStore {
 }
 
 struct Watcher {
-    prefix: String,
     /// `None` after the node has stopped.
     signal: Option<Sender<()>>,
-    grace: Option<Grace>,
+    keeper: Keeper,
 }
 
 impl Watcher {
@@ -89,10 +89,10 @@ impl Watcher {
 
     /// Wakes the watcher if it follows one of these sorted keys.
     fn wake_for(&self, keys: &[Arc<str>]) {
-        let first = keys.partition_point(|key| **key < *self.prefix);
+        let first = keys.partition_point(|key| **key < *self.keeper.prefix);
         if keys
             .get(first)
-            .is_some_and(|key| key.starts_with(&self.prefix))
+            .is_some_and(|key| key.starts_with(&self.keeper.prefix))
         {
             self.wake();
         }
@@ -106,6 +106,8 @@ struct Inner {
     incomplete: Option<Incomplete>,
     watchers: BTreeMap<WatcherId, Watcher>,
     next_watcher: u64,
+    /// When this node last changed its own map.
+    written_at: Option<Instant>,
     is_closed: bool,
 }
 
@@ -117,6 +119,7 @@ impl Default for Inner {
             incomplete: Some(Incomplete::NoContact(NoContact::Joining)),
             watchers: BTreeMap::new(),
             next_watcher: 0,
+            written_at: None,
             is_closed: false,
         }
     }
@@ -135,34 +138,38 @@ impl Inner {
         }
     }
 
-    fn graces(&mut self) -> impl Iterator<Item = &mut Grace> {
+    /// Returns the next end of a grace period.
+    fn review_kept(&mut self, now: Instant, fate_of: impl Fn(&NodeId) -> Fate) -> Option<Instant> {
+        for watcher in self.watchers.values_mut() {
+            if watcher.keeper.review(now, &self.view, &fate_of) {
+                watcher.wake();
+            }
+        }
         self.watchers
-            .values_mut()
-            .filter_map(|it| it.grace.as_mut())
+            .values()
+            .filter_map(|watcher| watcher.keeper.next_expiry(now))
+            .min()
     }
 
-    fn apply(&mut self, now: Instant, node: &NodeId, change: Change) {
+    fn apply(&mut self, node: &NodeId, change: Change) {
         let before = Arc::make_mut(&mut self.view)
             .remove(node)
             .unwrap_or_default();
-        self.processes.remove(node);
+        let process = self.processes.remove(node);
 
         let mut after = Arc::default();
-        match change {
-            Change::Arrived { boot, map } => {
-                for grace in self.graces() {
-                    grace.hand_over(node, &map);
-                }
+        match (change, process) {
+            (Change::Arrived { boot, map }, _) => {
                 self.processes.insert(node.clone(), boot);
                 Arc::make_mut(&mut self.view).insert(node.clone(), Arc::clone(&map));
                 after = map;
             }
-            Change::Retired => {
-                for grace in self.graces() {
-                    grace.keep(now, node, &before);
+            (Change::Dropped, Some(boot)) => {
+                for watcher in self.watchers.values_mut() {
+                    watcher.keeper.keep(node, boot, &before);
                 }
             }
-            Change::Dropped => {}
+            (Change::Dropped, None) | (Change::Distrusted, _) => {}
         }
 
         if !self.watchers.is_empty() {
@@ -199,13 +206,11 @@ impl StateStore {
 
     pub(crate) fn moment(&self, watcher: WatcherId) -> Moment {
         let inner = self.inner.lock();
-        let grace = inner
-            .watchers
-            .get(&watcher)
-            .and_then(|it| it.grace.as_ref());
+        let keeper = &inner.watchers[&watcher].keeper;
         Moment {
             view: Arc::clone(&inner.view),
-            kept: grace.map(|it| Arc::clone(&it.kept)).unwrap_or_default(),
+            kept: Arc::clone(keeper.kept()),
+            marks_kept: keeper.keeps_missing,
             incomplete: inner.incomplete.clone(),
         }
     }
@@ -227,8 +232,13 @@ impl StateStore {
             .entry(me.clone())
             .or_default();
         change(Arc::make_mut(own));
+        inner.written_at = Some(now());
         inner.wake_watchers_for(keys);
         !self.is_unpublished.swap(true, SeqCst)
+    }
+
+    pub(crate) fn written_at(&self) -> Option<Instant> {
+        self.inner.lock().written_at
     }
 
     pub(crate) fn is_unpublished(&self) -> bool {
@@ -242,15 +252,15 @@ impl StateStore {
         inner.view.get(me).cloned()
     }
 
-    /// Changes the maps of other nodes, and whether they are all, at one moment. Also ends the grace periods that are
-    /// over, and returns the end of the next.
+    /// Changes the maps of other nodes, and whether they are all, at one moment.
     pub(crate) fn show(
         &self,
         now: Instant,
         changes: Vec<(NodeId, Change)>,
         incomplete: Option<Incomplete>,
         omitted: &BTreeSet<NodeId>,
-    ) -> Option<Instant> {
+        fate_of: impl Fn(&NodeId) -> Fate,
+    ) {
         // A reader that learns of omitted maps must find their names.
         self.progress.lock().omitted = omitted.iter().cloned().collect();
 
@@ -260,18 +270,18 @@ impl StateStore {
             inner.wake_watchers();
         }
         for (node, change) in changes {
-            inner.apply(now, &node, change);
+            inner.apply(&node, change);
         }
-        for watcher in inner.watchers.values_mut() {
-            if watcher
-                .grace
-                .as_mut()
-                .is_some_and(|grace| grace.expire(now))
-            {
-                watcher.wake();
-            }
-        }
-        inner.graces().filter_map(|grace| grace.next_expiry()).min()
+        inner.review_kept(now, fate_of);
+    }
+
+    /// Drops the entries that watches have no more reason to keep. Returns the next end of a grace period.
+    pub(crate) fn review_kept(
+        &self,
+        now: Instant,
+        fate_of: impl Fn(&NodeId) -> Fate,
+    ) -> Option<Instant> {
+        self.inner.lock().review_kept(now, fate_of)
     }
 
     pub(crate) fn show_progress(&self, progress: Progress) {
@@ -288,18 +298,17 @@ impl StateStore {
         let id = WatcherId(inner.next_watcher);
         inner.next_watcher += 1;
         let watcher = Watcher {
-            prefix: prefix.to_owned(),
             signal: (!inner.is_closed).then_some(sender),
-            grace: None,
+            keeper: Keeper::new(prefix),
         };
         inner.watchers.insert(id, watcher);
         (id, receiver)
     }
 
-    /// Keeps for a watcher the entries of members that leave or restart from now on.
-    pub(crate) fn set_grace(&self, id: WatcherId, period: Duration) {
+    /// Changes what a watcher keeps.
+    pub(crate) fn edit_keeper(&self, id: WatcherId, edit: impl FnOnce(&mut Keeper)) {
         if let Some(watcher) = self.inner.lock().watchers.get_mut(&id) {
-            watcher.grace = Some(Grace::new(&watcher.prefix, period));
+            edit(&mut watcher.keeper);
         }
     }
 

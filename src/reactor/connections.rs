@@ -294,6 +294,13 @@ impl Reactor {
                     self.cluster.handle_record(now, connection, record);
                 }
             }
+            Control::Join(join) => {
+                let mut records = self.learn(now, &join.certificate);
+                records.extend(self.verify(now, &[join.record]));
+                for record in records {
+                    self.cluster.swim.handle_heard(now, &peer, record);
+                }
+            }
             Control::Keyring(bytes) => self.merge_keyring(now, connection, &peer, &bytes),
             Control::KeysHeld(bytes) => {
                 let (ids, _) = bytes.as_chunks();

@@ -22,6 +22,7 @@ pub(crate) mod address;
 mod census;
 pub(crate) mod commands;
 mod connections;
+mod contact;
 pub(crate) mod explain;
 mod fetching;
 mod gaps;
@@ -132,6 +133,7 @@ pub(crate) struct Reactor {
     saved: Saved,
     census: Census,
     replication: Replication,
+    outage: Option<contact::Outage>,
     keyring: Keyring,
     sealer: Sealer,
     opener: Opener,
@@ -229,6 +231,7 @@ impl Reactor {
             saved: Saved::default(),
             census: Census::default(),
             replication,
+            outage: None,
             seed_routes: BTreeSet::new(),
             keyring: Keyring::new(),
             sealer: Sealer::new(&context.cluster, &context.node, context.boot),
@@ -294,6 +297,7 @@ impl Reactor {
             self.serve_far_members(now);
             self.on_time(now);
             self.replicate(now);
+            self.report_contact(now);
             self.publish();
 
             if self.is_over(now) {

@@ -164,7 +164,8 @@ impl Shared {
         let queries = &self.queries.counters;
         let (certificate_begins, certificate_ends) = *self.certificate.lock();
         let stage = snapshot.stage();
-        let contact = snapshot.standing().contact;
+        let standing = snapshot.standing();
+        let contact = standing.contact;
 
         Status {
             node: self.node.clone(),
@@ -174,6 +175,9 @@ impl Shared {
             uptime: self.context.started_at.elapsed(),
             ready: stage == Stage::Started && contact != Err(NoContact::Displaced),
             contact,
+            joined: standing.has_joined,
+            reaches_quorum: self.leases.as_ref().and_then(|it| it.reaches_quorum()),
+            missing: snapshot.missing_members(),
             state_incomplete: snapshot.qualify(snapshot.state.incomplete()),
             leaving: matches!(stage, Stage::Leaving | Stage::Stopped),
             members: snapshot.member_counts(),

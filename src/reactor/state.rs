@@ -11,7 +11,7 @@ use std::{
 use crate::{
     cluster::Cluster,
     names::{BootId, ConnectionId, NodeId},
-    observe::contact::Incomplete,
+    observe::contact::{Fate, Incomplete},
     published::state::{Change, Progress},
     reactor::{
         Reactor,
@@ -170,15 +170,20 @@ impl Reactor {
             changes.push((node, change));
         }
 
-        let replication = &mut self.replication;
-        let has_grace_ended = replication.grace_ends_at.is_some_and(|at| at <= now);
-        if changes.is_empty() && incomplete == replication.shown_incomplete && !has_grace_ended {
+        if changes.is_empty() && incomplete == self.replication.shown_incomplete {
             return;
         }
-        replication.shown_incomplete.clone_from(&incomplete);
-        let omitted = replication.core.omitted();
-        replication.grace_ends_at = snapshot.state.show(now, changes, incomplete, omitted);
+        self.replication.shown_incomplete.clone_from(&incomplete);
+        let omitted = self.replication.core.omitted();
+        snapshot
+            .state
+            .show(now, changes, incomplete, omitted, |node| self.fate_of(node));
         snapshot.wake();
+    }
+
+    fn fate_of(&self, node: &NodeId) -> Fate {
+        self.cluster
+            .fate(node, self.replication.core.awaits_map(node))
     }
 
     fn change_of(&self, node: &NodeId) -> Change {
@@ -189,13 +194,10 @@ impl Reactor {
             return Change::Arrived { boot, map };
         }
 
-        if let Some(boot) = core.dropped_process(node)
-            && let Some(member) = self.cluster.swim.member(node)
-            && (member.record.record.left || member.record.record.boot != boot)
-        {
-            return Change::Retired;
+        match core.dropped_process(node) {
+            Some(_) => Change::Dropped,
+            None => Change::Distrusted,
         }
-        Change::Dropped
     }
 
     /// Takes the step of shared state in a turn of the reactor.
@@ -208,6 +210,8 @@ impl Reactor {
         core.handle_timeout(now, &members);
         self.execute_all(now);
         self.show_state_progress(now);
+        let store = &self.shared.snapshot.state;
+        self.replication.grace_ends_at = store.review_kept(now, |node| self.fate_of(node));
 
         while let Some((connection, frame)) = self.replication.core.poll_transmit() {
             self.tell(connection, vec![Control::State(Box::new(frame))]);

@@ -203,6 +203,13 @@ impl Roster {
             .map(|(node, _)| node)
     }
 
+    /// Returns the members that are dead or have left, those first that have been gone for the shortest time.
+    pub fn latest_first(&self, now: Instant) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.gone.keys().cloned().collect();
+        nodes.sort_by_cached_key(|node| self.gone[node].gone_for(now));
+        nodes
+    }
+
     /// Returns true if the roster remembers `node` as dead.
     pub fn is_dead(&self, node: &NodeId) -> bool {
         self.gone.get(node).is_some_and(|gone| !gone.left)

@@ -94,6 +94,12 @@ impl Replicator {
         SomeNodes::of(self.omitted.iter()).map(Incomplete::Omitted)
     }
 
+    /// Returns true if `node` is a living member with a map of which this node holds no version.
+    pub fn awaits_map(&self, node: &NodeId) -> bool {
+        !self.replicas.contains_key(node)
+            && (self.lacking.contains(node) || self.omitted.contains(node))
+    }
+
     fn awaited_lists(&self) -> Option<SomeNodes> {
         let catch_up = self.catch_up.as_ref()?;
         if !catch_up.has_got_a_list

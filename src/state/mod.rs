@@ -14,13 +14,14 @@
 //! - `map` has the entries of one node, and `delta` the difference between two versions, which `removals` keeps small.
 //! - `source` has what a peer offers, and `fetching` chooses whom to ask.
 //! - `outgoing` packs the frames for a peer, and `relay` decides when offers are passed on.
-//! - `completeness` knows which maps this node lacks.
+//! - `completeness` knows which maps this node lacks, and `keeper` what a watch shows in their place.
 //!
 //! This module has no socket, clock or key. The caller signs and verifies.
 
 mod completeness;
 mod delta;
 mod fetching;
+mod keeper;
 mod map;
 mod outgoing;
 mod relay;
@@ -40,9 +41,11 @@ use prost::Message as _;
 use self::{completeness::CatchUp, outgoing::Outgoing, relay::Relay, source::Source};
 pub use self::{
     delta::{Replica, head},
+    keeper::{Keeper, Kept, KeptEntry},
     map::{Changes, Edit, MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS, Map},
     outgoing::WINDOW,
 };
+pub use crate::observe::contact::Fate;
 use crate::{
     names::{BootId, ConnectionId, NodeId},
     wire::{record::Signed, state::StateFrame},

@@ -23,7 +23,7 @@ pub struct Config {
     /// The connection ends if the peer sends nothing for this time. Default: 15 s.
     pub idle_timeout: Duration,
     /// The time between two health pings on a connection. With a health ping, a node tests whether
-    /// its peer still answers. Default: 1 s.
+    /// its peer still answers. Default: 1 s, and 5 s with the profile `wan`.
     ///
     /// A node can choose a longer interval than this setting, in these steps:
     ///

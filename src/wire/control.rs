@@ -120,6 +120,17 @@ pub struct Window {
     pub end: u64,
 }
 
+/// The record of a new member, with what it takes to verify it.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Join {
+    /// The member's record.
+    #[prost(message, required, tag = "1")]
+    pub record: SignedRecord,
+    /// The member's certificate, in DER.
+    #[prost(bytes = "vec", tag = "2")]
+    pub certificate: Vec<u8>,
+}
+
 /// The applications of a node.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Apps {
@@ -203,6 +214,9 @@ pub enum Control {
     /// A new or recent event of an application. The node that created the event has signed it.
     #[prost(message, tag = "21")]
     UserEvent(Signed),
+    /// A member has just joined a large cluster. Older nodes skip this frame.
+    #[prost(message, boxed, tag = "22")]
+    Join(Box<Join>),
     /// The sender has aborted its direction of a raw stream; see [`Hello::aborts_in_band`].
     #[prost(message, tag = "30")]
     Aborted(Aborted),
@@ -312,7 +326,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30, 31, 32, 33, 34, 50, 51, 60, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 30, 31, 32, 33, 34, 50, 51, 60, 70, 71"
     )]
     body: Option<Control>,
 }

@@ -448,6 +448,14 @@ fn json_is_what_its_document_says() {
         }
     }
 
+    // The survivor of two misses the other one.
+    nodes[1].kill();
+    eventually("n2 is missing", || {
+        let status = nodes[0].json(&["status"]);
+        compared.object("status", &status);
+        status["missing"][0].is_object()
+    });
+
     // Checks that each key in the document has occurred in the output. This test cannot compare a key that never
     // occurs. Only optional keys may be missing.
     for (anchor, object) in &compared.objects {

@@ -275,6 +275,7 @@ fn readiness_can_wait_until_a_voter_votes() {
         "{}",
         answer.body
     );
+    assert_eq!(get(http, "/readyz?quorum").status, 503);
 
     let (no_voter, http) = start("n2", "n1", long);
     assert_eq!(get(http, "/readyz?voter").status, 200);
@@ -282,6 +283,7 @@ fn readiness_can_wait_until_a_voter_votes() {
     let (voting, http) = start("n3", "n3", Duration::from_millis(500));
     voting.wait_voting(TIMEOUT).unwrap();
     assert_eq!(get(http, "/readyz?voter").status, 200);
+    assert_eq!(get(http, "/readyz?joined&quorum").status, 200);
     stop(vec![starting, no_voter, voting]);
 }
 
@@ -301,6 +303,7 @@ fn readiness_can_require_contact_with_the_cluster() {
                 .body
                 .contains("[-]contact this node reaches only 1 of 2")
     });
+    assert_eq!(get(http, "/readyz?joined").status, 200);
     assert_eq!(get(http, "/readyz").status, 200);
     stop(nodes);
 }

@@ -49,6 +49,12 @@ fn a_large_cluster_notices_crashes_in_seconds_and_a_silent_half_in_a_minute() {
 }
 
 #[test]
+fn a_large_cluster_knows_every_joiner_within_a_second() {
+    let seconds = value(&play("E17"), "known_everywhere_max");
+    assert!(seconds <= 1.0, "{seconds} s");
+}
+
+#[test]
 fn every_experiment_still_plays() {
     for experiment in EXPERIMENTS {
         let name = experiment.name;

@@ -20,6 +20,9 @@ use crate::{
 /// How late this process may be on a busy host before the node deletes its entry.
 const TTL_MARGIN: Duration = Duration::from_secs(5);
 
+/// How long the exit waits for a node that hangs.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
 pub(super) fn run(args: &Hold) -> Result<Exit, Failure> {
     let ttl = args.interval + args.timeout + KILL_AFTER + TTL_MARGIN;
     if ttl > MAX_TIMEOUT {
@@ -63,6 +66,11 @@ pub(super) fn run(args: &Hold) -> Result<Exit, Failure> {
             }
             Event::Reply(..) | Event::Disconnected | Event::Abandoned | Event::Idle => {}
         }
+    }
+
+    // The node may be stopped next, and must have deleted the entry by then.
+    if let Some(connection) = holder.events.connection() {
+        connection.finish(EXIT_TIMEOUT);
     }
     Ok(Exit::Done)
 }

@@ -2,8 +2,8 @@
 //! request. It gives up only if the node calls the request itself wrong, because that would not change.
 
 use std::{
-    convert::Infallible, io, io::Write as _, mem, os::unix::net::UnixStream, sync::Arc, thread,
-    time::Duration,
+    convert::Infallible, io, io::Write as _, mem, net::Shutdown, os::unix::net::UnixStream,
+    sync::Arc, thread, time::Duration,
 };
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::{
-    admin::{Client, Command, Reply},
+    admin::{Client, Command, Reply, protocol::MAX_PAYLOAD},
     args::Admin,
-    ask::leases::MAX_SILENCE,
+    ask::{leases::MAX_SILENCE, state::Replica},
     print::{Exit, Failure, cannot, note},
 };
 
@@ -49,6 +49,16 @@ impl Connection {
         let _ = stream
             .write_all(json::line(command).as_bytes())
             .and_then(|()| stream.write_all(payload));
+    }
+
+    /// Ends the request, and waits up to `timeout` until the node has handled that.
+    pub(super) fn finish(&self, timeout: Duration) {
+        let mut stream = &*self.0;
+        // After an error, there is nothing to wait for.
+        let _ = stream
+            .shutdown(Shutdown::Write)
+            .and_then(|()| stream.set_read_timeout(Some(timeout)))
+            .and_then(|()| io::copy(&mut stream, &mut io::sink()));
     }
 }
 
@@ -94,7 +104,9 @@ pub(super) fn open(
     handle: Handle,
 ) -> io::Result<Receiver<Update>> {
     let (sender, updates) = bounded(READ_AHEAD);
+    let keeps_entries = matches!(&request, Command::State(selection) if selection.keep_missing);
     let mut link = Link {
+        entries: keeps_entries.then(Replica::default),
         admin: admin.clone(),
         request,
         handle,
@@ -107,6 +119,8 @@ pub(super) fn open(
 }
 
 struct Link {
+    /// The entries of a watch that keeps them across a restart of the node.
+    entries: Option<Replica>,
     admin: Admin,
     request: Command,
     handle: Handle,
@@ -142,7 +156,8 @@ impl Link {
 
     /// Passes the replies of one connection on.
     fn follow(&mut self) -> Result<Infallible, Failure> {
-        let mut client = Client::ask(&self.admin, self.request.clone(), &[], None)?;
+        let entries = self.last_entries();
+        let mut client = Client::ask(&self.admin, self.request.clone(), &entries, None)?;
         let mut reply = client.reply()?;
 
         let stream = client.share()?;
@@ -168,9 +183,25 @@ impl Link {
 
         loop {
             let payload = client.payload(reply.payload_bytes())?;
+            if let Some(entries) = &mut self.entries {
+                entries.apply_quietly(&reply);
+            }
             self.send(Update::Reply(Box::new(reply), payload));
             reply = client.reply()?;
         }
+    }
+
+    /// Returns the payload that hands the last view to the node. If that is too large, the watch begins like a new one.
+    fn last_entries(&mut self) -> Vec<u8> {
+        let Some(replica) = &mut self.entries else {
+            return Vec::new();
+        };
+        replica.start_over();
+        replica
+            .listing()
+            .map(|listing| json::line(&listing.entries).into_bytes())
+            .filter(|payload| payload.len() as u64 <= MAX_PAYLOAD)
+            .unwrap_or_default()
     }
 
     fn send(&self, update: Update) {

@@ -23,6 +23,7 @@ pub(super) enum View<'a> {
     State {
         prefix: &'a str,
         grace: Option<Duration>,
+        keep_missing: bool,
         replica: Replica,
     },
     Lease {
@@ -37,6 +38,7 @@ impl<'a> View<'a> {
             return Self::State {
                 prefix,
                 grace: args.grace,
+                keep_missing: args.keep_missing,
                 replica: Replica::default(),
             };
         }
@@ -53,11 +55,17 @@ impl<'a> View<'a> {
     pub(super) fn request(&self) -> Command {
         match *self {
             Self::Members { .. } => Command::WatchMembers,
-            Self::State { prefix, grace, .. } => Command::State(StateSelection {
+            Self::State {
+                prefix,
+                grace,
+                keep_missing,
+                ..
+            } => Command::State(StateSelection {
                 prefix: prefix.to_owned(),
                 exact: false,
                 follow: true,
                 grace_seconds: grace.map(|it| it.as_secs_f64()),
+                keep_missing,
             }),
             Self::Lease { name, .. } => Command::Holder {
                 name: name.to_owned(),
@@ -73,14 +81,37 @@ impl<'a> View<'a> {
                 view.members.retain(|member| passes(filters, member));
                 replace(latest, view)
             }
-            (Self::State { replica, grace, .. }, reply) => {
+            (
+                Self::State {
+                    replica,
+                    grace,
+                    keep_missing,
+                    ..
+                },
+                reply,
+            ) => {
                 let is_ignored = matches!(reply, Reply::Consistent { grace: false, .. });
                 if grace.is_some() && is_ignored && !replica.is_following() {
                     note(
                         "warning: the node is too old for --grace; entries go when their member does",
                     );
                 }
-                replica.apply(reply)
+                let is_unsafe = matches!(
+                    reply,
+                    Reply::Consistent {
+                        keep_missing: false,
+                        incomplete: Some(_),
+                        ..
+                    }
+                );
+                if *keep_missing && is_unsafe {
+                    // The changes stay pending until a complete view ends.
+                    note(
+                        "warning: the node is too old for --keep-missing; skipping an incomplete view",
+                    );
+                    return false;
+                }
+                replica.apply(&reply)
             }
             (Self::Lease { latest, .. }, Reply::Holder(holder)) => replace(latest, holder),
             _ => false,

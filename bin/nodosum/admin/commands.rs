@@ -69,6 +69,7 @@ pub(super) fn execute(
             Reply::Done {
                 voting: conditions.voting,
                 in_contact: conditions.in_contact,
+                joined: conditions.joined || conditions.quorum,
             }
         }
         Command::Ping { node: peer } => Reply::Pong {
@@ -155,7 +156,7 @@ pub(super) fn execute(
         Command::WatchMembers => return watch::members(node, client),
         Command::WatchEvents(senders) => return watch::user_events(node, client, &senders),
         Command::Register(registration) => return application::serve(node, reader, registration),
-        Command::State(selection) => return state::write(node, client, &selection),
+        Command::State(selection) => return state::write(node, client, &selection, &payload),
         Command::UpdateState(edit) => {
             state::update(node, held, &edit, &payload)?;
             Reply::DONE

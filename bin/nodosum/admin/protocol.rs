@@ -277,6 +277,10 @@ pub(crate) struct StateSelection {
     /// With `follow`, how long the entries of a member stay after it has left or restarted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) grace_seconds: Option<f64>,
+    /// With `follow`, entries stay while their member is missing. The payload can then be a JSON array of the entries
+    /// that the client has from an earlier connection.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) keep_missing: bool,
 }
 
 /// Changes entries of the node, all or none. The payload of the request is the values of `set`, one after the other.
@@ -461,6 +465,8 @@ mod tests {
                 ready: true,
                 voting: true,
                 in_contact: true,
+                joined: true,
+                quorum: true,
             }),
             Command::Ping { node: node("n2") },
             Command::Send {

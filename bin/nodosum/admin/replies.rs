@@ -29,6 +29,9 @@ pub(crate) enum Reply {
         /// The same for `--in-contact`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         in_contact: bool,
+        /// The same for `--joined` and `--quorum`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        joined: bool,
     },
     Members(json::Members),
     Conns(json::Connections),
@@ -85,6 +88,9 @@ pub(crate) enum Reply {
         /// True if the node keeps entries for the grace period that the client has asked for. An older node does not.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         grace: bool,
+        /// The same for `keep_missing`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        keep_missing: bool,
     },
     Request(Call),
     Query(Call),
@@ -108,6 +114,7 @@ impl Reply {
     pub(crate) const DONE: Self = Self::Done {
         voting: false,
         in_contact: false,
+        joined: false,
     };
 
     /// Returns the number of bytes that follow this line.
@@ -163,16 +170,20 @@ pub(crate) struct Entry {
     value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_hex: Option<String>,
+    /// True if this is only the last known value.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    kept: bool,
 }
 
 impl Entry {
-    pub(super) fn new(node: NodeId, key: String, value: &[u8]) -> Self {
-        let Payload { text, hex } = Payload::new(value);
+    pub(super) fn new(entry: nodosum::StateEntry) -> Self {
+        let Payload { text, hex } = Payload::new(&entry.value);
         Self {
-            node,
-            key,
+            node: entry.node,
+            key: entry.key,
             value: text,
             value_hex: hex,
+            kept: entry.is_kept,
         }
     }
 

@@ -18,7 +18,7 @@ use super::{
     application::HANDOVER_TIMEOUT,
     liveness::{await_join, check_membership, stopped},
     protocol::{HoldCommand, StateEdit, StateSelection, duration, read_command, read_payload},
-    replies::{Entry, Reply},
+    replies::{Entry, Reply, bytes_of},
     socket::is_gone,
     streams::{DISCONNECT_CHECK_INTERVAL, write_reply},
     views::{FLICKER_TIMEOUT, FOLLOWER_SYNC_TIMEOUT, MIN_VIEW_INTERVAL, in_steady_words},
@@ -34,6 +34,7 @@ pub(super) fn write(
     node: &Node,
     client: &UnixStream,
     selection: &StateSelection,
+    payload: &[u8],
 ) -> Result<io::Result<()>, Failure> {
     let mut watch = node.state().watch(&selection.prefix);
     if !selection.follow {
@@ -46,9 +47,12 @@ pub(super) fn write(
     if let Some(seconds) = selection.grace_seconds {
         watch = watch.with_grace(duration(seconds)?);
     }
+    if selection.keep_missing {
+        watch = watch.keep_missing();
+        inherit(&watch, payload)?;
+    }
     await_join(node, client)?;
-    let mut changes = read_when_complete(&watch, FOLLOWER_SYNC_TIMEOUT)?;
-    changes.retain(is_set);
+    let mut changes = first_view(node, client, &watch, selection, !payload.is_empty())?;
     let mut incomplete = None;
     loop {
         check_membership(node)?;
@@ -75,6 +79,53 @@ pub(super) fn write(
             };
             changes = read_when_complete(&watch, timeout)?;
         }
+    }
+}
+
+/// Gives the watch the entries that the client has from an earlier connection.
+fn inherit(watch: &StateWatch, payload: &[u8]) -> Result<(), Failure> {
+    if payload.is_empty() {
+        return Ok(());
+    }
+    let entries: Vec<Entry> = serde_json::from_slice(payload)
+        .map_err(|error| Failure::usage(format!("payload: {error}")))?;
+    for entry in entries {
+        let value = bytes_of(entry.value())
+            .ok_or_else(|| Failure::usage("payload: value_hex is not hexadecimal"))?;
+        watch.inherit(entry.node, entry.key, value.into());
+    }
+    Ok(())
+}
+
+/// Waits for the first view on which a follower can act, and returns its entries.
+fn first_view(
+    node: &Node,
+    client: &UnixStream,
+    watch: &StateWatch,
+    selection: &StateSelection,
+    is_resumed: bool,
+) -> Result<Vec<StateChange>, Failure> {
+    let mut timeout = if is_resumed {
+        FLICKER_TIMEOUT
+    } else {
+        FOLLOWER_SYNC_TIMEOUT
+    };
+    let mut changes = Vec::new();
+    loop {
+        changes = merge(changes, read_when_complete(watch, timeout)?);
+        changes.retain(is_set);
+
+        // Such a client acts on incomplete views too, and a new one has nothing to keep in place of what is missing.
+        let is_blind = selection.keep_missing
+            && !is_resumed
+            && changes.is_empty()
+            && watch.incomplete().is_some();
+        if !is_blind || is_gone(client) {
+            return Ok(changes);
+        }
+        check_membership(node)?;
+        let _ = watch.receiver().recv_timeout(DISCONNECT_CHECK_INTERVAL);
+        timeout = FLICKER_TIMEOUT;
     }
 }
 
@@ -133,9 +184,7 @@ fn write_changes(
     let mut writer = BufWriter::new(client);
     for change in changes {
         let reply = match change {
-            StateChange::Set(entry) if is_selected(&entry.key) => {
-                Reply::Entry(Entry::new(entry.node, entry.key, &entry.value))
-            }
+            StateChange::Set(entry) if is_selected(&entry.key) => Reply::Entry(Entry::new(entry)),
             StateChange::Removed { node, key } if is_selected(&key) => Reply::Removed { node, key },
             StateChange::Set(_) | StateChange::Removed { .. } => continue,
         };
@@ -146,6 +195,7 @@ fn write_changes(
         node: node.id().clone(),
         incomplete,
         grace: selection.follow && selection.grace_seconds.is_some(),
+        keep_missing: selection.follow && selection.keep_missing,
     };
     writer.write_all(json::line(&end).as_bytes())?;
     writer.flush()

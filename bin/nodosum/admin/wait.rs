@@ -51,7 +51,7 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
     let connected = node.peers().len();
     missing.extend(shortfall(wanted.connected, connected, "peers connected"));
 
-    let voter_state = if wanted.voting {
+    let voter_state = if wanted.voting || wanted.quorum {
         node.voter_state()
     } else {
         None
@@ -61,8 +61,9 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
     if is_unready {
         missing.push("not ready".to_owned());
     }
+    let needs_contact = wanted.in_contact || (wanted.voting && voter_state.is_some());
     if let Err(why) = status.contact
-        && (is_unready || wanted.in_contact || voter_state.is_some())
+        && (is_unready || needs_contact || (wanted.joined && !status.joined))
     {
         missing.extend(explain(node, why));
     }
@@ -70,6 +71,9 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
         && state != VoterState::Voting
     {
         missing.push(format!("not voting: {state}"));
+    }
+    if wanted.quorum && status.reaches_quorum == Some(false) {
+        missing.push("this voter reaches no quorum of the voters".to_owned());
     }
     missing
 }

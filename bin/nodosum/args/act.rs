@@ -22,7 +22,7 @@ pub(crate) enum Act {
     #[command(after_help = "\
 Example:
   nodosum watch --tag role=web -- ./write-hosts-file
-  nodosum watch --state services/ --grace 10s -- ./update-proxy
+  nodosum watch --state services/ --grace 10s --keep-missing -- ./update-proxy
 
 COMMAND runs at the start and after each change, with the whole present view as JSON on standard \
 input. Runs never overlap, and a failed run is repeated. Without COMMAND, the views are printed.")]
@@ -70,6 +70,9 @@ pub(crate) struct Watch {
     /// With --state, keep the entries of a member for this long after it has left or restarted
     #[arg(long, value_name = "DURATION", requires = "state", value_parser = timeout)]
     pub(crate) grace: Option<Duration>,
+    /// With --state, keep the entries of a member while the node cannot tell whether it is gone
+    #[arg(long, requires = "state")]
+    pub(crate) keep_missing: bool,
     /// Watch the holder of this lease
     #[arg(long, value_name = "NAME", conflicts_with_all = ["status", "name", "tags"])]
     pub(crate) lease: Option<String>,

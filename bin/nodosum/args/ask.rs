@@ -137,6 +137,14 @@ pub(crate) struct Conditions {
     /// The node has finished its first attempt to join; this is the default condition
     #[arg(long)]
     pub(crate) ready: bool,
+    /// The node has joined its cluster, whatever has become of the others since
+    #[arg(long)]
+    #[serde(default)]
+    pub(crate) joined: bool,
+    /// If the node is a voter, it votes, and reaches a quorum of the voters
+    #[arg(long)]
+    #[serde(default)]
+    pub(crate) quorum: bool,
     /// The node has joined its cluster, and most members answer it; stricter than --ready
     #[arg(long)]
     #[serde(default)]

@@ -90,6 +90,9 @@ pub(crate) struct Run {
     /// How long to keep dialling a vanished member
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity)]
     pub(crate) remember_for: Duration,
+    /// Without a majority, stop missing a member after this time [default: never]
+    #[arg(long, value_name = "DURATION", value_parser = validity)]
+    pub(crate) give_up_after: Option<Duration>,
     /// Shared worker threads; 0 = one per connection
     #[arg(long, value_name = "N", default_value = "0")]
     #[arg(value_parser = value_parser!(u16).range(0..=256))]

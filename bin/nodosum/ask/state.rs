@@ -174,6 +174,7 @@ impl<'a> Reader<'a> {
             exact,
             follow: args.watch,
             grace_seconds: None,
+            keep_missing: false,
         });
         Ok(Self {
             args,
@@ -190,7 +191,7 @@ impl<'a> Reader<'a> {
             {
                 return Err(Failure::output(io::ErrorKind::BrokenPipe.into()));
             }
-            if !self.replica.apply(self.client.reply()?) {
+            if !self.replica.apply(&self.client.reply()?) {
                 continue;
             }
 
@@ -213,7 +214,7 @@ pub(crate) struct Listing {
     node: NodeId,
     /// Why entries may be missing.
     incomplete: Option<String>,
-    entries: Vec<Entry>,
+    pub(crate) entries: Vec<Entry>,
 }
 
 impl Listing {
@@ -240,20 +241,32 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// Returns true if `reply` has completed a view.
-    pub(crate) fn apply(&mut self, reply: Reply) -> bool {
+    /// Returns true if `reply` has completed a view. Warns when the views become incomplete.
+    pub(crate) fn apply(&mut self, reply: &Reply) -> bool {
+        if let Reply::Consistent {
+            incomplete: Some(why),
+            ..
+        } = reply
+            && self.incomplete.is_none()
+        {
+            note(&format!("warning: entries may be missing: {}", clean(why)));
+        }
+        self.apply_quietly(reply)
+    }
+
+    pub(crate) fn apply_quietly(&mut self, reply: &Reply) -> bool {
         match reply {
             Reply::Entry(entry) => {
                 let place = (entry.key.clone(), entry.node.clone());
-                self.pending.insert(place, Some(entry));
+                self.pending.insert(place, Some(entry.clone()));
             }
             Reply::Removed { node, key } => {
-                self.pending.insert((key, node), None);
+                self.pending.insert((key.clone(), node.clone()), None);
             }
             Reply::Consistent {
                 node, incomplete, ..
             } => {
-                self.complete(node, incomplete);
+                self.complete(node.clone(), incomplete.clone());
                 return true;
             }
             _ => {}
@@ -264,11 +277,6 @@ impl Replica {
     fn complete(&mut self, node: NodeId, incomplete: Option<String>) {
         if !self.is_following {
             self.entries.clear();
-        }
-        if let Some(why) = &incomplete
-            && self.incomplete.is_none()
-        {
-            note(&format!("warning: entries may be missing: {}", clean(why)));
         }
         self.incomplete = incomplete;
         self.is_following = true;

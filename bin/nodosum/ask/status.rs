@@ -79,6 +79,9 @@ fn page(status: &Status) -> String {
         ("uptime", status.uptime_seconds.to_string()),
         ("ready", ready.to_owned()),
         ("in contact", contact(status)),
+    ];
+    lines.extend(missing(status));
+    lines.extend([
         ("shared state", shared_state(status)),
         ("members", in_words(status.members.by_name())),
         ("connections", in_words(status.connections.by_name())),
@@ -93,7 +96,7 @@ fn page(status: &Status) -> String {
         ("memory", or_unknown(status.rss_bytes.map(bytes))),
         ("roster", roster),
         ("certificate", certificate(status)),
-    ];
+    ]);
     lines.extend(renewal(status));
     lines.extend([
         ("refused", counts(&status.refused)),
@@ -112,6 +115,29 @@ fn contact(status: &Status) -> String {
         (None, Some(_)) => "yes".to_owned(),
         (None, None) => "unknown".to_owned(),
     }
+}
+
+/// Returns the line about the members that the node misses, if there are any.
+fn missing(status: &Status) -> Option<(&'static str, String)> {
+    if status.missing.is_empty() {
+        return None;
+    }
+
+    let mut phrases = Vec::new();
+    let mut endless = Vec::new();
+    for member in &status.missing {
+        match member.remaining_seconds {
+            Some(remaining) => phrases.push(format!("{} for another {remaining}", member.node)),
+            None => endless.push(member.node.as_str()),
+        }
+    }
+    if !endless.is_empty() {
+        phrases.push(format!(
+            "{} until more members answer, or force-leave",
+            endless.join(", ")
+        ));
+    }
+    Some(("missing", phrases.join(", ")))
 }
 
 fn shared_state(status: &Status) -> String {

@@ -39,6 +39,7 @@ fn attempt(admin: &Admin, conditions: &Conditions, deadline: Deadline) -> Result
     let Reply::Done {
         voting: has_checked,
         in_contact: has_checked_contact,
+        joined: has_checked_join,
     } = client.reply()?
     else {
         return Err(unexpected());
@@ -47,6 +48,13 @@ fn attempt(admin: &Admin, conditions: &Conditions, deadline: Deadline) -> Result
     if conditions.in_contact && !has_checked_contact {
         let failure = Failure::usage("the node is too old to know --in-contact");
         return Err(failure.hint("restart it to run the installed version, or wait for --members"));
+    }
+
+    if (conditions.joined || conditions.quorum) && !has_checked_join {
+        let failure = Failure::usage("the node is too old to know --joined and --quorum");
+        return Err(
+            failure.hint("restart it to run the installed version, or wait for --in-contact")
+        );
     }
 
     // A node of an earlier version ignores this condition. But it lists the voters with their problems.

@@ -127,6 +127,9 @@ pub(crate) fn configure(
         .issuing(own.configured().cloned(), credentials::policy(args))
         .profile(args.profile);
 
+    if let Some(duration) = args.give_up_after {
+        builder = builder.give_up_after(duration);
+    }
     if let Some(addr) = args.http {
         builder = builder.http(addr);
     }

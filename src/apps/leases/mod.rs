@@ -142,6 +142,15 @@ impl Leases {
         self.state.lock().core.own_state(clocks())
     }
 
+    /// Returns whether a quorum of the voters is alive and within reach, or `None` if this node is no voter.
+    pub(crate) fn reaches_quorum(&self) -> Option<bool> {
+        self.own_state()?;
+        let voters = self.state.lock().core.config().voters.clone();
+        let snapshot = &self.app.context().snapshot;
+        let reached = voters.iter().filter(|it| snapshot.reaches(it)).count();
+        Some(2 * reached > voters.len())
+    }
+
     /// See [`Node::wait_voting`](crate::Node::wait_voting).
     pub(crate) fn wait_voting(&self, timeout: Duration) -> Result<(), NotReady> {
         let deadline = deadline_after(now(), timeout);

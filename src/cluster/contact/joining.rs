@@ -4,22 +4,28 @@
 //! node waits until each address of each seed has answered or failed, and until it has synced with those that have
 //! answered. It waits less for an address at which a peer knows a member, because the usual rules find out whether
 //! that member is alive.
+//!
+//! The members that had died or left before this node's restart may be back, and unable to find each other without it.
+//! So it asks those *former members* once too.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     time::{Duration, Instant},
 };
 
 use crate::{
     cluster::{Cluster, sync_schedule::SyncCause},
-    names::NodeId,
+    names::{ConnectionId, NodeId},
     observe::rows::MemberStatus,
 };
 
 /// How long after its first sync a node waits for the seeds that a peer lists as living. A handshake between continents
 /// takes less, and an unreachable seed holds up the start no longer.
 pub(super) const LISTED_SEED_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How many former members a starting node asks. A roster can have thousands, and one that is in the cluster is enough.
+pub(super) const MAX_FORMER_ASKED: usize = 16;
 
 /// The wait for the seeds that a peer lists as living.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -34,7 +40,9 @@ enum ListedSeeds {
 pub(in crate::cluster) struct Joining {
     is_over: bool,
     listed_seeds: ListedSeeds,
-    /// The peers at the seeds' addresses whose members this node has not got yet.
+    /// The former members that have not answered, each with its dial.
+    asked: BTreeMap<NodeId, ConnectionId>,
+    /// The seeds and former members whose members this node has not got yet.
     awaited: BTreeSet<NodeId>,
     /// The peers whose members this node has got.
     synced: BTreeSet<NodeId>,
@@ -80,6 +88,35 @@ impl Joining {
 }
 
 impl Cluster {
+    /// Dials the members that were the last to go before this node's restart.
+    pub(in crate::cluster) fn ask_former_members(&mut self, now: Instant) {
+        let mut former = self.roster.latest_first(now);
+        // The missing members are awaited anyway.
+        former.retain(|node| !self.contact.losses.contains(node));
+        for node in former.into_iter().take(MAX_FORMER_ASKED) {
+            if let Some(dial) = self.mesh.dial_former(&node) {
+                self.contact.joining.asked.insert(node, dial);
+            }
+        }
+    }
+
+    /// Handles a new connection, whose peer may be a former member.
+    pub(in crate::cluster) fn await_if_asked(&mut self, now: Instant, peer: &NodeId) {
+        if self.contact.joining.asked.remove(peer).is_some() {
+            self.on_seed_reached(now, peer);
+        }
+    }
+
+    /// Returns true if a former member may still answer, or has answered and not sent its members yet.
+    pub(super) fn awaits_former_members(&self) -> bool {
+        let joining = &self.contact.joining;
+        let is_dialling = joining
+            .asked
+            .values()
+            .any(|dial| self.mesh.dial_target(*dial).is_some());
+        !joining.awaited.is_empty() || (is_dialling && joining.listed_seeds != ListedSeeds::GivenUp)
+    }
+
     /// Handles a seed whose address leads to `peer`.
     pub(in crate::cluster) fn on_seed_reached(&mut self, now: Instant, peer: &NodeId) {
         let joining = &mut self.contact.joining;
@@ -147,7 +184,7 @@ impl Cluster {
     }
 
     fn awaits_seeds(&self) -> bool {
-        if self.mesh.is_resolving_seeds() {
+        if self.mesh.is_resolving_seeds() || self.awaits_former_members() {
             return true;
         }
 

@@ -4,12 +4,13 @@
 //! one, the fault is not this node's, and it *accepts* the loss. The member then no longer counts, so a cluster can lose
 //! any number of members, a minority at a time. That takes one round trip.
 //!
-//! If too few answer, the losses stay. When the majority is back, the rest may be on its way too, so this node waits for
-//! [`RECOVERY`] before it accepts what is still missing. The same holds after a restart, for the members that it
-//! remembers as living, and for those whose entries a busy seed has omitted.
+//! Every other missing member has a deadline: those that died while too few answered, those that this node remembers
+//! from before its restart, and those of which a joiner has only heard. This node gives up on such a member when it has
+//! missed it for [`RECOVERY`] with a majority, or for `give_up_after` while anybody answered. A node that hears nobody
+//! learns nothing, so that time does not count. Nothing begins a wait anew.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
@@ -18,35 +19,80 @@ use crate::{
     cluster::Cluster,
     membership::SyncEntry,
     names::NodeId,
-    observe::{contact::SomeNodes, rows::MemberStatus},
+    observe::{
+        contact::{MissingMember, SomeNodes},
+        rows::MemberStatus,
+    },
 };
 
-/// How long this node waits for the next member to return. A member that hears of this node dials it within 4 s, and a
-/// handshake may take 5 s.
+/// How long a node with a majority waits for a member to return. A member that hears of this node dials it within 4 s,
+/// and a handshake may take 5 s.
 pub(super) const RECOVERY: Duration = Duration::from_secs(10);
 
+/// The wait is a second longer for each so many members, because hundreds that return together arrive by many syncs.
+const MEMBERS_PER_SECOND: usize = 50;
+
+/// Who answers this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Recovery {
-    /// This node has had its majority ever since the losses began.
+enum Company {
     #[default]
-    Unneeded,
-    /// The wait begins as soon as this node has a majority.
-    Due,
-    Until(Instant),
+    Nobody,
+    Minority,
+    Majority,
+}
+
+/// Two stopwatches, which run while a majority answers, and while anybody does.
+#[derive(Debug, Clone, Copy, Default)]
+struct Elapsed {
+    with_majority: Duration,
+    with_anybody: Duration,
+}
+
+/// Why this node misses a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// It is dead, and nothing suggests that this node is at fault. Only the answers to the pings are awaited.
+    Died,
+    /// It has vanished while this node may have been cut off.
+    CutOff,
+    /// It was alive before this node's restart.
+    Remembered,
+    /// A peer or an outdated roster takes it for living.
+    Hearsay,
+    /// This node lists it as left, while a peer lists another process of it as living.
+    Succeeded,
+}
+
+impl Cause {
+    /// Returns true if the member counts towards the majority.
+    fn counts(self) -> bool {
+        match self {
+            Self::Died | Self::CutOff | Self::Remembered => true,
+            Self::Hearsay | Self::Succeeded => false,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Loss {
+    cause: Cause,
+    since: Elapsed,
 }
 
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Losses {
-    /// The members that have vanished, and whose loss this node has not accepted.
-    missing: BTreeSet<NodeId>,
-    /// Those of them that do not count towards the majority, because this node knows them only from hearsay or from an
-    /// outdated roster.
-    uncounted: BTreeSet<NodeId>,
-    /// Those of them of which this node only remembers that they were alive before its restart.
-    remembered: BTreeSet<NodeId>,
-    /// Those of them that this node lists as left, while a peer lists another process of theirs as living.
-    succeeded: BTreeSet<NodeId>,
-    recovery: Recovery,
+    missing: BTreeMap<NodeId, Loss>,
+    /// The number of missing members that count towards the majority.
+    counted: usize,
+    /// The state of affairs at the last review.
+    reviewed_at: Option<Instant>,
+    company: Company,
+    is_confirmed: bool,
+    elapsed: Elapsed,
+    /// The earliest deadline that runs.
+    deadline: Option<Instant>,
+    /// False if no deadline can have changed. A review looks at all missing members.
+    needs_review: bool,
 }
 
 impl Losses {
@@ -55,62 +101,135 @@ impl Losses {
     /// If it was already suspect or missing, this node may have been cut off. Then its seeds may be on its own side, and
     /// it proves nothing that they do not know the member after a restart.
     pub(in crate::cluster) fn remember(&mut self, node: &NodeId, status: MemberStatus) {
-        self.missing.insert(node.clone());
         if status == MemberStatus::Alive {
-            self.remembered.insert(node.clone());
+            self.set_cause(node, Cause::Remembered);
+        } else {
+            self.set_cause(node, Cause::CutOff);
         }
-        self.recovery = Recovery::Due;
+    }
+
+    pub(in crate::cluster) fn contains(&self, node: &NodeId) -> bool {
+        self.missing.contains_key(node)
     }
 
     /// Returns true if `node` counts towards the majority although it has vanished.
     pub(in crate::cluster) fn counts(&self, node: &NodeId) -> bool {
-        self.missing.contains(node) && !self.uncounted.contains(node)
+        self.cause(node).is_some_and(Cause::counts)
     }
 
     pub(super) fn counted(&self) -> usize {
-        self.missing.len() - self.uncounted.len()
+        self.counted
     }
 
     pub(super) fn unaccounted(&self) -> Option<SomeNodes> {
-        SomeNodes::of(self.missing.iter())
+        SomeNodes::of(self.missing.keys())
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        match self.recovery {
-            Recovery::Until(deadline) => Some(deadline),
-            Recovery::Unneeded | Recovery::Due => None,
-        }
+        self.deadline
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {
-        if self.poll_timeout().is_some_and(|at| at <= now) {
-            self.recovery = Recovery::Unneeded;
+        if self.deadline.take_if(|at| *at <= now).is_some() {
+            self.needs_review = true;
         }
+    }
+
+    /// Keeps the time since the last review from counting, because this process was paused.
+    pub(super) fn skip_pause(&mut self) {
+        self.reviewed_at = None;
+    }
+
+    fn advance(&mut self, now: Instant) {
+        let before = self.reviewed_at.unwrap_or(now);
+        self.reviewed_at = Some(now.max(before));
+
+        let passed = now.saturating_duration_since(before);
+        if self.company != Company::Nobody {
+            self.elapsed.with_anybody += passed;
+        }
+        if self.company == Company::Majority {
+            self.elapsed.with_majority += passed;
+        }
+    }
+
+    fn cause(&self, node: &NodeId) -> Option<Cause> {
+        self.missing.get(node).map(|loss| loss.cause)
+    }
+
+    /// Adds a member, or changes why it is missing. Its deadline stays.
+    fn set_cause(&mut self, node: &NodeId, cause: Cause) {
+        let since = self.remove(node).map_or(self.elapsed, |loss| loss.since);
+        self.insert(node, Loss { cause, since });
+    }
+
+    fn insert(&mut self, node: &NodeId, loss: Loss) {
+        self.remove(node);
+        if loss.cause.counts() {
+            self.counted += 1;
+        }
+        self.missing.insert(node.clone(), loss);
+        self.needs_review = true;
+    }
+
+    fn remove(&mut self, node: &NodeId) -> Option<Loss> {
+        let loss = self.missing.remove(node)?;
+        if loss.cause.counts() {
+            self.counted -= 1;
+        }
+        Some(loss)
     }
 
     /// Adds a member that a peer takes for living, and of which this node knows no such thing.
     fn expect(&mut self, node: &NodeId) {
-        if self.missing.insert(node.clone()) {
-            self.uncounted.insert(node.clone());
+        match self.cause(node) {
+            None => self.set_cause(node, Cause::Hearsay),
+            Some(Cause::Died | Cause::Remembered) => self.set_cause(node, Cause::CutOff),
+            Some(Cause::CutOff | Cause::Hearsay | Cause::Succeeded) => {}
         }
-        self.remembered.remove(node);
-        self.recovery = Recovery::Due;
     }
 
-    /// Returns false if the member was not missing.
-    fn remove(&mut self, node: &NodeId) -> bool {
-        self.uncounted.remove(node);
-        self.remembered.remove(node);
-        self.succeeded.remove(node);
-        self.missing.remove(node)
+    fn add_death(&mut self, node: &NodeId) {
+        let mut death = Loss {
+            cause: Cause::Died,
+            since: self.elapsed,
+        };
+
+        // Suspicions from the time of a cut can end in deaths just after it. Those share the wait of the others.
+        if self.company == Company::Majority
+            && let Some(awaited) = self.missing.values().find(|it| it.cause != Cause::Died)
+        {
+            death.cause = Cause::CutOff;
+            death.since.with_majority = awaited.since.with_majority;
+        }
+        self.insert(node, death);
+    }
+
+    /// Gives a deadline to the deaths that no majority has confirmed.
+    fn doubt_deaths(&mut self) {
+        for loss in self.missing.values_mut() {
+            if loss.cause == Cause::Died {
+                loss.cause = Cause::CutOff;
+                loss.since = self.elapsed;
+            }
+        }
     }
 }
 
 impl Cluster {
+    /// Returns the members that may be alive although this node does not list them so, as of the last
+    /// [`standing`](Self::standing).
+    pub fn missing(&self) -> impl Iterator<Item = MissingMember> {
+        let losses = &self.contact.losses;
+        losses.missing.iter().map(|(node, loss)| MissingMember {
+            node: node.clone(),
+            deadline: self.deadline_of(node, loss),
+        })
+    }
+
     /// Handles a member that this node has declared dead.
     pub(in crate::cluster) fn on_loss(&mut self, now: Instant, node: &NodeId) {
-        self.contact.losses.remove(node);
-        self.contact.losses.missing.insert(node.clone());
+        self.contact.losses.add_death(node);
         self.check_all_paths(now);
     }
 
@@ -131,8 +250,7 @@ impl Cluster {
                 MemberStatus::Dead => losses.expect(&listed.node),
                 // If two processes overlap, the farewell of the old one can outrank the record of the new one.
                 MemberStatus::Left if known.record.record.boot != listed.boot => {
-                    losses.expect(&listed.node);
-                    losses.succeeded.insert(listed.node.clone());
+                    losses.set_cause(&listed.node, Cause::Succeeded);
                 }
                 _ => {}
             }
@@ -159,19 +277,14 @@ impl Cluster {
         let status = self.status(node);
         let losses = &mut self.contact.losses;
         let is_missed = match status {
-            Some(MemberStatus::Left) => losses.succeeded.contains(node),
+            Some(MemberStatus::Left) => losses.cause(node) == Some(Cause::Succeeded),
             Some(status) => status == MemberStatus::Dead,
             None => self.roster.is_dead(node),
         };
-        if is_missed || !losses.remove(node) {
-            return;
-        }
-
-        let is_back = status.is_some_and(MemberStatus::is_here);
-        if losses.missing.is_empty() {
-            losses.recovery = Recovery::Unneeded;
-        } else if is_back && losses.recovery != Recovery::Unneeded {
-            losses.recovery = Recovery::Due;
+        if !is_missed {
+            losses.remove(node);
+        } else if losses.cause(node) == Some(Cause::Remembered) {
+            losses.needs_review = true;
         }
     }
 
@@ -179,42 +292,110 @@ impl Cluster {
     /// on while this node was stopped, and may have shrunk to less than half.
     pub(super) fn discount_outdated_memory(&mut self) {
         let losses = &mut self.contact.losses;
-        if losses.remembered.is_empty() || !self.mesh.has_reached_all_seeds() {
+        if losses.missing.is_empty() || !self.mesh.has_reached_all_seeds() {
             return;
         }
-        for node in &losses.remembered {
-            if self.swim.member(node).is_none() {
-                losses.uncounted.insert(node.clone());
+        for (node, loss) in &mut losses.missing {
+            if loss.cause == Cause::Remembered && self.swim.member(node).is_none() {
+                loss.cause = Cause::Hearsay;
+                losses.counted -= 1;
             }
         }
     }
 
-    /// Accepts the losses if this node has made sure that it is not the one that is cut off.
+    /// Gives up on the members whose deadlines have passed.
     pub(super) fn review_losses(&mut self, now: Instant) {
-        if self.contact.losses.missing.is_empty() {
+        if self.was_paused(now) {
             return;
         }
-        let members = self.counted_members();
-        if !is_majority(self.reached(), members) || !self.contact.joining.is_over() {
-            self.contact.losses.recovery = Recovery::Due;
-            return;
-        }
+        self.contact.losses.advance(now);
+        self.contact.losses.handle_timeout(now);
 
-        let losses = &mut self.contact.losses;
-        if losses.recovery == Recovery::Due {
-            losses.recovery = Recovery::Until(now + RECOVERY);
-        }
-        let has_waited = losses.recovery == Recovery::Unneeded || self.are_all_ruled_out();
-        if has_waited && is_majority(self.confirmed(), members) {
-            self.contact.losses = Losses::default();
-            self.roster.handle_changed();
+        // Each member that stops counting can turn the rest into a majority.
+        self.review_company();
+        while std::mem::take(&mut self.contact.losses.needs_review) {
+            self.give_up_on_overdue();
+            self.review_company();
         }
     }
 
-    /// Returns true if all missing members are from before the restart, and a peer has said that they are dead.
-    fn are_all_ruled_out(&self) -> bool {
+    fn review_company(&mut self) {
+        let company = self.company_of(self.reached());
+        let is_confirmed = self.company_of(self.confirmed()) == company;
+
+        let losses = &mut self.contact.losses;
+        if company != losses.company || is_confirmed != losses.is_confirmed {
+            losses.company = company;
+            losses.is_confirmed = is_confirmed;
+            losses.needs_review = true;
+        }
+    }
+
+    fn company_of(&self, answering: usize) -> Company {
+        if !self.contact.joining.is_over() {
+            Company::Nobody
+        } else if is_majority(answering, self.counted_members()) {
+            Company::Majority
+        } else if answering > 1 {
+            Company::Minority
+        } else {
+            Company::Nobody
+        }
+    }
+
+    fn give_up_on_overdue(&mut self) {
+        if self.contact.losses.company != Company::Majority {
+            self.contact.losses.doubt_deaths();
+        }
+
+        let now = self.contact.losses.reviewed_at;
+        let (overdue, awaited): (Vec<_>, Vec<_>) = self
+            .missing()
+            .filter(|member| member.deadline.is_some())
+            .partition(|member| member.deadline <= now);
+
+        let losses = &mut self.contact.losses;
+        losses.deadline = awaited.iter().filter_map(|member| member.deadline).min();
+
+        // The pings in flight may yet show that this node is cut off.
+        if losses.is_confirmed {
+            for member in overdue {
+                losses.remove(&member.node);
+                self.roster.handle_changed();
+            }
+        }
+    }
+
+    /// Returns when this node gives up on a member if its company stays as it is, or `None` for never.
+    fn deadline_of(&self, node: &NodeId, loss: &Loss) -> Option<Instant> {
         let losses = &self.contact.losses;
-        let is_known = |node| self.swim.member(node).is_some();
-        losses.remembered.len() == losses.missing.len() && losses.missing.iter().all(is_known)
+        let with_anybody = losses.elapsed.with_anybody - loss.since.with_anybody;
+        let at_most = self
+            .mesh
+            .give_up_after()
+            .map(|limit| limit.saturating_sub(with_anybody));
+
+        let remaining = match losses.company {
+            Company::Nobody => return None,
+            Company::Minority => at_most?,
+            Company::Majority => {
+                let with_majority = losses.elapsed.with_majority - loss.since.with_majority;
+                let recovery = self
+                    .recovery_of(node, loss.cause)
+                    .saturating_sub(with_majority);
+                at_most.map_or(recovery, |at_most| at_most.min(recovery))
+            }
+        };
+        losses.reviewed_at?.checked_add(remaining)
+    }
+
+    fn recovery_of(&self, node: &NodeId, cause: Cause) -> Duration {
+        // A remembered member is in the table only if a peer has said that it is dead.
+        let is_ruled_out = cause == Cause::Remembered && self.swim.member(node).is_some();
+        if cause == Cause::Died || is_ruled_out {
+            return Duration::ZERO;
+        }
+        let members = self.swim.live_count() + self.contact.losses.missing.len();
+        RECOVERY + Duration::from_secs((members / MEMBERS_PER_SECOND) as u64)
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! - It has *joined*: each seed has answered or failed, and those that answered have sent their members (`joining`).
 //! - More than half of the members answer on their connections (`hearing`). Members that have vanished without leaving
-//!   still count towards the total, until this node has made sure that the fault is theirs (`losses`).
+//!   still count towards the total, until this node has given up on them (`losses`).
 //!
 //! A node that knows no other member, and has no seed but itself, is a cluster of one, and is in contact.
 //!
@@ -36,6 +36,9 @@ use crate::{
 pub struct Standing {
     /// Whether the node is in contact with its cluster.
     pub contact: Result<(), NoContact>,
+    /// True if the node has joined its cluster or founded one, and is still a member. Unlike contact, this does not
+    /// depend on what has happened to the others since.
+    pub has_joined: bool,
     /// True if the members that answer outnumber all others, also those that died long ago. Unlike contact, this never
     /// holds on both sides of a partition.
     pub has_majority: bool,
@@ -48,6 +51,7 @@ impl Standing {
     pub fn without_contact(why: NoContact) -> Self {
         Self {
             contact: Err(why),
+            has_joined: false,
             has_majority: false,
             unaccounted: None,
         }
@@ -70,6 +74,8 @@ pub(super) struct Contact {
     /// True if a peer has closed a connection in favour of another process with this node's name, and this node has not
     /// been in contact since.
     pub(super) is_superseded: bool,
+    /// True once this node has been in contact.
+    has_had_contact: bool,
 }
 
 impl Contact {
@@ -111,6 +117,7 @@ impl Cluster {
             }
             Some(why) => {
                 return Standing {
+                    has_joined: self.has_joined(),
                     unaccounted: self.contact.losses.unaccounted(),
                     ..Standing::without_contact(why)
                 };
@@ -119,12 +126,15 @@ impl Cluster {
         }
 
         let mut contact = Ok(());
-        if has_met && !self.contact.joining.is_over() {
+        if !self.contact.joining.is_over() && (has_met || self.awaits_former_members()) {
             contact = Err(NoContact::Joining);
+        } else {
+            self.contact.has_had_contact = true;
         }
         let all = self.swim.live_count() + self.contact.hearing.dead();
         Standing {
             contact,
+            has_joined: self.has_joined(),
             has_majority: is_majority(reached, all),
             unaccounted: self.contact.losses.unaccounted(),
         }
@@ -145,12 +155,21 @@ impl Cluster {
     }
 
     pub(super) fn handle_contact_timeout(&mut self, now: Instant) {
-        if self.standing_expires_at().is_some_and(|at| at <= now) {
+        if self.was_paused(now) {
+            self.contact.losses.skip_pause();
             self.distrust_all_answers(now);
         }
         self.expire_pings(now);
         self.contact.joining.handle_timeout(now);
         self.contact.losses.handle_timeout(now);
+    }
+
+    pub(super) fn has_joined(&self) -> bool {
+        self.contact.joining.is_over() || self.contact.has_had_contact
+    }
+
+    fn was_paused(&self, now: Instant) -> bool {
+        self.standing_expires_at().is_some_and(|at| at <= now)
     }
 
     /// Returns the number of members of which more than half must answer.

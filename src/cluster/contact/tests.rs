@@ -10,7 +10,7 @@ use crate::{
         announce::ANNOUNCE_AFTER,
         tests::{addr, first_of_two, name, record},
     },
-    membership::{Doubt, SyncEntry},
+    membership::{self, Doubt, SyncEntry},
     mesh,
     names::{BootId, ConnectionId},
     observe::rows::{MemberStatus, Side},
@@ -37,7 +37,17 @@ impl Transcript {
     }
 
     fn remembering(remembered: &[u8], status: MemberStatus, seeds: &[u8]) -> Self {
-        let (mut cluster, now) = first_of_two();
+        Self::configured(mesh::Config::default(), remembered, status, seeds)
+    }
+
+    fn configured(
+        mesh: mesh::Config,
+        remembered: &[u8],
+        status: MemberStatus,
+        seeds: &[u8],
+    ) -> Self {
+        let (_, now) = first_of_two();
+        let mut cluster = Cluster::new(membership::Config::lan(), mesh, record(1, 1, 1), 7, now);
         for &number in remembered {
             let saved = record(number, 1, number);
             let entry = roster::Entry {
@@ -267,8 +277,9 @@ fn a_node_that_was_cut_off_waits_for_the_rest_when_the_majority_is_back() {
     assert_eq!(standing.contact, Ok(()));
     assert_eq!(standing.unaccounted.unwrap().count, 2);
 
+    // The return of one does not prolong the wait for the other.
     node.connect(4, 2);
-    assert!(node.wait(RECOVERY - TICK).unaccounted.is_some());
+    assert!(node.standing().unaccounted.is_some());
     assert_eq!(node.wait(TICK * 2).incomplete(), None);
 }
 
@@ -395,8 +406,6 @@ fn members_that_a_busy_seed_has_omitted_are_awaited() {
     assert_eq!(standing.contact, Ok(()));
     assert_eq!(standing.unaccounted.map(|it| it.count), Some(2));
 
-    // Each arrival begins the wait anew.
-    node.wait(RECOVERY * 3 / 4);
     node.connect(3, 1);
     let standing = node.wait(RECOVERY * 3 / 4);
     assert_eq!(standing.unaccounted.map(|it| it.first), Some(name(4)));
@@ -408,5 +417,56 @@ fn members_that_a_busy_seed_has_omitted_are_awaited() {
 fn a_node_that_has_joined_awaits_no_omitted_members() {
     let (mut node, _) = Transcript::joined(2);
     node.cluster.handle_omitted(&[name(3)]);
+    assert_eq!(node.standing().incomplete(), None);
+}
+
+#[test]
+fn a_minority_gives_up_after_the_set_time_in_which_a_peer_has_answered() {
+    let give_up_after = RECOVERY * 3;
+    let config = mesh::Config {
+        give_up_after: Some(give_up_after),
+        ..mesh::Config::default()
+    };
+    let mut node = Transcript::configured(config, &[2, 3, 4, 5], MemberStatus::Suspect, &[]);
+    let alone = node.wait(give_up_after * 2);
+    assert_eq!(alone.contact, minority(1, 5));
+    assert!(!alone.has_joined && node.cluster.missing().all(|it| it.deadline.is_none()));
+
+    let link = node.connect(2, 1);
+    assert!(node.sync(link, &[]).has_joined);
+    let first = node.cluster.missing().next().unwrap();
+    assert_eq!(first.deadline, Some(node.now + give_up_after));
+
+    // A pause of this process neither counts nor begins the wait anew.
+    node.wait(give_up_after / 2);
+    node.now += give_up_after;
+    node.standing();
+    assert_eq!(node.wait(give_up_after / 2 - TICK).contact, minority(2, 5));
+
+    let standing = node.wait(TICK * 4);
+    assert!(standing.incomplete().is_none() && !standing.has_majority);
+}
+
+#[test]
+fn a_restarted_node_asks_the_members_that_had_left_before_it_calls_itself_alone() {
+    let mut node = Transcript::remembering(&[2, 3], MemberStatus::Left, &[]);
+    assert_eq!(node.standing().contact, Err(NoContact::Joining));
+
+    let link = node.connect(2, 2);
+    assert!(!node.sync(link, &[]).has_joined);
+    let standing = node.wait(joining::LISTED_SEED_TIMEOUT);
+    assert!(standing.has_joined && standing.incomplete().is_none());
+}
+
+#[test]
+fn members_that_have_left_for_good_cost_a_start_only_a_few_dials() {
+    let former: Vec<u8> = (2..100).collect();
+    let mut node = Transcript::remembering(&former, MemberStatus::Left, &[]);
+    assert_eq!(node.dials.len(), joining::MAX_FORMER_ASKED);
+
+    for (dial, _) in std::mem::take(&mut node.dials) {
+        node.cluster
+            .handle_down(node.now, dial, &CloseReason::Refused);
+    }
     assert_eq!(node.standing().incomplete(), None);
 }

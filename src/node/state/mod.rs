@@ -77,6 +77,8 @@ pub struct StateEntry {
     pub key: String,
     /// The value.
     pub value: Bytes,
+    /// True if this is only the last known value, in a watch that [keeps the missing](StateWatch::keep_missing).
+    pub is_kept: bool,
 }
 
 impl StateEntry {
@@ -85,6 +87,7 @@ impl StateEntry {
             node: node.clone(),
             key: key.to_owned(),
             value: value.clone(),
+            is_kept: false,
         }
     }
 

@@ -46,8 +46,8 @@ pub enum StateChange {
 /// [`update`](crate::State::update). A slow reader skips values in between, but cannot overflow a queue, and always
 /// ends at the present state. Until it reads, it keeps the old values under its prefix in memory.
 ///
-/// A node that is cut off sees the entries of all others vanish. So ask [`incomplete`](Self::incomplete) before you act
-/// on a removal.
+/// A node that is cut off sees the entries of all others vanish. So let the watch
+/// [keep the missing](Self::keep_missing), or ask [`incomplete`](Self::incomplete) before you act on a removal.
 ///
 /// As an iterator, the watch waits for each batch, and ends when the node stops.
 ///
@@ -131,8 +131,32 @@ impl StateWatch {
     /// A kept entry is replaced as soon as the next process sets its key. An entry that its owner removes still goes at
     /// once, and so do the entries of a member that is declared dead.
     pub fn with_grace(self, period: Duration) -> Self {
-        self.snapshot.state.set_grace(self.id, period);
+        self.snapshot
+            .state
+            .edit_keeper(self.id, |keeper| keeper.grace = period);
         self
+    }
+
+    /// Keeps the last entries of each member for as long as this node cannot tell what has become of it, for example
+    /// because this node is cut off. The changes of all other members still arrive, so you can act on every batch,
+    /// whatever [`incomplete`](Self::incomplete) says. Use it for service discovery.
+    ///
+    /// Deaths alone never empty such a watch: the last entries stay until there is another one, or their owners are
+    /// [forced out](crate::Node::force_leave). An entry is reported again whenever [`StateEntry::is_kept`] changes.
+    pub fn keep_missing(self) -> Self {
+        self.snapshot
+            .state
+            .edit_keeper(self.id, |keeper| keeper.keeps_missing = true);
+        self
+    }
+
+    /// Keeps an entry that a client of the admin socket has from an earlier process of this node.
+    #[doc(hidden)]
+    pub fn inherit(&self, node: NodeId, key: String, value: Bytes) {
+        self.snapshot
+            .state
+            .edit_keeper(self.id, |keeper| keeper.inherit(node, key, value));
+        self.snapshot.wake_reactor();
     }
 
     /// Returns why the entries that this watch has reported may not be all, or `None` if they are; see
@@ -237,14 +261,18 @@ fn differences(old: &Moment, new: &Moment, prefix: &str) -> Vec<StateChange> {
     let mut removed = Vec::new();
     let mut set = Vec::new();
     for (node, key) in keys_to_compare(old, new, prefix) {
+        let is_kept = is_marked(new, node, key);
         match (value_at(old, node, key), value_at(new, node, key)) {
             (Some(_), None) => {
                 let node = node.clone();
                 let key = key.to_owned();
                 removed.push(StateChange::Removed { node, key });
             }
-            (before, Some(after)) if !is_same(before, after) => {
-                set.push(StateChange::Set(StateEntry::new(node, key, after)));
+            (before, Some(after))
+                if !is_same(before, after) || is_kept != is_marked(old, node, key) =>
+            {
+                let entry = StateEntry::new(node, key, after);
+                set.push(StateChange::Set(StateEntry { is_kept, ..entry }));
             }
             _ => {}
         }
@@ -282,6 +310,15 @@ fn value_at<'a>(moment: &'a Moment, node: &NodeId, key: &str) -> Option<&'a Byte
     }
     let kept = moment.kept.get(&(node.clone(), key.to_owned()))?;
     Some(&kept.value)
+}
+
+/// Returns true if a value of this key would be reported as kept.
+fn is_marked(moment: &Moment, node: &NodeId, key: &str) -> bool {
+    moment.marks_kept
+        && moment
+            .view
+            .get(node)
+            .is_none_or(|map| map.get(key).is_none())
 }
 
 fn is_same(one: Option<&Bytes>, other: &Bytes) -> bool {

@@ -4,6 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
 
 mod completeness;
+mod missing;
 mod replication;
 mod testing;
 mod writing;

@@ -8,7 +8,11 @@ use nodosum::{
     testing::{Cluster, TIMEOUT, eventually},
 };
 
-use kit::nodes::{SMALLEST_LIMIT, id};
+use kit::{
+    nodes::{Lab, SMALLEST_LIMIT, id},
+    path::Path,
+    ports::free_addr,
+};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -113,6 +117,32 @@ fn a_grace_period_bridges_a_restart_but_not_a_removal_or_a_death() {
     assert_eq!(next_batch(&watch), ["+n3:web3=d"]);
     cluster.crash("n3");
     assert_eq!(next_batch(&watch), ["-n3:web3"]);
+}
+
+#[test]
+fn a_removal_just_before_a_leave_ends_an_entry_and_the_others_get_their_grace() {
+    let lab = Lab::new("last-write");
+    let addr = free_addr();
+    let path = Path::to(addr);
+    path.set_delay(Duration::from_millis(10));
+    let reader = lab
+        .builder("n1")
+        .bind(addr)
+        .advertise(path.addr)
+        .start()
+        .unwrap();
+    let watch = reader.state().watch("").with_grace(HOUR);
+
+    let writer = lab.builder("n2").seed(path.addr.to_string());
+    writer.state().set("mail", "up").unwrap();
+    writer.state().set("web", "up").unwrap();
+    let writer = writer.start().unwrap();
+    assert_eq!(next_batch(&watch), ["+n2:mail=up", "+n2:web=up"]);
+    writer.state().wait_replicated(TIMEOUT).unwrap();
+
+    writer.state().remove("web").unwrap();
+    writer.shutdown(TIMEOUT);
+    assert_eq!(next_batch(&watch), ["-n2:web"]);
 }
 
 #[test]

@@ -296,7 +296,7 @@ fn a_load_balancer_fails_no_request_while_nodes_restart_or_its_own_is_cut_off() 
     eventually("all others are dead", || {
         lb.json(&["status"])["members"]["dead"] == 2
     });
-    watch.await_note("running it again");
+    watch.await_note("entries may be missing");
     restart(&mut lb);
     assert!(lb.json(&["state", "list"])["incomplete"].is_string());
     web.signal(Signal::CONT);

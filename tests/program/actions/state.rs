@@ -242,6 +242,8 @@ fn a_node_that_has_reached_no_seed_does_not_call_a_key_missing() {
     let error = error_of(&n1.client(&["state", "get", "web"]), 1);
     assert!(error.contains("entries may be missing"), "{error}");
     assert!(n1.json(&["state", "list"])["incomplete"].is_string());
+    let error = error_of(&n1.client(&["wait", "--joined", "--timeout", "100ms"]), 4);
+    assert!(error.contains("seed"), "{error}");
 }
 
 #[test]
@@ -282,7 +284,45 @@ fn a_node_that_is_cut_off_says_so_in_status_waits_and_views() {
     );
     assert!(error.contains("only 1 of 2"), "{error}");
     assert!(error.contains("n2 may still be alive"), "{error}");
+    n1.text(&["wait", "--joined", "--quorum"]);
+    assert!(
+        n1.text(&["status"])
+            .contains("n2 until more members answer")
+    );
+    eventually("the loss is logged", || {
+        n1.log()
+            .iter()
+            .any(|line| line["msg"] == "out of contact with the cluster")
+    });
 
     n2.signal(Signal::CONT);
     members.await_json(|view| view["incomplete"].is_null() && view["members"][1].is_object());
+    eventually("the return is logged", || {
+        n1.log()
+            .iter()
+            .any(|line| line["msg"] == "in contact with the cluster again")
+    });
+}
+
+#[test]
+fn a_watch_keeps_a_missing_member_across_a_restart_of_its_node_and_still_follows_others() {
+    let site = Site::new(crate::PROGRAM, "state-keep-missing");
+    let mut lb = site.node("lb").flags(&["--state-dir", "lb-state"]);
+    lb.start();
+    let mut web = site.node("web").flags(&["--seed", &lb.quic]);
+    web.start();
+    web.text(&["state", "set", "web", "old"]);
+    let watch = Running::start(lb.command(&["watch", "--state", "web", "--keep-missing"]));
+    watch.await_json(|view| view["entries"][0]["value"] == "old");
+
+    web.kill();
+    watch.await_json(|view| view["entries"][0]["kept"] == true);
+    restart(&mut lb);
+    lb.text(&["state", "set", "web", "new"]);
+    let both = watch.await_json(|view| view["entries"][0]["value"] == "new");
+    assert!(both["entries"][0]["kept"].is_null(), "{both}");
+    assert_eq!(both["entries"][1]["kept"], true, "{both}");
+
+    lb.text(&["force-leave", "web"]);
+    watch.await_json(|view| view["entries"][1].is_null());
 }

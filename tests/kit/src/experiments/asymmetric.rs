@@ -185,7 +185,7 @@ fn run(context: &Context) -> Findings {
 }
 
 fn play(fault: &Fault, roles: &Roles, length: Duration) -> Outcome {
-    let mut arena = Arena::formed(Setup::full_mesh(roles.nodes, 1));
+    let mut arena = Arena::formed(Setup::with_defaults(roles.nodes, 1));
     arena.run_for(WARM_UP);
     arena.start_log();
 

@@ -53,7 +53,7 @@ fn run(context: &Context) -> Findings {
 }
 
 fn play(nodes: usize) -> Outcome {
-    let mut arena = Arena::new(Setup::full_mesh(nodes, 1));
+    let mut arena = Arena::new(Setup::with_defaults(nodes, 1));
     arena.start(0, None);
     arena.run_for(HEAD_START);
     for node in 1..nodes {

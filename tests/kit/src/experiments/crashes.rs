@@ -91,7 +91,7 @@ fn times(detections: &[Detection], time: fn(&Detection) -> Option<Duration>) -> 
 }
 
 fn play(case: &Case, seed: u64) -> Vec<Detection> {
-    let mut arena = Arena::formed(Setup::full_mesh(case.nodes, seed));
+    let mut arena = Arena::formed(Setup::with_defaults(case.nodes, seed));
     arena.run_for(WARM_UP);
 
     let mut detections = Vec::new();

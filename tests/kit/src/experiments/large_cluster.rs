@@ -33,12 +33,8 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 fn run(context: &Context) -> Findings {
     let nodes = context.size(5_000, 60);
-    let mut setup = Setup::full_mesh(nodes, 1);
-    setup.swim.max_connections = MAX_CONNECTIONS;
-    setup.mesh.max_connections = MAX_CONNECTIONS;
-
     let mut run = Run {
-        arena: Arena::new(setup),
+        arena: Arena::new(Setup::limited(nodes, 1, MAX_CONNECTIONS)),
         nodes,
         findings: Findings::default(),
     };

@@ -60,7 +60,7 @@ fn shared_run(context: &Context) -> &MassCrash {
 }
 
 fn play(nodes: usize, victim_count: usize) -> MassCrash {
-    let mut arena = Arena::formed(Setup::full_mesh(nodes, 1));
+    let mut arena = Arena::formed(Setup::with_defaults(nodes, 1));
     arena.run_for(WARM_UP);
     arena.start_meter();
     arena.run_for(IDLE_TIME);

@@ -8,6 +8,7 @@ mod bootstrap;
 mod context;
 mod crashes;
 mod findings;
+mod joins;
 mod large_cluster;
 mod leave;
 mod mass_crash;
@@ -48,4 +49,5 @@ pub const EXPERIMENTS: &[Experiment] = &[
     restart_storm::E13,
     leave::E14,
     large_cluster::E16,
+    joins::E17,
 ];

@@ -55,8 +55,8 @@ impl Planted {
 
     /// Returns the flag of `./run bench sim` for the simulation that must find the bug. `None` means membership.
     pub fn simulation(&self) -> Option<&'static str> {
-        // Completeness depends on the real membership.
-        if self.file.ends_with("completeness.rs") {
+        // Completeness and what a watch keeps depend on the real membership.
+        if self.file.ends_with("completeness.rs") || self.file.ends_with("keeper.rs") {
             return None;
         }
         self.file.iter().find_map(|part| match part.to_str()? {

@@ -12,10 +12,21 @@ pub enum Group {
     Acts,
     /// Everything else.
     Counts,
+    /// How often each rule was put to the test.
+    Applied,
+    /// How often each rule was not, because its conditions did not hold.
+    Excused,
 }
 
 impl Group {
-    pub const ALL: [Self; 4] = [Self::Transitions, Self::Faults, Self::Acts, Self::Counts];
+    pub const ALL: [Self; 6] = [
+        Self::Transitions,
+        Self::Faults,
+        Self::Acts,
+        Self::Counts,
+        Self::Applied,
+        Self::Excused,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -23,6 +34,8 @@ impl Group {
             Self::Faults => "faults",
             Self::Acts => "acts",
             Self::Counts => "counts",
+            Self::Applied => "rules_applied",
+            Self::Excused => "rules_excused",
         }
     }
 }
@@ -49,6 +62,14 @@ impl Tally {
 
     pub(crate) fn count(&mut self, name: &'static str) {
         self.add(Group::Counts, name, 1);
+    }
+
+    pub(crate) fn applied(&mut self, rule: &'static str) {
+        self.add(Group::Applied, rule, 1);
+    }
+
+    pub(crate) fn excused(&mut self, rule: &'static str) {
+        self.add(Group::Excused, rule, 1);
     }
 
     pub(super) fn merge(&mut self, other: &Self) {

@@ -1,6 +1,9 @@
 //! Builds a cluster that has run for a long time, without playing that time.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use nodosum::unversioned::{
     ConnectionId,
@@ -15,10 +18,19 @@ use super::{
     streams::alive,
 };
 
+/// The time in which the nodes of a large cluster dial their near members, and their first syncs die down.
+const SETTLING_TIME: Duration = Duration::from_secs(60);
+
 impl Arena {
-    /// All nodes know each other, and no update is left to spread. Whole nodes are connected to each other.
+    /// All nodes know each other, and no update is left to spread. Whole nodes have their connections.
     pub(crate) fn formed(setup: Setup) -> Self {
         let nodes = setup.nodes;
+        Self::formed_of(nodes, setup)
+    }
+
+    /// The same for the first `nodes`. The others do not run.
+    pub(crate) fn formed_of(nodes: usize, setup: Setup) -> Self {
+        let is_large = nodes > setup.mesh.max_connections;
         let mut arena = Self::new(setup);
         for node in 0..nodes {
             arena.boot(node);
@@ -27,13 +39,31 @@ impl Arena {
         let records: Vec<_> = arena.swims().map(|swim| Arc::clone(swim.me())).collect();
         match arena.setup.kind {
             Kind::Bare => arena.introduce_all(&records),
+            Kind::Whole if is_large => arena.start_acquainted(&records),
             Kind::Whole => arena.connect_all(&records),
         }
 
         for node in 0..nodes {
             arena.settle(node);
         }
+        if is_large {
+            arena.run_for(SETTLING_TIME);
+        }
         arena
+    }
+
+    /// Starts whole nodes that know each other, and have yet to connect.
+    fn start_acquainted(&mut self, records: &[Arc<VerifiedRecord>]) {
+        let now = self.clock.instant();
+        for (node, own) in records.iter().enumerate() {
+            self.nodes[node].certificates = Certificates::of(0..records.len());
+            let cluster = self.running_cluster(node);
+            cluster.start(now, Vec::new());
+
+            let entries = records.iter().cloned().map(alive).collect();
+            cluster.swim.handle_sync(now, &own.record.node, entries);
+            cluster.swim.forget_news();
+        }
     }
 
     fn introduce_all(&mut self, records: &[Arc<VerifiedRecord>]) {

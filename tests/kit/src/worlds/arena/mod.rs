@@ -78,6 +78,18 @@ impl Setup {
         }
     }
 
+    /// The same with the default `max_connections`.
+    pub(crate) fn with_defaults(nodes: usize, seed: u64) -> Self {
+        Self::limited(nodes, seed, mesh::Config::default().max_connections)
+    }
+
+    pub(crate) fn limited(nodes: usize, seed: u64, max_connections: usize) -> Self {
+        let mut setup = Self::full_mesh(nodes, seed);
+        setup.swim.max_connections = max_connections;
+        setup.mesh.max_connections = max_connections;
+        setup
+    }
+
     pub(crate) fn bare(nodes: usize, seed: u64) -> Self {
         Self {
             kind: Kind::Bare,

@@ -81,6 +81,14 @@ fn control_bytes(payload: &Payload) -> usize {
     {
         return signed.payload.len() + signed.signature.len() + RECORD_OVERHEAD_BYTES;
     }
+    if let Payload::Frames(frames) = payload
+        && let [Control::Join(join)] = frames.as_slice()
+    {
+        return join.record.payload.len()
+            + join.record.signature.len()
+            + CERTIFICATE_BYTES
+            + ENTRY_OVERHEAD_BYTES;
+    }
     SMALL_FRAME_BYTES
 }
 
@@ -185,6 +193,17 @@ impl Arena {
             Control::Record(signed) => {
                 if let Some(record) = self.registry.find(&signed).cloned() {
                     self.running_cluster(node).handle_record(now, id, record);
+                }
+            }
+            Control::Join(join) => {
+                if let Some(record) = self.registry.find(&join.record).cloned()
+                    && let Some(peer) = self.running_cluster(node).peer_of(id).cloned()
+                {
+                    for entry in self.learn_from_entries(node, vec![alive(record)]) {
+                        self.running_cluster(node)
+                            .swim
+                            .handle_heard(now, &peer, entry.record);
+                    }
                 }
             }
             frame => self.running_cluster(node).handle_frame(now, id, frame),

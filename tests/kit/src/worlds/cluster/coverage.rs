@@ -9,9 +9,18 @@ pub(super) const COVERAGE: Coverage = Coverage {
         (Group::Faults, FAULTS),
         (Group::Acts, ACTS),
         (Group::Counts, COUNTS),
+        (Group::Applied, RULES),
     ],
 };
 
+const RULES: &[&str] = &[
+    "change_arrives_despite_doubt",
+    "dead_are_dropped",
+    "doubt_ends_in_a_minority",
+    "first_view_has_map",
+    "missing_are_kept",
+    "partition_heals",
+];
 const TRANSITIONS: &[&str] = &[
     "up",
     "suspect",
@@ -100,6 +109,7 @@ const COUNTS: &[&str] = &[
     "events_stale",
     "forced_leaves_asked",
     "idle_timeouts",
+    "joins_relayed",
     "large_losses",
     "leaves_over",
     "leaves_unconfirmed",

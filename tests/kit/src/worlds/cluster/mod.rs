@@ -8,8 +8,8 @@
 //!   what the reactor does for a real one.
 //! - `datagrams`, `connections` and `records` carry and verify what the nodes send.
 //! - `acts` plays the steps of the script, with `lifecycle`, `freeze`, `overlap`, `conditions` and `hostile`.
-//! - `applications` and `sharing` use the nodes, for user events and for shared state.
-//! - `check` has the safety rules, which hold after every step. `ending` has what must be true after the faults.
+//! - `applications`, `sharing` and `watcher` use the nodes, for user events and for shared state.
+//! - `check` has the rules that hold while the faults last. `ending` has what must be true after the faults.
 
 mod acts;
 mod applications;
@@ -31,6 +31,7 @@ mod script;
 mod sharing;
 mod simulation;
 mod trace;
+mod watcher;
 
 use std::ops::RangeInclusive;
 

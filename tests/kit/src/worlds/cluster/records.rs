@@ -5,9 +5,13 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use nodosum::unversioned::{
-    membership::Message,
-    record::{SignedRecord, VerifiedRecord},
+use nodosum::{
+    unversioned::{
+        ConnectionId,
+        membership::Message,
+        record::{SignedRecord, VerifiedRecord},
+    },
+    wire::control::Join,
 };
 
 use super::simulation::Simulation;
@@ -103,6 +107,27 @@ impl Simulation {
             verified.extend(self.verify_record(node, signed));
         }
         verified
+    }
+
+    pub(super) fn receive_join(&mut self, node: usize, connection: ConnectionId, join: &Join) {
+        let now = self.local_now(node);
+        let Some(process) = self.process_mut(node) else {
+            return;
+        };
+        let Some(peer) = process.cluster.peer_of(connection).cloned() else {
+            return;
+        };
+
+        let mut records = process
+            .certificates
+            .learn(owner_of_certificate(&join.certificate));
+        records.extend(self.verify_record(node, &join.record));
+        self.tally.count("joins_relayed");
+
+        let cluster = self.cluster_mut(node).expect("it ran just now");
+        for record in records {
+            cluster.swim.handle_heard(now, &peer, record);
+        }
     }
 
     /// Returns a record if it is signed, and the node has the certificate of its owner. Without that, the record waits.

@@ -1,6 +1,8 @@
-//! Runs the real shared state on the simulated nodes, above their real membership. `check::completeness` has the rules.
+//! Runs the real shared state on the simulated nodes, above their real membership. `check::completeness` and
+//! `check::progress` have the rules.
 //!
 //! A few nodes of each cluster write: most of them before their start, and then now and then until the faults end.
+//! Every node has a watcher.
 
 use std::{sync::Arc, time::Instant};
 
@@ -11,7 +13,10 @@ use nodosum::{
     wire::{control::Control, state::StateFrame},
 };
 
-use super::{check::Expectations, connections::Payload, node::index_of, simulation::Simulation};
+use super::{
+    check::Expectations, connections::Payload, node::index_of, simulation::Simulation,
+    watcher::Watcher,
+};
 use crate::sim::network::chance;
 
 /// The number of nodes that write. Each map costs every node of the cluster a fetch.
@@ -27,8 +32,10 @@ const EMPTY_START_PERCENT: u64 = 20;
 pub(super) struct Sharing {
     pub(super) core: Replicator,
     pub(super) own: Map,
+    pub(super) watcher: Watcher,
     /// What the process last said about its view.
     pub(super) incomplete: Option<Incomplete>,
+    pub(super) has_joined: bool,
     pub(super) expected: Expectations,
 }
 
@@ -37,7 +44,9 @@ impl Sharing {
         Self {
             core: Replicator::new(now, me, usize::MAX / 2, seed),
             own: Map::default(),
+            watcher: Watcher::new(),
             incomplete: Some(Incomplete::NoContact(nodosum::NoContact::Joining)),
+            has_joined: false,
             expected: Expectations::default(),
         }
     }
@@ -79,12 +88,17 @@ impl Sharing {
 
         self.core.set_large(cluster.swim.is_large());
         self.core.handle_timeout(now, &Table(cluster));
-        self.incomplete = self.core.incomplete(cluster.standing(now).incomplete());
+        let standing = cluster.standing(now);
+        self.has_joined = standing.has_joined;
+        self.incomplete = self.core.incomplete(standing.incomplete());
         while let Some((node, _)) = self.core.poll_changed() {
+            self.watcher.show(&node, self.core.replica(&node));
             if let (Some(member), Some(replica)) = (index_of(&node), self.core.replica(&node)) {
                 self.expected.note_held(member, replica.boot);
             }
         }
+        self.watcher
+            .review(now, |node| cluster.fate(node, self.core.awaits_map(node)));
     }
 }
 
@@ -119,7 +133,7 @@ impl Members for Table<'_> {
 
 impl Simulation {
     /// The writers are the first seed, and nodes spread over the rest.
-    fn is_writer(&self, node: usize) -> bool {
+    pub(super) fn is_writer(&self, node: usize) -> bool {
         let step = self.script.nodes.div_ceil(WRITERS);
         node.is_multiple_of(step) && !self.script.is_old(node)
     }
@@ -150,7 +164,13 @@ impl Simulation {
         }
 
         let own = &mut process.state.own;
-        let edit = own.prepare([("written at".to_owned(), Some(value))].into());
+        // Every other write withdraws the service.
+        let service = own.get("service").is_none().then(Bytes::new);
+        let changes = [
+            ("written at".to_owned(), Some(value)),
+            ("service".to_owned(), service),
+        ];
+        let edit = own.prepare(changes.into());
         own.commit(edit.expect("a small entry"));
 
         let boot = process.boot;

@@ -56,6 +56,7 @@ impl Config {
             },
             mesh: mesh::Config {
                 max_connections,
+                give_up_after: script.give_up_after(),
                 ..mesh::Config::default()
             },
         }

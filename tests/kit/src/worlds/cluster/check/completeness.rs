@@ -9,7 +9,7 @@
 //!    forgets a member that announces no state.
 //! 3. A node that declares a member dead while it is cut off from everybody has no complete view.
 //! 4. After the faults, every view becomes complete, and has the last version of each map. A node that has lost half of
-//!    its members at once needs an operator for that, who forces them out.
+//!    its members at once needs an operator for that, who forces them out, unless it has `give_up_after` and a peer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,6 +55,8 @@ struct Expected {
 #[derive(Default)]
 pub(crate) struct Expectations {
     from_the_start: Vec<Expected>,
+    /// All members that had a map at the start, until the tally has them.
+    uncounted: Vec<usize>,
     /// The seeds with which this process has shaken hands.
     answered: BTreeSet<usize>,
     /// The process of each member whose map the view has held.
@@ -89,10 +91,12 @@ impl Simulation {
         }
 
         let mut expected = Vec::new();
+        let mut owners = Vec::new();
         for member in (0..self.script.nodes).filter(|it| *it != self.identity(node)) {
             let Some(owner) = self.process(member).filter(|it| it.state.own.version() > 0) else {
                 continue;
             };
+            owners.push(member);
             if self.is_taken_for_gone(member) {
                 continue;
             }
@@ -108,6 +112,7 @@ impl Simulation {
 
         if let Some(process) = &mut self.nodes[node].process {
             process.state.expected.from_the_start = expected;
+            process.state.expected.uncounted = owners;
         }
     }
 
@@ -254,7 +259,24 @@ impl Simulation {
         {
             return Err(format!("calls its view complete, although {why}"));
         }
+        self.count_first_view(node);
         Ok(())
+    }
+
+    /// Counts, at the first complete view of a process, the maps that rule 1 has demanded of it, and the others.
+    fn count_first_view(&mut self, node: usize) {
+        let state = &mut self.observed_mut(node).state;
+        if state.incomplete.is_some() {
+            return;
+        }
+        for owner in std::mem::take(&mut state.expected.uncounted) {
+            let demanded = &self.observed(node).state.expected.from_the_start;
+            if demanded.iter().any(|it| it.member == owner) {
+                self.tally.applied("first_view_has_map");
+            } else {
+                self.tally.excused("first_view_has_map");
+            }
+        }
     }
 
     fn flaw_of(&self, process: &Process) -> Option<String> {
@@ -293,8 +315,10 @@ impl Simulation {
     /// Checks rule 4, after the nodes have agreed on the members.
     pub(crate) fn await_complete_views(&mut self) {
         if self.script.has_insider() {
+            self.tally.excused("views_become_complete");
             return;
         }
+        self.tally.applied("views_become_complete");
 
         let deadline = self.now() + COMPLETE_WITHIN;
         let mut waiting = self.core();
@@ -323,6 +347,9 @@ impl Simulation {
     /// Plays the operator of a node that cannot tell whether half of its cluster is gone.
     fn force_out_if_outnumbered(&mut self, node: usize) {
         let core = self.core();
+        if self.script.give_up_after().is_some() && core.len() > 1 {
+            return;
+        }
         let now = self.local_now(node);
         let Some(process) = &mut self.nodes[node].process else {
             return;

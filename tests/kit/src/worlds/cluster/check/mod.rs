@@ -26,13 +26,14 @@
 //! 10. If a node's host is short of CPU time, the node dials few peers at the same time, and pings rarely.
 //! 11. All of this is also true while attackers send whatever they can.
 //!
-//! `mesh` and `completeness` have further rules of their own.
+//! `mesh`, `completeness` and `progress` have further rules of their own.
 
 mod completeness;
 mod load;
 mod members;
 mod mesh;
 mod peers;
+mod progress;
 mod suspicions;
 mod truth;
 mod user_events;
@@ -49,6 +50,7 @@ use nodosum::unversioned::{
 };
 pub(super) use peers::OwedSync;
 use peers::Peers;
+use progress::Progress;
 pub(super) use truth::Truth;
 use user_events::UserEvents;
 pub(super) use user_events::{EventId, MAX_EVENTS_WAITING};
@@ -73,6 +75,7 @@ pub(crate) struct Observer {
     pub(crate) load: Load,
     pub(crate) user_events: UserEvents,
     pub(crate) mesh: MeshHistory,
+    progress: Progress,
     next_periodic_check: Duration,
 }
 
@@ -85,6 +88,7 @@ impl Observer {
             load: Load::new(now),
             user_events: UserEvents::default(),
             mesh: MeshHistory::default(),
+            progress: Progress::default(),
             next_periodic_check: now + CHECK_INTERVAL,
         }
     }
@@ -105,6 +109,9 @@ impl Simulation {
         }
 
         self.adapt_expectations(node, event);
+        if let Event::Member(membership::Event::Up { node: member }) = event {
+            self.observed_mut(node).observer.progress.note_back(member);
+        }
     }
 
     fn check_start(&mut self, node: usize) -> Verdict {
@@ -164,7 +171,9 @@ impl Simulation {
             self.check_queues(node)?;
             self.check_suspicions(node)?;
             self.check_mesh(node)?;
+            self.check_progress(node)?;
         }
+        self.check_kept(node)?;
         self.check_view(node)
     }
 

@@ -65,6 +65,16 @@ impl Simulation {
         self.schedule_delivery(end);
     }
 
+    /// Returns whether a message from `node` to `peer` has been lost so often that it takes another second or more.
+    pub(crate) fn is_backing_off(&self, node: usize, peer: usize) -> bool {
+        let soon = self.now() + Duration::from_secs(1);
+        self.process(node)
+            .iter()
+            .flat_map(|process| &process.open_ends)
+            .filter(|end| self.is_up(**end) && self.connections[end.other()].node == peer)
+            .any(|end| self.connections[*end].flushed_at() > soon)
+    }
+
     /// Draws whether the thread of a connection is stuck. That is ten times rarer than a full queue of datagrams.
     fn is_worker_stuck(&mut self, node: usize) -> bool {
         self.conditions
@@ -159,6 +169,7 @@ impl Simulation {
                     cluster.handle_record(now, id, record);
                 }
             }
+            Control::Join(join) => self.receive_join(node, id, &join),
             Control::State(frame) => process
                 .state
                 .handle_frame(now, &process.cluster, id, *frame),

@@ -10,8 +10,6 @@ use nodosum::{CloseReason, unversioned::membership::Doubt};
 use super::{End, EndId, IDLE_TIMEOUT, Phase, Role};
 use crate::worlds::cluster::{event::Event, simulation::Simulation};
 
-const MIN_PING_INTERVAL: Duration = Duration::from_secs(1);
-
 /// After so many unanswered pings, a node suspects that the peer is dead.
 const MAX_PINGS_MISSED: u32 = 3;
 
@@ -56,7 +54,9 @@ impl Simulation {
 
         if let Some(cluster) = self.cluster(node) {
             let longest = IDLE_TIMEOUT / 3;
-            let interval = cluster.mesh.ping_interval(MIN_PING_INTERVAL, longest);
+            let interval = cluster
+                .mesh
+                .ping_interval(self.config.swim.probe_interval, longest);
             self.check_ping_interval(node, interval, longest);
             self.clock
                 .schedule_after(interval, Event::PingTick { node, life });

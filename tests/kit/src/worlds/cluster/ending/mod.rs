@@ -5,12 +5,14 @@
 //! 3. Some nodes send `events`, and all others must receive them.
 //! 4. One node asks for `links` to all others. A cluster that is too large for a full mesh also loses some members and
 //!    gets them back. Each time, it must soon be in one piece again.
+//! 5. Some clusters are then split by a `partition`, which must heal in the promised time.
 //!
-//! The last two steps need a cluster without permanent faults.
+//! The last three steps need a cluster without permanent faults.
 
 mod agreement;
 mod events;
 mod links;
+mod partition;
 mod rest;
 
 use std::time::Duration;
@@ -42,6 +44,9 @@ impl Simulation {
             if !self.has_failed() {
                 self.exercise_links(&core);
             }
+        }
+        if !self.has_failed() {
+            self.split_and_heal();
         }
         Some(recovery)
     }

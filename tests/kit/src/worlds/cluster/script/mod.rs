@@ -85,6 +85,11 @@ impl Script {
         }
     }
 
+    /// Returns after how long a node without a majority gives up on a member. In two fifths of all scripts, it does.
+    pub(super) fn give_up_after(&self) -> Option<Duration> {
+        (self.seed % 5 < 2).then_some(Duration::from_secs(25))
+    }
+
     /// Returns whether a node is like one of protocol version 1. In its syncs, it sends and gets whole member lists. A
     /// ninth of all scripts has such nodes.
     pub(super) fn is_old(&self, node: usize) -> bool {

@@ -1,0 +1,66 @@
+//! Splits a healthy cluster in two, and checks that it heals as soon as docs/RELIABILITY.md promises.
+
+use std::time::Duration;
+
+use super::POLL;
+use crate::{
+    sim::network::{Hosts, below},
+    worlds::cluster::{
+        event::Event,
+        script::{Act, Kind, LinkFault, Profile},
+        simulation::Simulation,
+    },
+};
+
+const HEALS_WITHIN: Duration = Duration::from_secs(52);
+
+/// After this long, the pauses between the dials of dead members are at their maximum.
+const MAX_PARTITION: Duration = Duration::from_secs(90);
+
+/// One run in so many has a partition, which takes as long to play as the rest of the run.
+const ONE_IN: u64 = 4;
+
+impl Simulation {
+    pub(super) fn split_and_heal(&mut self) {
+        let mut core = self.core();
+        if core.len() < 2 || self.rng.below(ONE_IN) != 0 {
+            return;
+        }
+        if self.script.profile == Profile::Wan
+            || self.has_permanent_faults()
+            || self.check_agreement().is_err()
+        {
+            self.tally.excused("partition_heals");
+            return;
+        }
+        self.tally.applied("partition_heals");
+
+        self.rng.shuffle(&mut core);
+        let (left, right) = core.split_at(1 + self.rng.index(core.len() - 1));
+        let until = self.now() + POLL + below(&mut self.rng, MAX_PARTITION);
+        self.block(left, right, until);
+        self.block(right, left, until);
+        self.run_until(until);
+
+        self.run_while(POLL, HEALS_WITHIN, |it| it.check_agreement().is_err());
+        if let Err(why) = self.check_agreement() {
+            self.fail(format!("{HEALS_WITHIN:?} after a partition: {why}"));
+        }
+    }
+
+    /// Adds an act to the script, from which the other rules learn who is disturbed.
+    fn block(&mut self, from: &[usize], to: &[usize], until: Duration) {
+        let act = self.script.acts.len();
+        self.script.acts.push(Act {
+            at: self.now(),
+            until: Some(until),
+            kind: Kind::Link {
+                from: Hosts::of(from.iter().copied()),
+                to: Hosts::of(to.iter().copied()),
+                fault: LinkFault::Block,
+            },
+        });
+        self.begin_act(act);
+        self.clock.schedule_at(until, Event::EndAct(act));
+    }
+}
