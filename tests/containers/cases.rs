@@ -112,10 +112,13 @@ fn paused(image: &Image, length: Length) -> Outcome<String> {
         must(before["boot"] == after["boot"], || {
             format!("{before} became {after}")
         })?;
-        let connections = cluster.json("n1", &["conns"])?;
-        let rows = connections["connections"].as_array().map_or(0, Vec::len);
-        must(rows == 2, || {
-            format!("not one connection a peer: {connections}")
+        // A dial from the time of the pause may still be in flight.
+        retry(TIMEOUT, || {
+            let connections = cluster.json("n1", &["conns"])?;
+            let rows = connections["connections"].as_array().map_or(0, Vec::len);
+            must(rows == 2, || {
+                format!("not one connection a peer: {connections}")
+            })
         })?;
     }
     Ok(told.join("; "))
