@@ -14,6 +14,7 @@
 )]
 
 mod measure;
+mod traffic;
 mod watcher;
 mod with_nodosum;
 mod with_serf;
@@ -67,11 +68,14 @@ fn main() -> ExitCode {
 
 fn compare(nodes: usize) -> Outcome<()> {
     let version = with_serf::version()?;
-    eprintln!("{nodes} nodes beside Serf {version}; this takes two minutes");
+    eprintln!("{nodes} nodes beside Serf {version}; this takes three minutes");
 
     let ours = with_nodosum::measure(nodes)?;
     let theirs = with_serf::measure(nodes)?;
     print!("{}", table(&ours, &theirs).text());
+    if let Some(table) = traffic_table(&ours, &theirs) {
+        print!("\n{}", table.text());
+    }
 
     if ours.event > theirs.event.mul_f64(MAX_EVENT_RATIO) {
         return Err(format!("an event took more than {MAX_EVENT_RATIO} of Serf's time").into());
@@ -95,6 +99,40 @@ fn table(ours: &Times, theirs: &Times) -> Table {
         ]);
     }
     table
+}
+
+fn traffic_table(ours: &Times, theirs: &Times) -> Option<Table> {
+    let mut table = Table::new(["sent by each node", "nodosum", "Serf", "ratio"]);
+    for (what, ours, theirs) in [
+        (
+            "packets a second at rest",
+            ours.rest?.packets,
+            theirs.rest?.packets,
+        ),
+        (
+            "bytes a second at rest",
+            ours.rest?.bytes,
+            theirs.rest?.bytes,
+        ),
+        (
+            "packets for the start",
+            ours.start?.packets,
+            theirs.start?.packets,
+        ),
+        (
+            "bytes for the start",
+            ours.start?.bytes,
+            theirs.start?.bytes,
+        ),
+    ] {
+        table.add_row([
+            what.to_owned(),
+            format!("{ours:.1}"),
+            format!("{theirs:.1}"),
+            format!("{:.1}", ours / theirs),
+        ]);
+    }
+    Some(table)
 }
 
 /// Runs a command to its end, and returns its output.

@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use crate::{
     Outcome,
     measure::{Change, Cluster, Times},
+    traffic::Traffic,
     watcher::{TIMEOUT, Watcher},
 };
 
@@ -20,6 +21,7 @@ struct Nodes<'site> {
 }
 
 pub(crate) fn measure(count: usize) -> Outcome<Times> {
+    let before_start = Traffic::so_far();
     let site = Site::new(PROGRAM, "bench");
     let mut nodes: Vec<Node<'_>> = Vec::new();
     for number in 0..count {
@@ -37,7 +39,7 @@ pub(crate) fn measure(count: usize) -> Outcome<Times> {
         node.wait(count, 1, TIMEOUT);
         watcher.spawn(node.command(&["events", "--follow", "-o", "jsonl"]))?;
     }
-    Times::of(&Nodes { watcher, nodes }, count)
+    Times::of(&Nodes { watcher, nodes }, count, before_start)
 }
 
 impl Cluster for Nodes<'_> {

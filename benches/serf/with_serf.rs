@@ -12,6 +12,7 @@ use crate::{
     Outcome,
     measure::{Change, Cluster, Times},
     run,
+    traffic::Traffic,
     watcher::Watcher,
 };
 
@@ -31,6 +32,7 @@ pub(crate) fn version() -> Outcome<String> {
 }
 
 pub(crate) fn measure(count: usize) -> Outcome<Times> {
+    let before_start = Traffic::so_far();
     let key = run(serf("keygen"))?;
     let mut agents = Agents {
         watcher: Watcher::new(),
@@ -44,7 +46,7 @@ pub(crate) fn measure(count: usize) -> Outcome<Times> {
     agents
         .watcher
         .await_lines(0..count, "EventMemberJoin", count)?;
-    Times::of(&agents, count)
+    Times::of(&agents, count, before_start)
 }
 
 impl Agents {
