@@ -144,6 +144,7 @@ impl Run {
             "http_names" => "n1.example.org",
             "voters" => "n1",
             "lease_time" => "10s",
+            "give_up_after" => "10m",
             _ => return None,
         })
     }
