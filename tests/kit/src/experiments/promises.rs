@@ -1,7 +1,6 @@
 //! The limits that docs/MEMBERSHIP.md promises for the figures of the experiments.
 //!
-//! Each limit holds from a certain cluster size on, until one for larger clusters replaces it.
-//! Smaller clusters and the tiny runs of `--quick` are not checked.
+//! Each limit holds from a certain cluster size on. Smaller clusters and the tiny runs of `--quick` are not checked.
 
 use self::Limit::{AtLeast, AtMost, Published};
 use super::Row;
@@ -44,8 +43,6 @@ const PROMISES: &[Promise] = &[
     promise("E1", "false_positives_at_healthy_stressed_4", 100, AtMost(0.0)),
     promise("E1", "false_positives_at_healthy_stressed_8", 100, AtMost(0.0)),
     promise("E2", "known_everywhere_p99", 100, AtMost(3.0)),
-    // Beyond `max_connections`, only eight peers can notice a crash on their connections.
-    promise("E2", "known_everywhere_p99", 257, AtMost(5.0)),
     promise("E3", "equal_views_after", 2_000, AtMost(45.0)),
     promise("E5", "ingress_flip_flop_healthy_removed", 200, AtMost(0.0)),
     promise("E5", "egress_80_healthy_removed", 200, AtMost(0.0)),
@@ -89,16 +86,16 @@ impl Limit {
 /// Returns a sentence for each promise that the rows break.
 pub fn missed(experiment: &str, rows: &[Row]) -> Vec<String> {
     let mut sentences = Vec::new();
-    for row in rows {
-        let promise = PROMISES
-            .iter()
-            .filter(|promise| promise.covers(experiment, row))
-            .max_by_key(|promise| promise.min_nodes);
-        if let Some(bound) = promise.and_then(|promise| promise.limit.missed_by(row)) {
-            sentences.push(format!(
-                "{} at {} members: nodosum has {:.3}, the limit is {bound:.3} {}",
-                row.metric, row.nodes, row.value, row.unit
-            ));
+    for promise in PROMISES {
+        for row in rows {
+            if promise.covers(experiment, row)
+                && let Some(bound) = promise.limit.missed_by(row)
+            {
+                sentences.push(format!(
+                    "{} at {} members: nodosum has {:.3}, the limit is {bound:.3} {}",
+                    row.metric, row.nodes, row.value, row.unit
+                ));
+            }
         }
     }
     sentences
