@@ -58,11 +58,23 @@ fn ends_told(peer: &str) -> Vec<Line> {
 /// Waits until the connection to `peer` ends. Then checks that this is reported once and that
 /// the process is idle.
 fn assert_one_end(events: &Events, peer: &str, reason: &str) {
+    assert_end_cuts_off(events, peer, reason, 0);
+}
+
+/// Does the same for an end that leaves so many `nodes` without a majority. Each of them warns once.
+fn assert_end_cuts_off(events: &Events, peer: &str, reason: &str, nodes: usize) {
     await_end(events, peer, reason);
     assert_quiet(events);
     assert_told_once(peer, reason);
+
+    eventually("each has warned", || logs::alarms().len() >= nodes);
     let alarms = logs::alarms();
-    assert!(alarms.is_empty(), "{alarms:#?}");
+    let texts: Vec<&str> = alarms.iter().map(|line| line.text.as_str()).collect();
+    assert_eq!(
+        texts,
+        vec!["out of contact with the cluster"; nodes],
+        "{alarms:#?}"
+    );
 }
 
 fn assert_told_once(peer: &str, reason: &str) {
@@ -186,7 +198,7 @@ fn a_killed_peer_is_refused_by_its_host_and_dialled_with_backoff() {
             let refused = "port refused by the peer's host";
             let is_told = victim == 0 || transport::Offload::default().connected_accept;
             if is_told {
-                assert_one_end(&events, name, refused);
+                assert_end_cuts_off(&events, name, refused, 1);
             } else {
                 // The remaining node accepted the connection. Without `connected_accept`, all accepted
                 // connections share one socket. The system does not report a closed port on such a
@@ -249,8 +261,8 @@ fn a_peer_that_vanishes_is_given_up_at_the_idle_time_out() {
         for path in &paths {
             path.set_cut(true);
         }
-        assert_one_end(&events[0], "n2", "nothing heard for the idle timeout");
-        assert_one_end(&events[1], "n1", "nothing heard for the idle timeout");
+        assert_end_cuts_off(&events[0], "n2", "nothing heard for the idle timeout", 2);
+        assert_end_cuts_off(&events[1], "n1", "nothing heard for the idle timeout", 2);
         for path in &paths {
             path.set_cut(false);
         }

@@ -420,10 +420,9 @@ fn quic(number: u8) -> String {
     format!("{}:{PORT}", address(number))
 }
 
-/// Checks that each log is short and contains no warning or error. `departures` returns how often
+/// Checks that each log is short. `departures` returns how often
 /// the log of one node may report the loss of another.
 fn calm(nodes: &[Node<'_>], departures: impl Fn(&str, &str) -> usize) {
-    nothing_alarming(nodes);
     for node in nodes {
         let lines = node.log().len();
         // A start needs three lines in the log. Each peer that comes needs two more, and each peer
@@ -435,6 +434,22 @@ fn calm(nodes: &[Node<'_>], departures: impl Fn(&str, &str) -> usize) {
             assert!(told <= expected, "{}: {told} of {}", node.name, peer.name);
         }
     }
+}
+
+/// Checks that the first node has logged the loss of contact and its return, and that there is no other warning.
+fn only_the_first_has_lost_contact(nodes: &[Node<'_>]) {
+    nothing_alarming(&nodes[1..]);
+    eventually("the return is logged", || {
+        nodes[0]
+            .log()
+            .iter()
+            .any(|line| line["msg"] == "in contact with the cluster again")
+    });
+
+    let mut alarms = nodes[0].log();
+    alarms.retain(|line| line["level"] == "WARN" || line["level"] == "ERROR");
+    assert_eq!(alarms.len(), 1, "{alarms:#?}");
+    assert_eq!(alarms[0]["msg"], "out of contact with the cluster");
 }
 
 fn one_if_cut(node: &str, peer: &str) -> usize {
@@ -477,6 +492,7 @@ fn ten_seconds() {
     meshed(&nodes, REJOIN);
     one_connection_per_pair(&nodes);
     everybody_answers(&nodes);
+    only_the_first_has_lost_contact(&nodes);
     calm(&nodes, one_if_cut);
 }
 
@@ -506,6 +522,7 @@ fn a_minute() {
     eprintln!("healed after {:?}", healed.elapsed());
     one_connection_per_pair(&nodes);
     everybody_answers(&nodes);
+    only_the_first_has_lost_contact(&nodes);
     calm(&nodes, one_if_cut);
 }
 
@@ -744,6 +761,7 @@ fn a_killed_node_comes_back_with_the_same_and_with_another_address() {
         let addr = row["addr"].as_str().unwrap();
         assert!(addr.starts_with("10.77.0.33:"), "{row}");
     }
+    nothing_alarming(&nodes);
     calm(&nodes, |_, peer| if peer == "n3" { 3 } else { 0 });
 }
 
