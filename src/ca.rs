@@ -161,8 +161,25 @@ impl CertificateAuthority {
     /// - The certificate is not valid now.
     /// - The certificate is not limited to one cluster.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, CaError> {
+        let (not_before, _) = validity(BACKDATED)?;
+        Self::load(certificate_pem, key_pem, Some(not_before + BACKDATED))
+    }
+
+    /// Loads the CA of an issuer, whatever its dates are. The node decides what an expired one means for it.
+    #[doc(hidden)]
+    pub fn issuer_from_pem(certificate_pem: &str, key_pem: &str) -> Result<trust::Issuer, CaError> {
+        Self::load(certificate_pem, key_pem, None)?
+            .to_issuer()
+            .map_err(CaError::NotAnAuthority)
+    }
+
+    fn load(
+        certificate_pem: &str,
+        key_pem: &str,
+        now: Option<SystemTime>,
+    ) -> Result<Self, CaError> {
         let (certificates, key) =
-            certificates_and_key(certificate_pem.as_bytes(), key_pem.as_bytes())
+            certificates_and_key(certificate_pem.as_bytes(), key_pem.as_bytes(), &[])
                 .map_err(|error| malformed(error.what, error.why))?;
         let certificate = &certificates[0];
         if !belongs_to(&key, certificate) {
@@ -183,7 +200,7 @@ impl CertificateAuthority {
             issuer: Arc::new(Issuer::from_ca_cert_der(&der.into(), key).map_err(crypto)?),
         };
 
-        authority.self_test(certificate)?;
+        authority.self_test(certificate, now)?;
         Ok(authority)
     }
 
@@ -317,17 +334,17 @@ impl CertificateAuthority {
 
     /// Tests the CA with two new certificates. The one for a name inside the cluster must be valid. The one for
     /// a name outside the cluster must be invalid.
-    fn self_test(&self, certificate: &X509) -> Result<(), CaError> {
+    fn self_test(&self, certificate: &X509, now: Option<SystemTime>) -> Result<(), CaError> {
         const MINUTE: Duration = Duration::from_secs(60);
         let cluster = &self.cluster;
 
         let inside = self.sign(&self.params("probe", cluster.as_str(), MINUTE)?)?;
-        verify(&inside, certificate).map_err(CaError::NotAnAuthority)?;
+        verify_at(&inside, certificate, now).map_err(CaError::NotAnAuthority)?;
 
         // If the CA is limited to its own cluster, a certificate for `not_{cluster}` is invalid.
         // No real cluster has this name, because cluster names contain no underscore.
         let outside = self.sign(&self.params("probe", &format!("not_{cluster}"), MINUTE)?)?;
-        if verify(&outside, certificate).is_ok() {
+        if verify_at(&outside, certificate, now).is_ok() {
             let why = format!("its certificate is not limited to {cluster}.{NAME_SUFFIX}");
             return Err(CaError::NotAnAuthority(why));
         }
@@ -395,12 +412,11 @@ fn cluster_of(certificate: &X509) -> Result<ClusterName, CaError> {
 }
 
 /// Verifies a new certificate in the same way as a node that trusts only `root`.
-fn verify(leaf: &Issued, root: &X509) -> Result<(), String> {
+fn verify_at(leaf: &Issued, root: &X509, now: Option<SystemTime>) -> Result<(), String> {
     let leaf =
         X509::from_pem(leaf.certificate_pem.as_bytes()).map_err(|error| error.to_string())?;
-    let (not_before, _) = validity_of(&leaf)?;
     let root = std::slice::from_ref(root);
-    verify_chain(root, &leaf, &[], Some(not_before + BACKDATED))
+    verify_chain(root, &leaf, &[], now).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -408,6 +424,11 @@ mod tests {
     use super::*;
 
     const DAY: Duration = Duration::from_secs(86_400);
+
+    fn verify(leaf: &Issued, root: &X509) -> Result<(), String> {
+        let (not_before, _) = validity(DAY).unwrap();
+        verify_at(leaf, root, Some(not_before + BACKDATED))
+    }
 
     fn cluster(name: &str) -> ClusterName {
         ClusterName::new(name).unwrap()

@@ -4,7 +4,7 @@
 use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
 
 use crate::{
-    names::{KeyId, NodeId},
+    names::{CaId, KeyId, NodeId},
     observe::certificates::IssuerRefusal,
 };
 
@@ -133,6 +133,9 @@ pub enum IdentityError {
         /// The cluster of the node.
         expected: String,
     },
+    /// The deny-list names a CA that the node trusts, or that is above its own certificate.
+    #[error("the deny-list names the CA {0}, which this node trusts or depends on")]
+    DeniedCa(CaId),
 }
 
 /// The reason why a text is no [`Secret`](crate::Secret) or [`JoinToken`](crate::JoinToken). It never repeats the text.
@@ -655,6 +658,10 @@ pub enum CommandError {
     /// The node is shut down.
     #[error("node is shut down")]
     Stopped,
+    /// The deny-list names a CA that the node trusts, or that is above its own certificate. First give the node an
+    /// identity without that CA.
+    #[error("the deny-list names the CA {0}, which this node trusts or depends on")]
+    DeniedCa(CaId),
 }
 
 /// The reason why replacing a node's certificate failed. The node keeps its old certificate, unless the error is a

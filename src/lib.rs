@@ -191,7 +191,7 @@ pub mod certificates {
     };
 }
 
-/// The status, connections and counters of a node, for monitoring.
+/// The status, problems, connections and counters of a node, for monitoring.
 pub mod stats {
     pub use crate::{
         observe::{
@@ -199,6 +199,7 @@ pub mod stats {
                 AppStats, ConnectionStats, DropReason, Durations, GossipStats, InboxStats, OTHERS,
                 PeerStats, QueueStats, RequestOutcome, Stats,
             },
+            problem::{Problem, ProblemKind, Severity},
             rows::{
                 ClosedConnection, ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts,
                 EventCounts, MemberCounts, RefusedCounts, SeedInfo, Side, Status, TransportCounts,
@@ -266,6 +267,7 @@ pub mod program {
         sys::{
             address::{connected, is_here},
             clock::uptime,
+            environment::blank_variables,
             group,
             peer::{Peer, peer_of},
             process::cpu_time,
@@ -276,8 +278,9 @@ pub mod program {
         },
         transport::{MAX_WORKERS, Offload},
         trust::{
-            Bundle, Issuer, Policy, fingerprint, identity::read_file, ids_of, pem, read_renewed,
-            redact, split_name,
+            Bundle, Issuer, Policy, fingerprint,
+            identity::{IdentityFiles, read_file},
+            ids_of, pem, read_renewed, redact, split_name,
         },
         wire::{framing::is_app_name, trust::Question},
     };

@@ -11,68 +11,6 @@ tests:
         exp_samples: [{labels: '{alertname="NodosumNodeDown", instance="n1"}', value: 1}]
   - interval: 1m
     input_series:
-      - {series: 'nodosum_ready{job="nodosum",instance="n1"}', values: '0x60'}
-      - {series: 'nodosum_ready{job="nodosum",instance="n2"}', values: '1x60'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumNodeNotReady", alertstate="firing"})'
-        eval_time: 10m
-        exp_samples: [{labels: '{alertname="NodosumNodeNotReady", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
-      - {series: 'nodosum_in_contact{job="nodosum",instance="n1"}', values: '0x60'}
-      - {series: 'nodosum_ready{job="nodosum",instance="n1"}', values: '1x60'}
-      - {series: 'nodosum_alone{job="nodosum",instance="n1"}', values: '0x60'}
-      - {series: 'nodosum_in_contact{job="nodosum",instance="n2"}', values: '0x60'}
-      - {series: 'nodosum_ready{job="nodosum",instance="n2"}', values: '1x60'}
-      - {series: 'nodosum_alone{job="nodosum",instance="n2"}', values: '1x60'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumNodeOutOfContact", alertstate="firing"})'
-        eval_time: 10m
-        exp_samples: [{labels: '{alertname="NodosumNodeOutOfContact", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
-      - {series: 'nodosum_state_complete{job="nodosum",instance="n1"}', values: '0x60'}
-      - {series: 'nodosum_in_contact{job="nodosum",instance="n1"}', values: '1x60'}
-      - {series: 'nodosum_state_complete{job="nodosum",instance="n2"}', values: '0x60'}
-      - {series: 'nodosum_in_contact{job="nodosum",instance="n2"}', values: '0x60'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumStateIncomplete", alertstate="firing"})'
-        eval_time: 10m
-        exp_samples: [{labels: '{alertname="NodosumStateIncomplete", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
-      - {series: 'nodosum_alone{job="nodosum",instance="n1"}', values: '1x60'}
-      - {series: 'nodosum_alone{job="nodosum",instance="n2"}', values: '0x60'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumNodeAlone", alertstate="firing"})'
-        eval_time: 10m
-        exp_samples: [{labels: '{alertname="NodosumNodeAlone", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
-      - {series: 'nodosum_quic_peer_up{job="nodosum",instance="n1",peer="n3"}', values: '0x60'}
-      - {series: 'nodosum_quic_peer_up{job="nodosum",instance="n2",peer="n3"}', values: '1x60'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumPeerDown", alertstate="firing"})'
-        eval_time: 10m
-        exp_samples: [{labels: '{alertname="NodosumPeerDown", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
-      - {series: 'nodosum_members{job="nodosum",instance="n1",state="dead"}', values: '1x60'}
-      - {series: 'nodosum_members{job="nodosum",instance="n2",state="dead"}', values: '0x60'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumMembersDead", alertstate="firing"})'
-        eval_time: 30m
-        exp_samples: [{labels: '{alertname="NodosumMembersDead", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
-      - {series: 'nodosum_gossip_health_score{job="nodosum",instance="n1"}', values: '3x60'}
-      - {series: 'nodosum_gossip_health_score{job="nodosum",instance="n2"}', values: '1x60'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumNodeUnwell", alertstate="firing"})'
-        eval_time: 10m
-        exp_samples: [{labels: '{alertname="NodosumNodeUnwell", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
       - {series: 'nodosum_gossip_refutations_total{job="nodosum",instance="n1"}', values: '0+1x60'}
       - {series: 'nodosum_gossip_refutations_total{job="nodosum",instance="n2"}', values: '1x60'}
     promql_expr_test:
@@ -99,24 +37,6 @@ tests:
         exp_samples: [{labels: '{alertname="NodosumPacketLoss", instance="n1"}', value: 1}]
   - interval: 1m
     input_series:
-      - {series: 'nodosum_queue_bytes{job="nodosum",instance="n1",queue="a/messages"}', values: '9x60'}
-      - {series: 'nodosum_queue_capacity_bytes{job="nodosum",instance="n1",queue="a/messages"}', values: '10x60'}
-      - {series: 'nodosum_queue_bytes{job="nodosum",instance="n2",queue="a/messages"}', values: '5x60'}
-      - {series: 'nodosum_queue_capacity_bytes{job="nodosum",instance="n2",queue="a/messages"}', values: '10x60'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumInboxFull", alertstate="firing"})'
-        eval_time: 10m
-        exp_samples: [{labels: '{alertname="NodosumInboxFull", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
-      - {series: 'nodosum_overloaded{job="nodosum",instance="n1",app="a"}', values: '1x60'}
-      - {series: 'nodosum_overloaded{job="nodosum",instance="n2",app="a"}', values: '0x8 1 1 0x50'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumOverloaded", alertstate="firing"})'
-        eval_time: 10m
-        exp_samples: [{labels: '{alertname="NodosumOverloaded", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
       - {series: 'nodosum_messages_dropped_total{job="nodosum",instance="n1",app="a",reason="inbox_full"}', values: '0+1x60'}
       - {series: 'nodosum_messages_dropped_total{job="nodosum",instance="n2",app="a",reason="inbox_full"}', values: '1x60'}
     promql_expr_test:
@@ -133,42 +53,6 @@ tests:
       - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumRequestsFail", alertstate="firing"})'
         eval_time: 30m
         exp_samples: [{labels: '{alertname="NodosumRequestsFail", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
-      - {series: 'nodosum_certificate_expiry_timestamp_seconds{job="nodosum",instance="n1"}', values: '86400x1440'}
-      - {series: 'nodosum_certificate_renewal_timestamp_seconds{job="nodosum",instance="n1"}', values: '57600x1440'}
-      - {series: 'nodosum_certificate_expiry_timestamp_seconds{job="nodosum",instance="n2"}', values: '172800x1440'}
-      - {series: 'nodosum_certificate_renewal_timestamp_seconds{job="nodosum",instance="n2"}', values: '115200x1440'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumCertificateEnds", alertstate="firing"})'
-        eval_time: 18h
-        exp_samples: [{labels: '{alertname="NodosumCertificateEnds", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
-      - {series: 'nodosum_ca_expiry_timestamp_seconds{job="nodosum",instance="n1"}', values: '86400x1440'}
-      - {series: 'nodosum_ca_renewal_timestamp_seconds{job="nodosum",instance="n1"}', values: '57600x1440'}
-      - {series: 'nodosum_ca_expiry_timestamp_seconds{job="nodosum",instance="n2"}', values: '172800x1440'}
-      - {series: 'nodosum_ca_renewal_timestamp_seconds{job="nodosum",instance="n2"}', values: '115200x1440'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumCaExpires", alertstate="firing"})'
-        eval_time: 18h
-        exp_samples: [{labels: '{alertname="NodosumCaExpires", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
-      - {series: 'nodosum_certificate_unsaved{job="nodosum",instance="n1"}', values: '1x60'}
-      - {series: 'nodosum_certificate_unsaved{job="nodosum",instance="n2"}', values: '0x25 1 1 0x30'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumCertificateUnsaved", alertstate="firing"})'
-        eval_time: 27m
-        exp_samples: [{labels: '{alertname="NodosumCertificateUnsaved", instance="n1"}', value: 1}]
-  - interval: 1m
-    input_series:
-      - {series: 'nodosum_certificate_renewal_failing{job="nodosum",instance="n1"}', values: '1x60'}
-      - {series: 'nodosum_certificate_renewal_failing{job="nodosum",instance="n2"}', values: '0x25 1 1 0x30'}
-    promql_expr_test:
-      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumRenewalFails", alertstate="firing"})'
-        eval_time: 27m
-        exp_samples: [{labels: '{alertname="NodosumRenewalFails", instance="n1"}', value: 1}]
   - interval: 1m
     input_series:
       - {series: 'nodosum_certificate_requests_total{job="nodosum",instance="n1",outcome="denied"}', values: '0+1x60'}
@@ -202,3 +86,19 @@ tests:
       - expr: 'ALERTS{alertname="NodosumNobodyWatched"}'
         eval_time: 10m
         exp_samples: []
+  - interval: 1m
+    input_series:
+      - {series: 'nodosum_problems{job="nodosum",instance="n1",kind="no_quorum",severity="critical"}', values: '1x60'}
+      - {series: 'nodosum_problems{job="nodosum",instance="n2",kind="no_quorum",severity="critical"}', values: '0x37 1 1 0x20'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance, severity) (ALERTS{alertname=~".*Problem", alertstate="firing"})'
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="NodosumProblem", instance="n1", severity="critical"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'nodosum_problems{job="nodosum",instance="n1",kind="member_dead",severity="warning"}', values: '1x60'}
+      - {series: 'nodosum_problems{job="nodosum",instance="n2",kind="member_dead",severity="warning"}', values: '0x30 1x30'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance, severity) (ALERTS{alertname=~".*Problem", alertstate="firing"})'
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="NodosumLastingProblem", instance="n1", severity="warning"}', value: 1}]

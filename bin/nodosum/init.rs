@@ -24,6 +24,7 @@ use signal_hook::{
 };
 
 use crate::{
+    act::SECRET_PREFIXES,
     print::{Exit, Failure, cannot},
     sys,
 };
@@ -54,11 +55,15 @@ fn supervise() -> io::Result<Exit> {
     let (read, write) = UnixStream::pair()?;
     let mut signals = Signals::with_pipe(read, write, WithRawSiginfo, caught)?;
 
+    // The environment may have a secret, which no job may read in `/proc`. Like the node, this goes on after an error.
+    let _ = sys::forbid_core_dumps();
     let command = spawn()?;
     // `pkill nodosum` must not signal both processes.
     sys::name_this_process(c"nd-init");
-    // The environment may have a secret. The node protects its copy in the same way, and also goes on without that.
-    let _ = sys::forbid_core_dumps();
+    // Jobs write to the container's log through `/proc/1/fd/1`.
+    if nodosum::program::blank_variables(&SECRET_PREFIXES) {
+        sys::allow_inspection();
+    }
 
     loop {
         forward(&mut signals, command);

@@ -19,8 +19,10 @@ mod act;
 mod admin;
 mod args;
 mod ask;
+mod duplicate_signal;
 mod init;
 mod local;
+mod pipes;
 mod print;
 mod serve;
 mod sys;
@@ -34,7 +36,7 @@ use crate::{
     args::{Cli, Command, LogFormat},
     ask::{
         cluster, conns, debug, doctor, events, keys, leases, lock, members, messages, node, query,
-        status, top, wait,
+        reload, status, top, wait,
     },
     local::{bench, config, credentials, demo, manual, tls},
     print::{Exit, Failure, Paint},
@@ -155,6 +157,7 @@ fn execute(cli: Cli) -> Result<Exit, Failure> {
         Command::Join(args) => cluster::join(&args),
         Command::Leave { timeout, admin } => cluster::leave(&admin, timeout),
         Command::ForceLeave { node, admin } => cluster::force_leave(&admin, node),
+        Command::Reload { admin } => reload::run(&admin),
         Command::Keys(args) => keys::run(&args),
         Command::Log(args) => node::log(&args),
         Command::Top(args) => top::run(&args),

@@ -4,6 +4,7 @@ use std::{
     ffi::CStr,
     io,
     os::{fd::OwnedFd, unix::net::SocketAddr},
+    path::PathBuf,
 };
 
 use rustix::{
@@ -59,7 +60,8 @@ mod linux {
 
     use rustix::{
         net::SocketFlags,
-        process::{DumpableBehavior, set_dumpable_behavior},
+        process::{DumpableBehavior, Gid, Uid, set_dumpable_behavior},
+        thread::{set_thread_gid, set_thread_groups, set_thread_uid},
     };
 
     use super::*;
@@ -85,6 +87,30 @@ mod linux {
     /// `RLIMIT_CORE` is not enough, because the kernel ignores that limit if it pipes core dumps to a program.
     pub(crate) fn forbid_core_dumps() -> io::Result<()> {
         Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+    }
+
+    /// Undoes [`forbid_core_dumps`], which also closes this process's directory in `/proc` to others.
+    pub(crate) fn allow_inspection() {
+        let _ = set_dumpable_behavior(DumpableBehavior::Dumpable);
+    }
+
+    /// Returns those of `files` that another user may not read. A thread becomes that user, so the kernel decides.
+    pub(crate) fn unreadable_for(
+        uid: u32,
+        gid: u32,
+        mut files: Vec<PathBuf>,
+    ) -> io::Result<Vec<PathBuf>> {
+        let (sender, result) = crossbeam_channel::bounded(1);
+        nodosum::program::spawn_for_app("nd-access", move || {
+            let changed = set_thread_groups(&[])
+                .and_then(|()| set_thread_gid(Gid::from_raw(gid)))
+                .and_then(|()| set_thread_uid(Uid::from_raw(uid)));
+            files.retain(|path| {
+                fs::File::open(path).is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied)
+            });
+            let _ = sender.send(changed.map(|()| files));
+        })?;
+        Ok(result.recv().map_err(io::Error::other)??)
     }
 
     /// Sets the name that `ps` shows. The process works under any name, so an error is ignored.
@@ -144,6 +170,16 @@ mod other {
             maximum: Some(0),
         };
         Ok(setrlimit(Resource::Core, nothing)?)
+    }
+
+    pub(crate) fn allow_inspection() {}
+
+    pub(crate) fn unreadable_for(
+        _uid: u32,
+        _gid: u32,
+        _files: Vec<PathBuf>,
+    ) -> io::Result<Vec<PathBuf>> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     pub(crate) fn name_this_process(_name: &CStr) {}

@@ -21,51 +21,23 @@ groups:
           summary: "Prometheus scrapes no node"
           description: "No target has a job with nodosum in its name: look at the scrape configuration."
 
-      - alert: NodosumNodeNotReady
-        expr: nodosum_ready == 0
-        for: 2m
-        labels:
-          severity: warning
+      # The node itself decides what is wrong with it, and sets the label severity.
+      - alert: NodosumProblem
+        expr: max_over_time(nodosum_problems{kind!~"certificate_expiring|ca_expiring|member_dead|seed_unreachable|no_issuer"}[1m]) > 0
+        for: 3m
         annotations:
-          summary: "{{ $labels.instance }} is not ready"
-          description: "It is still joining, is leaving, or another process has its name. /readyz?verbose of the node says which."
+          summary: "{{ $labels.instance }} has a problem: {{ $labels.kind }}"
+          description: "`nodosum doctor` on that host, and the first lines of its /debug/quic, have the details and the remedy."
 
-      - alert: NodosumNodeAlone
-        expr: nodosum_alone == 1
-        for: 2m
-        labels:
-          severity: warning
+      # These are normal for a while: tools renew a certificate when it is due, and hosts reboot.
+      - alert: NodosumLastingProblem
+        expr: nodosum_problems{kind=~"certificate_expiring|ca_expiring|member_dead|seed_unreachable|no_issuer"} > 0
+        for: 30m
         annotations:
-          summary: "{{ $labels.instance }} has seeds but no connected peer"
-          description: "It is a cluster of its own, and ready as such. `nodosum status` has a reason for each seed."
+          summary: "{{ $labels.instance }} has a problem: {{ $labels.kind }}"
+          description: "`nodosum doctor` on that host, and the first lines of its /debug/quic, have the details and the remedy."
 
-      - alert: NodosumNodeOutOfContact
-        expr: nodosum_in_contact == 0 and nodosum_ready == 1 and nodosum_alone == 0
-        for: 2m
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }} is not in contact with its cluster"
-          description: "It reaches at most half of the members, so its watchers keep their last view. `nodosum doctor` says what to do."
-
-      - alert: NodosumStateIncomplete
-        expr: nodosum_state_complete == 0 and nodosum_in_contact == 1
-        for: 2m
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }} lacks shared state"
-          description: "Its watchers keep their last view. `nodosum status` names the member whose state is missing."
-
-      - alert: NodosumPeerDown
-        expr: nodosum_quic_peer_up == 0
-        for: 2m
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }} has no connection to {{ $labels.peer }}"
-          description: "A member should be connected and is not. The first lines of /debug/quic of the node say why and when it is dialled next."
-
+      # The rest needs what no node has: the other nodes' figures, or a history.
       - alert: NodosumPartition
         # Only nodes of one cluster have to agree. One job can watch several.
         expr: |
@@ -77,24 +49,6 @@ groups:
         annotations:
           summary: "nodes of {{ $labels.cluster }} disagree on who is alive"
           description: "Some see {{ $value }} members more than others, for longer than membership needs to agree: a partition, or a link that works in one direction."
-
-      - alert: NodosumMembersDead
-        expr: nodosum_members{state="dead"} > 0
-        for: 15m
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }} sees {{ $value }} dead members"
-          description: "They have neither come back nor left. `nodosum members NODE --explain` shows why; `nodosum force-leave` removes a member that will not return."
-
-      - alert: NodosumNodeUnwell
-        expr: nodosum_gossip_health_score >= 3
-        for: 5m
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }} itself is slow or cut off"
-          description: "Its probes fail although others answer: look for CPU starvation, a full socket buffer or a firewall."
 
       - alert: NodosumFlapping
         expr: increase(nodosum_gossip_refutations_total[15m]) > 3
@@ -123,24 +77,6 @@ groups:
           summary: "{{ $labels.instance }} loses {{ $value | humanizePercentage }} of its packets to {{ $labels.peer }}"
           description: "The path drops packets, or the receive buffer of the peer is too small (net.core.rmem_max)."
 
-      - alert: NodosumInboxFull
-        expr: nodosum_queue_bytes / nodosum_queue_capacity_bytes > 0.8
-        for: 5m
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }}: {{ $labels.queue }} is nearly full"
-          description: "Its application is slower than its senders, so they get backpressure."
-
-      - alert: NodosumOverloaded
-        expr: max_over_time(nodosum_overloaded[1m]) == 1
-        for: 5m
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }}: {{ $labels.app }} gets more requests than it can answer in time"
-          description: "If the time in the handler has risen, or no request ends, its handlers are slow or hang. Otherwise, add handlers or replicas."
-
       - alert: NodosumNotDelivered
         expr: sum by (job, instance, app, reason) (increase(nodosum_messages_dropped_total{reason!~"overloaded|stopping"}[10m])) > 0
         labels:
@@ -159,47 +95,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the requests of {{ $labels.app }} fail"
           description: "The label outcome shows how: timeout, error, disconnected, abandoned."
-
-      - alert: NodosumCertificateEnds
-        expr: |
-          nodosum_certificate_expiry_timestamp_seconds - time()
-            and nodosum_certificate_renewal_timestamp_seconds < time()
-        # Tools renew it when it is due, which is after two thirds of its life.
-        for: 1h
-        labels:
-          severity: warning
-        annotations:
-          summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Start an issuer, or issue a new one with `nodosum tls cert create`."
-
-      - alert: NodosumCaExpires
-        expr: |
-          nodosum_ca_expiry_timestamp_seconds - time()
-            and nodosum_ca_renewal_timestamp_seconds < time()
-        for: 1h
-        labels:
-          severity: warning
-        annotations:
-          summary: "a CA above the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "No handshake succeeds after that. docs/IDENTITIES.md has the steps, under 'Replacing the CA'."
-
-      - alert: NodosumCertificateUnsaved
-        expr: nodosum_certificate_unsaved == 1
-        for: 15m
-        labels:
-          severity: warning
-        annotations:
-          summary: "a restart of {{ $labels.instance }} would lose its renewed certificate"
-          description: "`nodosum status` on it shows why. Give it a state directory, or free space there."
-
-      - alert: NodosumRenewalFails
-        expr: nodosum_certificate_renewal_failing == 1
-        for: 15m
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }} cannot renew its certificate"
-          description: "`nodosum status` on it shows why. Is an issuer running?"
 
       - alert: NodosumCertificatesRefused
         expr: increase(nodosum_certificate_requests_total{outcome=~"invalid|untrusted|expired|denied|name"}[15m]) > 0

@@ -19,7 +19,7 @@ use crate::{
     error::{EnrollError, IdentityError},
     names::{CaId, ClusterName, Fingerprint, NodeId},
     observe::certificates::{CaExpiry, CertificateSource, IssuerRefusal},
-    trust::{self, Bundle, Identity, Issuer, JoinToken, Policy, Secret, Setback, TokenScope},
+    trust::{Bundle, Identity, Issuer, JoinToken, Policy, Secret, Setback, TokenScope},
 };
 
 /// All that the decision depends on, apart from the time.
@@ -175,7 +175,7 @@ pub fn decide(inputs: &Inputs, now: SystemTime) -> Result<Decision, Conflict> {
     };
     check_names(inputs, &identity)?;
 
-    let credentials = Credentials::new(identity, inputs.issuer.clone())?;
+    let credentials = Credentials::new(identity, inputs.issuer.clone(), now)?;
     let step = step_of(inputs, &credentials, now)?;
     Ok(Decision {
         warnings: warnings(inputs, &credentials, step, now),
@@ -236,7 +236,7 @@ fn plan_first_start(inputs: &Inputs, now: SystemTime) -> Result<Plan, Conflict> 
             }
             check_names(inputs, &identity)?;
 
-            let credentials = Credentials::new(identity.clone(), Some(issuer.clone()))?;
+            let credentials = Credentials::new(identity.clone(), Some(issuer.clone()), now)?;
             if credentials.issuer().is_none() {
                 return Err(Conflict::UntrustedCa(issuer.id()));
             }
@@ -345,10 +345,7 @@ fn check_roster(
 
 fn step_of(inputs: &Inputs, credentials: &Credentials, now: SystemTime) -> Result<Step, Conflict> {
     let identity = credentials.identity();
-    if trust::is_denied(identity.certificate_der(), &inputs.denied) {
-        let name = identity.certificate_name();
-        return Err(IdentityError::Denied { name }.into());
-    }
+    identity.check_not_denied(&inputs.denied)?;
 
     let step = credentials.step(has_met_issuers(inputs), now);
     match step {

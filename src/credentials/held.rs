@@ -47,6 +47,9 @@ pub enum Idle {
         "the node issues nothing, because its own certificate is of another CA than its CA {0}"
     )]
     OtherCertificate(CaId),
+    /// No node would accept its certificates.
+    #[error("the node issues nothing, because its CA {0} has expired")]
+    Expired(CaId),
 }
 
 /// A CA in an issuer's directory that its node does not trust. It has no effect now. But an issuer that has lost its
@@ -74,7 +77,11 @@ impl Credentials {
     /// # Errors
     ///
     /// [`IdentityError::OtherCluster`] if the CA belongs to another cluster.
-    pub fn new(identity: Identity, configured: Option<Issuer>) -> Result<Self, IdentityError> {
+    pub fn new(
+        identity: Identity,
+        configured: Option<Issuer>,
+        now: SystemTime,
+    ) -> Result<Self, IdentityError> {
         let role = match &configured {
             Some(issuer) if issuer.cluster() != identity.cluster() => {
                 return Err(IdentityError::OtherCluster {
@@ -83,11 +90,11 @@ impl Credentials {
                     expected: identity.cluster().to_string(),
                 });
             }
-            Some(issuer) => role_of(&identity, issuer),
+            Some(issuer) => role_of(&identity, issuer, now),
             None => Role::Member,
         };
 
-        let (chain, ca_expiry) = identity.cas_above();
+        let (chain, ca_expiry) = identity.cas_above(now);
         Ok(Self {
             trusted: identity.trusted().ids(),
             identity,
@@ -103,8 +110,12 @@ impl Credentials {
     /// # Errors
     ///
     /// The same as for [`new`](Self::new).
-    pub fn with_identity(&self, identity: Identity) -> Result<Self, IdentityError> {
-        Self::new(identity, self.configured.clone())
+    pub fn with_identity(
+        &self,
+        identity: Identity,
+        now: SystemTime,
+    ) -> Result<Self, IdentityError> {
+        Self::new(identity, self.configured.clone(), now)
     }
 
     /// Returns these credentials with the certificate of `renewed`. The operator may have changed the trusted CAs or
@@ -117,7 +128,7 @@ impl Credentials {
         self.identity
             .with_certificate_of(renewed)
             .and_then(|identity| identity.check(now).map(|()| identity))
-            .and_then(|identity| self.with_identity(identity))
+            .and_then(|identity| self.with_identity(identity, now))
             .map_err(|error| Setback::Unusable(error.to_string()))
     }
 
@@ -231,10 +242,15 @@ impl Credentials {
     }
 }
 
-fn role_of(identity: &Identity, configured: &Issuer) -> Role {
+fn role_of(identity: &Identity, configured: &Issuer, now: SystemTime) -> Role {
     let Some(issuer) = configured.within_trust_of(identity) else {
         return Role::Idle(Idle::Untrusted(configured.id()));
     };
+
+    // Without a usable certificate, the node cannot be a member either. Its attempt to sign one then names the cause.
+    if now >= issuer.not_after() && identity.check(now).is_ok() {
+        return Role::Idle(Idle::Expired(configured.id()));
+    }
 
     let has_mark = identity.has_issuer_mark();
     if !has_mark && !configured.accepts(&identity.chain()[0]) {

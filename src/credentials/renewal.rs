@@ -294,6 +294,7 @@ impl Renewal {
             certificate: own.identity().certificate_fingerprint(),
             chain: status.chain,
             trusted: status.trusted,
+            expiries: own.identity().trusted().expiries(),
             signs_with: status.signs_with,
             of_members: Vec::new(),
             problem: reload_error

@@ -25,6 +25,8 @@ pub struct Target {
     pub cas: Vec<CaId>,
     /// Those that have signed another one of them. The old CA may be below these too, so they prove nothing.
     pub parents: Vec<CaId>,
+    /// When each expires, in Unix time. A CA that is extended keeps its id, so only this tells its certificates apart.
+    pub expiries: BTreeMap<CaId, u64>,
 }
 
 impl Target {
@@ -45,6 +47,9 @@ pub enum Lag {
     /// Round 1 is missing.
     #[error("it does not trust {0}")]
     Distrusts(CaId),
+    /// Round 1 is missing for a CA that is extended.
+    #[error("its certificate of the CA {0} expires earlier")]
+    NotExtended(CaId),
     /// Round 2 is missing.
     #[error("its certificate is not of the new CA")]
     OldCertificate,
@@ -93,6 +98,11 @@ fn lag_of(report: &TrustReport, round: Round, target: &Target) -> Option<Lag> {
     }
     if let Some(missing) = target.cas.iter().find(|ca| !report.trusted.contains(ca)) {
         return Some(Lag::Distrusts(*missing));
+    }
+    for (ca, wanted) in &target.expiries {
+        if report.expiries.get(ca).is_some_and(|own| own < wanted) {
+            return Some(Lag::NotExtended(*ca));
+        }
     }
     if round == Round::Trust {
         return None;

@@ -27,7 +27,7 @@ fn authority() -> CertificateAuthority {
 
 fn member(ca: &CertificateAuthority) -> Credentials {
     let identity = ca.identity(&"n1".parse().unwrap(), 100 * DAY).unwrap();
-    Credentials::new(identity, None).unwrap()
+    Credentials::new(identity, None, SystemTime::now()).unwrap()
 }
 
 #[test]
@@ -123,7 +123,12 @@ fn a_failed_save_is_repeated_until_it_succeeds() {
 #[test]
 fn no_reply_of_an_issuer_with_a_wrong_clock_ends_a_join() {
     let ca = authority();
-    let issuer = Credentials::new(member(&ca).identity().clone(), ca.to_issuer().ok()).unwrap();
+    let issuer = Credentials::new(
+        member(&ca).identity().clone(),
+        ca.to_issuer().ok(),
+        SystemTime::now(),
+    )
+    .unwrap();
     let scope = TokenScope::Prefix("web".parse().unwrap());
     let applicant = Applicant::join(&ca.join_token(&scope, DAY).unwrap(), None, None).unwrap();
     let now = SystemTime::now();
@@ -189,7 +194,12 @@ fn a_running_node_keeps_its_name_and_gets_no_other_identity() {
 fn a_renewal_beats_its_origin_whatever_their_dates() {
     let ca = authority();
     let own = member(&ca);
-    let issuer = Credentials::new(own.identity().clone(), ca.to_issuer().ok()).unwrap();
+    let issuer = Credentials::new(
+        own.identity().clone(),
+        ca.to_issuer().ok(),
+        SystemTime::now(),
+    )
+    .unwrap();
     let now = SystemTime::now();
     let behind = now - 2 * MINUTE;
     let renewed = issuer
@@ -214,7 +224,12 @@ fn a_renewal_beats_its_origin_whatever_their_dates() {
 #[test]
 fn a_certificate_from_the_future_waits_for_an_issuer_like_an_expired_one() {
     let ca = authority();
-    let issuer = Credentials::new(member(&ca).identity().clone(), ca.to_issuer().ok()).unwrap();
+    let issuer = Credentials::new(
+        member(&ca).identity().clone(),
+        ca.to_issuer().ok(),
+        SystemTime::now(),
+    )
+    .unwrap();
     let now = SystemTime::now();
     let signed = issuer.sign_own(Policy::default(), &BTreeSet::new(), now + 100 * DAY);
     let inputs = Inputs {
@@ -234,6 +249,7 @@ fn round_two_waits_until_all_have_seen_the_new_certificates() {
     let [old, new] = [1, 2].map(|byte| CaId([byte; 8]));
     let report = |own: CaId, of_members: &[CaId]| {
         Ok(TrustReport {
+            expiries: BTreeMap::new(),
             certificate: Fingerprint([0; 32]),
             chain: vec![own],
             trusted: vec![old, new],
@@ -248,6 +264,7 @@ fn round_two_waits_until_all_have_seen_the_new_certificates() {
         let names = ["n1", "n2"].map(|name| name.parse().unwrap());
         let reports: BTreeMap<_, _> = names.into_iter().zip([first, second]).collect();
         let target = Target {
+            expiries: BTreeMap::new(),
             cas: vec![new],
             parents: Vec::new(),
         };

@@ -23,6 +23,7 @@ use crate::{
     names::{ClusterName, NodeId},
     observe::certificates::CertificateSource,
     observe::contact::MissingMember,
+    observe::problem::{self, Severity},
     observe::rows::{
         self, ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts, EventCounts,
         MemberCounts, MemberInfo, MemberStatus, RefusedCounts, SeedInfo, Side,
@@ -281,6 +282,9 @@ pub struct Status {
     pub joined: Option<bool>,
     #[serde(default)]
     pub missing: Vec<Missing>,
+    /// `None` if an older node has not sent it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<Problem>>,
     pub leaving: bool,
     pub members: MemberCounts,
     pub connections: ConnectionCounts,
@@ -337,7 +341,7 @@ pub struct Status {
     clippy::disallowed_methods,
     reason = "a certificate expires by the wall clock"
 )]
-pub fn status(status: &rows::Status) -> Status {
+pub fn status(status: &rows::Status, problems: &[problem::Problem]) -> Status {
     let now = SystemTime::now();
     let expires = status.certificate_expires();
     let remaining = expires.duration_since(now).unwrap_or_default();
@@ -357,6 +361,7 @@ pub fn status(status: &rows::Status) -> Status {
         state_incomplete: status.state_incomplete.as_ref().map(ToString::to_string),
         joined: Some(status.joined),
         missing: status.missing.iter().map(Missing::of).collect(),
+        problems: Some(problems.iter().map(Problem::of).collect()),
         leaving: status.leaving,
         members: status.members,
         connections: status.connections,
@@ -395,6 +400,30 @@ pub fn status(status: &rows::Status) -> Status {
         certificate_requests_refused: certificate.refused.values().sum(),
         http: status.http_addr,
         quic_addr: Some(status.quic_addr),
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Problem {
+    /// Not an enum, because a newer node can report kinds that this version does not know.
+    pub kind: String,
+    pub severity: Severity,
+    pub subject: String,
+    pub member: Option<NodeId>,
+    pub message: String,
+    pub remedy: String,
+}
+
+impl Problem {
+    fn of(problem: &problem::Problem) -> Self {
+        Self {
+            kind: problem.kind.as_str().to_owned(),
+            severity: problem.severity(),
+            subject: problem.subject.clone(),
+            member: problem.member.clone(),
+            message: problem.message.clone(),
+            remedy: problem.remedy.clone(),
+        }
     }
 }
 
@@ -565,6 +594,9 @@ pub struct Voter {
     pub node: NodeId,
     /// Why it does not vote.
     pub problem: Option<String>,
+    /// True if it has just started, and will vote by itself.
+    #[serde(default)]
+    pub starting: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -579,6 +611,7 @@ pub struct Lease {
 pub fn leases(node: &NodeId, list: &LeaseList) -> Leases {
     let voters = list.voters.iter().map(|(voter, state)| Voter {
         node: voter.clone(),
+        starting: matches!(state, VoterState::Starting { .. }),
         problem: match state {
             VoterState::Voting => None,
             other => Some(other.to_string()),

@@ -20,6 +20,7 @@ use crate::{
     observe::{
         certificates::{CertificateStatus, IssuerRefusal},
         counts::{AppStats, DropReason, Durations, OTHERS, PeerStats, Stats},
+        problem::{Problem, ProblemKind},
         rows::{ConnectionInfo, Counters, Status, by_peer},
         state::StateStats,
     },
@@ -51,6 +52,7 @@ pub(crate) fn encode(shared: &Shared, format: Format) -> String {
     let stats = shared.stats();
 
     node(&mut out, &status);
+    problems(&mut out, &shared.problems());
     renewals(&mut out, &status.certificate);
     if let Some(leases) = &shared.leases {
         out.gauge("nodosum_leases", "Leases that this node holds")
@@ -146,6 +148,26 @@ fn node(out: &mut Encoder, status: &Status) {
         "Application events and queries by outcome",
     )
     .by("outcome", sorted(&status.events));
+}
+
+fn problems(out: &mut Encoder, problems: &[Problem]) {
+    let mut family = out.gauge(
+        "nodosum_problems",
+        "Problems that the node has now, by kind; 'nodosum doctor' has the remedies",
+    );
+    for kind in ProblemKind::ALL {
+        let count = problems
+            .iter()
+            .filter(|problem| problem.kind == kind)
+            .count();
+        family.sample(
+            &[
+                ("kind", &kind.as_str()),
+                ("severity", &kind.severity().as_str()),
+            ],
+            count,
+        );
+    }
 }
 
 fn shared_state(out: &mut Encoder, status: &Status, state: &StateStats) {

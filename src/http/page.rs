@@ -23,7 +23,7 @@ use std::{
 use maud::{Markup, Render, html};
 
 use super::{
-    health::Level,
+    health::{Level, Sentence},
     text::{bytes, clean, clock, count, duration},
     watch::{Memory, Watch},
 };
@@ -31,6 +31,7 @@ use crate::{
     apps::events::Event,
     observe::{
         counts::{AppStats, Durations, Stats},
+        problem::Problem,
         rows::{ClosedConnection, ConnectionInfo, MemberInfo, Status, by_peer},
     },
     published::Stage,
@@ -62,6 +63,7 @@ pub(crate) struct Page<'a> {
     pub(super) now: Instant,
     pub(super) wall: SystemTime,
     pub(super) stage: Stage,
+    pub(super) problems: Vec<Problem>,
     pub(super) status: Status,
     pub(super) members: Vec<MemberInfo>,
     pub(super) connections: Vec<ConnectionInfo>,
@@ -91,6 +93,7 @@ impl<'a> Page<'a> {
             now: Instant::now(),
             wall: SystemTime::now(),
             stage: shared.snapshot.stage(),
+            problems: shared.problems(),
             status: shared.status(),
             members: shared.members(),
             connections: shared.connections(),
@@ -168,10 +171,13 @@ impl<'a> Page<'a> {
         html! {
             section id="health" class="wide" data-part aria-label="Health" {
                 ul class="says" {
-                    @for (level, text) in self.sentences() {
+                    @for Sentence { level, text, remedy } in self.sentences() {
                         @let (class, mark, word) = look(level);
                         li class=(class) {
-                            span class="mark" title=(word) { (mark) } " " span class="what" { (text) }
+                            span class="mark" title=(word) { (mark) } " " span class="what" {
+                                (text)
+                                @if let Some(remedy) = remedy { " " small { (remedy) } }
+                            }
                         }
                     }
                 }

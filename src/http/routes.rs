@@ -51,7 +51,7 @@ impl Watch {
                 let members = shared.members();
                 object(&json::members(&shared.node, &shared.cluster, &members))
             }
-            "/debug/status" => object(&json::status(&shared.status())),
+            "/debug/status" => object(&json::status(&shared.status(), &shared.problems())),
             "/debug/events" => self.events(),
             "/metrics" => self.metrics(head),
             "/livez" => health(head, &[self.checks().reactor]),

@@ -1,11 +1,10 @@
 //! Formats text and numbers for people.
 
-use std::{
-    fmt::Display,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
+
+pub use crate::observe::words::{duration, plural};
 
 /// Replaces deceptive characters with visible escapes, `\u{…}`. Deceptive characters are control characters, line and
 /// paragraph separators, and characters that change the text direction or have no width. See Unicode UAX #9 §2 and the
@@ -28,24 +27,6 @@ pub fn clean(text: &str) -> String {
 pub(crate) fn clock(at: SystemTime) -> String {
     let at = Timestamp::try_from(at).unwrap_or(Timestamp::UNIX_EPOCH);
     at.strftime("%H:%M:%S").to_string()
-}
-
-/// Returns a duration as text, with about three digits: `0.41 ms`, `3.2 s`, `2m 05s`, `5d 3h`.
-pub fn duration(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    let exact = duration.as_secs_f64();
-    let days = seconds / 86_400;
-    let hours = seconds / 3_600 % 24;
-    let minutes = seconds / 60 % 60;
-
-    match seconds {
-        0 if exact < 0.01 => format!("{:.2} ms", exact * 1e3),
-        0 if exact < 0.9995 => format!("{:.0} ms", exact * 1e3),
-        0..60 => format!("{exact:.1} s"),
-        60..3_600 => format!("{minutes}m {:02}s", seconds % 60),
-        3_600..86_400 => format!("{hours}h {minutes:02}m"),
-        _ => format!("{days}d {hours}h"),
-    }
 }
 
 /// Returns a duration as text, or `–` if the duration is unknown.
@@ -86,12 +67,6 @@ pub(crate) fn natural(name: &str) -> Vec<(u64, &[u8])> {
             Err(_) => (u64::MAX, part),
         })
         .collect()
-}
-
-/// Returns a number with its noun in the singular or plural: `1 dial`, `7 dials`.
-pub fn plural<N: PartialEq + From<u8> + Display>(number: N, one: &str) -> String {
-    let s = if number == N::from(1) { "" } else { "s" };
-    format!("{number} {one}{s}")
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use super::{
@@ -39,7 +39,10 @@ impl Node {
     /// keeps the old certificate.
     pub fn renew_identity(&self, identity: Identity) -> Result<(), RenewError> {
         self.install(move |current| {
-            current.with_identity(identity.or_renewed(&current.identity().certificates()))
+            current.with_identity(
+                identity.or_renewed(&current.identity().certificates()),
+                SystemTime::now(),
+            )
         })
     }
 
@@ -54,6 +57,7 @@ impl Node {
             own.with_identity(
                 own.identity()
                     .or_renewed(&current.identity().certificates()),
+                SystemTime::now(),
             )
         })
     }
@@ -70,9 +74,18 @@ impl Node {
         let shared = Arc::clone(&self.handle.shared);
 
         let installed = self.ask(move |reactor, now| {
-            let own = change(&shared.issuing.credentials())?;
+            let current = shared.issuing.credentials();
+            let own = change(&current)?;
+            let identity = own.identity();
             let denied = Arc::clone(&shared.context.denied.lock());
-            check_identity(own.identity(), &expected, &denied)?;
+
+            // The certificate in use may have expired. The node must still be able to become an issuer, and renew it.
+            let is_kept = identity.certificate_der() == current.identity().certificate_der();
+            if is_kept && own.issuer().is_some() {
+                identity.check_not_denied(&denied)?;
+            } else {
+                check_identity(identity, &expected, &denied)?;
+            }
             reactor.install(now, own)
         });
         installed.map_err(RenewError::Command)?
@@ -125,6 +138,7 @@ impl Node {
     /// | a [token's key](crate::JoinToken::key_fingerprint) | further joins with the token |
     /// | a [token](crate::JoinToken::fingerprint) | the same, and all nodes that have joined with it |
     /// | a [certificate](crate::MemberInfo::certificate) | that one, and its key if this node has ever seen it |
+    /// | the key of an intermediate CA | every certificate below it |
     ///
     /// In a cluster with issuers, do not name a certificate. A new issuer has not seen it, and would renew another one
     /// for the same key.
@@ -133,8 +147,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`CommandError::TooManyDenied`], [`CommandError::Stopped`] or [`CommandError::Timeout`]. After `TooManyDenied`,
-    /// the list is unchanged.
+    /// [`CommandError::TooManyDenied`], [`CommandError::DeniedCa`], [`CommandError::Stopped`] or
+    /// [`CommandError::Timeout`]. After the first two, the list is unchanged.
     pub fn set_denied(
         &self,
         certificates: impl IntoIterator<Item = Fingerprint>,
@@ -142,6 +156,10 @@ impl Node {
         let denied: BTreeSet<Fingerprint> = certificates.into_iter().collect();
         if denied.len() > trust::MAX_DENIED {
             return Err(CommandError::TooManyDenied(trust::MAX_DENIED));
+        }
+
+        if let Some(ca) = self.identity().denied_ca(&denied) {
+            return Err(CommandError::DeniedCa(ca));
         }
 
         let denials = Arc::clone(&self.handle.denials);

@@ -8,7 +8,7 @@ use crate::{
     mesh,
     names::Fingerprint,
     sys::resolver,
-    trust::{self, Identity, MAX_DENIED},
+    trust::{Identity, MAX_DENIED},
     wire::record::{MAX_TAG_BYTES, tag_bytes},
 };
 
@@ -74,12 +74,7 @@ pub(super) fn check_identity(
         identity.cluster().as_str(),
     )?;
     identity.check(SystemTime::now())?;
-
-    if trust::is_denied(identity.certificate_der(), denied) {
-        let name = identity.certificate_name();
-        return Err(IdentityError::Denied { name });
-    }
-    Ok(())
+    identity.check_not_denied(denied)
 }
 
 fn check_name(

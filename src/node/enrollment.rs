@@ -378,6 +378,10 @@ impl Builder {
             let why = format!("the lifetime of certificates is below {MIN_LIFETIME:?}");
             return Err(StartError::Config(why));
         }
-        Ok(Credentials::new(self.identity.clone(), issuer)?)
+        Ok(Credentials::new(
+            self.identity.clone(),
+            issuer,
+            SystemTime::now(),
+        )?)
     }
 }

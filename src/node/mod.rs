@@ -38,6 +38,7 @@ use crate::{
     names::{BootId, ClusterName, NodeId},
     observe::{
         counts::Stats,
+        problem::Problem,
         rows::{ClosedConnection, ConnectionInfo, MemberInfo, PeerInfo, Status},
     },
     published::Ready,
@@ -215,6 +216,26 @@ impl Node {
     /// Returns a summary of the node's current state.
     pub fn status(&self) -> Status {
         self.handle.shared.status()
+    }
+
+    /// Returns what is wrong with the node now, the critical problems first. The status page, `nodosum status`,
+    /// `nodosum doctor` and the metric `nodosum_problems` show the same list. The call asks no other node.
+    ///
+    /// ```no_run
+    /// # fn report(node: &nodosum::Node) {
+    /// for problem in node.problems() {
+    ///     eprintln!("{}: {problem}; {}", problem.severity().as_str(), problem.remedy);
+    /// }
+    /// # }
+    /// ```
+    pub fn problems(&self) -> Vec<Problem> {
+        self.handle.shared.problems()
+    }
+
+    /// Replaces the problems that only the program can see.
+    #[doc(hidden)]
+    pub fn set_program_problems(&self, problems: Vec<Problem>) {
+        *self.handle.shared.program_problems.lock() = problems;
     }
 
     /// Returns the counters of this node, which never decrease. The result also contains some current

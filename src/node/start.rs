@@ -246,6 +246,7 @@ impl Builder {
             snapshot: Arc::clone(&apps.snapshot),
             apps: Arc::clone(apps),
             counts: Mutex::default(),
+            program_problems: Mutex::default(),
             connections: Mutex::default(),
             subscribers: Arc::clone(&self.subscribers),
             queries,

@@ -122,6 +122,8 @@ pub struct TrustReport {
     pub chain: Vec<CaId>,
     /// See [`CertificateStatus::trusted`].
     pub trusted: Vec<CaId>,
+    /// Until when it trusts each of them, in Unix time. Empty if it is too old to say.
+    pub expiries: BTreeMap<CaId, u64>,
     /// See [`CertificateStatus::signs_with`].
     pub signs_with: Option<CaId>,
     /// The CAs that have signed the certificates of the living members, as far as it knows them.

@@ -32,5 +32,8 @@ macro_rules! named {
 pub(crate) mod certificates;
 pub(crate) mod contact;
 pub(crate) mod counts;
+pub(crate) mod diagnosis;
+pub(crate) mod problem;
 pub(crate) mod rows;
 pub(crate) mod state;
+pub(crate) mod words;

@@ -3,6 +3,7 @@
 
 use std::{
     net::SocketAddr,
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -43,13 +44,19 @@ impl Reactor {
                 side,
                 addr,
                 certificate,
+                intermediates,
                 keyring_digest,
                 is_old,
                 shares_state,
             } => {
                 let fingerprint = Fingerprint(trust::fingerprint(&certificate));
                 self.endpoint.handle_up(connection, fingerprint);
-                let is_denied = trust::is_denied(&certificate, &self.shared.context.denied.lock());
+                self.learn_intermediates(&intermediates);
+                let denied = Arc::clone(&self.shared.context.denied.lock());
+                let is_denied = intermediates
+                    .iter()
+                    .chain([&certificate])
+                    .any(|der| trust::is_denied(der, &denied));
                 if is_denied || !self.admit_certificate(connection, &certificate) {
                     // The certificate passed the handshake, but an operator has denied it or removed its CA since then.
                     let close = WorkerCommand::Close(CloseCode::Denied);

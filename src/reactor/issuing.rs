@@ -51,7 +51,7 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// What the threads of a node share about certificates.
 pub(crate) struct Issuing {
     policy: Policy,
-    state_dir: Option<PathBuf>,
+    pub(super) state_dir: Option<PathBuf>,
     /// The application that answers members, once this node has had a CA.
     server: Mutex<Option<App>>,
     /// It has its own lock, because signing takes long.

@@ -229,7 +229,12 @@ impl Reactor {
                 all.insert(Fingerprint(trust::fingerprint(der)));
             }
         }
+        let intermediates = self.verifier.certificates.intermediates().len();
         let denied = self.verifier.certificates.deny(&Arc::new(all));
+        if self.verifier.certificates.intermediates().len() < intermediates {
+            self.on_ca_removed(now);
+        }
+
         let own = self.identity.certificate_fingerprint();
         if denied.contains(&own) {
             log::error!(target: "node", node:% = self.shared.node;

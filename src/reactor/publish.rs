@@ -14,6 +14,8 @@ use crate::{
     observe::{
         contact::NoContact,
         counts::{GossipStats, QueueStats, Stats},
+        diagnosis::{Facts, LocalFacts},
+        problem::Problem,
         rows::{
             ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts, EventCounts,
             MemberInfo, RefusedCounts, Status,
@@ -225,6 +227,34 @@ impl Shared {
             certificate_begins,
             certificate_ends,
         }
+    }
+
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let mut local = LocalFacts {
+            has_further_names: self.issuing.credentials().identity().has_further_names(),
+            of_program: self.program_problems.lock().clone(),
+            ..LocalFacts::default()
+        };
+        if let Stage::Failed(why) = self.snapshot.stage() {
+            local.failure = Some(why);
+        }
+        if let Some(writer) = &self.writer {
+            local.is_roster_failing = writer.counters.is_failing.load(Relaxed);
+        }
+        if let Some(leases) = &self.leases {
+            local.quorum_lacks = leases.quorum_lacks();
+            local.voter_warnings = leases.warnings();
+        }
+
+        let facts = Facts {
+            wall: SystemTime::now(),
+            status: &self.status(),
+            members: &self.members(),
+            connections: &self.snapshot.connections(Connection::last_info),
+            apps: &self.context.registry.stats(),
+            local,
+        };
+        facts.problems()
     }
 
     /// Returns the number of threads of this node for each role.

@@ -87,6 +87,10 @@ impl Reactor {
         self.verifier.certificates.renew(&identity);
         let before = std::mem::replace(&mut self.identity, identity);
 
+        if !before.shares_intermediates_with(&self.identity) {
+            // Other members may still be below the CA that has left this node's file.
+            self.save_intermediates();
+        }
         if !self.identity.is_trusted_by(&before) {
             self.on_foreign_certificate();
         }
@@ -122,8 +126,8 @@ impl Reactor {
         self.cluster.swim.renew_record();
         self.execute_all(now);
 
-        // A sync carries no intermediate certificates. And peers before protocol version 3 accept an older certificate than
-        // the known ones only in a handshake.
+        // Only a handshake brings intermediate certificates to peers before protocol version 4, and an older certificate
+        // than the known ones to those before version 3.
         let needs_handshake = self.identity.not_before() < before.not_before()
             || !self.identity.shares_intermediates_with(before);
 
@@ -145,7 +149,7 @@ impl Reactor {
         }
     }
 
-    fn on_ca_removed(&mut self, now: Instant) {
+    pub(super) fn on_ca_removed(&mut self, now: Instant) {
         log::info!(target: "node", "a CA is no longer trusted; checking all members again");
         self.trust.removed_before = Some(self.cluster.mesh.allocate());
         self.queue_recheck();
@@ -153,7 +157,9 @@ impl Reactor {
         // The connections cannot wait for later turns, because the next command may rotate the gossip key.
         let mut stale = Vec::new();
         for (connection, certificate) in &self.trust.presented {
-            if !self.trust.is_stale(*connection) && !self.identity.trusts_issuer_of(certificate) {
+            if !self.trust.is_stale(*connection)
+                && !self.verifier.certificates.trusts_issuer_of(certificate)
+            {
                 stale.push(*connection);
             }
         }
@@ -179,8 +185,11 @@ impl Reactor {
     fn on_stale(&mut self, now: Instant, connection: ConnectionId) {
         let peer = self.cluster.peer_of(connection);
         let member = peer.and_then(|peer| self.cluster.swim.member(peer));
-        let is_renewed =
-            member.is_some_and(|member| self.identity.trusts_issuer_of(&member.record.certificate));
+        let is_renewed = member.is_some_and(|member| {
+            self.verifier
+                .certificates
+                .trusts_issuer_of(&member.record.certificate)
+        });
         if !is_renewed {
             self.close_stale(connection);
             return;
@@ -210,7 +219,7 @@ impl Reactor {
             .trust
             .removed_before
             .is_some_and(|first| connection < first);
-        if is_from_before && !self.identity.trusts_issuer_of(certificate) {
+        if is_from_before && !self.verifier.certificates.trusts_issuer_of(certificate) {
             return false;
         }
         self.trust

@@ -9,6 +9,8 @@ use std::{
     time::Instant,
 };
 
+use parking_lot::Mutex;
+
 use crate::{
     reactor::Reactor,
     roster::{Entry, Image},
@@ -28,6 +30,14 @@ pub(super) struct Saved {
     untrusted: BTreeSet<[u8; 32]>,
     /// True if a member that was alive at the last save is still trusted.
     has_trusted_member: bool,
+    intermediates: Arc<IntermediatesFile>,
+}
+
+/// It has two locks, so that the reactor never waits for the disk, and the newest list is written last.
+#[derive(Default)]
+struct IntermediatesFile {
+    unsaved: Mutex<Option<Vec<Vec<u8>>>>,
+    writing: Mutex<()>,
 }
 
 impl Reactor {
@@ -36,6 +46,12 @@ impl Reactor {
     pub(super) fn remember(&mut self, now: Instant, image: Image) {
         log::info!(target: "node", members = image.entries.len(),
             incarnation = image.incarnation; "members restored from the state directory");
+
+        if let Some(dir) = &self.shared.issuing.state_dir {
+            self.verifier
+                .certificates
+                .learn_intermediates(&trust::read_intermediates(dir));
+        }
 
         let denied = Arc::clone(&self.shared.context.denied.lock());
         let mut has_denied = false;
@@ -61,6 +77,38 @@ impl Reactor {
         }
     }
 
+    /// Keeps the intermediate CAs that a peer has shown, also for the next start.
+    pub(super) fn learn_intermediates(&mut self, offered: &[Vec<u8>]) {
+        if self.verifier.certificates.learn_intermediates(offered) {
+            self.save_intermediates();
+        }
+    }
+
+    pub(super) fn save_intermediates(&self) {
+        let all = self.verifier.certificates.intermediates();
+        let Some(dir) = self.shared.issuing.state_dir.clone() else {
+            return;
+        };
+        if all.is_empty() {
+            return;
+        }
+
+        let file = Arc::clone(&self.saved.intermediates);
+        *file.unsaved.lock() = Some(all);
+        let started = self.shared.apps.workers.start(move || {
+            let _writing = file.writing.lock();
+            let Some(all) = file.unsaved.lock().take() else {
+                return;
+            };
+            if let Err(error) = trust::save_intermediates(&dir, &all) {
+                log::warn!(target: "node", error:%; "cannot save the intermediate CAs of the members");
+            }
+        });
+        if let Err(error) = started {
+            log::warn!(target: "node", error:%; "cannot save the intermediate CAs of the members");
+        }
+    }
+
     /// Verifies the next few members from the roster file. Returns `false` if no saved member remains.
     pub(super) fn verify_saved(&mut self, now: Instant) -> bool {
         for _ in 0..SAVED_BUDGET {
@@ -83,7 +131,12 @@ impl Reactor {
 
         let fingerprint = trust::fingerprint(&entry.certificate);
         let is_stored = self.verifier.certificates.der(&fingerprint).is_some();
-        if !is_stored && !self.identity.trusts_issuer_of(&entry.certificate) {
+        if !is_stored
+            && !self
+                .verifier
+                .certificates
+                .trusts_issuer_of(&entry.certificate)
+        {
             self.saved.untrusted.insert(fingerprint);
         } else if entry.status.is_here() {
             self.saved.has_trusted_member = true;

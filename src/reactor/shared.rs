@@ -20,6 +20,7 @@ use crate::{
     names::{ClusterName, NodeId},
     observe::{
         counts::ConnectionStats,
+        problem::Problem,
         rows::{DroppedCounts, RefusedCounts},
     },
     published::Snapshot,
@@ -65,6 +66,8 @@ pub(crate) struct Shared {
     pub(crate) context: Arc<Context>,
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) counts: Mutex<Counts>,
+    /// What `nodosum run` has found in its settings and files.
+    pub(crate) program_problems: Mutex<Vec<Problem>>,
     pub(crate) connections: Mutex<ConnectionStats>,
     pub(crate) subscribers: Arc<Subscribers>,
     pub(crate) queries: Arc<Queries>,

@@ -70,6 +70,11 @@ impl Reactor {
             self.keyring.encode()
         };
         let mut frames = vec![SyncFrame::Keyring(keyring).encode()];
+        if !entries.is_empty() {
+            for der in self.verifier.certificates.intermediates() {
+                frames.push(SyncFrame::Intermediate(der).encode());
+            }
+        }
 
         let command = match kind {
             SyncKind::Request(known) => {
@@ -120,6 +125,7 @@ impl Reactor {
                 known.is_asked_back = part.is_asked_back;
             }
             SyncFrame::Omitted(nodes) => self.cluster.handle_omitted(&nodes),
+            SyncFrame::Intermediate(der) => self.learn_intermediates(&[der]),
             SyncFrame::Keyring(_) | SyncFrame::Unknown => {}
         }
     }

@@ -30,7 +30,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -68,6 +68,8 @@ pub(crate) struct StateDir {
 pub(crate) struct Counters {
     pub(crate) saved: AtomicU64,
     pub(crate) failed: AtomicU64,
+    /// True if the last attempt has failed.
+    pub(crate) is_failing: AtomicBool,
 }
 
 impl StateDir {
@@ -246,7 +248,6 @@ impl Writer {
 /// tries again after [`RETRY_INTERVAL`].
 fn write(images: &Receiver<Image>, counters: &Counters, dir: StateDir) {
     let mut unsaved: Option<Vec<u8>> = None;
-    let mut is_failing = false;
     let mut is_closed = false;
     while !is_closed {
         match images.recv_timeout(RETRY_INTERVAL) {
@@ -261,20 +262,18 @@ fn write(images: &Receiver<Image>, counters: &Counters, dir: StateDir) {
         match dir.store(bytes) {
             Ok(()) => {
                 counters.saved.fetch_add(1, Relaxed);
-                if is_failing {
+                if counters.is_failing.swap(false, Relaxed) {
                     log::info!(target: "node", path:% = dir.path.display();
                         "the roster is saved again");
                 }
-                is_failing = false;
                 unsaved = None;
             }
             Err(error) => {
                 counters.failed.fetch_add(1, Relaxed);
-                if !is_failing {
+                if !counters.is_failing.swap(true, Relaxed) {
                     log::warn!(target: "node", path:% = dir.path.display(), error:%;
                         "cannot save the roster; keeping the old one, and retrying");
                 }
-                is_failing = true;
             }
         }
     }

@@ -40,6 +40,8 @@ mod backend;
 pub(crate) mod address;
 #[allow(unreachable_pub, reason = "it is exported only for the program")]
 pub(crate) mod clock;
+#[cfg(feature = "node")]
+pub(crate) mod environment;
 #[cfg(feature = "testing")]
 pub(crate) mod exclusive;
 pub(crate) mod files;

@@ -225,6 +225,8 @@ pub(crate) enum Notice {
         /// The peer's own certificate, without the other certificates of its chain. TLS has
         /// verified this certificate.
         certificate: Vec<u8>,
+        /// The other certificates that the peer has shown. Nobody has verified those that its chain does not need.
+        intermediates: Vec<Vec<u8>>,
         keyring_digest: Vec<u8>,
         /// True if the peer speaks only protocol version 1. That version does not have the frame
         /// [`Control::GivesWay`].

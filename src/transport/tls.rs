@@ -70,7 +70,6 @@ pub(super) fn tls_context(
         "X25519"
     })?;
     tls.set_verify(SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT);
-    tls.set_cert_store_builder(identity.trust_store()?);
     let own = identity.clone();
     tls.set_cert_verify_callback(move |context| {
         if is_enrollment(context) {
@@ -79,7 +78,8 @@ pub(super) fn tls_context(
             own.verify(context, SystemTime::now())
         }
     });
-    let [leaf, intermediates @ ..] = identity.chain() else {
+    let presented = identity.presented();
+    let [leaf, intermediates @ ..] = presented.as_slice() else {
         // This branch never runs, because an `Identity` always contains a certificate.
         return Ok(tls);
     };

@@ -1,19 +1,23 @@
 //! Lists of certificates, and what an identity knows about the CAs above it.
 
-use std::time::Duration;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, SystemTime},
+};
 
 use boring::x509::X509;
 
 use super::{
     Identity,
-    chain::{clear_errors, has_signed, verify_chain},
-    leaf::validity_of,
-    load::{MAX_PEM_CERTIFICATES, Malformed, certificates},
+    chain::{Chain, contains, is_root, is_signer, longest_chain, not_after},
+    leaf::{is_ca, is_denied, validity_of},
+    load::{Malformed, certificates},
     marks,
 };
 use crate::{
     error::IdentityError,
-    names::CaId,
+    names::{CaId, Fingerprint},
     observe::{
         certificates::{CaExpiry, CertificateSource},
         rows::renewal_due,
@@ -45,6 +49,18 @@ impl Bundle {
         ca_ids(&self.0)
     }
 
+    /// Returns when the last certificate of each CA expires, in Unix time.
+    pub fn expiries(&self) -> BTreeMap<CaId, u64> {
+        let mut expiries = BTreeMap::new();
+        for ca in &self.0 {
+            let Some(id) = ca_id(ca) else { continue };
+            let since_epoch = not_after(ca).duration_since(SystemTime::UNIX_EPOCH);
+            let latest = expiries.entry(id).or_default();
+            *latest = since_epoch.unwrap_or_default().as_secs().max(*latest);
+        }
+        expiries
+    }
+
     /// Returns the ids of those that have signed another one in this list.
     pub fn parents(&self) -> Vec<CaId> {
         let mut parents = self.0.clone();
@@ -67,29 +83,16 @@ pub(super) fn ca_ids(cas: &[X509]) -> Vec<CaId> {
     ids
 }
 
-pub(super) fn is_root(ca: &X509) -> bool {
-    ca.issued(ca).is_ok()
-}
-
-pub(super) fn is_signer(ca: &X509, certificate: &X509) -> bool {
-    let is_signer = ca.issued(certificate).is_ok() && has_signed(ca, certificate);
-    clear_errors();
-    is_signer
+pub(super) fn is_denied_ca(ca: &X509, denied: &BTreeSet<Fingerprint>) -> bool {
+    ca.to_der().is_ok_and(|der| is_denied(&der, denied))
 }
 
 /// Compares keys, because a CA stays the same when its certificate is made again with later dates.
-fn has_same_key(a: &X509, b: &X509) -> bool {
+pub(super) fn has_same_key(a: &X509, b: &X509) -> bool {
     match (a.public_key(), b.public_key()) {
         (Ok(a), Ok(b)) => a.public_eq(&b),
         _ => false,
     }
-}
-
-/// Returns the CA among `cas` that has signed `certificate`. Of several, it is the one that expires last.
-fn signer_among<'a>(cas: &'a [X509], certificate: &X509) -> Option<&'a X509> {
-    cas.iter()
-        .filter(|ca| is_signer(ca, certificate))
-        .max_by_key(|ca| validity_of(ca).ok().map(|(_, not_after)| not_after))
 }
 
 impl Identity {
@@ -122,26 +125,51 @@ impl Identity {
         }
 
         let between = [others, &self.chain()[1..]].concat();
-        let is_trusted = verify_chain(self.authority(), ca, &between, None).is_ok();
-        clear_errors();
-        is_trusted
+        longest_chain(self.authority(), ca, &between, None).is_ok()
     }
 
-    /// Returns the ids of the CAs above the certificate, up to a trusted one, and when the first of them expires.
-    pub(crate) fn cas_above(&self) -> (Vec<CaId>, Option<CaExpiry>) {
-        let mut cas = Vec::new();
-        let mut below = &self.chain()[0];
-        while cas.len() < MAX_PEM_CERTIFICATES {
-            if let Some(trusted) = signer_among(self.authority(), below) {
-                cas.push(trusted.clone());
-                break;
-            }
-            let Some(intermediate) = signer_among(&self.chain()[1..], below) else {
-                break;
-            };
-            cas.push(intermediate.clone());
-            below = intermediate;
+    /// Returns what the node shows in a handshake: its certificate, and the intermediate ones above it. Of a CA's
+    /// copies, the one that expires last comes first, because nodes of 0.1.1 try only the first.
+    pub(crate) fn presented(&self) -> Vec<X509> {
+        let mut candidates = self.chain()[1..].to_vec();
+        candidates.sort_by_key(|ca| Reverse(not_after(ca)));
+
+        let mut presented = self.chain()[..1].to_vec();
+        while let Some(next) = candidates.iter().find(|ca| {
+            !contains(&presented, ca) && presented.iter().any(|below| is_signer(ca, below))
+        }) {
+            presented.push(next.clone());
         }
+        presented
+    }
+
+    /// Returns a CA on the deny-list that this identity trusts or depends on.
+    pub(crate) fn denied_ca(&self, denied: &BTreeSet<Fingerprint>) -> Option<CaId> {
+        let cas = [&self.presented()[1..], self.authority()].concat();
+        cas.iter()
+            .find(|ca| is_ca(ca) && is_denied_ca(ca, denied))
+            .and_then(ca_id)
+    }
+
+    fn chain_at(&self, now: Option<SystemTime>) -> Option<Chain> {
+        let (own, intermediates) = self.chain().split_first()?;
+        longest_chain(self.authority(), own, intermediates, now).ok()
+    }
+
+    /// Returns the chain whose expiry ends the certificate's use: the present one, or one that takes over without a gap.
+    fn last_chain(&self, now: SystemTime) -> Option<Chain> {
+        let mut chain = self.chain_at(Some(now)).or_else(|| self.chain_at(None))?;
+        while let Some(end) = chain.expires_at()
+            && let Some(next) = self.chain_at(Some(end))
+        {
+            chain = next;
+        }
+        Some(chain)
+    }
+
+    /// Returns the ids of the CAs above the certificate, up to the first trusted one, and when it loses its last chain.
+    pub(crate) fn cas_above(&self, now: SystemTime) -> (Vec<CaId>, Option<CaExpiry>) {
+        let mut cas = self.last_chain(now).unwrap_or_default().cas;
 
         let first = cas
             .iter()
@@ -155,6 +183,15 @@ impl Identity {
             }
             CaExpiry { expires_at, due_at }
         });
+
+        // A rotation asks which trusted CA is nearest. A root above it may be above the replaced CA too.
+        let trusted = ca_ids(self.authority());
+        if let Some(nearest) = cas
+            .iter()
+            .position(|ca| ca_id(ca).is_some_and(|id| trusted.contains(&id)))
+        {
+            cas.truncate(nearest + 1);
+        }
         (ca_ids(&cas), expiry)
     }
 }

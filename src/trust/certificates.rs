@@ -29,8 +29,10 @@ use boring::x509::X509;
 
 use super::{
     DenyList, MAX_MEMBERS,
+    chain::verify_chain,
     checked::Checked,
     identity::Identity,
+    intermediates::Intermediates,
     issuers::Issuers,
     leaf::{Leaf, fingerprint},
     marks::{Ids, ids_of},
@@ -72,6 +74,7 @@ struct Stored {
 #[derive(Debug)]
 pub struct Certificates {
     pub(super) identity: Identity,
+    intermediates: Intermediates,
     issuers: Issuers,
     by_fingerprint: BTreeMap<[u8; 32], Stored>,
     by_node: BTreeMap<NodeId, Vec<[u8; 32]>>,
@@ -86,7 +89,8 @@ impl Certificates {
     pub fn new(identity: &Identity) -> Self {
         let mut certificates = Self {
             identity: identity.clone(),
-            issuers: identity.issuers(),
+            intermediates: Intermediates::default(),
+            issuers: Issuers::new(&[], &[]),
             by_fingerprint: BTreeMap::new(),
             by_node: BTreeMap::new(),
             denied: DenyList::default(),
@@ -105,9 +109,55 @@ impl Certificates {
             self.distrusted.clear();
         }
         self.identity = identity.clone();
-        self.issuers = identity.issuers();
+        self.review_intermediates();
         // `insert` never refuses this node's own certificate.
         let _ = self.insert(Arc::clone(identity.leaf()), Origin::Own);
+    }
+
+    fn review_intermediates(&mut self) {
+        let trusted = self.identity.authority();
+        self.intermediates.review(trusted, &self.denied);
+        self.intermediates
+            .learn(self.identity.intermediates(), trusted, &self.denied);
+        self.issuers = Issuers::new(self.intermediates.all(), trusted);
+    }
+
+    /// Keeps those of the certificates that are intermediate CAs below a trusted one. Returns whether any is new.
+    pub(crate) fn learn_intermediates(&mut self, offered: &[Vec<u8>]) -> bool {
+        let offered: Vec<X509> = offered
+            .iter()
+            .filter_map(|der| X509::from_der(der).ok())
+            .collect();
+        let trusted = self.identity.authority();
+        if !self.intermediates.learn(&offered, trusted, &self.denied) {
+            return false;
+        }
+        self.issuers = Issuers::new(self.intermediates.all(), trusted);
+        true
+    }
+
+    /// Returns the known intermediate CAs in DER, each after those that have signed it.
+    pub(crate) fn intermediates(&self) -> Vec<Vec<u8>> {
+        self.intermediates
+            .all()
+            .iter()
+            .filter_map(|ca| ca.to_der().ok())
+            .collect()
+    }
+
+    /// Returns whether the certificate `der` leads to a trusted CA. Ignores all dates, because an expired certificate
+    /// keeps its connections.
+    pub(crate) fn trusts_issuer_of(&self, der: &[u8]) -> bool {
+        let Ok(leaf) = X509::from_der(der) else {
+            return false;
+        };
+        verify_chain(
+            self.identity.authority(),
+            &leaf,
+            self.intermediates.all(),
+            None,
+        )
+        .is_ok()
     }
 
     /// Adds the certificate of a peer after a TLS handshake, in which the peer has proven its identity.
@@ -146,7 +196,12 @@ impl Certificates {
 
         let leaf = KNOWN.once(&[&self.issuers.key_at(now), der], || {
             let (leaf, x509) = parse(der)?;
-            if let Err(why) = self.identity.verify_chain(&x509, now) {
+            if let Err(why) = verify_chain(
+                self.identity.authority(),
+                &x509,
+                self.intermediates.all(),
+                Some(now),
+            ) {
                 return Err(format!(
                     "certificate of {} is not trusted: {why}",
                     leaf.node
@@ -180,7 +235,7 @@ impl Certificates {
     /// Checks a certificate again that this node has accepted earlier. If no trusted CA has issued it, removes it and
     /// treats it as denied from now on.
     pub(crate) fn recheck(&mut self, der: &[u8]) {
-        if self.identity.trusts_issuer_of(der) {
+        if self.trusts_issuer_of(der) {
             return;
         }
         let key = fingerprint(der);
@@ -248,6 +303,7 @@ impl Certificates {
             }
         }
         self.denied = Arc::new(all);
+        self.review_intermediates();
 
         let own = self.identity.certificate_fingerprint().0;
         self.keep(|leaf| leaf.fingerprint == own || !leaf.is_on(denied));

@@ -1,178 +1,316 @@
-//! Verifies, with BoringSSL, that a chain of certificates leads to a trusted CA.
+//! Finds the chain from a certificate to a trusted CA that is valid longest.
+//!
+//! A CA can have several certificates: its owner extends it with the same key, or a second root signs it. BoringSSL
+//! follows only the first one that fits, so its answer depends on the order in a file. [`longest_chain`] therefore
+//! lists the possible chains by their names, and lets BoringSSL verify one after the other. Handshakes, signing, expiry
+//! dates and rotations all use it, so they cannot disagree.
+//!
+//! A trusted CA need not be a root. But if another trusted CA has signed it, the chain goes on to that one, whose dates
+//! and constraints then apply too. Nodes of all versions agree on that.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{cmp::Reverse, time::SystemTime};
 
 use boring::{
     error::ErrorStack,
-    stack::{Stack, StackRef},
+    stack::Stack,
     x509::{
         X509, X509Ref, X509StoreContext, X509StoreContextRef, X509VerifyError,
         store::X509StoreBuilder, verify::X509VerifyFlags,
     },
 };
 
-use super::leaf::serves_both_ends;
+use super::leaf::{is_ca, serves_both_ends, validity_of};
 
 /// BoringSSL's `X509_V_FLAG_NO_CHECK_TIME`, for which the crate `boring` has no name.
-pub(super) const NO_CHECK_TIME: X509VerifyFlags = X509VerifyFlags::from_bits_retain(0x20_0000);
+const NO_CHECK_TIME: X509VerifyFlags = X509VerifyFlags::from_bits_retain(0x20_0000);
 
-/// Checks that `leaf` is valid at `now`, and that its chain of issuers leads to a certificate in `authority`.
-/// The chain can contain certificates from `intermediates`. Without `now`, ignores all validity periods.
-///
-/// Makes the same checks as TLS clients and TLS servers, including name constraints. If the check fails,
-/// returns the reason.
+/// BoringSSL's `X509_V_ERR_NAME_CONSTRAINTS_WITHOUT_SANS`.
+const NO_ALTERNATIVE_NAME: i32 = 67;
+
+/// The maximum number of certificates that count in a handshake. A node's file has no more.
+pub(crate) const MAX_PRESENTED: usize = 16;
+
+/// The maximum number of certificates that one search visits, and of chains that it verifies. A stranger chooses the
+/// certificates of a handshake, and a few that name each other form millions of chains.
+const MAX_VISITS: usize = 256;
+const MAX_VERIFIED: usize = 32;
+
+/// The CAs above a certificate, from the one that has signed it to a trusted one. Empty if the certificate itself is
+/// trusted.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Chain {
+    pub(super) cas: Vec<X509>,
+    /// The number of CAs at the beginning that are not trusted by themselves.
+    untrusted: usize,
+}
+
+impl Chain {
+    /// Returns when the first of the CAs expires.
+    pub(super) fn expires_at(&self) -> Option<SystemTime> {
+        self.cas.iter().map(|ca| not_after(ca)).min()
+    }
+}
+
+/// Why a certificate has no chain.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{why}")]
+pub(crate) struct NoChain {
+    /// Chooses the alert that ends a handshake.
+    code: X509VerifyError,
+    why: String,
+}
+
+impl NoChain {
+    fn new(code: X509VerifyError, certificate: &X509Ref) -> Self {
+        let why = match code {
+            X509VerifyError::UNABLE_TO_GET_ISSUER_CERT_LOCALLY => {
+                "the certificate of its issuer is missing"
+            }
+            code => code.error_string(),
+        };
+        let why = format!("{why} ({})", described(certificate));
+        Self { code, why }
+    }
+}
+
+impl From<ErrorStack> for NoChain {
+    fn from(error: ErrorStack) -> Self {
+        Self {
+            code: X509VerifyError::UNSPECIFIED,
+            why: error.to_string(),
+        }
+    }
+}
+
+/// Returns the chain from `certificate` to `trusted` that expires last, of those whose CAs are all valid at `now`.
+/// Without `now`, all dates count. The dates of `certificate` itself are left to the caller.
+pub(crate) fn longest_chain(
+    trusted: &[X509],
+    certificate: &X509Ref,
+    intermediates: &[X509],
+    now: Option<SystemTime>,
+) -> Result<Chain, NoChain> {
+    let mut search = Search {
+        trusted,
+        intermediates,
+        path: Chain::default(),
+        visits: 0,
+        found: Vec::new(),
+        dead_end: None,
+    };
+    search.visit(certificate, contains(trusted, certificate));
+
+    let mut chains = search.found;
+    chains.sort_by_cached_key(|chain| {
+        let is_outdated = chain.cas.iter().any(|ca| check_dates(ca, now).is_err());
+        (is_outdated, Reverse(chain.expires_at()), chain.untrusted)
+    });
+
+    let mut errors = Vec::new();
+    for chain in chains.into_iter().take(MAX_VERIFIED) {
+        let verified = verify(certificate, &chain, now);
+        clear_errors();
+        match verified {
+            Ok(()) => return Ok(chain),
+            Err(error) => errors.push(error),
+        }
+    }
+
+    // A wrong signature may only mean that two CAs have one name, so any other reason says more.
+    errors.sort_by_key(|error| error.code == X509VerifyError::CERT_SIGNATURE_FAILURE);
+    Err(errors.into_iter().next().unwrap_or_else(|| {
+        let top = search.dead_end.as_deref().unwrap_or(certificate);
+        NoChain::new(X509VerifyError::UNABLE_TO_GET_ISSUER_CERT_LOCALLY, top)
+    }))
+}
+
+/// Checks that `leaf` and a chain above it are valid at `now`. Without `now`, ignores all dates.
 pub(crate) fn verify_chain(
-    authority: &[X509],
+    trusted: &[X509],
     leaf: &X509Ref,
     intermediates: &[X509],
     now: Option<SystemTime>,
-) -> Result<(), String> {
-    let store = trusting(authority)
-        .map_err(|error| error.to_string())?
-        .build();
-    let untrusted = untrusted_stack(intermediates).map_err(|error| error.to_string())?;
-    let mut context = X509StoreContext::new().map_err(|error| error.to_string())?;
-
-    context
-        .init(&store, leaf, &untrusted, |context| {
-            match now {
-                Some(now) => context.verify_param_mut().set_time(unix_seconds(now)),
-                None => context.verify_param_mut().try_set_flags(NO_CHECK_TIME)?,
-            }
-            Ok(verify_or_explain(context, authority, now))
-        })
-        .map_err(|error| error.to_string())?
+) -> Result<(), NoChain> {
+    longest_chain(trusted, leaf, intermediates, now)?;
+    check_dates(leaf, now)
 }
 
-/// Verifies the certificate in `context`, and the purposes of its issuers. If that fails, returns the reason.
-fn verify_or_explain(
+/// Verifies the certificates of a TLS handshake. The caller checks the name and the purposes of the peer's certificate
+/// after the handshake. It can then say what is wrong, whereas TLS would only report "bad certificate".
+pub(super) fn verify_handshake(
     context: &mut X509StoreContextRef,
-    authority: &[X509],
-    now: Option<SystemTime>,
-) -> Result<(), String> {
-    if verify(context, authority, now) {
-        return serve_both_ends(context.chain(), authority);
-    }
-
-    let why = match context.verify_result() {
-        Err(X509VerifyError::UNABLE_TO_GET_ISSUER_CERT_LOCALLY) => {
-            "the certificate of its issuer is missing"
-        }
-        Err(error) => error.error_string(),
-        Ok(()) => "verification failed",
-    };
-    // Names the refused certificate in the error: either the leaf or the certificate of an issuer.
-    let whose = context.current_cert().map(described).unwrap_or_default();
-    Err(format!("{why} ({whose})"))
-}
-
-/// Verifies the certificate in `context`.
-///
-/// BoringSSL tries only the first CA whose name and key identifier match the issuer. Without
-/// key identifiers, it can pick the wrong one of several CAs with the same name. So after a
-/// failure, this function tries again. It then leaves out each CA that has an issuer's name
-/// but not that issuer's key.
-pub(super) fn verify(
-    context: &mut X509StoreContextRef,
-    authority: &[X509],
+    trusted: &[X509],
     now: Option<SystemTime>,
 ) -> bool {
-    let is_valid = context.verify_cert().unwrap_or(false);
-    // A wrong CA causes one of two errors: the signature does not match, or that CA's certificate has
-    // expired. Before BoringSSL reports either error, it has checked any host name and the purpose (TLS client or
-    // server). So the second try need not check them again.
-    let may_be_wrong_authority = matches!(
-        context.verify_result(),
-        Err(X509VerifyError::CERT_SIGNATURE_FAILURE | X509VerifyError::CERT_HAS_EXPIRED)
-    );
-    if !may_be_wrong_authority {
-        return is_valid;
-    }
-
-    let chain = chain_of(context);
-    let rest: Vec<X509> = authority
-        .iter()
-        .filter(|ca| !is_namesake(ca, &chain))
-        .cloned()
-        .collect();
-    let is_valid =
-        rest.len() < authority.len() && verify_chain(&rest, &chain[0], &chain[1..], now).is_ok();
-    clear_errors();
-    is_valid
-}
-
-/// Returns true if a certificate in `chain` names `ca` as its issuer, but was signed with another key.
-fn is_namesake(ca: &X509, chain: &[X509]) -> bool {
-    chain.iter().any(|certificate| {
-        let is_self_issued = certificate.issued(certificate).is_ok();
-        ca.issued(certificate).is_ok() && !is_self_issued && !has_signed(ca, certificate)
-    })
-}
-
-pub(super) fn has_signed(ca: &X509, certificate: &X509) -> bool {
-    ca.public_key()
-        .and_then(|key| certificate.verify(&key))
-        .unwrap_or(false)
-}
-
-/// Checks that every intermediate certificate in `chain` is valid for both TLS clients and TLS
-/// servers, as a TLS handshake does. Skips the leaf, because `Leaf::parse` checks it. Stops at the
-/// first certificate that is in `authority`.
-fn serve_both_ends(chain: Option<&StackRef<X509>>, authority: &[X509]) -> Result<(), String> {
-    for issuer in chain.into_iter().flatten().skip(1) {
-        let der = issuer.to_der().map_err(|error| error.to_string())?;
-        if authority
-            .iter()
-            .any(|ca| ca.to_der().is_ok_and(|ca| ca == der))
-        {
-            break;
-        }
-        serves_both_ends(&der).map_err(|why| format!("an issuer {why} ({})", described(issuer)))?;
-    }
-    Ok(())
-}
-
-/// Creates a store that trusts only these certificates.
-///
-/// These certificates need not be root certificates, so this function sets `PARTIAL_CHAIN`. For example, a
-/// cluster may trust its own intermediate CA, and not the root above it.
-pub(super) fn trusting(authority: &[X509]) -> Result<X509StoreBuilder, ErrorStack> {
-    let mut store = X509StoreBuilder::new()?;
-    for certificate in authority {
-        store.add_cert(certificate)?;
-    }
-    store.try_set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
-    Ok(store)
-}
-
-/// Returns the chain that BoringSSL has built, from the leaf to the CA.
-pub(super) fn chain_of(context: &X509StoreContextRef) -> Vec<X509> {
-    context
-        .chain()
+    let Some(leaf) = context.cert() else {
+        return false;
+    };
+    let presented: Vec<X509> = context
+        .untrusted()
         .into_iter()
         .flatten()
+        .take(MAX_PRESENTED)
         .map(ToOwned::to_owned)
-        .collect()
+        .collect();
+
+    let result = verify_chain(trusted, leaf, &presented, now).map_err(|error| error.code);
+    context.set_error(result);
+    result.is_ok()
 }
 
-/// Clears BoringSSL's error queue. Otherwise, the errors of a failed first try would fail the TLS handshake.
+/// A depth-first search for chains whose names fit.
+struct Search<'a> {
+    trusted: &'a [X509],
+    intermediates: &'a [X509],
+    path: Chain,
+    visits: usize,
+    found: Vec<Chain>,
+    /// The first certificate for which the search has found no issuer.
+    dead_end: Option<X509>,
+}
+
+impl Search<'_> {
+    fn visit(&mut self, certificate: &X509Ref, is_trusted: bool) {
+        if self.visits == MAX_VISITS {
+            return;
+        }
+        self.visits += 1;
+
+        let mut above = self.issuers_among(self.trusted, certificate);
+        if is_trusted {
+            above.retain(|ca| !is_root(certificate) && is_signer(ca, certificate));
+            if above.is_empty() {
+                self.found.push(self.path.clone());
+            }
+            self.climb(&above, true);
+            return;
+        }
+        self.climb(&above, true);
+
+        let mut between = self.issuers_among(self.intermediates, certificate);
+        between.retain(|ca| !is_root(ca) && !contains(self.trusted, ca));
+        self.path.untrusted += 1;
+        self.climb(&between, false);
+        self.path.untrusted -= 1;
+
+        if above.is_empty() && between.is_empty() && self.dead_end.is_none() {
+            self.dead_end = Some(certificate.to_owned());
+        }
+    }
+
+    fn climb(&mut self, cas: &[X509], are_trusted: bool) {
+        for ca in cas {
+            self.path.cas.push(ca.clone());
+            self.visit(ca, are_trusted);
+            self.path.cas.pop();
+        }
+    }
+
+    /// Returns the CAs that `certificate` names as its issuer and that are not on the path yet. Those that expire last
+    /// come first, in case the search reaches its limit.
+    fn issuers_among(&self, cas: &[X509], certificate: &X509Ref) -> Vec<X509> {
+        let mut issuers = cas.to_vec();
+        issuers.retain(|ca| ca.issued(certificate).is_ok() && !contains(&self.path.cas, ca));
+        issuers.sort_by_key(|ca| Reverse(not_after(ca)));
+        issuers
+    }
+}
+
+/// Verifies the signatures, constraints, purposes and dates of one chain.
+fn verify(certificate: &X509Ref, chain: &Chain, now: Option<SystemTime>) -> Result<(), NoChain> {
+    let (intermediates, trusted) = chain.cas.split_at(chain.untrusted);
+    let mut store = X509StoreBuilder::new()?;
+    store.try_set_flags(X509VerifyFlags::PARTIAL_CHAIN | NO_CHECK_TIME)?;
+    for ca in trusted {
+        store.add_cert(ca)?;
+    }
+    if trusted.is_empty() {
+        store.add_cert(certificate)?;
+    }
+
+    let untrusted = untrusted_stack(intermediates)?;
+    let error =
+        X509StoreContext::new()?.init(&store.build(), certificate, &untrusted, |context| {
+            if context.verify_cert()? {
+                return Ok(None);
+            }
+            let code = context
+                .verify_result()
+                .err()
+                .unwrap_or(X509VerifyError::UNSPECIFIED);
+            Ok(Some(NoChain::new(
+                code,
+                context.current_cert().unwrap_or(certificate),
+            )))
+        })?;
+
+    // Below a name constraint, BoringSSL ends by demanding an alternative name. A CA needs none.
+    if let Some(error) = error
+        && !(error.code.as_raw() == NO_ALTERNATIVE_NAME && is_ca(certificate))
+    {
+        return Err(error);
+    }
+
+    for ca in intermediates {
+        serves_both_ends(&ca.to_der()?).map_err(|why| NoChain {
+            code: X509VerifyError::INVALID_PURPOSE,
+            why: format!("an issuer {why} ({})", described(ca)),
+        })?;
+    }
+    chain.cas.iter().try_for_each(|ca| check_dates(ca, now))
+}
+
+/// A certificate is expired from the exact second of `notAfter`, as it is for the BoringSSL of every peer.
+fn check_dates(certificate: &X509Ref, now: Option<SystemTime>) -> Result<(), NoChain> {
+    let Some(now) = now else {
+        return Ok(());
+    };
+    let code = match validity_of(certificate) {
+        Ok((not_before, _)) if now < not_before => X509VerifyError::CERT_NOT_YET_VALID,
+        Ok((_, not_after)) if now < not_after => return Ok(()),
+        Ok(_) | Err(_) => X509VerifyError::CERT_HAS_EXPIRED,
+    };
+    Err(NoChain::new(code, certificate))
+}
+
+/// A certificate with an unreadable date counts as long expired.
+pub(super) fn not_after(certificate: &X509Ref) -> SystemTime {
+    validity_of(certificate).map_or(SystemTime::UNIX_EPOCH, |(_, not_after)| not_after)
+}
+
+pub(super) fn is_root(ca: &X509Ref) -> bool {
+    ca.issued(ca).is_ok()
+}
+
+pub(super) fn is_signer(ca: &X509Ref, certificate: &X509Ref) -> bool {
+    if ca.issued(certificate).is_err() {
+        return false;
+    }
+    let has_signed = ca.public_key().and_then(|key| certificate.verify(&key));
+    clear_errors();
+    has_signed.unwrap_or(false)
+}
+
+/// Clears BoringSSL's error queue. Otherwise, the errors of a chain that has failed would fail the TLS handshake.
 pub(super) fn clear_errors() {
     let _ = ErrorStack::get();
 }
 
+pub(super) fn contains(certificates: &[X509], wanted: &X509Ref) -> bool {
+    // Comparing the signatures first spares most encodings.
+    certificates.iter().any(|it| {
+        it.signature().as_slice() == wanted.signature().as_slice()
+            && matches!((it.to_der(), wanted.to_der()), (Ok(a), Ok(b)) if a == b)
+    })
+}
+
 pub(super) fn contains_all(certificates: &[X509], wanted: &[X509]) -> bool {
-    let present: Vec<Vec<u8>> = certificates
-        .iter()
-        .filter_map(|it| it.to_der().ok())
-        .collect();
-    wanted
-        .iter()
-        .all(|it| it.to_der().is_ok_and(|der| present.contains(&der)))
+    wanted.iter().all(|it| contains(certificates, it))
 }
 
 pub(super) fn append_missing(certificates: &mut Vec<X509>, more: &[X509]) {
     for certificate in more {
-        if !contains_all(certificates, std::slice::from_ref(certificate)) {
+        if !contains(certificates, certificate) {
             certificates.push(certificate.clone());
         }
     }
@@ -183,11 +321,6 @@ fn described(certificate: &X509Ref) -> String {
     let subject = certificate.subject_name().print_ex(0).unwrap_or_default();
     let issuer = certificate.issuer_name().print_ex(0).unwrap_or_default();
     format!("{subject}, issued by {issuer}")
-}
-
-fn unix_seconds(time: SystemTime) -> i64 {
-    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since_epoch.as_secs()).unwrap_or(i64::MAX)
 }
 
 fn untrusted_stack(intermediates: &[X509]) -> Result<Stack<X509>, ErrorStack> {

@@ -16,6 +16,7 @@
 //! - to derive secrets that must stay the same after a restart
 
 use std::{
+    collections::BTreeSet,
     fmt,
     path::{Path, PathBuf},
     sync::Arc,
@@ -23,23 +24,18 @@ use std::{
 };
 
 use boring::{
-    error::ErrorStack,
     hash::MessageDigest,
     nid::Nid,
     pkey::{PKey, Private},
     sign::Signer,
-    x509::{X509, X509Ref, X509StoreContextRef, X509VerifyError, store::X509StoreBuilder},
+    x509::{X509, X509StoreContextRef},
 };
 use ring::hkdf;
 
-pub use super::load::read_file;
+pub use super::load::{IdentityFiles, read_file};
 use super::{
     Bundle,
-    chain::{
-        NO_CHECK_TIME, append_missing, chain_of, clear_errors, contains_all, trusting, verify,
-        verify_chain,
-    },
-    issuers::Issuers,
+    chain::{append_missing, contains_all, verify_chain, verify_handshake},
     leaf::Leaf,
     load::{MAX_PEM_CERTIFICATES, Malformed, belongs_to, certificates, certificates_and_key},
     marks,
@@ -121,9 +117,19 @@ impl Identity {
         key: &[u8],
         authority: &[u8],
     ) -> Result<Self, IdentityError> {
-        let (chain, private_key) =
-            certificates_and_key(certificate, key).map_err(Malformed::into_error)?;
-        let authority = certificates("authority", authority).map_err(Malformed::into_error)?;
+        let authority = certificates("authority", authority);
+        let trusted = authority.as_deref().unwrap_or_default();
+        let (mut chain, private_key) =
+            certificates_and_key(certificate, key, trusted).map_err(Malformed::into_error)?;
+        let authority = authority.map_err(Malformed::into_error)?;
+
+        // A further certificate of this key would be saved with each renewal, and could then win against it.
+        let others = chain.split_off(1);
+        chain.extend(
+            others
+                .into_iter()
+                .filter(|it| !belongs_to(&private_key, it)),
+        );
         Self::from_parts(chain, private_key, authority, Home::Program)
     }
 
@@ -187,7 +193,8 @@ impl Identity {
         Err(IdentityError::Malformed { what, why })
     }
 
-    /// Reads an identity from the files `node.pem`, `node.key` and `ca.pem` in a directory.
+    /// Reads an identity from the files `node.pem`, `node.key` and `ca.pem` in a directory. Without them, it reads
+    /// `tls.crt`, `tls.key` and `ca.crt`, as cert-manager names them.
     ///
     /// If the cluster has issuers, the node writes its renewed certificates to `node.pem`.
     ///
@@ -195,12 +202,8 @@ impl Identity {
     ///
     /// Returns the errors of [`Identity::from_files`].
     pub fn from_dir(dir: impl AsRef<Path>) -> Result<Self, IdentityError> {
-        let dir = dir.as_ref();
-        Self::from_files(
-            dir.join("node.pem"),
-            dir.join("node.key"),
-            dir.join("ca.pem"),
-        )
+        let files = IdentityFiles::in_dir(dir.as_ref());
+        Self::from_files(files.certificate, files.key, files.authority)
     }
 
     /// Returns this identity as if its certificate had been read from `file`.
@@ -310,6 +313,28 @@ impl Identity {
         (self.not_before()..self.not_after()).contains(&now)
     }
 
+    /// Returns whether the certificate has alternative names besides the node's, which nodes before 0.1.2 refuse.
+    pub(crate) fn has_further_names(&self) -> bool {
+        self.chain()[0]
+            .subject_alt_names()
+            .is_some_and(|names| names.len() > 1)
+    }
+
+    /// Checks that the deny-list names neither the certificate nor one of its CAs.
+    pub(crate) fn check_not_denied(
+        &self,
+        denied: &BTreeSet<Fingerprint>,
+    ) -> Result<(), IdentityError> {
+        if self.0.leaf.is_on(denied) {
+            let name = self.certificate_name();
+            return Err(IdentityError::Denied { name });
+        }
+        match self.denied_ca(denied) {
+            Some(ca) => Err(IdentityError::DeniedCa(ca)),
+            None => Ok(()),
+        }
+    }
+
     pub(crate) fn has_issuer_mark(&self) -> bool {
         self.0.leaf.is_issuer
     }
@@ -398,8 +423,10 @@ impl Identity {
             return Err(IdentityError::Validity { name, problem });
         }
 
-        self.verify_chain(leaf, now)
-            .map_err(|why| IdentityError::Untrusted { name, why })
+        verify_chain(&self.0.authority, leaf, self.intermediates(), Some(now)).map_err(|error| {
+            let why = error.to_string();
+            IdentityError::Untrusted { name, why }
+        })
     }
 
     /// Signs a record, in which this node describes itself. First writes the fingerprint of the node's
@@ -487,48 +514,17 @@ impl Identity {
         &self.0.private_key
     }
 
-    /// Returns a certificate store that trusts only the CA.
-    pub(crate) fn trust_store(&self) -> Result<X509StoreBuilder, ErrorStack> {
-        trusting(&self.0.authority)
-    }
-
     /// Verifies the certificate of a peer during the TLS handshake.
     ///
     /// Accepts a valid certificate of another node than the dialled one. The caller must compare the names after the
     /// handshake. It can then report who answered, whereas TLS would only report "bad certificate".
     pub(crate) fn verify(&self, context: &mut X509StoreContextRef, now: SystemTime) -> bool {
-        if verify(context, &self.0.authority, Some(now)) {
-            return true;
-        }
-        if context.verify_result() != Err(X509VerifyError::HOSTNAME_MISMATCH) {
-            return false;
-        }
-
-        let chain = chain_of(context);
-        let Some((leaf, issuers)) = chain.split_first() else {
-            return false;
-        };
-        let is_valid = verify_chain(&self.0.authority, leaf, issuers, Some(now)).is_ok();
-        clear_errors();
-        is_valid
+        verify_handshake(context, &self.0.authority, Some(now))
     }
 
     /// Verifies the certificate of a client that asks for a new one. Leaves the dates to the issuer.
     pub(crate) fn verify_enrollee(&self, context: &mut X509StoreContextRef) -> bool {
-        context
-            .verify_param_mut()
-            .try_set_flags(NO_CHECK_TIME)
-            .is_ok()
-            && verify(context, &self.0.authority, None)
-    }
-
-    /// Returns whether a CA that this identity trusts has issued the certificate `der`. Ignores the validity period,
-    /// because an expired certificate keeps its connections.
-    pub(crate) fn trusts_issuer_of(&self, der: &[u8]) -> bool {
-        let Ok(leaf) = X509::from_der(der) else {
-            return false;
-        };
-        verify_chain(&self.0.authority, &leaf, self.intermediates(), None).is_ok()
+        verify_handshake(context, &self.0.authority, None)
     }
 
     /// Returns whether this identity trusts every CA that `other` trusts.
@@ -547,19 +543,8 @@ impl Identity {
         verify_chain(&other.0.authority, leaf, self.intermediates(), None).is_ok()
     }
 
-    fn intermediates(&self) -> &[X509] {
+    pub(super) fn intermediates(&self) -> &[X509] {
         &self.chain()[1..]
-    }
-
-    /// Returns the certificates on which the result of [`verify_chain`](Self::verify_chain) depends.
-    pub(super) fn issuers(&self) -> Issuers {
-        Issuers::new(self.intermediates(), &self.0.authority)
-    }
-
-    /// Checks that `leaf` is valid at `now`, and that its chain of issuers leads to the CA. The chain
-    /// can contain this node's intermediate certificates. If the check fails, returns the reason.
-    pub(super) fn verify_chain(&self, leaf: &X509Ref, now: SystemTime) -> Result<(), String> {
-        verify_chain(&self.0.authority, leaf, self.intermediates(), Some(now))
     }
 
     pub(super) fn sign_with(&self, context: &[u8], bytes: &[u8]) -> Result<Vec<u8>, SignError> {
@@ -901,7 +886,7 @@ mod tests {
     #[test]
     fn the_issuer_of_an_expired_certificate_is_still_recognised() {
         let [own, foreign] = [(); 2].map(|()| Authority::new());
-        let identity = own.identity("n1");
+        let table = crate::trust::Certificates::new(&own.identity("n1"));
         let expired = |authority: &Authority| {
             let issued = authority.issue_with(&["n2.test.nodosum"], |params| {
                 params.not_after = date_time_ymd(2_020, 1, 1);
@@ -909,8 +894,8 @@ mod tests {
             issued.der
         };
 
-        assert!(identity.trusts_issuer_of(&expired(&own)));
-        assert!(!identity.trusts_issuer_of(&expired(&foreign)));
+        assert!(table.trusts_issuer_of(&expired(&own)));
+        assert!(!table.trusts_issuer_of(&expired(&foreign)));
     }
 
     #[test]

@@ -24,8 +24,10 @@ use boring::{
 
 use super::{
     Bundle, Identity, JoinToken, TokenScope,
-    bundle::{ca_id, ca_ids, is_root, is_signer},
-    chain::{clear_errors, contains_all, verify_chain},
+    bundle::{ca_id, ca_ids, has_same_key, is_denied_ca},
+    chain::{
+        append_missing, contains_all, is_root, is_signer, longest_chain, not_after, verify_chain,
+    },
     draft::{self, COMMON_NAME, Draft, ORGANIZATION, Role, UNIT},
     identity::Home,
     keys,
@@ -96,7 +98,7 @@ impl Issuer {
     ///
     /// Returns why the certificates or the key are unusable.
     pub fn from_pem(cluster: &ClusterName, certificates: &str, key: &str) -> Result<Self, String> {
-        let (authority, key) = certificates_and_key(certificates.as_bytes(), key.as_bytes())
+        let (authority, key) = certificates_and_key(certificates.as_bytes(), key.as_bytes(), &[])
             .map_err(|error| error.why)?;
         let der = authority[0].to_der().map_err(|error| error.to_string())?;
         if der.len() > MAX_AUTHORITY_BYTES {
@@ -123,22 +125,41 @@ impl Issuer {
 
     /// Returns this issuer without the CAs that `node` does not trust, or `None` if its own CA is one of them.
     pub(crate) fn within_trust_of(&self, node: &Identity) -> Option<Self> {
-        let (own, others) = self.authority.split_first()?;
-        if !node.trusts_ca(own, others) {
-            return None;
-        }
+        let others = &self.authority;
+        let own = self.longest_copy(node)?;
 
         let mut authority = vec![own.clone()];
         for ca in others {
             if node.trusts_ca(ca, others) {
-                authority.push(ca.clone());
+                append_missing(&mut authority, std::slice::from_ref(ca));
             }
         }
         Some(Self {
             trusted: ca_ids(&[&authority, node.authority()].concat()),
             authority,
+            not_after: not_after(&own),
             ..self.clone()
         })
+    }
+
+    /// Returns the certificate of this CA that `node` can use longest. An extended one may be only in the node's files.
+    fn longest_copy(&self, node: &Identity) -> Option<X509> {
+        let own = &self.authority[0];
+        let name = own.subject_name().to_der().ok()?;
+        let known = [node.intermediates(), node.authority(), &self.authority].concat();
+
+        known
+            .iter()
+            .filter(|ca| {
+                has_same_key(ca, own) && ca.subject_name().to_der().is_ok_and(|it| it == name)
+            })
+            .filter(|ca| {
+                ca.to_der()
+                    .is_ok_and(|der| der.len() <= MAX_AUTHORITY_BYTES)
+            })
+            .filter(|ca| node.trusts_ca(ca, &self.authority))
+            .max_by_key(|ca| not_after(ca))
+            .cloned()
     }
 
     /// Returns a CA that this issuer has, and that `narrowed` has lost. Those above its own do not count.
@@ -149,7 +170,6 @@ impl Issuer {
             !contains_all(&narrowed.authority, ca)
                 && (is_root(own) || verify_chain(ca, own, others, None).is_err())
         });
-        clear_errors();
         ca_id(missing?)
     }
 
@@ -160,9 +180,7 @@ impl Issuer {
 
     /// Returns whether one of this issuer's CAs has signed `certificate`.
     pub(crate) fn accepts(&self, certificate: &X509) -> bool {
-        let is_accepted = verify_chain(&self.authority, certificate, &[], None).is_ok();
-        clear_errors();
-        is_accepted
+        longest_chain(&self.authority, certificate, &[], None).is_ok()
     }
 
     /// Makes a key and a first certificate for the issuer's own node, which then trusts the issuer's CAs.
@@ -276,10 +294,10 @@ impl Issuer {
         denied: &BTreeSet<Fingerprint>,
     ) -> Result<X509, IssuerRefusal> {
         let proof = leaf::parse_x509(der).map_err(invalid)?;
-        if !self.accepts(&proof) {
+        let Ok(chain) = longest_chain(&self.authority, &proof, &[], None) else {
             return Err(IssuerRefusal::Untrusted);
-        }
-        if is_denied(der, denied) {
+        };
+        if is_denied(der, denied) || chain.cas.iter().any(|ca| is_denied_ca(ca, denied)) {
             return Err(IssuerRefusal::Denied);
         }
         Ok(proof)

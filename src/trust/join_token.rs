@@ -15,7 +15,8 @@ use prost::Message as _;
 use super::{
     Identity, Proof,
     armor::{self, Kind},
-    bundle::{ca_ids, is_root},
+    bundle::ca_ids,
+    chain::is_root,
     keys,
     leaf::{fingerprint, validity_of},
     load::{MAX_PEM_CERTIFICATES, belongs_to},

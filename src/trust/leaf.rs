@@ -3,8 +3,8 @@
 //! A node's certificate must have only one possible meaning. So this module refuses a certificate that breaks
 //! one of these rules:
 //!
-//! - The certificate has exactly one subject alternative name. This name is a DNS name of the form
-//!   `<node>.<cluster>.nodosum`, in lower case and without wildcards. The module ignores the common name.
+//! - The certificate has exactly one subject alternative name that ends in `.nodosum`. This name is a DNS name of the
+//!   form `<node>.<cluster>.nodosum`, in lower case and without wildcards. The module ignores all other names.
 //! - The certificate allows both roles in TLS, client and server.
 //! - The certificate does not allow the node to issue other certificates.
 //! - The key is on the curve P-256.
@@ -195,6 +195,11 @@ pub(super) fn serves_both_ends(der: &[u8]) -> Result<(), String> {
     Fields::read(der)?.serves_both_ends()
 }
 
+pub(super) fn is_ca(certificate: &X509Ref) -> bool {
+    let der = certificate.to_der().unwrap_or_default();
+    Fields::read(&der).is_ok_and(|fields| fields.is_ca())
+}
+
 pub(super) fn parse_x509(der: &[u8]) -> Result<X509, String> {
     if der.len() > MAX_CERTIFICATE_BYTES {
         let bytes = der.len();
@@ -263,6 +268,11 @@ pub(super) const CLIENT_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03
 const P256_KEY_INFO: &[u8] = &[
     0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86, 0x48,
     0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
+];
+
+/// The first bytes of a SubjectPublicKeyInfo with an RSA key, which many tools make by default.
+const RSA_KEY_INFO: &[u8] = &[
+    0x30, 0x0d, 0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01,
 ];
 
 /// The parts of a certificate that this module checks. The bytes are in DER, as in the certificate.
@@ -337,22 +347,30 @@ impl<'a> Fields<'a> {
         let alt_names = self.extension(SUBJECT_ALT_NAME).unwrap_or(&[SEQUENCE, 0]);
         let malformed = "has malformed alternative names";
         let mut names = Der::new(Der::new(alt_names).expect(SEQUENCE).ok_or(malformed)?);
-        let Some((tag, name)) = names.next() else {
-            let wanted = format!("DNS:<node>.<cluster>.{NAME_SUFFIX}");
-            return Err(format!(
-                "has no subject alternative name; it needs {wanted}"
-            ));
-        };
-        if names.next().is_some() {
-            return Err("has more than one subject alternative name".into());
-        }
-        if !names.is_empty() {
-            return Err(malformed.into());
+        let mut dns_names = Vec::new();
+        while !names.is_empty() {
+            let (tag, name) = names.next().ok_or(malformed)?;
+            if tag == DNS_NAME {
+                dns_names.push(name);
+            }
         }
 
-        if tag != DNS_NAME {
-            return Err("has an alternative name that is not a DNS name".into());
+        let ours: Vec<&[u8]> = dns_names
+            .iter()
+            .copied()
+            .filter(|name| is_in_our_domain(name))
+            .collect();
+        if ours.len() > 1 {
+            return Err(format!(
+                "has more than one subject alternative name in .{NAME_SUFFIX}"
+            ));
         }
+        let Some(name) = ours.first().or_else(|| dns_names.first()) else {
+            let wanted = format!("DNS:<node>.<cluster>.{NAME_SUFFIX}");
+            return Err(format!(
+                "has no subject alternative name of a node; it needs {wanted}"
+            ));
+        };
         split_name(name).ok_or_else(|| {
             let shown: String = String::from_utf8_lossy(name).chars().take(200).collect();
             format!("is for {shown:?}, which is not <node>.<cluster>.{NAME_SUFFIX} in lower case")
@@ -362,14 +380,8 @@ impl<'a> Fields<'a> {
     /// Checks that the certificate meets BoringSSL's requirements for a client and for a server in TLS 1.3. Also checks
     /// that the certificate does not allow the node to issue other certificates.
     fn usable_as_node(&self) -> Result<(), String> {
-        if let Some(constraints) = self.extension(BASIC_CONSTRAINTS) {
-            let constraints = Der::new(constraints).expect(SEQUENCE).unwrap_or_default();
-            if Der::new(constraints)
-                .expect(BOOLEAN)
-                .is_some_and(|is_ca| is_ca != [0])
-            {
-                return Err("is that of a certificate authority (CA:TRUE), not of a node".into());
-            }
+        if self.is_ca() {
+            return Err("is that of a certificate authority (CA:TRUE), not of a node".into());
         }
 
         if let Some(usage) = self.extension(KEY_USAGE) {
@@ -382,6 +394,14 @@ impl<'a> Fields<'a> {
         }
 
         self.serves_both_ends()
+    }
+
+    fn is_ca(&self) -> bool {
+        let extension = self.extension(BASIC_CONSTRAINTS).unwrap_or_default();
+        let constraints = Der::new(extension).expect(SEQUENCE).unwrap_or_default();
+        Der::new(constraints)
+            .expect(BOOLEAN)
+            .is_some_and(|is_ca| is_ca != [0])
     }
 
     fn serves_both_ends(&self) -> Result<(), String> {
@@ -400,11 +420,21 @@ impl<'a> Fields<'a> {
     }
 
     fn public_key(&self) -> Result<[u8; PUBLIC_KEY_BYTES], String> {
+        if self.key_info.starts_with(RSA_KEY_INFO) {
+            return Err("has an RSA key, and a node needs an ECDSA P-256 key".into());
+        }
         self.key_info
             .strip_prefix(P256_KEY_INFO)
             .and_then(|point| point.try_into().ok())
             .ok_or_else(|| "does not hold an uncompressed ECDSA P-256 key".into())
     }
+}
+
+/// Returns whether anybody could take a DNS name for that of a node or a token, however it is spelled.
+fn is_in_our_domain(name: &[u8]) -> bool {
+    name.rsplit(|byte| *byte == b'.')
+        .find(|label| !label.is_empty())
+        .is_some_and(|last| last.eq_ignore_ascii_case(NAME_SUFFIX.as_bytes()))
 }
 
 /// Splits a name such as `n1.prod.nodosum` into the node `n1` and the cluster `prod`. Returns `None` if the
@@ -486,8 +516,8 @@ mod tests {
     #[test]
     fn names_that_could_be_read_another_way_are_refused() {
         assert!(refusal(&["n1.test.nodosum", "n2.test.nodosum"]).contains("more than one"));
-        assert!(refusal(&["n1.test.nodosum", "127.0.0.1"]).contains("more than one"));
-        assert!(refusal(&["127.0.0.1"]).contains("not a DNS name"));
+        assert!(refusal(&["n1.test.nodosum", "N2.test.Nodosum."]).contains("more than one"));
+        assert!(refusal(&["127.0.0.1"]).contains("no subject alternative name of a node"));
         for name in [
             "*.test.nodosum",
             "n1.*.nodosum",

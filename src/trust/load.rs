@@ -1,6 +1,10 @@
 //! Reads certificates and private keys from PEM text and from files.
 
-use std::{fs::File, path::Path};
+use std::{
+    cmp::Reverse,
+    fs::File,
+    path::{Path, PathBuf},
+};
 
 use boring::{
     error::ErrorStack,
@@ -8,7 +12,10 @@ use boring::{
     x509::X509,
 };
 
-use super::pem;
+use super::{
+    chain::{longest_chain, not_after},
+    pem,
+};
 use crate::{
     error::IdentityError,
     sys::{files, text_file},
@@ -21,6 +28,37 @@ const MAX_PEM_BYTES: u64 = 256 * 1024;
 /// The maximum number of certificates in one PEM input. Each verification tries all of them, so too many
 /// certificates would make it slow.
 pub(super) const MAX_PEM_CERTIFICATES: usize = 16;
+
+/// The files of an identity in a directory.
+#[derive(Debug, Clone)]
+pub struct IdentityFiles {
+    /// `node.pem` or `tls.crt`.
+    pub certificate: PathBuf,
+    /// `node.key` or `tls.key`.
+    pub key: PathBuf,
+    /// `ca.pem` or `ca.crt`.
+    pub authority: PathBuf,
+}
+
+impl IdentityFiles {
+    /// Returns the files in `dir`. They have the names of a Kubernetes secret only if ours are missing.
+    pub fn in_dir(dir: &Path) -> Self {
+        let has = |name| dir.join(name).exists();
+        let is_of_kubernetes = !has("node.pem") && has("tls.crt");
+        if !is_of_kubernetes {
+            return Self {
+                certificate: dir.join("node.pem"),
+                key: dir.join("node.key"),
+                authority: dir.join("ca.pem"),
+            };
+        }
+        Self {
+            certificate: dir.join("tls.crt"),
+            key: dir.join("tls.key"),
+            authority: dir.join(if has("ca.pem") { "ca.pem" } else { "ca.crt" }),
+        }
+    }
+}
 
 /// A PEM input that is unusable.
 pub(crate) struct Malformed {
@@ -46,14 +84,26 @@ impl Malformed {
 }
 
 /// Reads certificates and a key. The certificate that belongs to the key comes first in the returned list,
-/// wherever it is in the PEM.
+/// wherever it is in the PEM. Of several, it is the one that is usable longest for those who trust `trusted`.
 pub(crate) fn certificates_and_key(
     pem: &[u8],
     key: &[u8],
+    trusted: &[X509],
 ) -> Result<(Vec<X509>, PKey<Private>), Malformed> {
     let mut found = certificates("certificate", pem)?;
     let key = private_key(key).map_err(|why| Malformed::new("key", why))?;
-    if let Some(own) = found.iter().position(|one| belongs_to(&key, one)) {
+
+    let mut own: Vec<usize> = (0..found.len())
+        .filter(|index| belongs_to(&key, &found[*index]))
+        .collect();
+    own.sort_by_cached_key(|index| {
+        let expires_at = not_after(&found[*index]);
+        let usable_until = longest_chain(trusted, &found[*index], &found, None)
+            .ok()
+            .map(|chain| chain.expires_at().unwrap_or(expires_at).min(expires_at));
+        Reverse((usable_until, expires_at))
+    });
+    if let Some(&own) = own.first() {
         found.swap(0, own);
     }
     Ok((found, key))

@@ -114,7 +114,10 @@ pub(super) fn aliases(certificate: &X509Ref) -> Vec<Fingerprint> {
 }
 
 fn node_of(certificate: &X509Ref) -> Option<(NodeId, ClusterName)> {
-    split_name(dns_name(certificate)?.as_bytes())
+    let names = certificate.subject_alt_names()?;
+    names
+        .iter()
+        .find_map(|name| split_name(name.dnsname()?.as_bytes()))
 }
 
 /// Returns the certificate's alternative name, if it has exactly one, and that is a DNS name.

@@ -12,6 +12,7 @@ mod checked;
 mod der;
 mod draft;
 pub mod identity;
+mod intermediates;
 mod issuer;
 mod issuers;
 mod join_token;
@@ -50,6 +51,7 @@ pub(crate) use proof::Proof;
 pub use seal::{Header, OpenError, Opener, Sealer, overhead};
 pub use secret::Secret;
 pub use store::{Unsaved, read_renewed};
+pub(crate) use store::{read_intermediates, save_intermediates};
 pub use verifier::{Refusal, Verdict, Verifier};
 
 /// The fingerprints of the certificates that this node refuses, although the cluster's certificate authority

@@ -11,7 +11,7 @@ use boring::{
 
 use super::{
     Identity,
-    chain::{trusting, verify},
+    chain::verify_handshake,
     keys,
     load::{Malformed, unusable_key},
     sha256,
@@ -58,9 +58,10 @@ impl Proof {
         tls: &mut SslContextBuilder,
         now: SystemTime,
     ) -> Result<(), ErrorStack> {
-        tls.set_cert_store_builder(trusting(&self.authority)?);
         let authority = self.authority.clone();
-        tls.set_cert_verify_callback(move |context| verify(context, &authority, Some(now)));
+        tls.set_cert_verify_callback(move |context| {
+            verify_handshake(context, &authority, Some(now))
+        });
 
         tls.set_certificate(&self.chain[0])?;
         for intermediate in &self.chain[1..] {

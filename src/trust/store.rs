@@ -19,6 +19,9 @@ use crate::sys::files::{self, LockError};
 
 const CERTIFICATE: &str = "node.pem";
 
+/// The intermediate CAs of the members. Without them, a node could not verify its roster after a restart.
+const INTERMEDIATES: &str = "intermediates.pem";
+
 /// Exists while a process writes a first identity.
 const LOCK: &str = "node.lock";
 
@@ -41,6 +44,21 @@ pub enum Unsaved {
 /// Returns the renewed certificate in a state directory, if it has a readable one.
 pub fn read_renewed(state_dir: &Path) -> Option<Bundle> {
     Bundle::from_pem(&read_file(&state_dir.join(CERTIFICATE), false).ok()?).ok()
+}
+
+/// Returns the intermediate CAs in a state directory, in DER. If the file is damaged, the members bring them again.
+pub(crate) fn read_intermediates(state_dir: &Path) -> Vec<Vec<u8>> {
+    let pem = read_file(&state_dir.join(INTERMEDIATES), false).unwrap_or_default();
+    let cas = X509::stack_from_pem(&pem).unwrap_or_default();
+    cas.iter().filter_map(|ca| ca.to_der().ok()).collect()
+}
+
+pub(crate) fn save_intermediates(state_dir: &Path, cas: &[Vec<u8>]) -> io::Result<()> {
+    let cas: Vec<X509> = cas
+        .iter()
+        .map(|der| X509::from_der(der))
+        .collect::<Result<_, _>>()?;
+    files::replace(&state_dir.join(INTERMEDIATES), &to_pem(&cas)?)
 }
 
 impl Identity {

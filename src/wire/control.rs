@@ -301,6 +301,8 @@ pub enum SyncFrame {
     Known(Known),
     /// Living members whose entries a busy node has left out of its response.
     Omitted(Vec<NodeId>),
+    /// The certificate of an intermediate CA that the following entries may need, in DER.
+    Intermediate(Vec<u8>),
     /// A frame that this version does not know. The peer has a newer version. The receiver ignores the frame.
     Unknown,
 }
@@ -347,7 +349,7 @@ struct EntryWire {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct SyncWire {
-    #[prost(oneof = "SyncBody", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "SyncBody", tags = "1, 2, 3, 4, 5")]
     body: Option<SyncBody>,
 }
 
@@ -362,6 +364,8 @@ enum SyncBody {
     /// The names, with a space between two.
     #[prost(string, tag = "4")]
     Omitted(String),
+    #[prost(bytes = "vec", tag = "5")]
+    Intermediate(Vec<u8>),
 }
 
 impl Control {
@@ -518,6 +522,7 @@ impl SyncFrame {
                 let names: Vec<&str> = nodes.iter().map(NodeId::as_str).collect();
                 SyncBody::Omitted(names.join(" "))
             }
+            Self::Intermediate(der) => SyncBody::Intermediate(der),
             Self::Unknown => return SyncWire { body: None }.encode_to_vec(),
         };
         SyncWire { body: Some(body) }.encode_to_vec()
@@ -536,6 +541,7 @@ impl SyncFrame {
             Some(SyncBody::Entry(entry)) => Self::from_entry(entry),
             Some(SyncBody::Known(known)) => Ok(Self::Known(known)),
             Some(SyncBody::Omitted(names)) => Self::from_omitted(&names),
+            Some(SyncBody::Intermediate(der)) => Ok(Self::Intermediate(der)),
             None => Ok(Self::Unknown),
         }
     }

@@ -43,6 +43,9 @@ struct ReportWire {
     is_renewal_requested: bool,
     #[prost(string, optional, tag = "8")]
     request_error: Option<String>,
+    /// One for each of `trusted`.
+    #[prost(fixed64, repeated, tag = "9")]
+    expiries: Vec<u64>,
 }
 
 /// What one member wants from another. The answer to both is a [`TrustReport`].
@@ -82,6 +85,12 @@ pub fn encode_report(report: &TrustReport) -> Vec<u8> {
         certificate: report.certificate.0.to_vec(),
         chain: write_ids(&report.chain),
         trusted: write_ids(&report.trusted),
+        expiries: report
+            .trusted
+            .iter()
+            .take(MAX_IDS)
+            .map_while(|ca| report.expiries.get(ca).copied())
+            .collect(),
         signs_with: write_ids(report.signs_with.as_slice()),
         of_members: write_ids(&report.of_members),
         problem: report.problem.as_deref().map(shorten),
@@ -103,10 +112,12 @@ pub fn decode_report(bytes: &[u8]) -> Result<TrustReport, DecodeError> {
         .try_into()
         .map_err(|_| DecodeError::field(WHAT, "certificate"))?;
 
+    let trusted = read_ids(WHAT, &wire.trusted)?;
     Ok(TrustReport {
         certificate: Fingerprint(certificate),
         chain: read_ids(WHAT, &wire.chain)?,
-        trusted: read_ids(WHAT, &wire.trusted)?,
+        expiries: trusted.iter().copied().zip(wire.expiries).collect(),
+        trusted,
         signs_with: read_ids(WHAT, &wire.signs_with)?.first().copied(),
         of_members: read_ids(WHAT, &wire.of_members)?,
         problem: wire.problem.as_deref().map(shorten),

@@ -350,7 +350,10 @@ impl Insider {
                     let content = Record::decode(&record.payload).unwrap();
                     records.insert(content.node.clone(), (content, record, certificate));
                 }
-                SyncFrame::Known(_) | SyncFrame::Omitted(_) | SyncFrame::Unknown => {}
+                SyncFrame::Known(_)
+                | SyncFrame::Omitted(_)
+                | SyncFrame::Intermediate(_)
+                | SyncFrame::Unknown => {}
             }
         }
         Loot {

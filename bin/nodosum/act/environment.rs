@@ -9,7 +9,7 @@ use std::{
 };
 
 /// Variables with these beginnings let a process join the cluster under a name of its choice.
-const SECRET_PREFIXES: [&str; 2] = ["NODOSUM_SECRET", "NODOSUM_TOKEN"];
+pub(crate) const SECRET_PREFIXES: [&str; 2] = ["NODOSUM_SECRET", "NODOSUM_TOKEN"];
 
 /// Prepares a child process that inherits the environment, except for the secrets of the cluster. Every child of
 /// nodosum starts from here.

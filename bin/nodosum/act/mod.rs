@@ -22,7 +22,7 @@ mod stop;
 mod view;
 mod watch;
 
-pub(crate) use self::environment::{command_without_secrets, pass_socket_on};
+pub(crate) use self::environment::{SECRET_PREFIXES, command_without_secrets, pass_socket_on};
 use crate::{
     admin::protocol,
     args::act::{Act, Senders, State},

@@ -18,6 +18,7 @@ use signal_hook::{
 
 use super::child::{Flag, KILL_AFTER};
 use crate::{
+    duplicate_signal::DuplicateSignal,
     print::{Deadline, Exit},
     sys,
 };
@@ -43,10 +44,15 @@ pub(super) fn catch_signals(timeout: Duration, abort: Arc<Flag>) -> io::Result<R
 
     let (sender, steps) = bounded(2);
     spawn_for_app("nd-signals", move || {
-        await_signal(&mut delivery, None);
+        let mut duplicate = DuplicateSignal::default();
+        await_signal(&mut delivery, &mut duplicate, None);
         let _ = sender.send(Step::Requested);
 
-        await_signal(&mut delivery, Some(Deadline::after(timeout)));
+        await_signal(
+            &mut delivery,
+            &mut duplicate,
+            Some(Deadline::after(timeout)),
+        );
         let _ = sender.send(Step::Overdue);
         abort.raise();
 
@@ -56,8 +62,18 @@ pub(super) fn catch_signals(timeout: Duration, abort: Arc<Flag>) -> io::Result<R
     Ok(steps)
 }
 
-fn await_signal(delivery: &mut SignalDelivery<UnixStream, SignalOnly>, deadline: Option<Deadline>) {
-    while delivery.pending().count() == 0 && !deadline.is_some_and(Deadline::is_over) {
+fn await_signal(
+    delivery: &mut SignalDelivery<UnixStream, SignalOnly>,
+    duplicate: &mut DuplicateSignal,
+    deadline: Option<Deadline>,
+) {
+    while delivery
+        .pending()
+        .filter(|signal| !duplicate.check(*signal))
+        .count()
+        == 0
+        && !deadline.is_some_and(Deadline::is_over)
+    {
         let timeout = deadline.and_then(|deadline| Timespec::try_from(deadline.remaining()).ok());
         let mut fds = [PollFd::new(delivery.get_read(), PollFlags::IN)];
         // An error means that a signal has arrived.

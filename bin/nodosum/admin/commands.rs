@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{
     print::{Deadline, Exit, Failure, clock::dates},
-    serve::{logging, settings},
+    serve::{logging, reloads, settings},
     values::log_filter,
 };
 
@@ -62,7 +62,7 @@ pub(super) fn execute(
     let reply = match request.command {
         Command::Members => Reply::Members(json::members(id, node.cluster(), &node.members())),
         Command::Conns => Reply::Conns(json::connections(id, &node.connections())),
-        Command::Status => Reply::Status(Box::new(json::status(&node.status()))),
+        Command::Status => Reply::Status(Box::new(json::status(&node.status(), &node.problems()))),
         Command::Events { follow } => return Ok(write_events(node, client, follow)),
         Command::Wait(conditions) => {
             wait(node, client, &conditions, timeout()?)?;
@@ -147,6 +147,7 @@ pub(super) fn execute(
         }
         Command::Log => log(node)?,
         Command::Settings => Reply::Settings(settings::in_use()),
+        Command::Reload => Reply::Reloaded(reloads::request(timeout()?)?),
         Command::Trust(survey) => {
             Reply::Trust(trust::survey(node, &survey, Question::Report, timeout()?)?)
         }

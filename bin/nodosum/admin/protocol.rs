@@ -121,6 +121,8 @@ pub(crate) enum Command {
     SetLog(LogChange),
     Log,
     Settings,
+    /// Does what SIGHUP does, and returns the result.
+    Reload,
     /// Asks the members what they trust.
     Trust(Survey),
     /// Does the same, and makes them renew their certificates.
@@ -160,6 +162,7 @@ impl Command {
         Some(match self {
             Self::Join { .. } => "join",
             Self::Leave => "leave",
+            Self::Reload => "reload",
             Self::ForceLeave { .. } => "force_leave",
             Self::RotateKey => "rotate_key",
             Self::RemoveKey { .. } => "remove_key",
@@ -187,6 +190,8 @@ pub(crate) struct Survey {
     pub(crate) to: Vec<String>,
     /// Those of them that have signed another one.
     pub(crate) parents: Vec<String>,
+    /// When each CA of `to` expires, in Unix time.
+    pub(crate) expiries: Vec<u64>,
 }
 
 /// Makes the client the application `app` of the node, until the connection closes.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{explanation::Explanation, trust::Trust};
 use crate::{
     print::Failure,
-    serve::{logging::LogFilter, settings::InUse},
+    serve::{logging::LogFilter, reloads::Reloaded, settings::InUse},
 };
 
 /// One line of an answer. Most commands get a single line.
@@ -72,6 +72,7 @@ pub(crate) enum Reply {
     Tags(Tags),
     Log(LogFilter),
     Settings(InUse),
+    Reloaded(Reloaded),
     Trust(Trust),
     MemberView(MemberView),
     /// An entry of the shared state that is new or has changed.

@@ -126,6 +126,24 @@ pub(crate) fn place(asked: Option<&Path>, node: &NodeId) -> Result<PathBuf, Fail
     Ok(dir.join(format!("{node}.sock")))
 }
 
+/// Makes `.admin` in the runtime directory of a service lead to `socket`. So the unit's `ExecReload=` finds the node
+/// whatever its settings are, also when they are unreadable.
+pub(crate) fn link_for_systemd(socket: &Path) {
+    let Some(dirs) = std::env::var_os("RUNTIME_DIRECTORY") else {
+        return;
+    };
+    for dir in std::env::split_paths(&dirs) {
+        let link = dir.join(".admin");
+        let _ = fs::remove_file(&link);
+        let linked =
+            std::path::absolute(socket).and_then(|path| std::os::unix::fs::symlink(path, &link));
+        if let Err(error) = linked {
+            log::warn!(target: "admin", path:% = link.display(), error:%;
+                "cannot link to the admin socket; 'systemctl reload' may fail");
+        }
+    }
+}
+
 fn make_dir(dir: &Path) -> Result<(), Failure> {
     DirBuilder::new()
         .recursive(true)

@@ -43,8 +43,10 @@ pub(super) fn survey(
     timeout: Duration,
 ) -> Result<Trust, Failure> {
     let round = survey.round.map(round).transpose()?;
+    let cas = ids(&survey.to)?;
     let target = Target {
-        cas: ids(&survey.to)?,
+        expiries: cas.iter().copied().zip(survey.expiries.clone()).collect(),
+        cas,
         parents: ids(&survey.parents)?,
     };
     // A node that has not joined knows no members, and would call every round complete. One in a minority names them.

@@ -21,7 +21,7 @@ use rustix::{
 use super::{
     protocol::{MAX_REQUEST_LINE, read_line},
     replies::Reply,
-    socket::{Bound, bind, place},
+    socket::{Bound, bind, link_for_systemd, place},
     streams::write_reply,
 };
 use crate::print::{Failure, cannot};
@@ -46,6 +46,7 @@ impl Waiting {
         let unnamed = NodeId::new(&format!("waiting-{}", std::process::id()));
         let unnamed = unnamed.expect("a word and a number form a name");
         let bound = bind(&place(path, node.unwrap_or(&unnamed))?)?;
+        link_for_systemd(&bound.path);
 
         let failed = cannot("start the admin server");
         let (running, stopped) = UnixStream::pair().map_err(&failed)?;

@@ -338,6 +338,17 @@ Acts on a member that this node considers dead; exits with 4 otherwise.")]
         admin: Admin,
     },
 
+    /// Make the node read its settings and files again
+    #[command(after_help = "\
+Example:
+  nodosum reload
+
+Does what SIGHUP does, and waits for the result. Exits with 5 if the node has refused a part, which then stays as it was.")]
+    Reload {
+        #[command(flatten)]
+        admin: Admin,
+    },
+
     /// List, rotate and remove the keys that encrypt gossip
     #[command(
         subcommand,

@@ -38,6 +38,7 @@ const GROUPS: [Group; 5] = [
         heading: "Administration",
         commands: &[
             "config",
+            "reload",
             "tls",
             "token",
             "keys",

@@ -14,6 +14,7 @@ pub(crate) mod members;
 pub(crate) mod messages;
 pub(crate) mod node;
 pub(crate) mod query;
+pub(crate) mod reload;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod top;

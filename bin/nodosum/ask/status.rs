@@ -1,7 +1,7 @@
 //! `nodosum status` shows the state of a running node.
 
 use nodosum::{
-    CertificateSource, SeedInfo,
+    CertificateSource, SeedInfo, Severity,
     program::{Counters, json::Status},
 };
 
@@ -10,6 +10,9 @@ use crate::{
     args::Watch,
     print::{Cell, Column, Exit, Failure, bytes, cell, clean, join, plural, render_one, watch},
 };
+
+/// More problems would push the other lines off the screen. The worst come first.
+const MAX_PROBLEMS: usize = 8;
 
 /// TSV shows the whole status in a single row.
 const COLUMNS: [Column<Status>; 22] = [
@@ -103,10 +106,36 @@ fn page(status: &Status) -> String {
         ("dropped", counts(&status.dropped)),
         ("events", counts(&status.events)),
     ]);
+    lines.extend(problems(status));
     lines
         .iter()
         .map(|(name, value)| format!("{name:<14}{}\n", clean(value)))
         .collect()
+}
+
+fn problems(status: &Status) -> Vec<(&'static str, String)> {
+    let Some(problems) = &status.problems else {
+        return vec![(
+            "problems",
+            "unknown: restart the node to run the installed version".to_owned(),
+        )];
+    };
+    if problems.is_empty() {
+        return vec![("problems", "none".to_owned())];
+    }
+
+    let mut lines = vec![(
+        "problems",
+        format!("{}; 'nodosum doctor' says what to do", problems.len()),
+    )];
+    for problem in problems.iter().take(MAX_PROBLEMS) {
+        let label = match problem.severity {
+            Severity::Warning => "  warning",
+            _ => "  CRITICAL",
+        };
+        lines.push((label, problem.message.clone()));
+    }
+    lines
 }
 
 fn contact(status: &Status) -> String {
@@ -149,7 +178,7 @@ fn shared_state(status: &Status) -> String {
     }
 }
 
-/// Returns the lines about a shared secret, about issuers, and about a CA that expires soon.
+/// Returns the lines about a shared secret and about issuers.
 fn renewal(status: &Status) -> Vec<(&'static str, String)> {
     let mut lines = Vec::new();
     if status.trusts_secret {
@@ -158,22 +187,6 @@ fn renewal(status: &Status) -> Vec<(&'static str, String)> {
 
     if !status.issuers.is_empty() {
         lines.push(("issuers", join(&status.issuers, ", ")));
-    } else if status.certificate_source == CertificateSource::Issuer {
-        lines.push(("issuers", "NONE is alive".to_owned()));
-    }
-    if let Some(why) = &status.certificate_renewal_error {
-        lines.push(("renewal", format!("FAILING: {why}")));
-    }
-    if let Some(why) = &status.certificate_save_error {
-        lines.push(("renewal", format!("NOT SAVED: {why}")));
-    }
-    if let Some(why) = &status.issuer_error {
-        lines.push(("issuer", format!("IDLE: {why}")));
-    }
-    if let Some(expires) = &status.ca_expires
-        && status.ca_renewal_due
-    {
-        lines.push(("CA", format!("EXPIRES on {expires}: replace it")));
     }
 
     let issued = status.certificates_issued;

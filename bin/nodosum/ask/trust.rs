@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs::File, io, path::Path, thread, time::Duratio
 use nodosum::{
     CaId, NodeId, Secret,
     credentials::Target,
-    program::{Bundle, text_file},
+    program::{Bundle, IdentityFiles, text_file},
 };
 
 use crate::{
@@ -67,6 +67,7 @@ pub(crate) fn status(args: &TlsStatus) -> Result<Exit, Failure> {
         nodes: None,
         round: Some(round),
         to: target.cas.iter().map(CaId::to_string).collect(),
+        expiries: target.cas.iter().map(|ca| target.expiries[ca]).collect(),
         parents: target.parents.iter().map(CaId::to_string).collect(),
     };
     let deadline = Deadline::after(args.timeout);
@@ -111,7 +112,7 @@ fn problems(trust: &Trust) -> BTreeMap<NodeId, String> {
 /// Returns the ids of the CAs or secrets in a file.
 fn target(path: &Path) -> Result<Target, Failure> {
     let path = if path.is_dir() {
-        &path.join("ca.pem")
+        &IdentityFiles::in_dir(path).authority
     } else {
         path
     };
@@ -135,6 +136,7 @@ fn target(path: &Path) -> Result<Target, Failure> {
     })?;
     Ok(Target {
         cas: bundles.iter().flat_map(Bundle::ids).collect(),
+        expiries: bundles.iter().flat_map(Bundle::expiries).collect(),
         parents: bundles.iter().flat_map(Bundle::parents).collect(),
     })
 }

@@ -4,18 +4,27 @@ use std::path::Path;
 
 use nodosum::{
     ca::{CaError, CertificateAuthority},
-    program::{pem, read_file},
+    program::{Issuer, pem},
 };
 
-use crate::print::Failure;
+use crate::{pipes, print::Failure};
 
 pub(crate) fn load_authority(dir: &Path) -> Result<CertificateAuthority, Failure> {
+    load(dir, CertificateAuthority::from_pem)
+}
+
+/// Also loads a CA that has expired, so that its node can run as an ordinary member.
+pub(crate) fn load_issuer(dir: &Path) -> Result<Issuer, Failure> {
+    load(dir, CertificateAuthority::issuer_from_pem)
+}
+
+fn load<T>(dir: &Path, parse: fn(&str, &str) -> Result<T, CaError>) -> Result<T, Failure> {
     let key_path = dir.join("ca.key");
     let certificate_path = dir.join("ca.pem");
     let key = read_pem(&key_path, true)?;
     let certificate = read_pem(&certificate_path, false)?;
 
-    CertificateAuthority::from_pem(&certificate, &key).map_err(|error| {
+    parse(&certificate, &key).map_err(|error| {
         let path = match error {
             CaError::Malformed { what: "key", .. } => &key_path,
             CaError::Malformed { .. } => &certificate_path,
@@ -28,7 +37,7 @@ pub(crate) fn load_authority(dir: &Path) -> Result<CertificateAuthority, Failure
 
 /// Reads a PEM file, and returns it in the strict form, which every version of nodosum reads completely.
 fn read_pem(path: &Path, is_key: bool) -> Result<String, Failure> {
-    let bytes = read_file(path, is_key).map_err(Failure::configuration)?;
+    let bytes = pipes::read_credential(path, is_key).map_err(Failure::configuration)?;
     pem::normalize(&bytes)
         .map_err(|why| Failure::configuration(format!("{}: {why}", path.display())))
 }

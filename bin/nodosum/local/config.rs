@@ -13,7 +13,12 @@ use crate::{
     args::{Config, ConfigFormat, ConfigShow, Run},
     local::tls,
     print::{Exit, Failure, clean, join, note, print},
-    serve::{config_file, configure, credentials, flags::Setting, hints, lists, settings},
+    serve::{
+        access, config_file, configure,
+        credentials::{self, Concern},
+        flags::Setting,
+        hints, lists, settings,
+    },
 };
 
 pub(crate) fn run(args: &Config) -> Result<Exit, Failure> {
@@ -51,6 +56,7 @@ fn check(file: &Path) -> Result<Exit, Failure> {
         return Err(Failure::configuration(join(mistakes, ", ")));
     }
     configure::check_settings(&run)?;
+    report(access::unreadable(&run, Some(file)))?;
 
     let whose = describe_identity(&run)?;
     print(&format!("{} is good: {whose}\n", file.display()))
@@ -65,13 +71,7 @@ fn describe_identity(run: &Run) -> Result<String, Failure> {
     }
 
     let decision = credentials::decide(run, &credentials::read(run, None)?)?;
-    for concern in credentials::concerns(run, &decision) {
-        if concern.is_mistake {
-            return Err(Failure::configuration(concern.message).hint(concern.hint));
-        }
-        let (message, hint) = (clean(&concern.message), clean(&concern.hint));
-        note(&format!("warning: {message}\nhint: {hint}"));
-    }
+    report(credentials::concerns(run, &decision))?;
 
     // Nothing says that the cluster has an issuer, so the start will probably fail.
     if let Plan::Start(own, Step::TryRenewal) = &decision.plan {
@@ -80,6 +80,18 @@ fn describe_identity(run: &Run) -> Result<String, Failure> {
             .map_err(|error| hints::start_failure(error.into()))?;
     }
     Ok(credentials::describe(&decision.plan))
+}
+
+/// Fails at the first mistake, and prints the other concerns as warnings.
+fn report(concerns: Vec<Concern>) -> Result<(), Failure> {
+    for concern in concerns {
+        if concern.is_mistake {
+            return Err(Failure::configuration(concern.message).hint(concern.hint));
+        }
+        let (message, hint) = (clean(&concern.message), clean(&concern.hint));
+        note(&format!("warning: {message}\nhint: {hint}"));
+    }
+    Ok(())
 }
 
 #[derive(Serialize)]

@@ -5,7 +5,7 @@ use std::{fs::File, path::Path, time::Duration};
 use jiff::Timestamp;
 use nodosum::{
     ClusterName, Fingerprint, NodeId,
-    program::{fingerprint, ids_of, json, pem, split_name, text_file},
+    program::{IdentityFiles, fingerprint, ids_of, json, pem, split_name, text_file},
 };
 use serde::Serialize;
 use x509_parser::{
@@ -60,13 +60,14 @@ struct Certificate {
 }
 
 pub(crate) fn run(path: &Path, output: TextOrJson) -> Result<Exit, Failure> {
+    let files = IdentityFiles::in_dir(path);
     let file = if !path.is_dir() {
         path.to_owned()
-    } else if path.join("node.pem").exists() {
-        path.join("node.pem")
+    } else if files.certificate.exists() {
+        files.certificate
     } else {
         // The directory of a CA has no `node.pem`.
-        path.join("ca.pem")
+        files.authority
     };
 
     let shown = file.display();
@@ -135,8 +136,12 @@ fn describe(
         .flatten()
         .map(|tree| general_name(&tree.base))
         .collect();
-    let (node, cluster) = match names.as_slice() {
-        [name] if !certificate.is_ca() => split_name(name.as_bytes()).unzip(),
+    let nodes: Vec<_> = names
+        .iter()
+        .filter_map(|name| split_name(name.as_bytes()))
+        .collect();
+    let (node, cluster) = match nodes.as_slice() {
+        [only] if !certificate.is_ca() => Some(only.clone()).unzip(),
         _ => (None, None),
     };
 
@@ -216,15 +221,17 @@ fn page(view: &Certificate) -> String {
     } else {
         ("leaf", "names", &view.names)
     };
-    let names = if names.is_empty() {
+    let names = if names.is_empty() && view.ca {
+        "any name, unless it or a CA above it excludes that".to_owned()
+    } else if names.is_empty() {
         "none".to_owned()
     } else {
         names.join(", ")
     };
 
-    // A deny-list has no effect on CAs.
+    // A root is taken out of ca.pem instead.
     let entry = match &view.key_sha256 {
-        Some(key) if !view.ca => Some(format!("key {key}")),
+        Some(key) if !view.ca || view.signed_by != view.ca_id => Some(format!("key {key}")),
         Some(_) | None => None,
     };
 

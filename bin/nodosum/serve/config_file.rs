@@ -3,15 +3,15 @@
 //! If the file contains a mistake, nodosum refuses the whole file. The error message shows the mistakes with their line
 //! numbers.
 
-use std::{fmt::Write as _, fs::File, io, path::Path};
+use std::{fmt::Write as _, io, path::Path};
 
 use clap::Arg;
 use log::Level;
-use nodosum::program::text_file;
 use toml::de::{DeTable, DeValue};
 
 use crate::{
     args::{Run, variable},
+    pipes,
     print::{Failure, clean, note},
     serve::{
         flags::{Setting, check_values, flags, is_many},
@@ -32,7 +32,7 @@ const ALIKE: f64 = 0.75;
 
 /// Returns the text in a file. Returns an error if the file has more than `most` bytes.
 pub(crate) fn read_text(path: &Path, most: u64) -> io::Result<String> {
-    let bytes = text_file::read(File::open(path)?, most)?;
+    let bytes = pipes::read_text(path, most)?;
     let text = String::from_utf8(bytes).ok();
     // Refuses text with NUL characters, because it is probably UTF-16. The UTF-8 check alone is not enough: UTF-16
     // without a byte order mark can pass it.

@@ -10,7 +10,7 @@ use nodosum::{
 
 use crate::{
     args::Run,
-    local::authority::load_authority,
+    local::authority::load_issuer,
     print::Failure,
     serve::{
         credentials,
@@ -99,7 +99,7 @@ pub(crate) fn wrong_address(
 /// an identity, this function skips the checks that need one.
 pub(crate) fn check_settings(args: &Run) -> Result<(), Failure> {
     check_combination(args)?;
-    args.ca.as_deref().map(load_authority).transpose()?;
+    args.ca.as_deref().map(load_issuer).transpose()?;
     denied_of(args).map_err(Failure::configuration)?;
 
     let decision = credentials::read(args, None).and_then(|it| credentials::decide(args, &it));

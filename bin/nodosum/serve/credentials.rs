@@ -14,9 +14,9 @@ use std::{
 use jiff::Timestamp;
 use nodosum::{
     CredentialError, EnrollError, Identity, IdentityError, IssuerRefusal, JoinToken, Node, NodeId,
-    Secret,
+    Problem, ProblemKind, Secret,
     credentials::{self, Conflict, Decision, Idle, Inputs, Plan, Warning},
-    program::{Bundle, Issuer, Policy, read_file, read_renewed},
+    program::{Bundle, IdentityFiles, Policy, read_renewed},
     roster_in,
 };
 use rustix::fs::{Access, access};
@@ -25,7 +25,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     admin::socket::shared_group,
     args::Run,
-    local::authority::load_authority,
+    local::authority::load_issuer,
+    pipes,
     print::{Failure, until},
     serve::{
         hints::{NEW_CERTIFICATE, identity_hint, start_failure},
@@ -52,7 +53,7 @@ pub(crate) fn read(run: &Run, running: Option<&Node>) -> Result<Inputs, Failure>
             .transpose()?,
         trusted: authority_file(run).as_deref().map(read_cas).transpose()?,
         renewed: state_dir.and_then(read_renewed),
-        issuer: run.ca.as_deref().map(read_issuer).transpose()?,
+        issuer: run.ca.as_deref().map(load_issuer).transpose()?,
         policy: policy(run),
         ..Inputs::default()
     };
@@ -145,7 +146,7 @@ impl<'a> Source<'a> {
             (None, None) => return Ok(None),
             (None, Some(text)) => (text, self.variable.to_owned()),
             (Some(path), None) => (
-                read_file(path, true).map_err(Failure::configuration)?,
+                pipes::read_credential(path, true).map_err(Failure::configuration)?,
                 path.display().to_string(),
             ),
             (Some(_), Some(_)) => {
@@ -176,7 +177,10 @@ fn dir_in_state(run: &Run) -> Option<PathBuf> {
 pub(crate) fn certificate_dir(run: &Run) -> Option<PathBuf> {
     // If `tls_dir` is unreadable, the error about that is more useful than a node with another identity.
     if let Some(dir) = &run.tls_dir
-        && dir.join("node.pem").try_exists().unwrap_or(true)
+        && IdentityFiles::in_dir(dir)
+            .certificate
+            .try_exists()
+            .unwrap_or(true)
     {
         return Some(dir.clone());
     }
@@ -197,25 +201,33 @@ pub(crate) fn dir_for_new(run: &Run) -> Option<PathBuf> {
 
 /// Returns the operator's file of trusted CAs.
 pub(crate) fn authority_file(run: &Run) -> Option<PathBuf> {
-    let path = run.tls_dir.as_ref()?.join("ca.pem");
+    let path = IdentityFiles::in_dir(run.tls_dir.as_ref()?).authority;
     path.exists().then_some(path)
 }
 
 fn stored(dir: &Path, run: &Run) -> Result<Identity, Failure> {
-    let authority = authority_file(run).unwrap_or_else(|| dir.join("ca.pem"));
-    Identity::from_files(dir.join("node.pem"), dir.join("node.key"), authority).map_err(unusable)
+    let files = IdentityFiles::in_dir(dir);
+    let authority = authority_file(run).unwrap_or(files.authority);
+    if ![&files.certificate, &files.key, &authority]
+        .into_iter()
+        .any(|path| pipes::is_pipe(path))
+    {
+        return Identity::from_files(files.certificate, files.key, authority).map_err(unusable);
+    }
+
+    let read = |path, is_key| pipes::read_credential(path, is_key).map_err(Failure::configuration);
+    Identity::from_pem(
+        &read(&files.certificate, false)?,
+        &read(&files.key, true)?,
+        &read(&authority, false)?,
+    )
+    .map_err(unusable)
 }
 
 fn read_cas(path: &Path) -> Result<Bundle, Failure> {
-    let pem = read_file(path, false).map_err(unusable)?;
+    let pem = pipes::read_credential(path, false).map_err(Failure::configuration)?;
     Bundle::from_pem(&pem)
         .map_err(|error| Failure::configuration(format!("{}: {error}", path.display())))
-}
-
-fn read_issuer(dir: &Path) -> Result<Issuer, Failure> {
-    load_authority(dir)?
-        .to_issuer()
-        .map_err(|why| Failure::configuration(format!("{}: {why}", dir.display())))
 }
 
 fn host_name() -> String {
@@ -300,7 +312,7 @@ pub(crate) struct Concern {
 }
 
 impl Concern {
-    fn new(subject: &str, message: impl ToString, hint: impl Into<String>) -> Self {
+    pub(crate) fn new(subject: &str, message: impl ToString, hint: impl Into<String>) -> Self {
         Self {
             subject: subject.to_owned(),
             message: message.to_string(),
@@ -329,12 +341,36 @@ pub(crate) fn concerns(run: &Run, decision: &Decision) -> Vec<Concern> {
     concerns
 }
 
+/// Returns the concerns of a running node as problems, without the expiry dates, which the library knows by itself.
+pub(crate) fn problems(run: &Run, mut decision: Decision) -> Vec<Problem> {
+    decision
+        .warnings
+        .retain(|warning| !matches!(warning, Warning::CaExpires(_) | Warning::NeedsRenewal(_)));
+
+    let mut problems = Vec::new();
+    for concern in concerns(run, &decision) {
+        let kind = if concern.is_mistake {
+            ProblemKind::IssuerIdle
+        } else {
+            ProblemKind::Settings
+        };
+        let mut problem = Problem::new(kind, concern.message);
+        problem.subject = concern.subject;
+        problem.remedy = concern.hint;
+        problems.push(problem);
+    }
+    problems
+}
+
 fn concern(warning: &Warning) -> Concern {
     match warning {
         Warning::Idle(idle) => {
             let hint = match idle {
                 Idle::Untrusted(_) => {
                     "add that CA to the node's ca.pem; or, if it has been replaced, put the new one into the directory of --ca"
+                }
+                Idle::Expired(_) => {
+                    "put a valid CA into the directory of --ca, or remove that setting"
                 }
                 Idle::OtherCertificate(_) => {
                     "put the certificate's CA into the directory of --ca, or give the node a certificate of the CA there"
@@ -394,7 +430,7 @@ fn readable_by_clients(run: &Run) -> Vec<PathBuf> {
         run.secret_file.clone(),
         run.token_file.clone(),
         run.ca.as_ref().map(|dir| dir.join("ca.key")),
-        certificate_dir(run).map(|dir| dir.join("node.key")),
+        certificate_dir(run).map(|dir| IdentityFiles::in_dir(&dir).key),
     ];
     let mut files: Vec<PathBuf> = files.into_iter().flatten().collect();
     files.retain(|path| {

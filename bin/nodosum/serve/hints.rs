@@ -14,6 +14,21 @@ pub(crate) const NEW_CERTIFICATE: &str = "create one with 'nodosum tls cert crea
 /// Returns a hint that tells the user how to fix `error`, a problem with the node's certificate or key.
 pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
     match error {
+        IdentityError::Read { path, source }
+            if source.kind() == ErrorKind::NotFound && path.ends_with("ca.crt") =>
+        {
+            "not every issuer of cert-manager fills ca.crt; add the CA's certificate under that name, or as ca.pem"
+        }
+        IdentityError::KeyReadable { path, .. } if path.ends_with("tls.key") => {
+            "in Kubernetes, give the secret's volume 'defaultMode: 0440', and the pod an 'fsGroup'"
+        }
+        IdentityError::Name(why) if why.contains("P-256") => {
+            "in cert-manager, set 'privateKey: {algorithm: ECDSA, size: 256}'; docs/IDENTITIES.md has a whole \
+             Certificate, and the commands for OpenSSL"
+        }
+        IdentityError::DeniedCa(_) => {
+            "take that CA out of ca.pem, and give the node a certificate of another one; or remove the line"
+        }
         IdentityError::Read { source, .. } if source.kind() == ErrorKind::NotFound => {
             NEW_CERTIFICATE
         }

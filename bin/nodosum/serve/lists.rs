@@ -9,14 +9,14 @@
 //! file changes. If one line is invalid, the node refuses the whole list. If the node ignored the invalid line,
 //! it would accept a certificate that the user wants to deny.
 
-use std::{collections::BTreeSet, fs::File, io, path::Path};
+use std::{collections::BTreeSet, io, path::Path};
 
 use nodosum::{
     Fingerprint, NodeId,
-    program::{check_seed, redact, text_file},
+    program::{check_seed, redact},
 };
 
-use crate::{args::Run, values::seed};
+use crate::{args::Run, pipes, values::seed};
 
 /// The maximum size of the seeds file, in bytes. This size is enough, because a node has at most 256 seeds.
 const MAX_SEEDS_BYTES: u64 = 64 * 1024;
@@ -105,7 +105,7 @@ fn parse_fingerprint(entry: &str) -> Result<Fingerprint, String> {
 
 /// Returns the text of a list file. Entries are ASCII, so comments may have any 8-bit encoding.
 fn read_list(path: &Path, most: u64) -> io::Result<String> {
-    let bytes = text_file::read(File::open(path)?, most)?;
+    let bytes = pipes::read_text(path, most)?;
     if bytes.contains(&0) {
         // It is probably UTF-16 without a byte order mark, or appended to UTF-8.
         return Err(io::Error::other("it is not saved as UTF-8 text"));

@@ -1,5 +1,6 @@
 //! The modules of the command `nodosum run`, which runs a node in the foreground.
 
+pub(crate) mod access;
 pub(crate) mod config_file;
 pub(crate) mod configure;
 pub(crate) mod credentials;
@@ -11,6 +12,7 @@ pub(crate) mod log_writer;
 pub(crate) mod logging;
 pub(crate) mod notify;
 mod prepare;
+pub(crate) mod reloads;
 mod review;
 pub(crate) mod run;
 pub(crate) mod settings;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nodosum::Node;
+use nodosum::{Node, Problem};
 
 use crate::{
     args::Run,
@@ -21,6 +21,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(crate) struct Review {
     concerns: Vec<Concern>,
+    pub(crate) problems: Vec<Problem>,
     due_at: Deadline,
     repeat_at: Deadline,
     had_issuers: bool,
@@ -30,6 +31,7 @@ impl Review {
     pub(crate) fn new() -> Self {
         Self {
             concerns: Vec::new(),
+            problems: Vec::new(),
             due_at: Deadline::after(Duration::ZERO),
             repeat_at: Deadline::after(REPEAT_INTERVAL),
             had_issuers: false,
@@ -68,5 +70,6 @@ impl Review {
         }
         settings::publish_concerns(concerns.clone());
         self.concerns = concerns;
+        self.problems = credentials::problems(run, decision);
     }
 }

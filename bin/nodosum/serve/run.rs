@@ -19,7 +19,7 @@
 
 use std::{fs, net::SocketAddr, path::Path};
 
-use crossbeam_channel::{after, select};
+use crossbeam_channel::{Receiver, Sender, after, select};
 use jiff::Timestamp;
 use nodosum::{App, Builder, Node, NodeId, RegisterError, StartError, program::json};
 use serde::Serialize;
@@ -29,7 +29,7 @@ use crate::{
     admin::{
         liveness::has_stopped,
         server::Server,
-        socket::{Bound, bind, place},
+        socket::{Bound, bind, link_for_systemd, place},
     },
     args::Run,
     ask::status,
@@ -39,6 +39,7 @@ use crate::{
         logging,
         notify::Notify,
         prepare::{Prepared, prepare},
+        reloads::{self, Reloaded},
         settings,
         signals::Signals,
         upkeep::Upkeep,
@@ -82,7 +83,9 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     // The default socket path contains the node's name. So a second node with the same name fails here, before it can
     // disturb the cluster.
     let socket = bind(&place(args.admin.path.as_deref(), &name)?)?;
+    link_for_systemd(&socket.path);
     settings::publish(&settings);
+    let reloads = reloads::listen();
 
     let (node, _echo) = start_with_echo(builder, start_failure)?;
     node.own_process();
@@ -96,7 +99,7 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     };
 
     let mut upkeep = Upkeep::new(settings, seeds, watches, notify);
-    let exit = run_until_stopped(&node, &signals, &mut upkeep);
+    let exit = run_until_stopped(&node, &signals, reloads, &mut upkeep);
 
     upkeep.notify.send("STOPPING=1");
     if exit == Exit::Done {
@@ -178,7 +181,12 @@ fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 
 /// Calls [`Upkeep::tick`] regularly, until a SIGTERM or SIGINT signal arrives or the node stops. Also handles SIGHUP and SIGUSR1
 /// signals.
-fn run_until_stopped(node: &Node, signals: &Signals, upkeep: &mut Upkeep) -> Exit {
+fn run_until_stopped(
+    node: &Node,
+    signals: &Signals,
+    reloads: Receiver<Sender<Reloaded>>,
+    upkeep: &mut Upkeep,
+) -> Exit {
     while !has_stopped(node) {
         upkeep.tick(node);
         select! {
@@ -187,10 +195,15 @@ fn run_until_stopped(node: &Node, signals: &Signals, upkeep: &mut Upkeep) -> Exi
                 return Exit::Done;
             }
             recv(signals.asks) -> ask => match ask {
-                Ok(SIGHUP) => upkeep.reload(node),
-                Ok(_) => status::log(&json::status(&node.status())),
+                Ok(SIGHUP) => upkeep.reload_for_signal(node),
+                Ok(_) => status::log(&json::status(&node.status(), &node.problems())),
                 Err(_) => return Exit::Failed,
             },
+            recv(reloads) -> request => {
+                if let Ok(result) = request {
+                    let _ = result.try_send(upkeep.reload(node));
+                }
+            }
             recv(after(upkeep.pause())) -> _ => {}
         }
     }

@@ -150,7 +150,7 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
 /// Reads the configuration file. The mistakes of a key file are not shown, because they would quote the key.
 fn read_file(path: &Path) -> Result<Vec<Setting>, Failure> {
     config_file::read(path).map_err(|failure| {
-        let Ok(text) = nodosum::program::read_file(path, false) else {
+        let Ok(text) = crate::pipes::read_credential(path, false) else {
             return failure;
         };
         check_no_secret(

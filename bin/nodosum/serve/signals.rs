@@ -22,7 +22,7 @@ use signal_hook::{
     low_level,
 };
 
-use crate::sys;
+use crate::{duplicate_signal::DuplicateSignal, sys};
 
 /// The maximum number of SIGHUP and SIGUSR1 signals that wait for the main thread.
 const WAITING: usize = 4;
@@ -56,11 +56,15 @@ impl Signals {
 
         let body = move || {
             let mut stopping = false;
+            let mut duplicate = DuplicateSignal::default();
             loop {
                 // Uses `poll`, because the function `wait` of `signal_hook` panics if the system refuses a read. The
                 // panic would end this thread, and then no signal could stop the node.
                 let _ = poll(&mut [PollFd::new(incoming.get_read(), PollFlags::IN)], None);
-                for signal in incoming.pending() {
+                for signal in incoming
+                    .pending()
+                    .filter(|signal| !duplicate.check(*signal))
+                {
                     let is_hangup = signal == SIGHUP && ends_with_terminal && !has_terminal();
                     if !is_hangup && matches!(signal, SIGHUP | SIGUSR1) {
                         let _ = ask_sender.try_send(signal);

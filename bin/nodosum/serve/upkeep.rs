@@ -6,7 +6,7 @@
 //! - Warn if the certificate expires soon, and of all that the [`review`](super::review) finds.
 //! - Report the state of the node to systemd.
 //!
-//! When a SIGHUP signal arrives, the upkeep reloads the certificates, the deny-list, the seeds, the tags and the log
+//! At SIGHUP or `nodosum reload`, the upkeep reloads the certificates, the deny-list, the seeds, the tags and the log
 //! filter. The upkeep reads the certificates and the deny-list again even if no setting has changed. If one part is
 //! invalid, the node keeps the old version of that part, and the log contains the reason. The upkeep reloads the other
 //! parts nevertheless.
@@ -20,7 +20,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nodosum::{CertificateSource, CommandError, Node, credentials::Plan, program::redact};
+use nodosum::{
+    CertificateSource, CommandError, Node, Problem, ProblemKind, credentials::Plan, program::redact,
+};
 
 use crate::{
     args::Run,
@@ -31,6 +33,7 @@ use crate::{
         lists::{Seeds, denied_of, seeds_of},
         logging,
         notify::Notify,
+        reloads::Reloaded,
         review::Review,
         settings::{self, Settings},
         watch::{Stamps, Watches},
@@ -79,9 +82,9 @@ pub(crate) struct Upkeep {
     wrong_seeds: Option<String>,
     watches: Watches,
     review: Review,
-    /// The advice in the last warning about the node's addresses, kept so that the same advice is not
-    /// logged twice in a row. `None` if the last check found no problem.
-    wrong_address: Option<&'static str>,
+    /// Why the last reload has refused the configuration file or its tags.
+    wrong_settings: Vec<String>,
+    wrong_address: Option<Problem>,
     pub(crate) notify: Notify,
     /// The last status text that this process has sent to systemd.
     status: String,
@@ -100,6 +103,7 @@ impl Upkeep {
             settings,
             seeds,
             wrong_seeds: None,
+            wrong_settings: Vec::new(),
             wrong_address: None,
             watches,
             review: Review::new(),
@@ -122,7 +126,6 @@ impl Upkeep {
         }
         self.update_certificate(node);
         self.update_deny_list(node);
-        self.publish_reload_errors(node);
         self.review.tick(node, &self.settings.run);
 
         let now = clock::now();
@@ -130,6 +133,7 @@ impl Upkeep {
             self.expiry_at = now + warn_of_expiry(node);
         }
         self.report_status(node);
+        self.publish_problems(node);
         // `explain` only serves to test whether the reactor answers. If the reactor hangs, the call times out.
         // systemd then gets no watchdog report and kills the process.
         if self.notify.watchdog.is_some()
@@ -168,11 +172,17 @@ impl Upkeep {
             self.wrong_address = None;
             return;
         };
-        if self.wrong_address != Some(wrong.hint) {
+        if self
+            .wrong_address
+            .as_ref()
+            .is_none_or(|last| last.remedy != wrong.hint)
+        {
             log::warn!(target: "node", error = wrong.problem.as_str(), mend = wrong.hint;
                 "others cannot reach this node");
-            self.wrong_address = Some(wrong.hint);
         }
+        let mut problem = Problem::new(ProblemKind::AddressUnreachable, wrong.problem);
+        wrong.hint.clone_into(&mut problem.remedy);
+        self.wrong_address = Some(problem);
     }
 
     /// Loads the certificates if their files have changed.
@@ -208,8 +218,32 @@ impl Upkeep {
         }
     }
 
-    /// Lets `nodosum doctor` and `nodosum tls status` see that the node does not use its files as they are now.
-    fn publish_reload_errors(&self, node: &Node) {
+    /// Adds what only this program knows to the node's problems.
+    fn publish_problems(&self, node: &Node) {
+        let refused = self.refused();
+        let mut problems: Vec<Problem> = refused
+            .iter()
+            .map(|why| Problem::new(ProblemKind::ReloadRefused, why))
+            .collect();
+        problems.extend(self.wrong_address.clone());
+        problems.extend_from_slice(&self.review.problems);
+        node.set_program_problems(problems);
+
+        node.set_reload_error(self.refused_credentials().into_iter().next());
+        settings::publish_reload_errors(refused);
+    }
+
+    /// Returns why the node does not use its settings and files as they are now.
+    fn refused(&self) -> Vec<String> {
+        let mut errors = self.wrong_settings.clone();
+        errors.extend(self.refused_credentials());
+        if let Some(error) = &self.wrong_seeds {
+            errors.push(format!("not all seeds are used: {error}"));
+        }
+        errors
+    }
+
+    fn refused_credentials(&self) -> Vec<String> {
         let mut errors = Vec::new();
         if let Some(error) = self.watches.certificates.error() {
             errors.push(format!("the previous certificates stay in use: {error}"));
@@ -217,8 +251,7 @@ impl Upkeep {
         if let Some(error) = self.watches.deny_list.error() {
             errors.push(format!("the previous deny-list stays in use: {error}"));
         }
-        node.set_reload_error(errors.first().cloned());
-        settings::publish_reload_errors(errors);
+        errors
     }
 
     /// Reads the seeds from the settings and from the seeds file. Passes the changes to the node.
@@ -256,17 +289,23 @@ impl Upkeep {
     }
 
     /// Reloads the settings after a SIGHUP signal, and reports the reload to systemd.
-    pub(crate) fn reload(&mut self, node: &Node) {
+    pub(crate) fn reload_for_signal(&mut self, node: &Node) {
         self.notify.reloading();
         // Clears the stored status, so that the next call of `tick` sends the status to systemd again. That message
         // also tells systemd that the node is ready after the reload.
         self.status.clear();
+        self.reload(node);
+    }
 
+    pub(crate) fn reload(&mut self, node: &Node) -> Reloaded {
+        self.wrong_settings.clear();
         let loaded = settings::load().and_then(|new| check_combination(&new.run).map(|()| new));
-        let is_loaded = loaded.is_ok();
         let mut new = loaded.unwrap_or_else(|failure| {
             log::error!(target: "node", error = failure.message.as_str();
                 "configuration not reloaded; the previous one stays");
+            let why = failure.message.replace("\nerror: ", "; ");
+            self.wrong_settings
+                .push(format!("the previous settings stay in use: {why}"));
             // Continues with the old settings. The certificates and the deny-list are separate files, so the code below
             // still reloads them.
             self.settings.clone()
@@ -288,10 +327,16 @@ impl Upkeep {
         let denied = reload_denied(node, after);
         self.watches.deny_list.note(stamps, &denied);
 
+        let tags = reload_tags(node, before, after);
+        if let Err(why) = &tags {
+            self.wrong_settings
+                .push(format!("the previous tags stay in use: {why}"));
+        }
+
         for (key, what, outcome) in [
             ("tls_dir", CERTIFICATES_KEPT, certificates),
             ("denied_file", DENY_LIST_KEPT, denied),
-            ("tags", "tags not changed", reload_tags(node, before, after)),
+            ("tags", "tags not changed", tags),
         ] {
             if let Err(why) = outcome {
                 log::error!(target: "node", error:% = why; "{what}");
@@ -327,9 +372,15 @@ impl Upkeep {
         self.wrong_seeds = None;
         self.update_seeds(node);
 
-        let is_whole = is_loaded && kept.is_empty() && self.wrong_seeds.is_none();
-        let extent = if is_whole { "" } else { " in part" };
+        self.publish_problems(node);
+
+        let refused = self.refused();
+        let extent = if refused.is_empty() { "" } else { " in part" };
         log::info!(target: "node", node:% = node.id(); "reloaded{extent}");
+        Reloaded {
+            refused,
+            need_restart: restart,
+        }
     }
 }
 
@@ -433,7 +484,7 @@ mod tests {
         let watches = Watches::new(&settings.run);
         let mut upkeep = Upkeep::new(settings, BTreeSet::new(), watches, notify);
         let node = start();
-        upkeep.reload(&node);
+        upkeep.reload_for_signal(&node);
         upkeep.tick(&node);
         let mut buffer = [0; 64];
         let mut heard = || {

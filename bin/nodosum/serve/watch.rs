@@ -6,6 +6,8 @@
 
 use std::{fmt::Display, fs, os::unix::fs::MetadataExt as _, path::Path};
 
+use nodosum::program::IdentityFiles;
+
 use crate::{
     args::Run,
     serve::credentials::{authority_file, certificate_dir},
@@ -44,8 +46,10 @@ impl Stamps {
             stamps.extend(["ca.pem", "ca.key"].map(|name| Stamp::of(&dir.join(name))));
         }
         if let Some(dir) = certificate_dir(run).or_else(|| run.tls_dir.clone()) {
-            let files = ["node.pem", "node.key", "ca.pem"];
-            stamps.extend(files.map(|name| Stamp::of(&dir.join(name))));
+            let files = IdentityFiles::in_dir(&dir);
+            stamps.extend(
+                [files.certificate, files.key, files.authority].map(|path| Stamp::of(&path)),
+            );
         }
         stamps.extend(authority_file(run).map(|path| Stamp::of(&path)));
         Self(stamps)

@@ -145,10 +145,27 @@ impl Leases {
     /// Returns whether a quorum of the voters is alive and within reach, or `None` if this node is no voter.
     pub(crate) fn reaches_quorum(&self) -> Option<bool> {
         self.own_state()?;
+        Some(self.quorum_lacks().is_empty())
+    }
+
+    /// Returns the voters that are dead or out of reach, unless the others are a quorum.
+    pub(crate) fn quorum_lacks(&self) -> Vec<NodeId> {
         let voters = self.state.lock().core.config().voters.clone();
         let snapshot = &self.app.context().snapshot;
-        let reached = voters.iter().filter(|it| snapshot.reaches(it)).count();
-        Some(2 * reached > voters.len())
+        let lacking: Vec<NodeId> = voters
+            .iter()
+            .filter(|it| !snapshot.reaches(it))
+            .cloned()
+            .collect();
+        if 2 * lacking.len() < voters.len() {
+            return Vec::new();
+        }
+        lacking
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let warnings = self.state.lock().core.warnings();
+        warnings.iter().map(ToString::to_string).collect()
     }
 
     /// See [`Node::wait_voting`](crate::Node::wait_voting).

@@ -90,7 +90,7 @@ impl Session {
                 "certificate is for cluster {cluster}"
             )));
         }
-        if host.is_denied(leaf) {
+        if host.is_denied(leaf) || self.peer_intermediates().any(|ca| host.is_denied(ca)) {
             return Err(refusal(CloseCode::Denied));
         }
 
@@ -198,7 +198,13 @@ impl Session {
         self.health.begin_anew(now);
     }
 
+    fn peer_intermediates(&self) -> impl Iterator<Item = &[u8]> {
+        let chain = self.quic.peer_cert_chain().unwrap_or_default();
+        chain.into_iter().take(trust::chain::MAX_PRESENTED).skip(1)
+    }
+
     fn report_up(&mut self, hello: Hello) {
+        let intermediates = self.peer_intermediates().map(<[u8]>::to_vec).collect();
         let certificate = self.quic.peer_cert();
         self.notices.push_back(Notice::Up {
             is_old: !hello.gives_way(),
@@ -208,6 +214,7 @@ impl Session {
             side: self.side,
             addr: self.addr,
             certificate: certificate.map(<[u8]>::to_vec).unwrap_or_default(),
+            intermediates,
             keyring_digest: hello.keyring_digest,
         });
     }

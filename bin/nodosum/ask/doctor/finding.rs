@@ -27,7 +27,7 @@ pub(super) struct Finding {
     /// The name of the thing that the doctor has checked, such as `certificate`.
     pub(super) subject: String,
     #[serde(rename = "told")]
-    message: String,
+    pub(super) message: String,
     /// Explains how to fix the problem. `None` if there is no problem.
     #[serde(rename = "mend")]
     hint: Option<String>,

@@ -30,6 +30,7 @@ use crate::{
     args::{Admin, Doctor, Run, TextOrJson},
     print::{Exit, Failure, Paint, print, until},
     serve::{
+        access,
         configure::{check_settings, wrong_address},
         credentials,
         hints::identity_hint,
@@ -64,6 +65,10 @@ fn examine(args: &Doctor) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut seeds = args.seeds.clone();
 
+    let status = client::status(&args.admin);
+    // The environment alone does not say what a running node is, because that may have had flags.
+    let checks_files = status.is_err() || args.config.is_some() || args.tls_dir.is_some();
+
     let identity = match settings::load_file(args.config.as_deref()) {
         Ok(settings) => {
             let mut run = settings.run;
@@ -75,7 +80,12 @@ fn examine(args: &Doctor) -> Vec<Finding> {
             if args.config.is_some() {
                 findings.extend(configured_address(&run, &seeds));
             }
-            credentials::is_configured(&run).then(|| configured_identity(&run))
+            findings.extend(
+                access::unreadable(&run, args.config.as_deref())
+                    .into_iter()
+                    .map(concern),
+            );
+            (checks_files && credentials::is_configured(&run)).then(|| configured_identity(&run))
         }
         Err(failure) => {
             findings.push(failed("configuration", &failure));
@@ -87,18 +97,23 @@ fn examine(args: &Doctor) -> Vec<Finding> {
     let is_identity_checked = identity.is_some();
     findings.extend(identity.into_iter().flatten());
 
-    let status = client::status(&args.admin);
     findings.extend(machine::check(status.is_ok().then_some(&args.admin)));
     for name in seeds.iter().take(seeds::MAX_SEEDS) {
         findings.extend(seeds::check(name, args.timeout));
     }
 
+    let is_same_node = status.as_ref().is_ok_and(|status| {
+        let name = format!("{}.{}.", status.node, status.cluster);
+        findings
+            .iter()
+            .any(|found| found.subject == CERTIFICATE && found.message.starts_with(&name))
+    });
+
     let mut of_node = node::check(&args.admin, status);
-    if is_identity_checked {
-        // The configured certificate was checked above. But the running node may still use an older
-        // one. Reports the node's certificate too, but only if it has a problem.
+    if is_same_node {
+        // The running node may still use an older certificate. That is worth a second line only if it has a problem.
         of_node.retain(|found| found.subject != CERTIFICATE || found.level != Level::Ok);
-    } else if !of_node.iter().any(|found| found.subject == CERTIFICATE) {
+    } else if !is_identity_checked && !of_node.iter().any(|found| found.subject == CERTIFICATE) {
         findings.push(warn(
             CERTIFICATE,
             "not checked",

@@ -29,7 +29,10 @@ mod keeper;
 mod renewals;
 mod signals;
 
-use std::{collections::BTreeSet, fs::File, io, os::fd::AsFd as _, thread, time::Duration};
+use std::{
+    collections::BTreeSet, env, fs::File, io, os::fd::AsFd as _, process, sync::Arc, thread,
+    time::Duration,
+};
 
 use rustix::process::{Signal, WaitOptions, WaitStatus, waitpid};
 use signal_hook::low_level::emulate_default_handler;
@@ -42,7 +45,9 @@ use self::{
 };
 use crate::{
     args::Lock,
+    duplicate_signal::DuplicateSignal,
     print::{Exit, Failure},
+    sys,
 };
 
 /// How long this process holds a signal back. A sender such as systemd signals all processes of a service one after
@@ -50,6 +55,7 @@ use crate::{
 const SIGNAL_DELAY: Duration = Duration::from_millis(20);
 
 pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
+    outlive_reloads().map_err(cannot_supervise)?;
     let grant = match acquire::acquire(args)? {
         Outcome::Granted(grant) => grant,
         Outcome::Skipped => return Ok(Exit::Done),
@@ -76,6 +82,15 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
+/// For the main process of a service, SIGHUP means a reload of the job. A standby has no job yet, and keeps its place.
+fn outlive_reloads() -> io::Result<()> {
+    let is_service = env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == process::id().to_string());
+    if is_service && !sys::is_hangup_ignored() {
+        signal_hook::flag::register(Signal::HUP.as_raw(), Arc::default())?;
+    }
+    Ok(())
+}
+
 /// Runs this process as one of the two helpers of `nodosum lock`.
 pub(crate) fn run_helper(role: Role) -> Result<Exit, Failure> {
     role.name_this_process();
@@ -91,12 +106,14 @@ fn relay_signals(
     signals: &mut Signals,
     received: &mut BTreeSet<i32>,
 ) -> io::Result<WaitStatus> {
+    let mut duplicate = DuplicateSignal::default();
     loop {
         let mut pending = signals.pending();
         if !pending.is_empty() {
             thread::sleep(SIGNAL_DELAY);
             pending.append(&mut signals.pending());
         }
+        pending.retain(|signal| !duplicate.check(*signal));
         for signal in pending.iter().copied().filter_map(Signal::from_named_raw) {
             guard.send(Order::Deliver(signal));
         }

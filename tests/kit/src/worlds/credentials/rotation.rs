@@ -104,7 +104,7 @@ impl Simulation {
 
         let target = Target {
             cas: vec![rotation.new.id()],
-            parents: Vec::new(),
+            ..Target::default()
         };
         let lags = laggards(&reports, rotation.round, &target);
         (0..self.hosts.len())

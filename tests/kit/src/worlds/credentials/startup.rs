@@ -110,7 +110,7 @@ impl Simulation {
                 None,
                 host.save_renewed(&identity),
             );
-            own = own.with_identity(identity).unwrap();
+            own = own.with_identity(identity, wall).unwrap();
         }
 
         if host.storage != Storage::Nothing {

@@ -1,0 +1,53 @@
+//! Remembers what came from a pipe, such as `--denied-file <(cat denied.d/*)`.
+//!
+//! A node reads its files several times: to check them, to start, and at each reload. A pipe is empty the second time,
+//! and an empty deny-list admits everybody.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use nodosum::program::{read_file, text_file};
+use parking_lot::Mutex;
+
+/// An error stays too, because a second attempt would get only the rest of the text. Settings name few paths.
+static READ: Mutex<BTreeMap<PathBuf, Result<Vec<u8>, String>>> = Mutex::new(BTreeMap::new());
+
+/// Returns whether `path` can be read only once. That includes terminals and sockets.
+pub(crate) fn is_pipe(path: &Path) -> bool {
+    match fs::metadata(path) {
+        Ok(file) => !file.is_file() && !file.is_dir(),
+        Err(_) => READ.lock().contains_key(path),
+    }
+}
+
+/// Like [`text_file::read`].
+pub(crate) fn read_text(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+    let read = || text_file::read(File::open(path)?, max_bytes);
+    if !is_pipe(path) {
+        return read();
+    }
+    once(path, read).map_err(io::Error::other)
+}
+
+/// Like [`read_file`].
+pub(crate) fn read_credential(path: &Path, is_key: bool) -> Result<Vec<u8>, String> {
+    if !is_pipe(path) {
+        return read_file(path, is_key).map_err(|error| error.to_string());
+    }
+    once(path, || read_file(path, is_key))
+}
+
+fn once<E: Display>(
+    path: &Path,
+    read: impl FnOnce() -> Result<Vec<u8>, E>,
+) -> Result<Vec<u8>, String> {
+    READ.lock()
+        .entry(path.to_owned())
+        .or_insert_with(|| read().map_err(|error| error.to_string()))
+        .clone()
+}

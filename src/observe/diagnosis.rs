@@ -1,0 +1,319 @@
+//! Decides what is wrong with a node. The page, `status`, `doctor` and the alerts only show the result.
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
+
+use super::{
+    certificates::CertificateSource,
+    contact::{Incomplete, NoContact},
+    counts::AppStats,
+    problem::{Problem, ProblemKind as Kind},
+    rows::{ConnectionInfo, ConnectionState, MemberInfo, MemberStatus, Status, by_peer},
+    words::{duration, plural},
+};
+use crate::names::NodeId;
+
+/// From this scheduling lag on, failure detection is noticeably slower.
+const HIGH_LAG: Duration = Duration::from_millis(100);
+
+/// Failed probes raise the health score, so a dead peer can briefly cause a score of 1 or 2 on a healthy node.
+const UNHEALTHY_SCORE: u32 = 3;
+
+/// The number of health pings in a row without an answer that packet loss no longer explains.
+const MANY_PINGS: u64 = 3;
+
+/// The first version of the protocol whose nodes accept further names in a certificate.
+const FURTHER_NAMES_SINCE: u32 = 4;
+
+/// What a node knows without asking anybody.
+pub(crate) struct Facts<'a> {
+    pub(crate) wall: SystemTime,
+    pub(crate) status: &'a Status,
+    pub(crate) members: &'a [MemberInfo],
+    pub(crate) connections: &'a [ConnectionInfo],
+    pub(crate) apps: &'a BTreeMap<String, AppStats>,
+    pub(crate) local: LocalFacts,
+}
+
+/// The facts that are in no public view.
+#[derive(Default)]
+pub(crate) struct LocalFacts {
+    /// Why the node has stopped.
+    pub(crate) failure: Option<String>,
+    pub(crate) has_further_names: bool,
+    pub(crate) is_roster_failing: bool,
+    /// The voters out of reach, if the others are no quorum.
+    pub(crate) quorum_lacks: Vec<NodeId>,
+    pub(crate) voter_warnings: Vec<String>,
+    /// What `nodosum run` has found in its settings and files.
+    pub(crate) of_program: Vec<Problem>,
+}
+
+impl Facts<'_> {
+    /// Returns the critical problems first, and otherwise the node's own before those of other members.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        if let Some(why) = &self.local.failure {
+            return vec![Problem::new(
+                Kind::Failed,
+                format!("this node has failed: {why}"),
+            )];
+        }
+
+        let mut problems = self.of_certificate();
+        if self.status.leaving {
+            problems.push(Problem::new(Kind::Left, NoContact::Left));
+        } else {
+            problems.extend(self.of_node());
+            problems.extend(self.local.of_program.iter().cloned());
+            problems.extend(self.of_renewal());
+            problems.extend(self.of_voters());
+            problems.extend(self.of_applications());
+            problems.extend(self.of_members());
+            problems.extend(self.of_seeds());
+        }
+        problems.sort_by_key(|problem| Reverse(problem.severity()));
+        problems
+    }
+
+    fn of_node(&self) -> Vec<Problem> {
+        let status = self.status;
+        let mut problems = Vec::new();
+
+        match status.contact {
+            Ok(()) => {}
+            Err(why @ NoContact::Displaced) => problems.push(Problem::new(Kind::Displaced, why)),
+            Err(why) => problems.push(Problem::new(Kind::NoContact, why)),
+        }
+        if let Some(why) = &status.state_incomplete
+            && !matches!(why, Incomplete::NoContact(_))
+        {
+            let message = format!("the shared state is incomplete: {why}");
+            problems.push(Problem::new(Kind::StateIncomplete, message));
+        }
+        if status.gossip_blocked {
+            let message = "members answer over their connections, but no gossip gets through";
+            problems.push(Problem::new(Kind::GossipBlocked, message));
+        }
+
+        if status.scheduling_lag() >= HIGH_LAG {
+            let lag = duration(status.scheduling_lag());
+            let message = format!("this host is short of CPU time: the scheduling lag is {lag}");
+            problems.push(Problem::new(Kind::SchedulingLag, message));
+        }
+        if status.health_score >= UNHEALTHY_SCORE {
+            let score = status.health_score;
+            let message =
+                format!("this node itself answers slowly or is cut off: health score {score} of 7");
+            problems.push(Problem::new(Kind::Unhealthy, message));
+        }
+        if self.local.is_roster_failing {
+            problems.push(Problem::new(
+                Kind::RosterUnsaved,
+                "this node cannot save its roster",
+            ));
+        }
+        problems
+    }
+
+    fn of_seeds(&self) -> Vec<Problem> {
+        let kind = match self.status.connections.established {
+            0 => Kind::Isolated,
+            _ => Kind::SeedUnreachable,
+        };
+
+        let mut problems = Vec::new();
+        for seed in self.status.seeds.iter().filter(|seed| !seed.is_this_node()) {
+            if let Some(why) = seed.trouble() {
+                problems.push(Problem::new(
+                    kind,
+                    format!("seed {} is unreachable: {why}", seed.seed),
+                ));
+            }
+        }
+        problems
+    }
+
+    fn of_certificate(&self) -> Vec<Problem> {
+        let status = self.status;
+        let mut problems = Vec::new();
+        if status.certificate.source == CertificateSource::Secret {
+            return problems;
+        }
+
+        if status.renewal_due() <= self.wall {
+            let whose = format!("the certificate of {}", status.node);
+            problems.push(self.expiry(
+                &whose,
+                status.certificate_expires(),
+                Kind::CertificateExpiring,
+                Kind::CertificateExpired,
+            ));
+        }
+        if let Some(ca) = status.certificate.ca_expiry
+            && ca.due_at <= self.wall
+        {
+            let whose = "a CA above the certificate";
+            problems.push(self.expiry(whose, ca.expires_at, Kind::CaExpiring, Kind::CaExpired));
+        }
+
+        let older = self
+            .members
+            .iter()
+            .filter(|member| {
+                member.status != MemberStatus::Left && member.protocol < FURTHER_NAMES_SINCE
+            })
+            .count();
+        if self.local.has_further_names && older > 0 {
+            let older = plural(older, "older member");
+            let message = format!("the certificate has further names, and is refused by {older}");
+            problems.push(Problem::new(Kind::CertificateTooNew, message));
+        }
+        problems
+    }
+
+    fn expiry(
+        &self,
+        whose: &str,
+        expires_at: SystemTime,
+        expiring: Kind,
+        expired: Kind,
+    ) -> Problem {
+        match expires_at.duration_since(self.wall) {
+            Ok(left) => Problem::new(expiring, format!("{whose} expires in {}", duration(left))),
+            Err(_) => Problem::new(
+                expired,
+                format!("{whose} has expired: no new connection is possible"),
+            ),
+        }
+    }
+
+    fn of_renewal(&self) -> Vec<Problem> {
+        let certificate = &self.status.certificate;
+        let mut problems = Vec::new();
+
+        if let Some(why) = &certificate.renewal_error {
+            let message = format!("cannot renew the certificate: {why}");
+            problems.push(Problem::new(Kind::RenewalFailing, message));
+        } else if certificate.source == CertificateSource::Issuer && certificate.issuers.is_empty()
+        {
+            problems.push(Problem::new(Kind::NoIssuer, "no issuer is alive"));
+        }
+        if let Some(why) = &certificate.save_error {
+            let message = format!("a restart would lose the renewed certificate: {why}");
+            problems.push(Problem::new(Kind::CertificateUnsaved, message));
+        }
+
+        // The program knows the files, and so has the better remedy.
+        let is_reported = self
+            .local
+            .of_program
+            .iter()
+            .any(|it| it.kind == Kind::IssuerIdle);
+        if let Some(why) = &certificate.issuer_error
+            && !is_reported
+        {
+            problems.push(Problem::new(Kind::IssuerIdle, why));
+        }
+        problems
+    }
+
+    fn of_voters(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        let lacking: Vec<&str> = self.local.quorum_lacks.iter().map(NodeId::as_str).collect();
+        if !lacking.is_empty() && self.status.ready {
+            let message = format!(
+                "the voters have no quorum: this node does not reach {}",
+                lacking.join(", ")
+            );
+            problems.push(Problem::new(Kind::NoQuorum, message));
+        }
+        for warning in &self.local.voter_warnings {
+            problems.push(Problem::new(Kind::VoterList, warning));
+        }
+        problems
+    }
+
+    fn of_applications(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for (app, stats) in self.apps {
+            let Some(inbox) = stats.inbox else { continue };
+            if inbox.is_overloaded {
+                let message = format!(
+                    "application {app} is overloaded: requests wait too long to be answered"
+                );
+                problems.push(Problem::new(Kind::Overloaded, message));
+            }
+            for (what, held) in [
+                ("messages", inbox.message_bytes),
+                ("requests", inbox.request_bytes),
+            ] {
+                // Senders begin to wait before the last byte is taken.
+                if held * 5 >= inbox.capacity_bytes * 4 {
+                    let message = format!(
+                        "application {app} has a full inbox of {what}, and its senders wait"
+                    );
+                    problems.push(Problem::new(Kind::InboxFull, message));
+                }
+            }
+            if stats.handler_panics > 0 {
+                let times = plural(stats.handler_panics, "time");
+                let message =
+                    format!("a handler of application {app} has panicked, {times} so far");
+                problems.push(Problem::new(Kind::HandlerPanicked, message));
+            }
+        }
+        problems
+    }
+
+    fn of_members(&self) -> Vec<Problem> {
+        let mut rows = by_peer(self.connections);
+        let mut problems = Vec::new();
+        for member in self.members.iter().filter(|member| !member.is_self) {
+            problems.extend(of_member(member, rows.remove(&member.node)));
+        }
+
+        // These are remembered from before a restart, and have not answered since.
+        for (peer, row) in rows {
+            if row.state == ConnectionState::Down {
+                problems.push(down(peer, Some(row)));
+            }
+        }
+        problems
+    }
+}
+
+fn of_member(member: &MemberInfo, row: Option<&ConnectionInfo>) -> Option<Problem> {
+    let name = &member.node;
+    let (kind, what) = match (member.status, row) {
+        (MemberStatus::Left, _) => return None,
+        (MemberStatus::Dead, _) => (Kind::MemberDead, format!("is dead{}", last_error(row))),
+        (MemberStatus::Suspect, _) => (Kind::MemberSuspect, "is suspect".to_owned()),
+        (MemberStatus::Alive, Some(row)) if row.is_up() => {
+            if row.ping_failures < MANY_PINGS {
+                return None;
+            }
+            (
+                Kind::PeerDown,
+                format!("has not answered {} health pings", row.ping_failures),
+            )
+        }
+        (MemberStatus::Alive, _) if member.on_demand || member.connected => return None,
+        (MemberStatus::Alive, row) => return Some(down(name, row)),
+    };
+    Some(Problem::of_member(kind, name, format!("{name} {what}")))
+}
+
+fn down(peer: &NodeId, row: Option<&ConnectionInfo>) -> Problem {
+    let message = format!("{peer} is not connected{}", last_error(row));
+    Problem::of_member(Kind::PeerDown, peer, message)
+}
+
+fn last_error(row: Option<&ConnectionInfo>) -> String {
+    match row.and_then(|row| row.last_error.as_deref()) {
+        Some(error) => format!(": {error}"),
+        None => String::new(),
+    }
+}

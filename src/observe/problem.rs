@@ -1,0 +1,252 @@
+//! What can be wrong with a node, how bad that is, and what helps.
+
+use std::fmt;
+
+use crate::names::NodeId;
+
+named! {
+    /// How bad a [`Problem`] is.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    #[non_exhaustive]
+    pub enum Severity {
+        /// It may pass by itself, or there is still time.
+        Warning = "warning",
+        /// A part of the node does not work, and probably needs a person.
+        Critical = "critical",
+    }
+
+    /// What a [`Problem`] is about.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    #[non_exhaustive]
+    pub enum ProblemKind {
+        /// The node has stopped because of an error.
+        Failed = "failed",
+        /// The node has left the cluster, or was shut down.
+        Left = "left",
+        /// The node is still joining, or is not [in contact](crate::Node::contact) with its cluster.
+        NoContact = "no_contact",
+        /// Another process with this node's name has taken its place.
+        Displaced = "displaced",
+        /// Members answer over their connections, but no gossip gets through.
+        GossipBlocked = "gossip_blocked",
+        /// The host is short of CPU time.
+        SchedulingLag = "scheduling_lag",
+        /// The node's own probes fail so often that it is probably slow or cut off itself.
+        Unhealthy = "unhealthy",
+        /// The shared state of some members is missing.
+        StateIncomplete = "state_incomplete",
+        /// A seed does not answer, and the node has no connection at all.
+        Isolated = "isolated",
+        /// A seed does not answer, but other nodes do.
+        SeedUnreachable = "seed_unreachable",
+        /// Other hosts cannot reach the address that `nodosum run` advertises.
+        AddressUnreachable = "address_unreachable",
+        /// The certificate is in the last third of its validity.
+        CertificateExpiring = "certificate_expiring",
+        /// The certificate has expired.
+        CertificateExpired = "certificate_expired",
+        /// The certificate has further names, for which members before 0.1.2 refuse it.
+        CertificateTooNew = "certificate_too_new",
+        /// A restart would lose the renewed certificate.
+        CertificateUnsaved = "certificate_unsaved",
+        /// The last attempt to renew the certificate has failed.
+        RenewalFailing = "renewal_failing",
+        /// The certificate comes from an issuer, and none is alive.
+        NoIssuer = "no_issuer",
+        /// The node has a CA, and cannot use it.
+        IssuerIdle = "issuer_idle",
+        /// A CA above the certificate expires soon.
+        CaExpiring = "ca_expiring",
+        /// A CA above the certificate has expired.
+        CaExpired = "ca_expired",
+        /// The node cannot write to its state directory.
+        RosterUnsaved = "roster_unsaved",
+        /// At most half of the voters are alive and within reach, so this node gets no lease.
+        NoQuorum = "no_quorum",
+        /// The list of voters is unsafe, or differs between members.
+        VoterList = "voter_list",
+        /// A living member should be connected and is not, or does not answer on its connection.
+        PeerDown = "peer_down",
+        /// A member is suspect.
+        MemberSuspect = "member_suspect",
+        /// A member is dead.
+        MemberDead = "member_dead",
+        /// An application gets more requests than it can answer in time.
+        Overloaded = "overloaded",
+        /// An application is slower than its senders, which wait.
+        InboxFull = "inbox_full",
+        /// A handler has panicked since the node started.
+        HandlerPanicked = "handler_panicked",
+        /// `nodosum run` has refused changed settings or files, and goes on with the previous ones.
+        ReloadRefused = "reload_refused",
+        /// A setting of `nodosum run` does not have the effect that it seems to have.
+        Settings = "settings",
+    }
+}
+
+impl ProblemKind {
+    /// Returns how bad problems of this kind are.
+    pub fn severity(self) -> Severity {
+        match self {
+            Self::Failed
+            | Self::Isolated
+            | Self::AddressUnreachable
+            | Self::CertificateExpired
+            | Self::CertificateTooNew
+            | Self::RenewalFailing
+            | Self::IssuerIdle
+            | Self::CaExpired
+            | Self::NoQuorum => Severity::Critical,
+            _ => Severity::Warning,
+        }
+    }
+
+    fn subject(self) -> &'static str {
+        match self {
+            Self::Failed
+            | Self::Left
+            | Self::NoContact
+            | Self::Displaced
+            | Self::GossipBlocked
+            | Self::SchedulingLag
+            | Self::Unhealthy
+            | Self::StateIncomplete => "node",
+            Self::Isolated | Self::SeedUnreachable => "seeds",
+            Self::AddressUnreachable => "address",
+            Self::CertificateExpiring | Self::CertificateExpired | Self::CertificateTooNew => {
+                "certificate"
+            }
+            Self::CertificateUnsaved | Self::RenewalFailing | Self::NoIssuer => "renewal",
+            Self::IssuerIdle => "issuer",
+            Self::CaExpiring | Self::CaExpired => "CA",
+            Self::RosterUnsaved => "state directory",
+            Self::NoQuorum | Self::VoterList => "leases",
+            Self::PeerDown => "connections",
+            Self::MemberSuspect | Self::MemberDead => "members",
+            Self::Overloaded | Self::InboxFull | Self::HandlerPanicked => "applications",
+            Self::ReloadRefused => "reload",
+            Self::Settings => "settings",
+        }
+    }
+
+    fn remedy(self) -> &'static str {
+        match self {
+            Self::Failed => "its log has the cause; restart it",
+            Self::Left => "restart it to bring it back",
+            Self::NoContact => {
+                "check the network; 'nodosum conns' lists the missing members, and 'nodosum force-leave' removes one that is \
+                 gone for good"
+            }
+            Self::Displaced => "give each process a name and a state directory of its own",
+            Self::GossipBlocked => {
+                "allow UDP to and from the gossip port of every host (--gossip-bind, by default the port after --bind)"
+            }
+            Self::SchedulingLag => {
+                "give the host or container more CPU, or run less beside the node"
+            }
+            Self::Unhealthy => {
+                "look for a lack of CPU, for packet loss, and for a firewall on the gossip port (--gossip-bind)"
+            }
+            Self::StateIncomplete => {
+                "if this lasts, check that the QUIC port of that member is open, and state_capacity on all nodes"
+            }
+            Self::Isolated => {
+                "check that a node of this cluster runs there and that UDP gets through; after a TLS error, compare the \
+                 certificates with 'nodosum tls inspect'"
+            }
+            Self::SeedUnreachable => {
+                "check that a node of this cluster runs there and that UDP gets through, or remove the seed"
+            }
+            Self::AddressUnreachable => "correct --bind or --advertise",
+            Self::CertificateExpiring | Self::CertificateExpired => {
+                "start an issuer, or create a new certificate with 'nodosum tls cert create' or the tools of your CA"
+            }
+            Self::CertificateTooNew => {
+                "upgrade them, or use a certificate with only the node's name"
+            }
+            Self::CertificateUnsaved => "set state_dir, or let the node write to node.pem",
+            Self::RenewalFailing | Self::NoIssuer => {
+                "keep two or three nodes with --ca running; their 'nodosum status' counts what they refuse"
+            }
+            Self::IssuerIdle => {
+                "put a valid CA that the node trusts into the directory of --ca, or remove that setting"
+            }
+            Self::CaExpiring | Self::CaExpired => {
+                "docs/IDENTITIES.md has the steps, under 'Replacing the CA'"
+            }
+            Self::RosterUnsaved => {
+                "free space in the directory of --state-dir, and let the node write there; its log has the reason"
+            }
+            Self::NoQuorum => {
+                "start the missing voters, or mend the network; 'nodosum leases' shows each voter"
+            }
+            Self::VoterList => {
+                "give every node the same three or five 'voters'; add or remove only one voter at a time"
+            }
+            Self::PeerDown => {
+                "check that host and its QUIC port; 'nodosum conns' shows the address and the last error"
+            }
+            Self::MemberSuspect => "'nodosum members NODE --explain' shows why",
+            Self::MemberDead => {
+                "'nodosum members NODE --explain' shows why, and 'nodosum force-leave NODE' removes one that will not return"
+            }
+            Self::Overloaded | Self::InboxFull => {
+                "look whether its handlers are slow or hang; otherwise, add handlers or replicas"
+            }
+            Self::HandlerPanicked => "the log has each panic",
+            Self::ReloadRefused => {
+                "correct the file, and run 'nodosum reload'; the node may not start with it as it is"
+            }
+            Self::Settings => "correct the setting",
+        }
+    }
+}
+
+/// Something that is wrong with a node now; see [`Node::problems`](crate::Node::problems).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Problem {
+    /// What it is about.
+    pub kind: ProblemKind,
+    /// The heading under which `nodosum doctor` lists it, such as `certificate`.
+    pub subject: String,
+    /// The other member that it concerns.
+    pub member: Option<NodeId>,
+    /// What is wrong, for people. The wording can change.
+    pub message: String,
+    /// What to do, for people.
+    pub remedy: String,
+}
+
+impl Problem {
+    /// Returns a problem with the usual remedy of its kind.
+    #[doc(hidden)]
+    pub fn new(kind: ProblemKind, message: impl ToString) -> Self {
+        Self {
+            kind,
+            subject: kind.subject().to_owned(),
+            member: None,
+            message: message.to_string(),
+            remedy: kind.remedy().to_owned(),
+        }
+    }
+
+    pub(super) fn of_member(kind: ProblemKind, member: &NodeId, message: String) -> Self {
+        Self {
+            member: Some(member.clone()),
+            remedy: kind.remedy().replace("NODE", member.as_str()),
+            ..Self::new(kind, message)
+        }
+    }
+
+    /// Returns how bad it is.
+    pub fn severity(&self) -> Severity {
+        self.kind.severity()
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
