@@ -15,6 +15,7 @@ mod netns;
 mod operating;
 mod page;
 mod processes;
+mod references;
 
 const PROGRAM: kit::processes::Program = kit::processes::Program {
     path: env!("CARGO_BIN_EXE_nodosum"),
