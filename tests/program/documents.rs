@@ -142,7 +142,8 @@ fn the_cluster_of_the_readme_comes_up_as_it_is_typed() {
         .unwrap();
     let end = blocks.iter().find(|block| block.starts_with("kill"));
     let whole = format!("{block}\n{}", end.unwrap());
-    let mut script = whole.clone();
+    let tour = blocks.iter().find(|block| block.contains("nodosum lock"));
+    let mut script = format!("{block}\n{}\n{}", tour.unwrap(), end.unwrap());
     // Replaces each port with a mark first, and then each mark with a free port. Without the marks, a free port such as
     // 17956 would change again when 7956 is replaced.
     let ports = [
@@ -172,6 +173,8 @@ fn the_cluster_of_the_readme_comes_up_as_it_is_typed() {
     for node in ["n1", "n2", "n3"] {
         assert!(told.contains(&format!("\n{node} ")), "{told}");
     }
+    assert!(told.contains("10.0.0.5:8080\n"), "{told}");
+    assert!(told.contains("n1 holds the lock\n"), "{told}");
     let is_typed = |line: &&str| !line.trim().is_empty() && !line.starts_with('#');
     let steps = whole.lines().filter(is_typed).count();
     assert!(steps < 10, "{steps} commands");

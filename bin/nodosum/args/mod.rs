@@ -285,7 +285,9 @@ owner. Exits with 4 when no member has all the tags.")]
     #[command(after_help = "\
 Example:
   nodosum lock migrate -- ./migrate --all
-  nodosum lock nightly-report --skip-if-held -- /usr/local/bin/report
+  nodosum lock nightly-report --skip-if-held -- sh -c 'sleep 10; exec /usr/local/bin/report'
+
+The pause keeps a host whose clock is late from running a short job again.
 
 Holds the lease until COMMAND and all processes that it started have exited. NODOSUM_FENCE is the \
 fencing token. If the lease is about to expire or the node stops, they get SIGTERM and then SIGKILL.
