@@ -1,5 +1,9 @@
 //! nodosum joins several processes into one cluster, without an async runtime.
 //!
+//! This is the API reference. The manual is in the repository: `docs/README.md` is its index, and `docs/PROGRAMS.md` the
+//! guide to this library. `examples/` has whole programs, such as a production service (`service.rs`), leader election
+//! (`leader.rs`) and service discovery (`registry.rs`).
+//!
 //! # What a program needs
 //!
 //! | to | use |

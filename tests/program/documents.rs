@@ -107,6 +107,22 @@ fn every_command_that_a_document_names_exists_with_its_flags() {
     assert!(tried > 40, "only {tried} commands were found");
 }
 
+#[test]
+fn the_index_lists_every_page_under_its_title() {
+    let docs = root().join("docs");
+    let index = fs::read_to_string(docs.join("README.md")).unwrap();
+    for path in documents() {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        if name == "README.md" || path != docs.join(name) {
+            continue;
+        }
+        let text = fs::read_to_string(&path).unwrap();
+        let title = text.lines().next().unwrap().trim_start_matches("# ");
+        let link = format!("[{title}]({name})");
+        assert!(index.contains(&link), "docs/README.md lacks {link}");
+    }
+}
+
 /// Runs a script as a reader would type it, in an empty directory and with the program in the path.
 fn typed(name: &str, script: &str) -> Output {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
