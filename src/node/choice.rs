@@ -120,11 +120,12 @@ impl Node {
     /// [`Builder::remember_for`](crate::Builder::remember_for). So if a dead member will not come back, call
     /// [`force_leave`](Self::force_leave).
     ///
-    /// After a network partition, at most one side has a majority, unless new members join meanwhile. But this function is
-    /// not a consensus protocol. To let only one node act, take a [`lease`](Self::lease), because of these limits:
+    /// Once the nodes have noticed a partition, normally at most one side has a majority. But this function is not a
+    /// consensus protocol. To let only one node act, take a [`lease`](Self::lease), because of these limits:
     ///
     /// - Until a node notices the partition, both sides can have a majority in their own view. It can also happen that no
     ///   side has one.
+    /// - The smaller side gains a majority if enough new members join it, or once it has forgotten the others.
     /// - In a cluster that is larger than [`max_connections`](crate::Builder::max_connections), a node judges by the
     ///   connections that it has. If the cluster splits into two large parts, that sample can mislead it until the
     ///   members on the other side are declared dead.
