@@ -1,6 +1,6 @@
 #!/bin/sh
-# Draws the pictures of the documents: what `nodosum top` shows, and the page in a browser, wide and on a
-# phone, light and dark, of a cluster of six that has lost one.
+# Draws the pictures of the documents: what `nodosum top` shows, and the status page in a browser,
+# of a cluster of six that has lost one.
 #
 #   ./run pictures                          installs Chromium, builds the program, and comes here
 #   docs/img/draw.sh target/debug/nodosum   with a program that is there
@@ -52,16 +52,11 @@ kill -9 "$last"
 until "$nodosum" members n6 --status dead -o name --admin n1.sock >/dev/null 2>&1; do sleep 0.5; done
 sleep 20
 
-for picture in light-1280x1420 dark-1280x1420 phone-light-390x1500 phone-dark-390x1500; do
-    name=${picture%-*}
-    size=${picture##*-}
-    case $name in *dark) scheme=0 ;; *) scheme=1 ;; esac
-    # Without its sandbox, which root cannot have: it sees nothing but this page.
-    "$browser" --headless --no-sandbox --disable-gpu --hide-scrollbars --no-first-run --user-data-dir="$dir/browser" \
-        --disable-background-networking --disable-dev-shm-usage \
-        --blink-settings=preferredColorScheme=$scheme --window-size="${size%x*},${size#*x}" \
-        --virtual-time-budget=2500 --screenshot="$images/page-$name.png" "$page" 2>/dev/null
-done
+# Without its sandbox, which root cannot have: it sees nothing but this page.
+"$browser" --headless --no-sandbox --disable-gpu --hide-scrollbars --no-first-run --user-data-dir="$dir/browser" \
+    --disable-background-networking --disable-dev-shm-usage \
+    --blink-settings=preferredColorScheme=1 --window-size=1280,1420 \
+    --virtual-time-budget=2500 --screenshot="$images/page-light.png" "$page" 2>/dev/null
 
 "$nodosum" top -b -n 3 -d 1 --color always --admin n1.sock > looks
 # The last look, and each colour as a part of a line.
