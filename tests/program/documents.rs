@@ -289,6 +289,11 @@ fn objects(text: &str) -> BTreeMap<String, Object> {
             anchor = heading.trim_start_matches('#').trim().to_lowercase();
             anchor = anchor.replace('`', "").replace(' ', "-");
         }
+        // The document says only once that each top-level object has this key.
+        if line.starts_with("## ") {
+            let object = objects.entry(anchor.clone()).or_default();
+            object.insert("schema".to_owned(), vec!["`1`".to_owned()]);
+        }
         let mut cells = line.split(" | ");
         let key = cells.next().and_then(|cell| cell.strip_prefix("| `"));
         if let (Some(key), Some(alternatives)) = (key, cells.next()) {
