@@ -12,13 +12,13 @@ use quinn_udp::{RecvMeta, Transmit, UdpSockRef, UdpSocketState};
 use socket2::SockRef;
 
 /// The size of the socket buffers that all candidates over UDP request on loopback.
-pub(crate) const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// The most bytes that one system call can send. It is the maximum size of a UDP datagram.
 pub(crate) const MAX_BATCH_BYTES: usize = 65_507;
 
 /// If a reply takes longer than this, it counts as lost.
-pub(crate) const LOSS_TIMEOUT: Duration = Duration::from_millis(500);
+const LOSS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The number of buffers that one system call can fill.
 const RECEIVE_BUFFERS: usize = 4;
@@ -147,19 +147,6 @@ impl BatchSocket {
             self.state
                 .try_send(UdpSockRef::from(&self.socket), &transmit)
         })
-    }
-
-    /// Sends any number of datagrams with as few system calls as possible.
-    pub(crate) fn send_all(
-        &self,
-        to: SocketAddr,
-        datagrams: &[u8],
-        datagram_bytes: usize,
-    ) -> io::Result<()> {
-        for batch in datagrams.chunks(self.batch_size(datagram_bytes) * datagram_bytes) {
-            self.send(to, batch, datagram_bytes)?;
-        }
-        Ok(())
     }
 
     /// Waits for datagrams and calls `each` with every one of them.

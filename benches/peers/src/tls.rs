@@ -58,7 +58,7 @@ impl Rustls {
         })
     }
 
-    pub(crate) fn server(self) -> Result<ServerConfig> {
+    fn server(self) -> Result<ServerConfig> {
         let verifier =
             WebPkiClientVerifier::builder_with_provider(self.roots, Arc::clone(&self.provider))
                 .build()?;

@@ -21,7 +21,7 @@ pub(super) fn payload(bytes: usize) -> Vec<u8> {
 }
 
 /// Creates the client's requests and checks the replies.
-pub(super) struct Requests {
+struct Requests {
     payload: Vec<u8>,
     next_id: u64,
     /// When each request in flight was sent, by [`Self::slot`].
@@ -29,7 +29,7 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub(super) fn new(work: Work) -> Self {
+    fn new(work: Work) -> Self {
         Self {
             payload: payload(work.payload_bytes()),
             next_id: 0,
@@ -38,7 +38,7 @@ impl Requests {
     }
 
     /// Appends the next request to `out`.
-    pub(super) fn put(&mut self, out: &mut Vec<u8>, now: Instant) {
+    fn put(&mut self, out: &mut Vec<u8>, now: Instant) {
         let length = (ID_BYTES + self.payload.len()) as u32;
         out.extend_from_slice(&length.to_be_bytes());
         out.extend_from_slice(&self.next_id.to_be_bytes());
@@ -49,20 +49,13 @@ impl Requests {
     }
 
     /// Checks a reply, which must equal its request. Returns how long it took.
-    pub(super) fn check(&mut self, frame: &[u8], now: Instant) -> io::Result<Duration> {
+    fn check(&mut self, frame: &[u8], now: Instant) -> io::Result<Duration> {
         let (id, payload) = split_frame(frame).ok_or_else(wrong_reply)?;
         let sent_at = self.slot(id).take().ok_or_else(wrong_reply)?;
         if payload != self.payload || id >= self.next_id {
             return Err(wrong_reply());
         }
         Ok(now.saturating_duration_since(sent_at))
-    }
-
-    /// Forgets all requests in flight, because their datagrams are lost. Returns their number.
-    pub(super) fn give_up(&mut self) -> u64 {
-        let lost = self.sent_at.iter().flatten().count();
-        self.sent_at.fill(None);
-        lost as u64
     }
 
     fn slot(&mut self, id: u64) -> &mut Option<Instant> {

@@ -2,9 +2,8 @@
 //!
 //! - `workloads` and `candidates` list what can run, and `run` starts the two processes of one run.
 //! - `measure` has what all candidates use to count time, work and resources.
-//! - Each `with_*` does the work with one library. `async_quic` and `frames` have what several of them share.
+//! - Each `with_*` does the work with one library. `frames` has what several of them share.
 
-mod async_quic;
 mod candidates;
 mod frames;
 mod measure;
@@ -13,10 +12,6 @@ mod with_nats;
 mod with_nodosum;
 mod with_quiche;
 mod with_quinn;
-#[cfg(feature = "s2n")]
-mod with_s2n;
-mod with_tcp_tls;
-mod with_udp;
 mod workloads;
 
 use std::{fs, path::Path, process::ExitCode, time::Duration};

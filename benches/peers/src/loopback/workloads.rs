@@ -23,7 +23,7 @@ pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 pub(super) const SMALL_BYTES: usize = 64;
 
 /// In the `pipelined_*` workloads, how many requests are in flight.
-pub(super) const PIPELINE_DEPTH: usize = 64;
+const PIPELINE_DEPTH: usize = 64;
 
 /// How often an idle QUIC connection sends a packet to stay open.
 pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(10);

@@ -70,7 +70,7 @@ pub struct Comparison {
 struct Columns<'a> {
     bases: Vec<&'a Runs>,
     has_latency: bool,
-    has_losses: bool,
+    has_stalls: bool,
 }
 
 impl Comparison {
@@ -182,7 +182,7 @@ impl Comparison {
         let columns = Columns {
             bases: self.bases(),
             has_latency: all.iter().any(|runs| runs.median("p99_seconds").is_some()),
-            has_losses: all.iter().any(|runs| losses(runs).is_some()),
+            has_stalls: all.iter().any(|runs| stalls(runs).is_some()),
         };
 
         let mut table = Table::new(self.header(&columns));
@@ -213,8 +213,8 @@ impl Comparison {
             "RSS MB".to_owned(),
             "threads".to_owned(),
         ]);
-        if columns.has_losses {
-            cells.push("lost or late".to_owned());
+        if columns.has_stalls {
+            cells.push("late".to_owned());
         }
         cells
     }
@@ -241,8 +241,8 @@ impl Comparison {
             each_side(runs, "rss_bytes", 1e-6),
             each_side(runs, "threads", 1.0),
         ]);
-        if columns.has_losses {
-            cells.push(losses(runs).unwrap_or_else(|| "0".to_owned()));
+        if columns.has_stalls {
+            cells.push(stalls(runs).unwrap_or_else(|| "0".to_owned()));
         }
         cells
     }
@@ -309,14 +309,9 @@ pub fn ratio_chart(comparisons: &[Comparison], machine: &Machine) -> BarChart {
     }
 }
 
-/// Formats the share of lost bytes, or the number of lost and late requests. Returns `None` if there were none.
-fn losses(runs: &Runs) -> Option<String> {
-    let fraction = runs.median("lost_fraction").unwrap_or(0.0);
-    if fraction > 0.0 {
-        return Some(format!("{:.0} %", fraction * 100.0));
-    }
-
-    let count = runs.median("stalls").unwrap_or(0.0) + runs.median("lost").unwrap_or(0.0);
+/// Formats the number of late requests. Returns `None` if there were none.
+fn stalls(runs: &Runs) -> Option<String> {
+    let count = runs.median("stalls")?;
     if count > 0.0 {
         return Some(format!("{count:.0}"));
     }

@@ -73,7 +73,7 @@ impl Control {
             .collect()
     }
 
-    pub(crate) fn received(&mut self) -> Result<u64> {
+    fn received(&mut self) -> Result<u64> {
         Ok(self.request(RECEIVED)?.parse()?)
     }
 

@@ -16,5 +16,5 @@ pub(super) use self::{
     idle::{SETTLE, measure_idle},
     requests::{Lanes, Meter},
     tally::Tally,
-    transfers::{Transfer, measure_messages, repeat_for},
+    transfers::{Transfer, measure_messages},
 };

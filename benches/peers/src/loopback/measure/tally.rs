@@ -20,7 +20,6 @@ pub(crate) struct Tally {
     done: u64,
     counted: u64,
     stalls: u64,
-    pub(crate) lost: u64,
     nanoseconds: Histogram<u32>,
 }
 
@@ -33,7 +32,6 @@ impl Tally {
             done: 0,
             counted: 0,
             stalls: 0,
-            lost: 0,
             nanoseconds: Histogram::new_with_max(MAX_LATENCY.as_nanos() as u64, digits)
                 .expect("the bounds are those of a histogram"),
         }
@@ -60,7 +58,6 @@ impl Tally {
         self.done += other.done;
         self.counted += other.counted;
         self.stalls += other.stalls;
-        self.lost += other.lost;
         self.nanoseconds
             .add(&other.nanoseconds)
             .expect("both histograms have the same bounds");
@@ -90,7 +87,6 @@ impl Tally {
             .with("done", self.done as f64)
             .with("p50_seconds", p50)
             .with("p99_seconds", p99)
-            .with("stalls", self.stalls as f64)
-            .with("lost", self.lost as f64))
+            .with("stalls", self.stalls as f64))
     }
 }

@@ -53,7 +53,7 @@ impl Transfer {
         if confirmed_bytes != self.total_bytes() {
             return Err(INCOMPLETE.into());
         }
-        Ok(window.stream_outcome(self.counted_chunks * CHUNK_BYTES as u64, 0.0))
+        Ok(window.stream_outcome(self.counted_chunks * CHUNK_BYTES as u64))
     }
 }
 
@@ -75,10 +75,7 @@ pub(crate) fn measure_messages(
 }
 
 /// Returns the number of calls.
-pub(crate) fn repeat_for<E>(
-    duration: Duration,
-    mut work: impl FnMut() -> Result<(), E>,
-) -> Result<u64, E> {
+fn repeat_for<E>(duration: Duration, mut work: impl FnMut() -> Result<(), E>) -> Result<u64, E> {
     let started_at = Instant::now();
     let mut calls = 0;
     while started_at.elapsed() < duration {

@@ -135,9 +135,8 @@ impl Window {
     }
 
     /// Returns the result of a stream of which `bytes` have arrived.
-    pub(crate) fn stream_outcome(&self, bytes: u64, lost_fraction: f64) -> Outcome {
+    pub(crate) fn stream_outcome(&self, bytes: u64) -> Outcome {
         let gigabytes = bytes as f64 / 1e9;
         self.outcome(self.per_second(gigabytes * 8.0), gigabytes)
-            .with("lost_fraction", lost_fraction)
     }
 }
