@@ -4,7 +4,7 @@
 use crate::*;
 
 /// Stands for a value of any type.
-fn any<T>() -> T {
+pub(crate) fn any<T>() -> T {
     unreachable!("this file is only compiled")
 }
 

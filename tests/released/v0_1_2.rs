@@ -1,0 +1,108 @@
+//! What version 0.1.2 has added: paths, calls, fields, variants and traits.
+
+use nodosum::{MissingMember, ReplyFuture};
+
+use crate::{shapes::any, *};
+
+mod paths {
+    use nodosum::members::MissingMember;
+}
+
+mod calls {
+    use super::*;
+
+    mod app {
+        use super::*;
+
+        fn limit_concurrency(this: &App, requests: usize) {
+            App::limit_concurrency(this, requests)
+        }
+
+        fn limit_queue_time(this: &App, limit: Duration) -> Result<(), RegisterError> {
+            App::limit_queue_time(this, limit)
+        }
+
+        fn by_load(this: &App, candidates: &[NodeId]) -> Vec<NodeId> {
+            App::by_load(this, candidates)
+        }
+    }
+
+    mod app_stats {
+        use super::*;
+
+        fn requests_refused(this: &AppStats) -> u64 {
+            AppStats::requests_refused(this)
+        }
+    }
+
+    mod builder {
+        use super::*;
+
+        fn give_up_after(this: Builder, duration: Duration) -> Builder {
+            Builder::give_up_after(this, duration)
+        }
+    }
+
+    mod reply_future {
+        use super::*;
+
+        fn withdraw_on_drop(this: ReplyFuture) -> ReplyFuture {
+            ReplyFuture::withdraw_on_drop(this)
+        }
+    }
+
+    mod state_watch {
+        use super::*;
+
+        fn keep_missing(this: StateWatch) -> StateWatch {
+            StateWatch::keep_missing(this)
+        }
+    }
+}
+
+mod shapes {
+    use super::*;
+
+    fn app_stats(value: &AppStats) {
+        let _: &Durations = &value.queue_times;
+        let _: &Durations = &value.handler_times;
+    }
+
+    fn drop_reason() {
+        let _ = DropReason::Overloaded;
+        let _ = DropReason::Stopping;
+    }
+
+    fn inbox_stats(value: &InboxStats) {
+        let _: &usize = &value.running_requests;
+        let _: &bool = &value.is_overloaded;
+    }
+
+    fn missing_member(value: &MissingMember) {
+        let _: &NodeId = &value.node;
+        let _: &Option<Instant> = &value.deadline;
+    }
+
+    fn ready() {
+        let _ = Ready::Joined;
+    }
+
+    fn request_error() {
+        let _ = RequestError::Overloaded(any::<NodeId>());
+    }
+
+    fn state_entry(value: &StateEntry) {
+        let _: &bool = &value.is_kept;
+    }
+
+    fn status(value: &Status) {
+        let _: &bool = &value.joined;
+        let _: &Option<bool> = &value.reaches_quorum;
+        let _: &Vec<MissingMember> = &value.missing;
+    }
+}
+
+implement! {
+    [Clone + Debug + Eq + Send + Sync]
+    MissingMember
+}
