@@ -4,7 +4,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
-use std::{io::Write as _, time::Duration};
+use std::{
+    io::{Read as _, Write as _},
+    time::Duration,
+};
 
 use nodosum::{
     App, NodeId, Profile, RequestError,
@@ -182,5 +185,33 @@ fn the_smallest_items_take_what_the_manual_says() {
         for (what, bytes, limit) in rows {
             assert!(bytes <= limit, "{what}: {bytes} bytes instead of {limit}");
         }
+    });
+}
+
+#[test]
+fn single_bytes_take_what_the_manual_says_and_all_arrive() {
+    /// What quiche adds to each piece, with a margin for the rest of the two nodes.
+    const MAX_PIECE_BYTES: usize = 256;
+
+    kit::alone(|| {
+        let written: Vec<u8> = (0..=u8::MAX).cycle().take(16 << 10).collect();
+        let pair = Pair::start();
+        let mut writer = pair.sender().open_stream(pair.receiver(), TIMEOUT).unwrap();
+        for byte in &written {
+            writer.write_all(&[*byte]).unwrap();
+            pair.let_it_leave();
+        }
+
+        let piece_bytes = pair.growth() / written.len();
+        println!("a stream of single bytes: {piece_bytes} bytes for each");
+        assert!(piece_bytes <= MAX_PIECE_BYTES, "{piece_bytes}");
+
+        // A stream fails with its connection, so this also shows that the connection has stayed.
+        writer.finish();
+        let streams = pair.cluster.program("n2").streams();
+        let mut reader = streams.recv_timeout(TIMEOUT).unwrap();
+        let mut read = Vec::new();
+        reader.read_to_end(&mut read).unwrap();
+        assert_eq!(read, written);
     });
 }

@@ -10,6 +10,9 @@
 //!
 //! A peer that is older than protocol version 3 ignores these frames. Only QUIC's windows limit it.
 //!
+//! None of this limits a hostile peer, or what tiny pieces cost. quiche allocates each STREAM frame separately, and
+//! reports neither the number of pieces nor the bytes that wait behind a gap.
+//!
 //! [`Config::stream_window`]: crate::transport::Config::stream_window
 
 use super::{CONTROL, Session};
