@@ -8,10 +8,13 @@
 use std::{
     collections::BTreeMap,
     fs,
+    io::{BufRead as _, BufReader},
+    os::unix::process::CommandExt as _,
     path::Path,
-    process::{self, Command, Output},
+    process::{self, Command, Output, Stdio},
 };
 
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 
 /// Runs `nodosum bench` in `dir`. Spaces separate the arguments.
@@ -127,6 +130,28 @@ fn measure_and_draw_workers(dir: &Path) {
     let svg = fs::read_to_string(dir.join("workers.svg")).unwrap();
     assert!(svg.contains(">one each<"), "{svg}");
     assert!(svg.contains("over 6 connections"), "{svg}");
+}
+
+#[test]
+fn a_cluster_of_members_is_reported_in_json() {
+    let mut bench = Command::new(env!("CARGO_BIN_EXE_nodosum"))
+        .args(["bench", "--members", "20", "-o", "json"])
+        .process_group(0)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    // The later results take more than a minute.
+    let stdout = BufReader::new(bench.stdout.as_mut().unwrap());
+    let lines: Vec<String> = stdout.lines().map_while(Result::ok).take(2).collect();
+    kill_process_group(Pid::from_child(&bench), Signal::KILL).unwrap();
+    bench.wait().unwrap();
+
+    let first: Value = serde_json::from_str(&lines[0]).unwrap();
+    assert!(first["machine"]["kernel"].is_string(), "{first}");
+    let result: Value = serde_json::from_str(&lines[1]).unwrap();
+    assert_eq!(result["metric"], "convergence");
+    assert_eq!(result["members"], 20);
+    assert!(result["median"].as_f64() > Some(0.0), "{result}");
 }
 
 #[test]

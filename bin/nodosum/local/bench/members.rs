@@ -18,7 +18,6 @@
 )]
 
 use std::{
-    fmt::Display,
     fs,
     io::{BufRead as _, BufReader, Write},
     process::{Child, ChildStdin, ChildStdout, Stdio},
@@ -29,8 +28,11 @@ use std::{
 use nodosum::{ca::CertificateAuthority, program::json};
 use serde::de::DeserializeOwned;
 
-use super::host::{Crowd, Order, Outcomes, Start, VALID_FOR, text};
-use crate::act::command_without_secrets;
+use super::{
+    host::{Crowd, Order, Outcomes, Start, VALID_FOR, text},
+    row::{Row, Value},
+};
+use crate::{act::command_without_secrets, args::BenchFormat as Format};
 
 /// The number of nodes that are killed at the end.
 const KILLED: usize = 10;
@@ -51,12 +53,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 const IDLE: Duration = Duration::from_secs(20);
 
 /// Runs all steps and prints a line for each result.
-pub(crate) fn run(crowd: &Crowd, out: &mut dyn Write) -> Result<(), String> {
+pub(crate) fn run(crowd: &Crowd, format: Format, out: &mut dyn Write) -> Result<(), String> {
     let killed = KILLED.min(crowd.members / 4);
     let mut run = Run {
         crowd,
         survivors: crowd.members - killed,
         hosts: Vec::new(),
+        format,
         out,
     };
 
@@ -72,6 +75,7 @@ struct Run<'a> {
     /// The number of nodes that are not killed. The last host has all others.
     survivors: usize,
     hosts: Vec<Host>,
+    format: Format,
     out: &'a mut dyn Write,
 }
 
@@ -114,10 +118,18 @@ impl Run<'_> {
         }
         self.wait_for(&Order::CountConverged, members)?;
 
-        let took = seconds(began.elapsed());
-        self.print(&format!("{members} members see each other after"), took)?;
-        let cpu = format!("{:.0} ms", 1e3 * self.cpu_seconds() / members as f64);
-        self.print("CPU time until then, per node", cpu)
+        let took = Value::Time(began.elapsed());
+        self.print(
+            "convergence",
+            &format!("{members} members see each other after"),
+            took,
+        )?;
+        let cpu = Value::CpuSeconds(self.cpu_seconds() / members as f64);
+        self.print(
+            "convergence_cpu_per_node",
+            "CPU time until then, per node",
+            cpu,
+        )
     }
 
     fn idle(&mut self) -> Result<(), String> {
@@ -128,15 +140,19 @@ impl Run<'_> {
         let began = Instant::now();
         thread::sleep(IDLE);
         let cpus = (self.cpu_seconds() - cpu_before) / began.elapsed().as_secs_f64();
-        self.print("CPUs in use while idle", format!("{cpus:.2}"))?;
+        self.print("idle_cpus", "CPUs in use while idle", Value::Cpus(cpus))?;
 
         let memory: f64 = self.hosts.iter().filter_map(Host::memory).sum();
         let per_node = memory / self.crowd.members as f64;
-        self.print("memory per node", format!("{:.1} MB", per_node / 1e6))?;
+        self.print("memory_per_node", "memory per node", Value::Bytes(per_node))?;
 
         let connections = self.ask_all::<usize>(&Order::MostConnections)?;
         let most = connections.into_iter().max().unwrap_or(0);
-        self.print("connections per node, at most", most)
+        self.print(
+            "most_connections",
+            "connections per node, at most",
+            Value::Count(most),
+        )
     }
 
     fn first_requests(&mut self) -> Result<(), String> {
@@ -152,15 +168,14 @@ impl Run<'_> {
         }
         times.sort_unstable();
 
-        let [median, p99] = [0.5, 0.99].map(|share| match quantile(&times, share) {
-            Some(time) => format!("{:.1} ms", time.as_secs_f64() * 1e3),
-            None => "none".to_owned(),
-        });
+        let median = Value::Latency(quantile(&times, 0.5));
+        let p99 = Value::Latency(quantile(&times, 0.99));
         self.print(
+            "first_reply_p50",
             "first reply of a member without a connection, median",
             median,
         )?;
-        self.print("the same, 99th percentile", p99)
+        self.print("first_reply_p99", "the same, 99th percentile", p99)
     }
 
     fn load(&mut self) -> Result<(), String> {
@@ -172,7 +187,7 @@ impl Run<'_> {
             "one node asks all at once: {} replies after",
             total.answered
         );
-        self.print(&what, seconds(began.elapsed()))?;
+        self.print("ask_all", &what, Value::Time(began.elapsed()))?;
 
         let per_node = STEADY_REQUESTS.div_ceil(self.crowd.members);
         for outcomes in self.ask_all::<Outcomes>(&Order::SteadyLoad { per_node })? {
@@ -181,8 +196,13 @@ impl Run<'_> {
         }
         let handled = self.sum(&Order::CountHandled)? - handled_before;
         self.print(
+            "failed_requests",
             "with a steady load after it: answered, failed, handled",
-            format!("{} {} {handled}", total.answered, total.failed),
+            Value::Requests {
+                answered: total.answered,
+                failed: total.failed,
+                handled,
+            },
         )
     }
 
@@ -202,20 +222,22 @@ impl Run<'_> {
         noticed_at.sort_unstable();
         let [half, all] = [quantile(&noticed_at, 0.5), noticed_at.last().copied()].map(|at| {
             let delay = at.and_then(|at| at.duration_since(killed_at).ok());
-            seconds(delay.unwrap_or_default())
+            Value::Time(delay.unwrap_or_default())
         });
         self.print(
+            "crash_known_to_half",
             &format!("{killed} killed members are dead for half of the others after"),
             half,
         )?;
-        self.print("the same, for all others", all)?;
+        self.print("crash_known_to_all", "the same, for all others", all)?;
 
         let false_positives = self.sum(&Order::CountFalseDeaths {
             survivors: self.survivors,
         })?;
         self.print(
+            "false_deaths",
             "times that a living member was declared dead",
-            false_positives,
+            Value::Count(false_positives),
         )
     }
 
@@ -267,18 +289,20 @@ impl Run<'_> {
             .as_secs_f64()
     }
 
-    fn print(&mut self, what: &str, result: impl Display) -> Result<(), String> {
-        writeln!(self.out, "{what:<58} {result:>14}").map_err(text)?;
+    fn print(&mut self, metric: &'static str, label: &str, value: Value) -> Result<(), String> {
+        let row = Row {
+            metric,
+            label,
+            value,
+        };
+        let line = row.render(self.crowd, self.format);
+        self.out.write_all(line.as_bytes()).map_err(text)?;
         self.out.flush().map_err(text)
     }
 }
 
 fn quantile<T: Copy>(sorted: &[T], share: f64) -> Option<T> {
     sorted.get((sorted.len() as f64 * share) as usize).copied()
-}
-
-fn seconds(duration: Duration) -> String {
-    format!("{:.1} s", duration.as_secs_f64())
 }
 
 /// A process with some of the nodes.

@@ -13,6 +13,7 @@ mod machine;
 mod members;
 pub(crate) mod plot;
 pub(crate) mod report;
+mod row;
 #[cfg(test)]
 mod tests;
 
@@ -58,11 +59,13 @@ fn execute(scale: &Bench, out: &mut dyn Write) -> Result<(), String> {
             max_connections: scale.max_connections.into(),
             per_process: scale.per_process.into(),
         };
-        return if scale.crowd {
-            host::run(&crowd, out)
-        } else {
-            members::run(&crowd, out)
-        };
+        if scale.crowd {
+            return host::run(&crowd, out);
+        }
+        if scale.output == Format::Json {
+            print(out, &machine_json("members", &this_machine()))?;
+        }
+        return members::run(&crowd, scale.output, out);
     }
 
     if scale.workers.len() > 1 && scale.peers.len() > 1 {
@@ -77,13 +80,9 @@ fn execute(scale: &Bench, out: &mut dyn Write) -> Result<(), String> {
         return print(out, &format!("{}\n", json_of(&results)));
     }
 
-    let Offload { gso, gro, .. } = Offload::default();
-    let machine = Machine::look(format!("asked for: GSO {gso}, GRO {gro}"));
+    let machine = this_machine();
     if scale.output == Format::Json {
-        let line = json!({"schema": 1, "bench": "scale", "machine": machine.fields.iter()
-            .map(|(key, value)| ((*key).to_owned(), Value::from(value.as_str())))
-            .collect::<Map<_, _>>()});
-        print(out, &format!("{line}\n"))?;
+        print(out, &machine_json("scale", &machine))?;
     }
 
     let points = scale.measure()?;
@@ -102,6 +101,22 @@ fn execute(scale: &Bench, out: &mut dyn Write) -> Result<(), String> {
         fs::write(path, picture).map_err(|error| format!("{}: {error}", path.display()))?;
     }
     Ok(())
+}
+
+fn this_machine() -> Machine {
+    let Offload { gso, gro, .. } = Offload::default();
+    Machine::look(format!("asked for: GSO {gso}, GRO {gro}"))
+}
+
+/// Returns the first line of `-o json`.
+fn machine_json(bench: &str, machine: &Machine) -> String {
+    let fields: Map<_, _> = machine
+        .fields
+        .iter()
+        .map(|(key, value)| ((*key).to_owned(), Value::from(value.as_str())))
+        .collect();
+    let line = json!({"schema": 1, "bench": bench, "machine": fields});
+    format!("{line}\n")
 }
 
 fn print(out: &mut dyn Write, text: &str) -> Result<(), String> {
