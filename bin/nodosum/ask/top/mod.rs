@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-/// The minimum and the maximum time between two updates.
+/// The minimum and the maximum time between two updates that the keys `+` and `-` can set.
 const FASTEST: Duration = Duration::from_millis(100);
 const SLOWEST: Duration = Duration::from_secs(60);
 
@@ -70,12 +70,7 @@ pub(crate) fn run(args: &Top) -> Result<Exit, Failure> {
     // A terminal with `TERM=dumb` does not understand control sequences.
     let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
     let live = is_terminal() && !is_dumb && !args.batch;
-    let view = View {
-        order: args.sort,
-        filter: args.name.clone(),
-        delay: args.delay.clamp(FASTEST, SLOWEST),
-        ..View::default()
-    };
+    let view = View::new(args);
 
     let first = Sample::take(&args.admin, false, None)?;
     if live {
@@ -139,6 +134,15 @@ fn watch(args: &Top, mut view: View, mut now: Sample) -> Result<Exit, Failure> {
 }
 
 impl View {
+    fn new(args: &Top) -> Self {
+        Self {
+            order: args.sort,
+            filter: args.name.clone(),
+            delay: args.delay,
+            ..Self::default()
+        }
+    }
+
     /// Handles a key. Returns true if the key ends the command.
     fn handle(&mut self, key: Key) -> bool {
         if let Some(typing) = &mut self.typing {
@@ -170,7 +174,7 @@ impl View {
             Key::Character('p' | ' ') => self.paused = !self.paused,
             Key::Character('e') => self.events = !self.events,
             Key::Character('+') => self.delay = (self.delay / 2).max(FASTEST),
-            Key::Character('-') => self.delay = (self.delay * 2).min(SLOWEST),
+            Key::Character('-') => self.delay = (self.delay * 2).min(SLOWEST).max(self.delay),
             Key::Character('?' | 'h') => self.help = !self.help,
             Key::Escape => self.help = false,
             Key::Character(_) | Key::Enter | Key::Backspace => {}
@@ -417,10 +421,11 @@ fn peer_lines(rows: &[&Peer], room: usize) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser as _;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::ask::samples;
+    use crate::{args, ask::samples};
 
     fn conn(peer: &str, received: u64, rtt: Option<f64>, up: f64) -> Value {
         json!({
@@ -583,5 +588,14 @@ mod tests {
         assert!(view.paused && view.delay == Duration::from_millis(500));
         assert!(view.handle(Key::Character('q')));
         assert!(view.handle(Key::Interrupt));
+    }
+
+    #[test]
+    fn a_delay_may_be_longer_than_the_keys_can_make_it() {
+        let cli = args::Cli::parse_from(["nodosum", "top", "--delay", "300"]);
+        let Some(args::Command::Top(args)) = cli.command else {
+            panic!("not top");
+        };
+        assert_eq!(View::new(&args).delay, Duration::from_secs(300));
     }
 }
