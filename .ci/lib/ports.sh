@@ -86,7 +86,7 @@ workflow() {
         micromamba create --quiet --yes --prefix "$PWD/$tools/actionlint" --channel conda-forge actionlint </dev/null >&2
     fi
     if have "$judge"; then
-        step workflow "$judge" .github/workflows/test.yml
+        step workflow "$judge" .github/workflows/*.yml
     else
         skip workflow "actionlint is not installed"
     fi

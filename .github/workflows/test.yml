@@ -12,12 +12,31 @@ env:
   CARGO_INCREMENTAL: 0
 
 jobs:
+  # Network namespaces need root. File permissions, and the default place of the admin socket, differ without it.
   linux:
+    strategy:
+      fail-fast: false
+      matrix:
+        user: [root, runner]
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: ./run test
+      - uses: ./.github/actions/rust
+        with:
+          key: ${{ matrix.user }}
+      - name: Test as root
+        if: matrix.user == 'root'
+        run: >-
+          sudo --preserve-env=CI,CARGO_INCREMENTAL,RUSTUP_TOOLCHAIN
+          env "PATH=$PATH" "CARGO_HOME=$HOME/.cargo" "RUSTUP_HOME=$HOME/.rustup" ./run test
+      - name: Test without root
+        if: matrix.user != 'root'
+        run: ./run test
+      - name: Leave only builds for the cache, and make them readable
+        run: |
+          sudo rm -rf target/tools target/tmp
+          sudo chown -R "$USER" target "$HOME/.cargo"
 
   dependents:
     strategy:
@@ -28,6 +47,9 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
+        with:
+          key: ${{ matrix.command }}
       - run: ./run ${{ matrix.command }}
 
   # `./run ports` type-checks the same suites for these two systems.
@@ -43,6 +65,7 @@ jobs:
         shell: bash
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
       - name: Install NASM, which assembles BoringSSL's ciphers
         if: runner.os == 'Windows'
         run: |
