@@ -332,7 +332,12 @@ setup_promtool() {
         return
     fi
     say "== promtool judges metrics and alert rules; taking it out of Debian's package (20 MB)"
-    unpack_from_debian prometheus ./usr/bin/promtool
+    # It has a package of its own from Debian 13 on. Before that, it comes with the server.
+    unpack_from_debian promtool ./usr/bin/promtool
+    if ! have promtool; then
+        say "== trying the package prometheus instead"
+        unpack_from_debian prometheus ./usr/bin/promtool
+    fi
 }
 
 setup_nginx() {
