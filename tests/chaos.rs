@@ -41,20 +41,20 @@ fn main() -> ExitCode {
     if env::args().nth(1).as_deref() == Some(member::FLAG) {
         return member::main(env::args().skip(2));
     }
-    if let Err(why) = chaos::check_namespaces() {
-        eprintln!("SKIPPED: chaos: {why}");
-        return ExitCode::SUCCESS;
-    }
-    if let Err(why) = chaos::check_priority() {
+
+    let namespaces = chaos::check_namespaces();
+    if namespaces.is_ok()
+        && let Err(why) = chaos::check_priority()
+    {
         eprintln!("{why}");
     }
 
     let filters = filters();
     let mut rows = Vec::new();
     for row in ROWS.iter().filter(|row| is_wanted(row, &filters)) {
-        match row.check_supported() {
+        match namespaces.clone().and_then(|()| row.check_supported()) {
             Ok(()) => rows.push(row),
-            Err(why) => eprintln!("SKIPPED: chaos: {why}"),
+            Err(why) => kit::skip(format!("{}: {why}", row.name)),
         }
     }
 

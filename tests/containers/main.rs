@@ -44,9 +44,16 @@ fn main() -> ExitCode {
     let wanted = words
         .find(|word| !word.starts_with('-'))
         .unwrap_or_default();
+    let cases = cases::ALL.iter().filter(|case| case.name.contains(&wanted));
     if let Err(why) = engine::docker(&["version", "--format", "{{.Server.Version}}"]) {
         let why = why.lines().next().unwrap_or_default();
-        eprintln!("SKIPPED: containers: no engine runs ({why}); ./run containers starts one");
+        eprintln!("docker: {why}");
+        for case in cases {
+            kit::skip(format!(
+                "{}: no container engine runs; ./run containers starts one",
+                case.name
+            ));
+        }
         return ExitCode::SUCCESS;
     }
     let length = Length {
@@ -59,7 +66,6 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let cases = cases::ALL.iter().filter(|case| case.name.contains(&wanted));
     // Most cases wait most of the time. Those that load the CPUs come alone at the end.
     let (quiet, busy): (Vec<_>, Vec<_>) = cases.partition(|case| !case.is_busy);
     let play = |case: &cases::Case| {

@@ -422,7 +422,7 @@ fn another_node_on_the_ports_of_a_killed_one_is_itself() {
 fn nodes_on_ipv4_and_on_ipv6_meet_through_one_that_has_both() {
     kit::alone(|| {
         if let Err(error) = UdpSocket::bind("[::1]:0") {
-            eprintln!("SKIPPED, this system has no IPv6 address: {error}");
+            kit::skip(format!("this system has no IPv6 address: {error}"));
             return;
         }
         let baseline = Baseline::take();

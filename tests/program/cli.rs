@@ -421,6 +421,7 @@ fn the_admin_socket_is_found_by_variable_and_in_its_default_place() {
         stderr(&output)
     );
     if is_root() {
+        kit::skip("root does not look for the socket in XDG_RUNTIME_DIR");
         return;
     }
     let output = nodosum(&["status"])
@@ -433,6 +434,22 @@ fn the_admin_socket_is_found_by_variable_and_in_its_default_place() {
         "{}",
         stderr(&output)
     );
+}
+
+#[test]
+fn an_option_without_effect_gets_a_warning_and_the_command_goes_on() {
+    let dir = Dir::new();
+    let output = run(&[
+        "tls",
+        "status",
+        "--timeout",
+        "1s",
+        "--admin",
+        &dir.path("none"),
+    ]);
+    assert_eq!(code(&output), 3);
+    let warning = "warning: --timeout has no effect without --round\n";
+    assert!(stderr(&output).starts_with(warning), "{output:?}");
 }
 
 fn is_root() -> bool {

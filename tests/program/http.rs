@@ -704,9 +704,7 @@ fn promtool(args: &[&str], input: &str) {
         .stderr(Stdio::piped())
         .spawn();
     let Ok(mut child) = command else {
-        // The test harness would hide the output of `eprintln!`.
-        let line = format!("SKIPPED: promtool is not installed; {args:?} was not run\n");
-        let _ = std::io::stderr().write_all(line.as_bytes());
+        kit::skip(format!("promtool is not installed; {args:?} was not run"));
         return;
     };
     let mut stdin = child.stdin.take().unwrap();

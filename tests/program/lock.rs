@@ -163,11 +163,6 @@ fn is_possible(within: &[&str]) -> bool {
     probe.is_ok_and(|output| output.status.success())
 }
 
-/// Writes to standard error directly, because the test harness would hide the output of `eprintln!`.
-fn skip(reason: &str) {
-    let _ = writeln!(std::io::stderr(), "SKIPPED: {reason}");
-}
-
 #[test]
 fn the_command_runs_as_it_would_without_lock() {
     let site = Site::new(crate::PROGRAM, "lock-plain");
@@ -536,7 +531,7 @@ fn node_and_lock_need_no_common_clock() {
         "100000",
     ];
     if !is_possible(&ahead) {
-        skip("no time namespaces; see unshare(1)");
+        kit::skip("no time namespaces; see unshare(1)");
         return;
     }
     let site = Site::new(crate::PROGRAM, "lock-clocks");
@@ -558,7 +553,7 @@ fn a_job_that_cannot_be_signalled_is_reported() {
     let without_kill = ["setpriv", "--bounding-set=-kill", "--inh-caps=-kill"];
     let as_nobody = ["setpriv", "--reuid=65534"];
     if !geteuid().is_root() || !is_possible(&[&without_kill[..], &as_nobody].concat()) {
-        skip("only root can run a job as another user");
+        kit::skip("only root can run a job as another user");
         return;
     }
     let site = Site::new(crate::PROGRAM, "lock-user");
@@ -682,7 +677,7 @@ fn process_1_of(container: &Running) -> Pid {
 #[test]
 fn as_process_1_every_command_that_waits_exits_at_sigterm() {
     if !is_possible(&CONTAINER) {
-        return skip("this host allows no PID namespace");
+        return kit::skip("this host allows no PID namespace");
     }
     let site = Site::new(crate::PROGRAM, "init-term");
     let node = voting(lone_voter(&site));
@@ -708,7 +703,7 @@ fn as_process_1_every_command_that_waits_exits_at_sigterm() {
 #[test]
 fn as_process_1_a_command_leaves_no_zombies() {
     if !is_possible(&CONTAINER) {
-        return skip("this host allows no PID namespace");
+        return kit::skip("this host allows no PID namespace");
     }
     let site = Site::new(crate::PROGRAM, "init-zombies");
     let mut node = site.node("n1");
@@ -739,7 +734,7 @@ fn as_process_1_a_command_leaves_no_zombies() {
 #[test]
 fn as_process_1_lock_passes_on_input_signals_and_the_exit_code() {
     if !is_possible(&CONTAINER) {
-        return skip("this host allows no PID namespace");
+        return kit::skip("this host allows no PID namespace");
     }
     let site = Site::new(crate::PROGRAM, "init-job");
     let node = voting(lone_voter(&site));
@@ -757,7 +752,7 @@ fn as_process_1_lock_passes_on_input_signals_and_the_exit_code() {
 #[test]
 fn as_process_1_on_a_terminal_a_command_reads_it_and_gets_ctrl_c_once() {
     if !is_possible(&CONTAINER) {
-        return skip("this host allows no PID namespace");
+        return kit::skip("this host allows no PID namespace");
     }
     let site = Site::new(crate::PROGRAM, "init-terminal");
     let mut node = site.node("n1");

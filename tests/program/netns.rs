@@ -9,9 +9,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
 use std::{
-    fs,
-    io::Write as _,
-    thread,
+    fs, thread,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -89,9 +87,7 @@ impl Network {
     /// `None`.
     fn new(test: &str, count: u8) -> Option<Self> {
         if let Some(why) = missing(test) {
-            // The test harness would hide the output of `eprintln!`.
-            let line = format!("SKIPPED: {test}: {why}\n");
-            let _ = std::io::stderr().write_all(line.as_bytes());
+            kit::skip(format!("{test}: {why}"));
             return None;
         }
         remove_stale();

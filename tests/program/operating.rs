@@ -482,7 +482,7 @@ fn a_bundle_has_every_part_and_no_secret() {
         .arg(site.path("n1.tar"))
         .output()
     else {
-        eprintln!("SKIPPED: there is no tar to read the bundle with");
+        kit::skip("there is no tar to read the bundle with");
         return;
     };
     assert!(listed.status.success(), "{listed:?}");
@@ -548,7 +548,7 @@ fn top_prints_one_look_after_the_other_where_there_is_no_terminal() {
         .current_dir(site.path("."))
         .output();
     let Ok(dumb) = dumb else {
-        eprintln!("SKIPPED: there is no script(1) to make a terminal");
+        kit::skip("there is no script(1) to make a terminal");
         return;
     };
     let text = String::from_utf8(dumb.stdout).unwrap();
@@ -584,7 +584,7 @@ fn top_takes_keys_on_a_terminal_and_gives_it_back_when_it_is_ended() {
         .stdout(Stdio::piped())
         .spawn();
     let Ok(mut terminal) = terminal else {
-        eprintln!("SKIPPED: there is no script(1) to make a terminal");
+        kit::skip("there is no script(1) to make a terminal");
         return;
     };
     let mut output = terminal.stdout.take().unwrap();
@@ -622,7 +622,7 @@ fn a_node_ends_with_its_terminal_unless_nohup_protects_it() {
             .stdout(Stdio::piped())
             .spawn();
         let Ok(mut terminal) = terminal else {
-            eprintln!("SKIPPED: there is no script(1) to make a terminal");
+            kit::skip("there is no script(1) to make a terminal");
             return;
         };
         let admin = ["--admin", &format!("{name}.sock")];

@@ -43,9 +43,7 @@ fn browser() -> Option<&'static str> {
         version.is_ok_and(|status| status.success())
     });
     if found.is_none() {
-        // Writes to standard error directly, because the test harness would hide the output of `eprintln!`.
-        let line: &[u8] = b"SKIPPED: no Chromium is installed; the page was not looked at\n";
-        let _ = std::io::stderr().write_all(line);
+        kit::skip("no Chromium is installed; the page was not looked at");
     }
     found
 }

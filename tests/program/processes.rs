@@ -465,10 +465,7 @@ fn a_command_from_another_container_is_answered() {
         .arg("true")
         .status();
     if !probe.is_ok_and(|status| status.success()) {
-        // Writes to standard error directly, because the test harness would hide the output of
-        // `eprintln!`.
-        let line = b"SKIPPED: no process ids of its own for a node; see unshare(1)\n";
-        let _ = std::io::stderr().write_all(line);
+        kit::skip("no process ids of its own for a node; see unshare(1)");
         return;
     }
     let site = Site::new(crate::PROGRAM, "container");

@@ -229,7 +229,7 @@ const NAMED_BY_PATH: &[&str] = &[
     "lock/unsupported.rs",
 ];
 
-fn source_files(folder: &Path) -> Vec<PathBuf> {
+pub(crate) fn source_files(folder: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder).expect("the source is here") {
         let path = entry.expect("readable").path();

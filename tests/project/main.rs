@@ -5,3 +5,4 @@ mod dependencies;
 mod import_graph;
 mod report;
 mod run_script;
+mod skips;

@@ -271,6 +271,29 @@ fn a_check_without_its_tool_is_skipped_for_a_person_and_fails_in_ci() {
 }
 
 #[test]
+fn the_summary_counts_and_names_what_the_tests_have_skipped() {
+    let machine = Machine::complete("skips");
+    machine.script(
+        "cargo",
+        r#"cd /
+           case $* in
+               --version) echo cargo 1.95.0 ;;
+               test*'--test program'*) echo 'netns::heals: needs root' >>"$KIT_SKIPS_FILE" ;;
+               test*'--test containers'*) echo 'pause: no engine' >>"$KIT_SKIPS_FILE" ;;
+           esac"#,
+    );
+
+    // The second run must not count the skips of the first.
+    for ci in ["", "true"] {
+        let run = machine.without_installing().with("CI", ci).run(&["test"]);
+        assert_eq!(run.code, 0, "{}", run.said);
+        assert_eq!(run.stdout, "checks: 8 passed, 0 failed, 2 skipped\n");
+        let summary = "SKIPPED:\n  netns::heals: needs root\n  pause: no engine\n";
+        assert!(run.said.ends_with(summary), "{}", run.said);
+    }
+}
+
+#[test]
 fn what_judges_the_page_and_the_metrics_is_installed_and_missed_in_ci() {
     let machine = Machine::complete("judges");
     for tool in ["chromium", "promtool"] {
@@ -307,6 +330,24 @@ fn what_judges_the_page_and_the_metrics_is_installed_and_missed_in_ci() {
     ] {
         assert!(journal.contains(line), "{line:?} is not in {journal}");
     }
+}
+
+#[test]
+fn promtool_comes_from_its_own_package_where_there_is_one() {
+    let machine = Machine::complete("debian-13");
+    machine.remove("promtool");
+    machine.script("dpkg-deb", "exit 0");
+    let chmod = real("chmod");
+    machine.script(
+        "tar",
+        &format!("mkdir -p usr/bin; : >$2; {} +x $2", chmod.display()),
+    );
+
+    let run = machine.run(&["test"]);
+    assert!(run.stdout.ends_with(" 0 skipped\n"), "{}", run.said);
+    let journal = machine.journal();
+    assert!(journal.contains("apt-get download promtool\n"), "{journal}");
+    assert!(!journal.contains("prometheus"), "{journal}");
 }
 
 #[test]

@@ -189,7 +189,7 @@ mod tests {
             .stdin(Stdio::null())
             .output();
         let Ok(output) = output else {
-            eprintln!("SKIPPED: there is no script(1) to make a terminal");
+            kit::skip("there is no script(1) to make a terminal");
             return;
         };
         let told = String::from_utf8_lossy(&output.stdout);

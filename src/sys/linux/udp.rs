@@ -335,8 +335,8 @@ mod tests {
         for addr in ["127.0.0.1:0", "[::]:0"] {
             match listen(addr.parse().unwrap(), Offload::ALL) {
                 Ok(listener) if listener.guarded => strangers_and_a_peer(&listener),
-                Ok(_) => eprintln!("SKIPPED: this system has no reuseport steering"),
-                Err(error) => eprintln!("SKIPPED: no socket at {addr}: {error}"),
+                Ok(_) => kit::skip("this system has no reuseport steering"),
+                Err(error) => kit::skip(format!("no socket at {addr}: {error}")),
             }
         }
     }
@@ -375,7 +375,7 @@ mod tests {
             ("[::]:0", "::1"),
         ] {
             let Ok(listener) = listen(addr.parse().unwrap(), Offload::ALL) else {
-                eprintln!("SKIPPED: no socket at {addr}");
+                kit::skip(format!("no socket at {addr}"));
                 continue;
             };
             let port = listener.socket.addr.port();
@@ -419,7 +419,7 @@ mod tests {
             .unwrap();
         let sender = dial(receiver.local_addr().unwrap()).unwrap();
         if !granted.gso || !granted.gro {
-            eprintln!("SKIPPED: this system has no GSO or no GRO: {granted:?}");
+            kit::skip(format!("this system has no GSO or no GRO: {granted:?}"));
             return;
         }
         set_gso_segment(&sender, 1_000).unwrap();

@@ -1030,16 +1030,20 @@ mod of_two {
     }
 
     #[test]
-    #[ignore = "takes 21 s on a quiet host; `./run endurance` runs it"]
     fn the_rate_returns_when_a_narrow_path_widens() {
+        if std::env::var_os("NODOSUM_FULL").is_none() {
+            return kit::skip("takes 21 s on a quiet host; `./run endurance` runs it");
+        }
         let mbit = rate_after_widening(true);
         assert!(mbit >= 15, "{mbit} Mbit/s");
     }
 
     /// If this fails after an update of quiche, `bbr::Rests` can go.
     #[test]
-    #[ignore = "takes 21 s on a quiet host; `./run endurance` runs it"]
     fn quiche_alone_does_not_notice_when_a_narrow_path_widens() {
+        if std::env::var_os("NODOSUM_FULL").is_none() {
+            return kit::skip("takes 21 s on a quiet host; `./run endurance` runs it");
+        }
         let mbit = rate_after_widening(false);
         assert!((1..10).contains(&mbit), "{mbit} Mbit/s");
     }

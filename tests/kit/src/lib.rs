@@ -13,6 +13,9 @@
 #[cfg(target_os = "linux")]
 pub mod namespaces;
 pub mod report;
+mod skip;
+
+pub use skip::skip;
 
 // Real nodes and processes.
 #[cfg(feature = "clusters")]

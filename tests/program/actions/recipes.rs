@@ -101,9 +101,7 @@ fn find(name: &str) -> Option<PathBuf> {
         .find(|path| path.is_file());
     if found.is_none() {
         assert!(env::var_os("CI").is_none(), "{name} is not installed");
-        // The test harness would hide what `eprintln!` prints.
-        let line = format!("SKIPPED: {name} is not installed; a recipe was not run\n");
-        io::stderr().write_all(line.as_bytes()).unwrap();
+        kit::skip(format!("{name} is not installed; a recipe was not run"));
     }
     found
 }

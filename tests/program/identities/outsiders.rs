@@ -175,9 +175,7 @@ fn a_secret_that_the_users_of_the_socket_can_read_gets_a_warning() {
     // The default directory of root's socket is /run/nodosum, so the check runs with a /run of its own.
     let can_mount = Command::new("unshare").args(["--mount", "true"]).output();
     if !geteuid().is_root() || !can_mount.is_ok_and(|output| output.status.success()) {
-        eprintln!(
-            "SKIPPED: only root with a mount namespace can lay out the package's directories"
-        );
+        kit::skip("only root with a mount namespace can lay out the package's directories");
         return;
     }
     let site = Site::new(crate::PROGRAM, "shared-group");
