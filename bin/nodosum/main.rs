@@ -55,16 +55,22 @@ fn main() -> ExitCode {
         return finish(init::run());
     }
 
-    let cli = args::command()
-        .color(colour)
-        .try_get_matches()
-        .and_then(|matches| Cli::from_arg_matches(&matches));
+    let cli = parse(args::command().color(colour));
     print::set_colour(cli.as_ref().map_or(colour, |cli| cli.color));
     let cli = match cli {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
     };
     finish(execute(cli))
+}
+
+/// Parses the command line, and warns about options that have no effect.
+fn parse(mut command: clap::Command) -> Result<Cli, clap::Error> {
+    let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+    for warning in args::ignored::warnings(&command, &matches) {
+        print::note(&format!("warning: {warning}"));
+    }
+    Cli::from_arg_matches(&matches)
 }
 
 /// Prints the failure of a command, if it has failed, and returns its exit code.

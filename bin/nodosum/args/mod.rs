@@ -8,6 +8,7 @@ pub(crate) mod act;
 mod ask;
 mod bench;
 mod common;
+pub(crate) mod ignored;
 mod local;
 mod overview;
 mod run;
