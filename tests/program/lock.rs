@@ -701,6 +701,85 @@ fn as_process_1_every_command_that_waits_exits_at_sigterm() {
 }
 
 #[test]
+fn a_job_logs_through_process_1_and_finds_no_secret_there() {
+    let within = [
+        &CONTAINER[..],
+        &["setpriv", "--bounding-set=-sys_ptrace", "--inh-caps=-all"],
+    ]
+    .concat();
+    if !is_possible(&within) {
+        return kit::skip("this host allows no PID namespace");
+    }
+    let site = Site::new(crate::PROGRAM, "init-log");
+    let node = voting(lone_voter(&site));
+
+    let script = r"tr '\0' '\n' < /proc/1/environ | grep ^NODOSUM_SECRET > /proc/1/fd/1";
+    let mut command = node.command_within(&within, &lock(script));
+    command.env("NODOSUM_SECRET", "hidden");
+    assert_eq!(Running::start(command).line().trim_end(), "NODOSUM_SECRET=");
+}
+
+#[test]
+fn a_sigterm_for_each_process_of_a_container_counts_once_and_a_further_one_counts() {
+    if !is_possible(&CONTAINER) {
+        return kit::skip("this host allows no PID namespace");
+    }
+    let site = Site::new(crate::PROGRAM, "init-twice");
+    let mut node = lone_voter(&site)
+        .within(&CONTAINER)
+        .flags(&["--leave-timeout", "5m"]);
+    node.spawn();
+    node.text(&["wait", "--voting", "--timeout", "60s"]);
+    let job = Running::start(node.command(&lock(DRAINS)));
+    assert_eq!(job.line(), "ready");
+
+    let first = children_of(Pid::from_raw(node.pid().cast_signed()).unwrap())[0];
+    kill_process(children_of(first)[0], Signal::TERM).unwrap();
+    // The kernel merges signals that come at once.
+    for_a_while(Duration::from_millis(50));
+    kill_process(first, Signal::TERM).unwrap();
+    assert_eq!(job.line(), "TERM");
+    assert_eq!(node.exit_code(&["status"]), 0, "it waits for the job");
+
+    kill_process(first, Signal::TERM).unwrap();
+    assert_eq!(node.ended(TIMEOUT).code(), Some(143));
+}
+
+#[test]
+fn a_scheduled_job_waits_for_voters_that_start_but_not_for_dead_ones() {
+    const SCHEDULED: [&str; 6] = ["lock", "job", "--skip-if-held", "--", "echo", "ran"];
+    let site = Site::new(crate::PROGRAM, "lock-boot");
+    let mut node = site
+        .node("n2")
+        .flags(&["--profile", "local", "--voter", "n1"]);
+    node.start();
+    let mut early = Running::start(node.command(&SCHEDULED));
+    assert_eq!(
+        node.exit_code(&[
+            "lock",
+            "job",
+            "--skip-if-held",
+            "--timeout",
+            "3s",
+            "--",
+            "true"
+        ]),
+        69
+    );
+
+    let mut voter = lone_voter(&site).flags(&["--seed", &node.quic]);
+    voter.start();
+    assert_eq!(early.line(), "ran");
+    assert_eq!(early.exit_code(), Some(0));
+
+    voter.kill();
+    assert_eq!(
+        Running::start(node.command(&SCHEDULED)).exit_code(),
+        Some(69)
+    );
+}
+
+#[test]
 fn as_process_1_a_command_leaves_no_zombies() {
     if !is_possible(&CONTAINER) {
         return kit::skip("this host allows no PID namespace");

@@ -2,6 +2,8 @@
 //!
 //! - `outsiders`: who is locked out stays out.
 //! - `insiders`: who belongs to the cluster starts again, or is warned in time.
+//! - `company` and `hierarchies`: roots, intermediate CAs, and their extended copies.
+//! - `operator`: reloads, checks and the list of problems say what the node really does.
 //! - `rotation`: the operator sees and drives the replacement of a CA or a secret.
 #![allow(
     clippy::unwrap_used,
@@ -10,7 +12,10 @@
     reason = "tests fail by panicking, run against the real clock, and say what they have measured"
 )]
 
+mod company;
+mod hierarchies;
 mod insiders;
+mod operator;
 mod outsiders;
 mod rotation;
 

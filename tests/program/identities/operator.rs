@@ -1,0 +1,155 @@
+//! What the operator hears from a reload, a check and the list of problems is what the node really does.
+
+use std::os::unix::fs::chown;
+
+use rustix::process::geteuid;
+use serde_json::Value;
+
+use super::*;
+use kit::{wait::TIMEOUT, web};
+
+fn problem(node: &Node<'_>, kind: &str) -> Option<Value> {
+    let status = node.json(&["status"]);
+    status["problems"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|it| it["kind"] == kind)
+        .cloned()
+}
+
+fn get(node: &Node<'_>, path: &str) -> String {
+    let http = node.json(&["status"])["http"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap();
+    web::get(http, path).body
+}
+
+#[test]
+fn status_doctor_page_and_metric_show_a_problem_until_it_ends() {
+    const SERIES: &str = "nodosum_problems{kind=\"no_quorum\",severity=\"critical\"}";
+    let site = Site::new(crate::PROGRAM, "problems");
+    let node = started(
+        site.node("n1")
+            .flags(&words("--voter n2 --http 127.0.0.1:0")),
+    );
+    node.text(&["wait"]);
+
+    let found = problem(&node, "no_quorum").unwrap();
+    let [message, remedy] = ["message", "remedy"].map(|key| found[key].as_str().unwrap());
+    assert!(node.text(&["status"]).contains(message));
+    for shown in [
+        exited(1, &node.client(&["doctor"])),
+        get(&node, "/debug/quic"),
+    ] {
+        assert!(shown.contains(message) && shown.contains(remedy), "{shown}");
+    }
+    assert_eq!(field(&get(&node, "/metrics"), SERIES), "1.0");
+
+    let _voter = started(
+        site.node("n2")
+            .flags(&["--voter", "n2", "--seed", &node.quic]),
+    );
+    eventually("the problem ends", || problem(&node, "no_quorum").is_none());
+    assert_eq!(field(&get(&node, "/metrics"), SERIES), "0.0");
+}
+
+#[test]
+fn a_reload_fails_and_is_a_problem_until_the_file_is_mended() {
+    const GOOD: &str = "denied_file = 'denied'\n";
+    let site = Site::new(crate::PROGRAM, "reloads");
+    write(&site, "n1.toml", GOOD);
+    write(&site, "denied", "");
+    let node = started(site.node("n1").flags(&["--config", "n1.toml"]));
+
+    for (file, wrong, mended) in [
+        ("n1.toml", "log = debug\n", GOOD),
+        ("denied", "nod n2\n", ""),
+    ] {
+        write(&site, file, wrong);
+        assert!(exited(5, &node.client(&["reload"])).contains(&format!("{file}:1")));
+        assert!(problem(&node, "reload_refused").is_some());
+
+        write(&site, file, mended);
+        exited(0, &node.client(&["reload"]));
+        assert_eq!(problem(&node, "reload_refused"), None);
+    }
+
+    write(&site, "n1.toml", "workers = 1\n");
+    assert!(exited(0, &node.client(&["reload"])).contains("need a restart: workers"));
+}
+
+#[test]
+fn files_from_pipes_hold_at_the_start_and_after_a_reload() {
+    let site = Site::new(crate::PROGRAM, "pipes");
+    done(&site, "secret create --cluster pipes --out secret");
+    let script = r#"exec "$@" --secret-file <(cat secret) --denied-file <(echo node n2) --config <(echo 'tags.a = "b"')"#;
+    let node = started(
+        bare(&site, "n1", "--node n1 --state-dir state").within(&["bash", "-c", script, "-"]),
+    );
+    exited(0, &node.client(&["reload"]));
+    assert_eq!(node.member("n1")["tags"]["a"], "b");
+
+    let [denied, other] = ["n2", "n3"].map(|name| {
+        started(bare(
+            &site,
+            name,
+            &format!("--node {name} --secret-file secret --seed {}", node.quic),
+        ))
+    });
+    other.wait(2, 1, TIMEOUT);
+    eventually("n2 is refused", || {
+        denied.json(&["status"])["seeds"]
+            .to_string()
+            .contains("denied")
+    });
+}
+
+#[test]
+fn doctor_names_the_running_node_although_the_secret_is_in_its_environment() {
+    let site = Site::new(crate::PROGRAM, "running");
+    done(&site, "secret create --cluster running --out secret");
+    let node = started(bare(&site, "n1", "--node n1 --secret-file secret"));
+
+    let mut doctor = node.command(&["doctor"]);
+    let report = printed(
+        &doctor
+            .env("NODOSUM_SECRET", read(&site, "secret"))
+            .output()
+            .unwrap(),
+    );
+    assert!(
+        field(&report, "[ok]   certificate").starts_with("n1, "),
+        "{report}"
+    );
+}
+
+#[test]
+fn root_hears_of_files_that_the_owner_of_the_state_directory_cannot_read() {
+    if !geteuid().is_root() {
+        return kit::skip("only root can check files for another user");
+    }
+    let site = Site::new(crate::PROGRAM, "owner");
+    let give = |name: &str| chown(site.path(name), Some(4_711), Some(4_711)).unwrap();
+    done(&site, "secret create --cluster owner --out secret");
+    write(
+        &site,
+        "n1.toml",
+        "node = 'n1'\nsecret_file = 'secret'\nstate_dir = 'state'\n",
+    );
+    fs::create_dir(site.path("state")).unwrap();
+    exited(0, &run(&site, "config check n1.toml"));
+
+    give("");
+    give("state");
+    assert!(exited(5, &run(&site, "config check n1.toml")).contains("cannot read secret"));
+    assert!(
+        exited(1, &run(&site, "doctor --config n1.toml --admin none"))
+            .contains("cannot read secret")
+    );
+
+    give("secret");
+    exited(0, &run(&site, "config check n1.toml"));
+}
