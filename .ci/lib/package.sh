@@ -196,3 +196,28 @@ make_release() {
     try_the_crate
     end_steps
 }
+
+# The host has this system's release of Debian, so that the program finds its libc.
+under_systemd() {
+    if [ "$(id -u)" != 0 ]; then
+        say "To boot a host with systemd takes root."
+        exit 5
+    fi
+    setup
+    require_packages "The host with systemd takes" debootstrap
+    setup_cargo_tool cargo-deb $deb_pin
+    PATH="$PATH:/usr/sbin"
+
+    image=target/systemd/image
+    if [ ! -d $image ]; then
+        mkdir -p target/systemd
+        rm -rf $image.new
+        suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
+        unshare --mount debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,procps "$suite" $image.new \
+            </dev/null >&2 || exit 5
+        mv $image.new $image
+    fi
+
+    docs/deployment/build-deb --output target/systemd/nodosum.deb </dev/null >&2 || exit 1
+    exec tests/systemd/with-host $image tests/systemd/cases target/systemd/nodosum.deb </dev/null
+}
