@@ -83,6 +83,57 @@ mod shapes {
         let _: &Option<Instant> = &value.deadline;
     }
 
+    fn problem(node: &Node, value: &Problem) {
+        let _: Vec<Problem> = node.problems();
+        let _: ProblemKind = value.kind;
+        let _: [Severity; 2] = [value.severity(), value.kind.severity()];
+        let _: [&'static str; 2] = [value.kind.as_str(), value.severity().as_str()];
+        let _: [&String; 3] = [&value.subject, &value.message, &value.remedy];
+        let _: &Option<NodeId> = &value.member;
+    }
+
+    fn problem_kinds() {
+        let _ = [Severity::Warning, Severity::Critical];
+        let _ = [
+            ProblemKind::Failed,
+            ProblemKind::Left,
+            ProblemKind::NoContact,
+            ProblemKind::Displaced,
+            ProblemKind::GossipBlocked,
+            ProblemKind::SchedulingLag,
+            ProblemKind::Unhealthy,
+            ProblemKind::StateIncomplete,
+            ProblemKind::Isolated,
+            ProblemKind::SeedUnreachable,
+            ProblemKind::AddressUnreachable,
+            ProblemKind::CertificateExpiring,
+            ProblemKind::CertificateExpired,
+            ProblemKind::CertificateTooNew,
+            ProblemKind::CertificateUnsaved,
+            ProblemKind::RenewalFailing,
+            ProblemKind::NoIssuer,
+            ProblemKind::IssuerIdle,
+            ProblemKind::CaExpiring,
+            ProblemKind::CaExpired,
+            ProblemKind::RosterUnsaved,
+            ProblemKind::NoQuorum,
+            ProblemKind::VoterList,
+            ProblemKind::PeerDown,
+            ProblemKind::MemberSuspect,
+            ProblemKind::MemberDead,
+            ProblemKind::Overloaded,
+            ProblemKind::InboxFull,
+            ProblemKind::HandlerPanicked,
+            ProblemKind::ReloadRefused,
+            ProblemKind::Settings,
+        ];
+    }
+
+    fn denied_ca() {
+        let _ = IdentityError::DeniedCa(any::<CaId>());
+        let _ = CommandError::DeniedCa(any::<CaId>());
+    }
+
     fn ready() {
         let _ = Ready::Joined;
     }
@@ -104,5 +155,5 @@ mod shapes {
 
 implement! {
     [Clone + Debug + Eq + Send + Sync]
-    MissingMember
+    MissingMember, Problem, ProblemKind, Severity
 }

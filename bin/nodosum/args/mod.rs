@@ -273,7 +273,7 @@ each. Changes last until the node stops.")]
     /// Show which members own an application's key
     #[command(after_help = "\
 Example:
-  nodosum owners nightly-report --tag role=worker
+  nodosum owners customer-17 --tag role=cache
 
 Programs that call Node::owners with the same key get the same members. The first is the primary \
 owner. Exits with 4 when no member has all the tags.")]

@@ -22,7 +22,6 @@
 use std::{
     env,
     ffi::OsString,
-    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
@@ -304,13 +303,6 @@ pub(crate) struct InUse {
     pub(crate) reload_errors: Vec<String>,
     #[serde(default)]
     pub(crate) concerns: Vec<Concern>,
-}
-
-impl InUse {
-    pub(crate) fn bind(&self) -> Option<SocketAddr> {
-        let bind = self.settings.iter().find(|row| row.key == "bind")?;
-        bind.values.first()?.parse().ok()
-    }
 }
 
 pub(crate) fn in_use() -> InUse {

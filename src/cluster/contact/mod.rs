@@ -39,8 +39,7 @@ pub struct Standing {
     /// True if the node has joined its cluster or founded one, and is still a member. Unlike contact, this does not
     /// depend on what has happened to the others since.
     pub has_joined: bool,
-    /// True if the members that answer outnumber all others, also those that died long ago. Unlike contact, this never
-    /// holds on both sides of a partition.
+    /// True if the members that answer outnumber all others, also those that died long ago.
     pub has_majority: bool,
     /// The members that are not in the table as living, but may be.
     pub unaccounted: Option<SomeNodes>,

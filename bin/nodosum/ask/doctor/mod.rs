@@ -102,15 +102,16 @@ fn examine(args: &Doctor) -> Vec<Finding> {
         findings.extend(seeds::check(name, args.timeout));
     }
 
-    let is_same_node = status.as_ref().is_ok_and(|status| {
+    let is_covered = status.as_ref().is_ok_and(|status| {
         let name = format!("{}.{}.", status.node, status.cluster);
-        findings
-            .iter()
-            .any(|found| found.subject == CERTIFICATE && found.message.starts_with(&name))
+        findings.iter().any(|found| {
+            found.subject == CERTIFICATE
+                && (found.level == Level::Fail || found.message.starts_with(&name))
+        })
     });
 
     let mut of_node = node::check(&args.admin, status);
-    if is_same_node {
+    if is_covered {
         // The running node may still use an older certificate. That is worth a second line only if it has a problem.
         of_node.retain(|found| found.subject != CERTIFICATE || found.level != Level::Ok);
     } else if !is_identity_checked && !of_node.iter().any(|found| found.subject == CERTIFICATE) {

@@ -156,7 +156,13 @@ fn voters(admin: &Admin) -> Vec<Finding> {
         let text = format!("voter {}: {problem}", voter.node);
         let advice = "start it with the same 'voters' and 'lease_time' as all nodes; \
                       'nodosum wait --voting' on its host waits until it votes";
-        if leases.has_quorum() {
+        if voter.starting {
+            findings.push(warn(
+                "leases",
+                text,
+                "wait; 'nodosum wait --voting' on its host returns when it votes",
+            ));
+        } else if leases.has_quorum() {
             findings.push(warn("leases", text, advice));
         } else {
             findings.push(fail("leases", text, advice));
