@@ -19,7 +19,7 @@ use boring::{
     },
 };
 
-use super::leaf::{is_ca, serves_both_ends, validity_of};
+use super::leaf::{CLIENT_AUTH, SERVER_AUTH, allows, is_ca, serves_both_ends, validity_of};
 
 /// BoringSSL's `X509_V_FLAG_NO_CHECK_TIME`, for which the crate `boring` has no name.
 const NO_CHECK_TIME: X509VerifyFlags = X509VerifyFlags::from_bits_retain(0x20_0000);
@@ -135,7 +135,7 @@ pub(crate) fn verify_chain(
     check_dates(leaf, now)
 }
 
-/// Verifies the certificates of a TLS handshake. The caller checks the name and the purposes of the peer's certificate
+/// Verifies the certificates of a TLS handshake. The caller checks the name in the peer's certificate
 /// after the handshake. It can then say what is wrong, whereas TLS would only report "bad certificate".
 pub(super) fn verify_handshake(
     context: &mut X509StoreContextRef,
@@ -153,7 +153,20 @@ pub(super) fn verify_handshake(
         .map(ToOwned::to_owned)
         .collect();
 
-    let result = verify_chain(trusted, leaf, &presented, now).map_err(|error| error.code);
+    let tls = X509StoreContext::ssl_idx()
+        .ok()
+        .and_then(|index| context.ex_data(index));
+    let purpose = if tls.is_some_and(|tls| tls.is_server()) {
+        CLIENT_AUTH
+    } else {
+        SERVER_AUTH
+    };
+
+    let result = match verify_chain(trusted, leaf, &presented, now) {
+        Ok(()) if allows(leaf, purpose) => Ok(()),
+        Ok(()) => Err(X509VerifyError::INVALID_PURPOSE),
+        Err(error) => Err(error.code),
+    };
     context.set_error(result);
     result.is_ok()
 }

@@ -195,6 +195,12 @@ pub(super) fn serves_both_ends(der: &[u8]) -> Result<(), String> {
     Fields::read(der)?.serves_both_ends()
 }
 
+/// Returns whether the extended key usage, if there is one, has this purpose.
+pub(super) fn allows(certificate: &X509Ref, purpose: &[u8]) -> bool {
+    let der = certificate.to_der().unwrap_or_default();
+    Fields::read(&der).is_ok_and(|fields| fields.allows(purpose))
+}
+
 pub(super) fn is_ca(certificate: &X509Ref) -> bool {
     let der = certificate.to_der().unwrap_or_default();
     Fields::read(&der).is_ok_and(|fields| fields.is_ca())
@@ -404,13 +410,17 @@ impl<'a> Fields<'a> {
             .is_some_and(|is_ca| is_ca != [0])
     }
 
-    fn serves_both_ends(&self) -> Result<(), String> {
+    fn allows(&self, wanted: &[u8]) -> bool {
         let Some(purposes) = self.extension(EXTENDED_KEY_USAGE) else {
-            return Ok(());
+            return true;
         };
+        let mut list = Der::new(Der::new(purposes).expect(SEQUENCE).unwrap_or_default());
+        std::iter::from_fn(|| list.next()).any(|(_, purpose)| purpose == wanted)
+    }
+
+    fn serves_both_ends(&self) -> Result<(), String> {
         for (wanted, name) in [(SERVER_AUTH, "serverAuth"), (CLIENT_AUTH, "clientAuth")] {
-            let mut list = Der::new(Der::new(purposes).expect(SEQUENCE).unwrap_or_default());
-            if !std::iter::from_fn(|| list.next()).any(|(_, purpose)| purpose == wanted) {
+            if !self.allows(wanted) {
                 return Err(format!(
                     "has an extended key usage without {name}; a node is both server and client"
                 ));
