@@ -1,8 +1,8 @@
 //! Decides from which peer this node fetches a map, and checks the answer.
 //!
 //! This node asks one peer at a time, the one that offers the highest version. An offer can be a lie, and a peer can
-//! crash. So if the answer is overdue, this node also asks the next peer, and takes what arrives first. A peer that does
-//! not deliver what it has offered is not asked for that map again for a while.
+//! crash. So if the answer is overdue, this node also asks the owner or the next peer, and takes what arrives first. A
+//! peer that does not deliver what it has offered is not asked for that map again for a while.
 
 use std::{
     cmp::Reverse,
@@ -144,8 +144,14 @@ impl Replicator {
         }
 
         candidates.sort_by_key(|it| {
-            let load = self.links[&it.connection].source.open_fetches();
-            (Reverse(it.claim.version.number), load)
+            let link = &self.links[&it.connection];
+            // Relays often fall silent together, and trying them in turn would keep a reachable owner waiting.
+            let is_preferred = !open.is_empty() && link.peer == *node;
+            (
+                Reverse(is_preferred),
+                Reverse(it.claim.version.number),
+                link.source.open_fetches(),
+            )
         });
 
         let mut check_at: Option<Instant> = None;
