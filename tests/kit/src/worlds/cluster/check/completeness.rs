@@ -312,9 +312,25 @@ impl Simulation {
         None
     }
 
+    /// Returns whether permanent blocks separate the nodes that know shared state. The others relay none.
+    fn is_bridged_only_by_old_nodes(&self) -> bool {
+        let (old, mut unreached): (Vec<usize>, Vec<usize>) = self
+            .core()
+            .into_iter()
+            .partition(|node| self.script.is_old(*node));
+
+        let mut reached = Vec::from_iter(unreached.pop());
+        while let Some(from) = reached.pop() {
+            reached.extend(unreached.extract_if(.., |to| {
+                !self.network.is_blocked(from, *to) && !self.network.is_blocked(*to, from)
+            }));
+        }
+        !old.is_empty() && !unreached.is_empty()
+    }
+
     /// Checks rule 4, after the nodes have agreed on the members.
     pub(crate) fn await_complete_views(&mut self) {
-        if self.script.has_insider() {
+        if self.script.has_insider() || self.is_bridged_only_by_old_nodes() {
             self.tally.excused("views_become_complete");
             return;
         }
