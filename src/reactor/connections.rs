@@ -308,6 +308,7 @@ impl Reactor {
                     self.cluster.swim.handle_heard(now, &peer, record);
                 }
             }
+            Control::Intermediate(der) => self.learn_intermediates(&[der]),
             Control::Keyring(bytes) => self.merge_keyring(now, connection, &peer, &bytes),
             Control::KeysHeld(bytes) => {
                 let (ids, _) = bytes.as_chunks();

@@ -27,6 +27,7 @@ pub(crate) mod explain;
 mod fetching;
 mod gaps;
 mod gossip;
+mod intermediates;
 pub(crate) mod issuing;
 mod keys;
 mod members;

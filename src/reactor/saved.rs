@@ -9,10 +9,8 @@ use std::{
     time::Instant,
 };
 
-use parking_lot::Mutex;
-
 use crate::{
-    reactor::Reactor,
+    reactor::{Reactor, intermediates::IntermediatesFile},
     roster::{Entry, Image},
     trust,
     wire::record::Record,
@@ -30,14 +28,7 @@ pub(super) struct Saved {
     untrusted: BTreeSet<[u8; 32]>,
     /// True if a member that was alive at the last save is still trusted.
     has_trusted_member: bool,
-    intermediates: Arc<IntermediatesFile>,
-}
-
-/// It has two locks, so that the reactor never waits for the disk, and the newest list is written last.
-#[derive(Default)]
-struct IntermediatesFile {
-    unsaved: Mutex<Option<Vec<Vec<u8>>>>,
-    writing: Mutex<()>,
+    pub(super) intermediates: Arc<IntermediatesFile>,
 }
 
 impl Reactor {
@@ -74,38 +65,6 @@ impl Reactor {
 
         if has_denied {
             self.request_rekey(now);
-        }
-    }
-
-    /// Keeps the intermediate CAs that a peer has shown, also for the next start.
-    pub(super) fn learn_intermediates(&mut self, offered: &[Vec<u8>]) {
-        if self.verifier.certificates.learn_intermediates(offered) {
-            self.save_intermediates();
-        }
-    }
-
-    pub(super) fn save_intermediates(&self) {
-        let all = self.verifier.certificates.intermediates();
-        let Some(dir) = self.shared.issuing.state_dir.clone() else {
-            return;
-        };
-        if all.is_empty() {
-            return;
-        }
-
-        let file = Arc::clone(&self.saved.intermediates);
-        *file.unsaved.lock() = Some(all);
-        let started = self.shared.apps.workers.start(move || {
-            let _writing = file.writing.lock();
-            let Some(all) = file.unsaved.lock().take() else {
-                return;
-            };
-            if let Err(error) = trust::save_intermediates(&dir, &all) {
-                log::warn!(target: "node", error:%; "cannot save the intermediate CAs of the members");
-            }
-        });
-        if let Err(error) = started {
-            log::warn!(target: "node", error:%; "cannot save the intermediate CAs of the members");
         }
     }
 

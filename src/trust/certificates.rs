@@ -122,18 +122,18 @@ impl Certificates {
         self.issuers = Issuers::new(self.intermediates.all(), trusted);
     }
 
-    /// Keeps those of the certificates that are intermediate CAs below a trusted one. Returns whether any is new.
-    pub(crate) fn learn_intermediates(&mut self, offered: &[Vec<u8>]) -> bool {
+    /// Keeps those of the certificates that are intermediate CAs below a trusted one. Returns the new ones.
+    pub(crate) fn learn_intermediates(&mut self, offered: &[Vec<u8>]) -> Vec<Vec<u8>> {
         let offered: Vec<X509> = offered
             .iter()
             .filter_map(|der| X509::from_der(der).ok())
             .collect();
         let trusted = self.identity.authority();
-        if !self.intermediates.learn(&offered, trusted, &self.denied) {
-            return false;
+        let learned = self.intermediates.learn(&offered, trusted, &self.denied);
+        if !learned.is_empty() {
+            self.issuers = Issuers::new(self.intermediates.all(), trusted);
         }
-        self.issuers = Issuers::new(self.intermediates.all(), trusted);
-        true
+        learned.iter().filter_map(|ca| ca.to_der().ok()).collect()
     }
 
     /// Returns the known intermediate CAs in DER, each after those that have signed it.
@@ -211,6 +211,8 @@ impl Certificates {
         })?;
 
         check_validity(&leaf, now)?;
+        // Its intermediate CA may have been denied for a while.
+        self.distrusted.remove(&leaf.fingerprint);
         self.insert(leaf, Origin::Claimed)
     }
 
@@ -595,5 +597,33 @@ mod tests {
             let bytes = mutate(&mut rng, &good);
             assert!(bytes == good || certificates.insert_claimed(&bytes, now()).is_err());
         }
+    }
+
+    #[test]
+    fn a_passed_on_certificate_counts_again_after_the_denial_of_its_intermediate_ca_has_ended() {
+        let root = Authority::new();
+        let middle = root.intermediate();
+        let offered = [X509::from_pem(middle.pem().as_bytes())
+            .unwrap()
+            .to_der()
+            .unwrap()];
+        let der = middle.issue(&["n2.test.nodosum"]).der;
+        let mut table = Certificates::new(&root.identity("n1"));
+        assert!(table.insert_claimed(&der, now()).is_err());
+        assert_eq!(table.learn_intermediates(&offered), offered);
+        let key = table.insert_claimed(&der, now()).unwrap();
+
+        table.deny(&Arc::new([ids_of(&offered[0]).unwrap().key].into()));
+        table.recheck(&der);
+        assert!(table.learn_intermediates(&offered).is_empty());
+        assert!(table.insert_claimed(&der, now()).is_err() && table.is_denied(&key));
+
+        table.deny(&DenyList::default());
+        table.learn_intermediates(&offered);
+        table.insert_claimed(&der, now()).unwrap();
+        assert!(!table.is_denied(&key));
+
+        let mut foreign = Certificates::new(&Authority::new().identity("n1"));
+        assert!(foreign.learn_intermediates(&offered).is_empty());
     }
 }

@@ -29,13 +29,13 @@ impl Intermediates {
         &self.0
     }
 
-    /// Adds those of `offered` that lead to `trusted`. Returns whether any is new.
+    /// Adds those of `offered` that lead to `trusted`. Returns the new ones.
     pub(super) fn learn(
         &mut self,
         offered: &[X509],
         trusted: &[X509],
         denied: &BTreeSet<Fingerprint>,
-    ) -> bool {
+    ) -> Vec<X509> {
         let mut pending = offered.to_vec();
         pending.retain(|ca| {
             !contains(&self.0, ca)
@@ -45,18 +45,18 @@ impl Intermediates {
                 && !is_denied_ca(ca, denied)
         });
 
-        let mut has_learned = false;
+        let mut learned = Vec::new();
         while let Some(next) = pending
             .iter()
             .position(|ca| longest_chain(trusted, ca, &self.0, None).is_ok())
         {
             let ca = pending.remove(next);
             if !contains(&self.0, &ca) && self.make_room(not_after(&ca)) {
-                self.0.push(ca);
-                has_learned = true;
+                self.0.push(ca.clone());
+                learned.push(ca);
             }
         }
-        has_learned
+        learned
     }
 
     /// A full list gives up the CA that expires first, unless the new one expires even earlier.

@@ -217,6 +217,9 @@ pub enum Control {
     /// A member has just joined a large cluster. Older nodes skip this frame.
     #[prost(message, boxed, tag = "22")]
     Join(Box<Join>),
+    /// The certificate of an intermediate CA that the sender has just learned, in DER.
+    #[prost(bytes = "vec", tag = "23")]
+    Intermediate(Vec<u8>),
     /// The sender has aborted its direction of a raw stream; see [`Hello::aborts_in_band`].
     #[prost(message, tag = "30")]
     Aborted(Aborted),
@@ -328,7 +331,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 30, 31, 32, 33, 34, 50, 51, 60, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 30, 31, 32, 33, 34, 50, 51, 60, 70, 71"
     )]
     body: Option<Control>,
 }
