@@ -363,6 +363,7 @@ mod tests {
             failures: 3,
             last_error: Some("TLS: unknown certificate authority".to_owned()),
         };
+        page.status.contact = Err(NoContact::NoSeedReached);
         page.status.seeds = (1..=9).map(|n| refused(&format!("n{n}:1"))).collect();
         // These seeds have no error, because the node has not tried them yet.
         for n in 0..3 {
@@ -375,17 +376,16 @@ mod tests {
         let all_said = said(&mut page);
         assert_eq!(
             all_said[0],
-            "Bad: seed n1:1 is unreachable: TLS: unknown certificate authority"
+            "Bad: this node has no connection, and seed n1:1 is unreachable: TLS: unknown certificate authority"
         );
-        assert_eq!(all_said.len(), 9);
-        // If the node is connected, failed seeds are only warnings.
-        page.status.connections.established = 1;
+        assert_eq!(all_said.len(), 10);
+        // A node whose members have all left is still in contact.
+        page.status.contact = Ok(());
         assert!(
             said(&mut page)[0].starts_with("Warning: seed"),
             "{:?}",
             said(&mut page)
         );
-        page.status.connections.established = 0;
         page.status.seeds.clear();
         page.status.certificate_ends = page.wall + 29 * DAY;
         assert!(

@@ -11,7 +11,7 @@ use super::{
     contact::{Incomplete, NoContact},
     counts::AppStats,
     problem::{Problem, ProblemKind as Kind},
-    rows::{ConnectionInfo, ConnectionState, MemberInfo, MemberStatus, Status, by_peer},
+    rows::{ConnectionInfo, MemberInfo, MemberStatus, Status, by_peer},
     words::{duration, plural},
 };
 use crate::names::NodeId;
@@ -119,19 +119,21 @@ impl Facts<'_> {
     }
 
     fn of_seeds(&self) -> Vec<Problem> {
-        let kind = match self.status.connections.established {
-            0 => Kind::Isolated,
-            _ => Kind::SeedUnreachable,
-        };
+        // The last node of a cluster whose other members have all left is alone, but still in contact.
+        let is_isolated = self.status.connections.established == 0 && self.status.contact.is_err();
 
         let mut problems = Vec::new();
         for seed in self.status.seeds.iter().filter(|seed| !seed.is_this_node()) {
-            if let Some(why) = seed.trouble() {
-                problems.push(Problem::new(
-                    kind,
-                    format!("seed {} is unreachable: {why}", seed.seed),
-                ));
-            }
+            let Some(why) = seed.trouble() else { continue };
+            let message = format!("seed {} is unreachable: {why}", seed.seed);
+            problems.push(if is_isolated {
+                Problem::new(
+                    Kind::Isolated,
+                    format!("this node has no connection, and {message}"),
+                )
+            } else {
+                Problem::new(Kind::SeedUnreachable, message)
+            });
         }
         problems
     }
@@ -269,19 +271,12 @@ impl Facts<'_> {
     }
 
     fn of_members(&self) -> Vec<Problem> {
-        let mut rows = by_peer(self.connections);
-        let mut problems = Vec::new();
-        for member in self.members.iter().filter(|member| !member.is_self) {
-            problems.extend(of_member(member, rows.remove(&member.node)));
-        }
-
-        // These are remembered from before a restart, and have not answered since.
-        for (peer, row) in rows {
-            if row.state == ConnectionState::Down {
-                problems.push(down(peer, Some(row)));
-            }
-        }
-        problems
+        let rows = by_peer(self.connections);
+        self.members
+            .iter()
+            .filter(|member| !member.is_self)
+            .filter_map(|member| of_member(member, rows.get(&member.node).copied()))
+            .collect()
     }
 }
 
@@ -301,14 +296,12 @@ fn of_member(member: &MemberInfo, row: Option<&ConnectionInfo>) -> Option<Proble
             )
         }
         (MemberStatus::Alive, _) if member.on_demand || member.connected => return None,
-        (MemberStatus::Alive, row) => return Some(down(name, row)),
+        (MemberStatus::Alive, row) => (
+            Kind::PeerDown,
+            format!("is not connected{}", last_error(row)),
+        ),
     };
     Some(Problem::of_member(kind, name, format!("{name} {what}")))
-}
-
-fn down(peer: &NodeId, row: Option<&ConnectionInfo>) -> Problem {
-    let message = format!("{peer} is not connected{}", last_error(row));
-    Problem::of_member(Kind::PeerDown, peer, message)
 }
 
 fn last_error(row: Option<&ConnectionInfo>) -> String {

@@ -35,9 +35,9 @@ named! {
         Unhealthy = "unhealthy",
         /// The shared state of some members is missing.
         StateIncomplete = "state_incomplete",
-        /// A seed does not answer, and the node has no connection at all.
+        /// A seed does not answer, and the node has neither a connection nor contact.
         Isolated = "isolated",
-        /// A seed does not answer, but other nodes do.
+        /// A seed does not answer.
         SeedUnreachable = "seed_unreachable",
         /// Other hosts cannot reach the address that `nodosum run` advertises.
         AddressUnreachable = "address_unreachable",
@@ -166,13 +166,13 @@ impl ProblemKind {
             }
             Self::CertificateUnsaved => "set state_dir, or let the node write to node.pem",
             Self::RenewalFailing | Self::NoIssuer => {
-                "keep two or three nodes with --ca running; their 'nodosum status' counts what they refuse"
+                "keep two or three issuers with a valid CA running; their 'nodosum status' counts what they refuse"
             }
             Self::IssuerIdle => {
                 "put a valid CA that the node trusts into the directory of --ca, or remove that setting"
             }
             Self::CaExpiring | Self::CaExpired => {
-                "docs/IDENTITIES.md has the steps, under 'Replacing the CA'"
+                "'nodosum tls inspect' on node.pem and ca.pem shows which; extend or replace it as docs/IDENTITIES.md says"
             }
             Self::RosterUnsaved => {
                 "free space in the directory of --state-dir, and let the node write there; its log has the reason"
@@ -184,7 +184,7 @@ impl ProblemKind {
                 "give every node the same three or five 'voters'; add or remove only one voter at a time"
             }
             Self::PeerDown => {
-                "check that host and its QUIC port; 'nodosum conns' shows the address and the last error"
+                "check that host, its QUIC port and its certificate; 'nodosum conns' shows the address and the last error"
             }
             Self::MemberSuspect => "'nodosum members NODE --explain' shows why",
             Self::MemberDead => {

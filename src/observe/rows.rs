@@ -192,7 +192,6 @@ pub struct ConnectionInfo {
 }
 
 /// Returns one row for each peer. If a peer has several rows, prefers the row of an established connection.
-#[cfg(feature = "http")]
 pub(crate) fn by_peer(rows: &[ConnectionInfo]) -> BTreeMap<&NodeId, &ConnectionInfo> {
     let mut by_peer: BTreeMap<&NodeId, &ConnectionInfo> = BTreeMap::new();
     for row in rows {
@@ -206,7 +205,6 @@ pub(crate) fn by_peer(rows: &[ConnectionInfo]) -> BTreeMap<&NodeId, &ConnectionI
 }
 
 impl ConnectionInfo {
-    #[cfg(feature = "http")]
     pub(crate) fn is_up(&self) -> bool {
         self.state == ConnectionState::Established
     }

@@ -98,9 +98,9 @@ fn parse_fingerprint(entry: &str) -> Result<Fingerprint, String> {
     if entry.to_ascii_lowercase().starts_with("sha1 fingerprint=") {
         return Err("a SHA-1 fingerprint; add -sha256 to 'openssl x509 -fingerprint'".to_owned());
     }
-    entry
-        .parse::<Fingerprint>()
-        .map_err(|error| error.to_string())
+    entry.parse::<Fingerprint>().map_err(|error| {
+        format!("{error}; other lines are 'key HASH', 'node NAME' and 'token HASH'")
+    })
 }
 
 /// Returns the text of a list file. Entries are ASCII, so comments may have any 8-bit encoding.
