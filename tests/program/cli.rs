@@ -882,7 +882,8 @@ fn purging_the_package_leaves_nothing_of_a_node_and_removing_it_keeps_all() {
     let purged = package_script("postrm", "purge", "");
     for gone in [
         "rm -rf /etc/nodosum ",
-        " /var/lib/nodosum\n",
+        " /var/lib/nodosum /run/nodosum\n",
+        "nodosum-lock@*.service\n",
         "userdel nodosum\n",
         "groupdel nodosum\n",
     ] {
