@@ -1,6 +1,6 @@
 //! What version 0.1.2 has added: paths, calls, fields, variants and traits.
 
-use nodosum::{MissingMember, ReplyFuture};
+use nodosum::{CaId, MissingMember, Problem, ProblemKind, ReplyFuture, Severity};
 
 use crate::{shapes::any, *};
 
