@@ -696,12 +696,22 @@ impl Session {
     pub(super) fn end(&mut self, host: &mut dyn Host, reason: &CloseReason) {
         self.enter(Phase::Ended);
         self.reason = Some(reason.to_string());
+
+        // `NotConnected` sends the caller to another node. A peer that lives on will soon be connected again.
+        let is_peer_gone = matches!(
+            reason,
+            CloseReason::Local(CloseCode::Shutdown)
+                | CloseReason::Peer(CloseCode::Shutdown)
+                | CloseReason::Idle
+                | CloseReason::Refused
+                | CloseReason::Reset
+        );
         let incomplete = self.outbox.incomplete_requests();
         for awaited in self.outbox.close() {
             let Some(peer) = self.peer.clone() else {
                 continue;
             };
-            let error = if incomplete.contains(&awaited.id) {
+            let error = if is_peer_gone && incomplete.contains(&awaited.id) {
                 RequestError::NotConnected(peer)
             } else {
                 let reason = reason.to_string();
