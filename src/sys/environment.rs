@@ -9,6 +9,7 @@ use std::ffi::{CStr, c_char};
 
 use super::threads;
 
+// SAFETY: This is the declaration of POSIX.
 unsafe extern "C" {
     static mut environ: *mut *mut c_char;
 }
