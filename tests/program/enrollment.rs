@@ -561,7 +561,9 @@ fn without_issuers_nothing_stops_and_renewals_catch_up() {
         nodes[2].json(&["status"])["certificate_remaining_seconds"] == 0.0
     });
     soon("status tells", || {
-        nodes[2].text(&["status"]).contains("FAILING")
+        nodes[2]
+            .text(&["status"])
+            .contains("cannot renew the certificate")
     });
     assert!(nodes[2].asks("n3") && nodes[3].asks("n2"));
     eventually("a warning", || {

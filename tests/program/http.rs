@@ -326,7 +326,7 @@ fn a_node_is_not_ready_as_soon_as_it_leaves() {
     assert!(
         get(http, "/debug/quic")
             .body
-            .contains("This node has left the cluster")
+            .contains("this node has left the cluster")
     );
     drop(nodes.remove(0));
     stop(nodes);
@@ -353,7 +353,7 @@ fn a_dead_peer_holds_no_page_up_and_is_told_with_its_reasons() {
         let asked = Instant::now();
         let page = get(http, "/debug/quic");
         slowest = slowest.max(asked.elapsed());
-        page.body.contains("n3: dead for")
+        page.body.contains("n3 is dead")
     });
     assert!(slowest < Duration::from_secs(3), "{slowest:?}");
     await_event(
