@@ -40,6 +40,10 @@ impl Simulation {
         let until = self.now() + POLL + below(&mut self.rng, MAX_PARTITION);
         self.block(left, right, until);
         self.block(right, left, until);
+        // A seed joins the two sides within seconds, and would hide a fault in the dials of dead members.
+        if self.rng.below(2) == 0 {
+            self.add_act(Kind::NoNames, until + HEALS_WITHIN);
+        }
         self.run_until(until);
 
         self.run_while(POLL, HEALS_WITHIN, |it| it.check_agreement().is_err());
@@ -48,17 +52,22 @@ impl Simulation {
         }
     }
 
-    /// Adds an act to the script, from which the other rules learn who is disturbed.
     fn block(&mut self, from: &[usize], to: &[usize], until: Duration) {
+        let kind = Kind::Link {
+            from: Hosts::of(from.iter().copied()),
+            to: Hosts::of(to.iter().copied()),
+            fault: LinkFault::Block,
+        };
+        self.add_act(kind, until);
+    }
+
+    /// Adds an act to the script, from which the other rules learn who is disturbed.
+    fn add_act(&mut self, kind: Kind, until: Duration) {
         let act = self.script.acts.len();
         self.script.acts.push(Act {
             at: self.now(),
             until: Some(until),
-            kind: Kind::Link {
-                from: Hosts::of(from.iter().copied()),
-                to: Hosts::of(to.iter().copied()),
-                fault: LinkFault::Block,
-            },
+            kind,
         });
         self.begin_act(act);
         self.clock.schedule_at(until, Event::EndAct(act));
