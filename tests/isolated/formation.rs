@@ -52,6 +52,14 @@ impl Baseline {
         let alarms = logs::alarms();
         assert!(alarms.is_empty(), "{alarms:#?}");
     }
+
+    /// Does the same after one of two nodes has crashed. The other one warns if it notices that before the test ends.
+    fn end_without_majority(&self) {
+        self.assert_nothing_left();
+        let mut alarms = logs::alarms();
+        alarms.retain(|line| line.text != "out of contact with the cluster");
+        assert!(alarms.is_empty(), "{alarms:#?}");
+    }
 }
 
 /// Checks that each pair of nodes has exactly one connection, and that both nodes use the same one.
@@ -289,7 +297,7 @@ fn waiting_for_what_does_not_come_answers_in_time_and_says_what_is_missing() {
             assert!(asked.elapsed() < SECOND, "{:?}", asked.elapsed());
         }
         drop(nodes);
-        baseline.end();
+        baseline.end_without_majority();
     });
 }
 
@@ -553,6 +561,6 @@ fn two_hundred_connections_that_come_and_go_leave_no_thread_descriptor_or_memory
         eprintln!("{warm} bytes resident after the warm-up, {grown} more at the end");
         assert!(grown < MAX_GROWTH_BYTES, "grew by {grown} bytes");
         shut_down(&[stayer]);
-        baseline.end();
+        baseline.end_without_majority();
     });
 }
