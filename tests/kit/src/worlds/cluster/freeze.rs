@@ -29,6 +29,7 @@ pub(super) struct Freezer {
     holds: BTreeMap<usize, Scope>,
     datagrams: Vec<Event>,
     other_events: Vec<Event>,
+    frozen_at: Option<Duration>,
 }
 
 impl Freezer {
@@ -50,8 +51,10 @@ struct Cycle {
 
 impl Simulation {
     pub(super) fn freeze(&mut self, node: usize, act: usize, scope: Scope) {
+        let now = self.now();
         if let Some(process) = self.process_mut(node) {
             process.freezer.holds.insert(act, scope);
+            process.freezer.frozen_at.get_or_insert(now);
         }
     }
 
@@ -75,6 +78,7 @@ impl Simulation {
 
     /// Ends the hold of one act. The process continues if there is no other.
     pub(super) fn thaw(&mut self, node: usize, act: usize) {
+        let now = self.now();
         let Some(process) = self.process_mut(node) else {
             return;
         };
@@ -83,6 +87,13 @@ impl Simulation {
             return;
         }
         let waiting = mem::take(&mut process.freezer);
+
+        // A frozen process cannot begin a sync, so that time does not count.
+        if let Some(owed) = &mut process.owed_sync
+            && let Some(frozen_at) = waiting.frozen_at
+        {
+            owed.since += now - frozen_at.max(owed.since);
+        }
 
         // The peers kept sending while this process was frozen. So its connections must not end because of silence.
         for end in self.open_ends(node) {
