@@ -138,7 +138,7 @@ impl CertificateAuthority {
         params.not_before = not_before.into();
         params.not_after = not_after.into();
 
-        let key = KeyPair::generate().map_err(crypto)?;
+        let key = generate_key()?;
         let certificate = params.self_signed(&key).map_err(crypto)?;
         Ok(Self {
             cluster: cluster.clone(),
@@ -323,7 +323,7 @@ impl CertificateAuthority {
     }
 
     fn sign(&self, params: &CertificateParams) -> Result<Issued, CaError> {
-        let key = KeyPair::generate().map_err(crypto)?;
+        let key = generate_key()?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(crypto)?;
         Ok(Issued {
             certificate_pem: certificate.pem(),
@@ -350,6 +350,11 @@ impl CertificateAuthority {
         }
         Ok(())
     }
+}
+
+/// Names the curve, because rcgen's default differs between its patch releases.
+fn generate_key() -> Result<KeyPair, CaError> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(crypto)
 }
 
 fn crypto(error: impl fmt::Display) -> CaError {
@@ -544,7 +549,7 @@ mod tests {
 
     #[test]
     fn an_authority_without_a_name_constraint_is_not_loaded() {
-        let key = KeyPair::generate().unwrap();
+        let key = generate_key().unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "prod");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

@@ -1,4 +1,4 @@
-# The search for planted faults takes too long for each change, and advisories appear without any change.
+# The search for planted faults takes too long for each change, and advisories and new dependencies appear without any change.
 name: weekly
 
 on:
@@ -20,6 +20,16 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/rust
       - run: ./run bench sim --planted
+
+  # A program that links the library gets these versions, and not those of Cargo.lock.
+  newest-dependencies:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
+      - run: cargo update
+      - run: ./run check
 
   # This uses the runner's compiler, because the newest cargo-deny may not build with the pinned one.
   advisories:

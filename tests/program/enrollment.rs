@@ -1035,7 +1035,7 @@ fn intermediate_authority() -> (String, CertificateAuthority) {
         params
     };
     let root =
-        CertifiedIssuer::self_signed(params("company"), KeyPair::generate().unwrap()).unwrap();
+        CertifiedIssuer::self_signed(params("company"), kit::certificates::p256_key()).unwrap();
 
     let mut own = params("shop");
     own.name_constraints = Some(NameConstraints {

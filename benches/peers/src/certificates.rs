@@ -52,7 +52,7 @@ impl Certificates {
             .push(DnType::CommonName, "peers authority");
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let ca_key = KeyPair::generate()?;
+        let ca_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         fs::write(self.dir.join(CA_FILE), ca.self_signed(&ca_key)?.pem())?;
 
         let mut leaf = CertificateParams::new([NAME.to_owned()])?;
@@ -62,7 +62,7 @@ impl Certificates {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = leaf.signed_by(&key, &Issuer::from_params(&ca, &ca_key))?;
 
         fs::write(self.dir.join(CERTIFICATE_FILE), certificate.pem())?;

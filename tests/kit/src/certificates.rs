@@ -5,6 +5,10 @@ use rcgen::{
     CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
 
+pub fn p256_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
+}
+
 /// Returns a certificate for `node` and its key, both in PEM. `change` can make the certificate wrong.
 pub fn issue(
     authority: &CertificateAuthority,
@@ -24,7 +28,7 @@ pub fn issue(
     params.use_authority_key_identifier_extension = true;
     change(&mut params);
 
-    let key = KeyPair::generate().unwrap();
+    let key = p256_key();
     let certificate = params.signed_by(&key, &issuer).unwrap();
     (certificate.pem(), key.serialize_pem())
 }

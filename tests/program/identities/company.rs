@@ -24,7 +24,7 @@ impl Ca {
             permitted_subtrees: vec![GeneralSubtree::DnsName("shop.nodosum".into())],
             excluded_subtrees: Vec::new(),
         });
-        let key = KeyPair::generate().unwrap();
+        let key = kit::certificates::p256_key();
         Self { params, key }
     }
 
@@ -52,7 +52,7 @@ impl Ca {
 
     /// Returns an identity with a new key.
     fn identity(&self, name: &str, intermediates: &str, trusted: &str) -> Identity {
-        let key = KeyPair::generate().unwrap();
+        let key = kit::certificates::p256_key();
         let chain = self.node_certificate(name, &key) + intermediates;
         Identity::from_pem(
             chain.as_bytes(),
@@ -63,7 +63,7 @@ impl Ca {
     }
 
     fn install(&self, site: &Site, name: &str, intermediates: &str, trusted: &str) {
-        let key = KeyPair::generate().unwrap();
+        let key = kit::certificates::p256_key();
         write(site, &format!("{name}/node.key"), key.serialize_pem());
         write(
             site,
@@ -297,7 +297,7 @@ fn a_node_whose_certificate_has_expired_becomes_an_issuer_at_a_reload() {
 fn a_further_name_is_accepted_and_does_not_evade_the_deny_list() {
     let ca = Ca::new("shop");
     let trusted = ca.valid_for(&ca, DAY);
-    let key = KeyPair::generate().unwrap();
+    let key = kit::certificates::p256_key();
     let mut params = of_node("n2");
     params.subject_alt_names.insert(
         0,

@@ -57,7 +57,7 @@ impl Hierarchy {
         }
         rng.shuffle(&mut copies);
 
-        let key = KeyPair::generate().unwrap();
+        let key = kit::certificates::p256_key();
         let certificate = cas[lowest].node_certificate("n1", &key);
         Self {
             lowest,

@@ -80,7 +80,7 @@ fn company(not_after: SystemTime) -> (String, [CertificateAuthority; 2]) {
     let mut root = params("company");
     root.not_before = (SystemTime::now() - HOUR).into();
     root.not_after = not_after.into();
-    let root = CertifiedIssuer::self_signed(root, KeyPair::generate().unwrap()).unwrap();
+    let root = CertifiedIssuer::self_signed(root, kit::certificates::p256_key()).unwrap();
 
     let mut own = params("shop");
     own.name_constraints = Some(NameConstraints {
@@ -88,7 +88,7 @@ fn company(not_after: SystemTime) -> (String, [CertificateAuthority; 2]) {
         excluded_subtrees: Vec::new(),
     });
     let cas = [(); 2].map(|()| {
-        let key = KeyPair::generate().unwrap();
+        let key = kit::certificates::p256_key();
         let certificate = own.signed_by(&key, &root).unwrap().pem();
         CertificateAuthority::from_pem(&certificate, &key.serialize_pem()).unwrap()
     });
@@ -283,7 +283,7 @@ fn one_odd_issuer_ends_no_join_and_no_renewal_beside_a_healthy_one() {
         let enrollment = Enrollment::new(token_of(&old)).seeds([&seed]);
         enrollment.identity(TIMEOUT).unwrap();
 
-        let key = KeyPair::generate().unwrap();
+        let key = kit::certificates::p256_key();
         let expired = identity(&old, &format!("n{number}"), &key, SystemTime::now() - HOUR);
         let mut builder = nodosum::Node::builder(expired).seed(&seed);
         eventually("the certificate is renewed", || {

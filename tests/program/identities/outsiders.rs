@@ -76,7 +76,7 @@ fn is_denied(identity: &Identity, issuer: &str) -> bool {
 fn a_denied_certificate_denies_its_key_also_if_the_list_is_set_after_the_start() {
     let site = Site::new(crate::PROGRAM, "late-list");
     let ca = new_ca();
-    let key = KeyPair::generate().unwrap();
+    let key = kit::certificates::p256_key();
     let earlier = identity(&ca, "n3", &key, SystemTime::now() - HOUR);
     let present = identity(&ca, "n3", &key, SystemTime::now() + DAY);
     let list = [present.certificate_fingerprint()];
@@ -112,7 +112,7 @@ fn a_denied_certificate_denies_its_key_also_if_the_list_is_set_after_the_start()
 fn a_new_issuer_warns_of_a_bare_fingerprint_and_obeys_the_entry_that_the_commands_print() {
     let site = Site::new(crate::PROGRAM, "new-issuer");
     let ca = ca_in(&site, "ca");
-    let key = KeyPair::generate().unwrap();
+    let key = kit::certificates::p256_key();
     write(
         &site,
         "n3.pem",

@@ -31,7 +31,11 @@ impl Ca {
         params.not_before = now.into();
         params.not_after = (now + valid_for).into();
 
-        let signer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let signer = CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        )
+        .unwrap();
         Rc::new(Self {
             id: Bundle::from_pem(signer.pem().as_bytes()).unwrap().ids()[0],
             not_after: now + valid_for,
@@ -64,7 +68,7 @@ impl Ca {
 }
 
 pub(super) fn new_key() -> KeyPair {
-    KeyPair::generate().unwrap()
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
 }
 
 fn pem(cas: &[Rc<Ca>]) -> String {
