@@ -815,6 +815,22 @@ fn a_variable_without_effect_gets_a_warning_unless_kubernetes_has_made_it() {
 }
 
 #[test]
+fn a_setting_without_effect_is_accepted_and_named() {
+    let dir = Dir::new();
+    let file = dir.path("nodosum.toml");
+    fs::write(&file, "lease_time = '5s'\n").unwrap();
+    let warning = format!("{file}:1: lease_time has no effect without voters");
+
+    let checked = run(&["config", "check", &file]);
+    assert_eq!(code(&checked), 0, "{checked:?}");
+    assert_eq!(stderr(&checked), format!("warning: {warning}\n"));
+
+    // The node fails later, because it has no secret.
+    let node = run(&["run", "--config", &file]);
+    assert!(stderr(&node).contains(&warning), "{node:?}");
+}
+
+#[test]
 fn a_node_can_be_named_after_a_pod_with_a_dot() {
     let dir = Dir::new();
     let (secret, file) = (dir.path("secret"), dir.path("nodosum.toml"));

@@ -39,12 +39,14 @@ fn init(out: Option<&Path>) -> Result<Exit, Failure> {
 }
 
 fn check(file: &Path) -> Result<Exit, Failure> {
-    let run = settings::load_file(Some(file))
-        .map_err(|failure| Failure {
-            exit: Exit::Configuration,
-            ..failure
-        })?
-        .run;
+    let settings = settings::load_file(Some(file)).map_err(|failure| Failure {
+        exit: Exit::Configuration,
+        ..failure
+    })?;
+    for warning in settings.warnings() {
+        note(&format!("warning: {}", clean(&warning)));
+    }
+    let run = settings.run;
 
     let invalid = lists::seeds_of(&run)
         .map_err(Failure::configuration)?

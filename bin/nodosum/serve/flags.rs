@@ -28,6 +28,12 @@ impl Setting {
             origin,
         }
     }
+
+    /// Tells whether the setting has its default value, wherever that comes from.
+    pub(crate) fn is_default(&self) -> bool {
+        let flag = flags().into_iter().find(|arg| arg.get_id() == &*self.key);
+        flag.is_some_and(|arg| arg.get_default_values() == self.values)
+    }
 }
 
 pub(crate) fn is_many(arg: &Arg) -> bool {

@@ -62,7 +62,7 @@ const ECHO_WORKERS: usize = 2;
 pub(crate) fn run() -> Result<Exit, Failure> {
     let mut settings = settings::load()?;
     logging::init(settings.run.log_format, &settings.log_filter());
-    for warning in variables::warnings() {
+    for warning in [variables::warnings(), settings.warnings()].concat() {
         log::warn!(target: "node", "{warning}");
     }
     let signals = Signals::take_over().map_err(cannot("handle signals"))?;

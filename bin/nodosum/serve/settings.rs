@@ -45,6 +45,14 @@ use crate::{
     },
 };
 
+/// Each of these settings has an effect only together with the second one.
+const PREREQUISITES: [(&str, &str); 4] = [
+    ("cert_lifetime", "ca"),
+    ("renewal_grace", "ca"),
+    ("http_names", "http"),
+    ("lease_time", "voters"),
+];
+
 /// All settings of a node. `run` contains the parsed values, and `rows` contains the same values as text. The rows have
 /// the order of [`flags`].
 #[derive(Debug, Clone)]
@@ -65,6 +73,25 @@ impl Settings {
             return filter;
         }
         self.run.log.clone()
+    }
+
+    /// Returns a warning for each setting that has no effect. That is no error, because nodes can share a file.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (key, needed) in PREREQUISITES {
+            let row = self.row(key);
+            // A file from `config show` spells out the defaults.
+            if !row.is_default() && self.row(needed).values.is_empty() {
+                let origin = &row.origin;
+                warnings.push(format!("{origin}: {key} has no effect without {needed}"));
+            }
+        }
+        warnings
+    }
+
+    fn row(&self, key: &str) -> &Setting {
+        let row = self.rows.iter().find(|row| row.key == key);
+        row.expect("each setting has a row")
     }
 
     /// Restores the rows that `is_kept` selects by key to their values in `before`. Returns the keys of
@@ -338,7 +365,7 @@ mod tests {
     }
 
     fn origin<'a>(settings: &'a Settings, key: &str) -> &'a str {
-        let row = settings.rows.iter().find(|row| row.key == key).unwrap();
+        let row = settings.row(key);
         row.origin
             .rsplit_once('/')
             .map_or(&row.origin, |(_, file)| {
@@ -371,6 +398,22 @@ mod tests {
         let settings = settled("seeds = [\"a:1\", \"b:2\"]\n", &["--seed", "c:3"]);
         assert_eq!(settings.run.seeds, ["c:3"]);
         assert!(settled("seeds = []\n", &[]).run.seeds.is_empty());
+    }
+
+    #[test]
+    fn a_setting_gets_a_warning_only_without_its_prerequisite() {
+        for (text, prerequisite) in [
+            ("cert_lifetime = '1d'", "--ca=ca"),
+            ("renewal_grace = '1d'", "--ca=ca"),
+            ("http_names = ['n1.lan']", "--http=127.0.0.1:0"),
+            ("lease_time = '5s'", "--voter=n1"),
+        ] {
+            assert_eq!(settled(text, &[]).warnings().len(), 1, "{text}");
+            assert_eq!(settled(text, &[prerequisite]).warnings(), [""; 0]);
+        }
+
+        let defaults = to_toml(&settled("", &[]).rows, false);
+        assert_eq!(settled(&defaults, &[]).warnings(), [""; 0], "{defaults}");
     }
 
     #[test]
