@@ -815,6 +815,17 @@ fn a_variable_without_effect_gets_a_warning_unless_kubernetes_has_made_it() {
 }
 
 #[test]
+fn the_shown_log_filter_is_the_one_that_a_node_would_use() {
+    for (variable, line) in [
+        ("NODOSUM_DEFAULT_LOG", "log = \"error\"  # RUST_LOG\n"),
+        ("NODOSUM_LOG", "log = \"debug\"  # NODOSUM_LOG\n"),
+    ] {
+        let shown = show_settings(&[("RUST_LOG", "error"), (variable, "debug")]);
+        assert!(stdout(&shown).contains(line), "{}", stdout(&shown));
+    }
+}
+
+#[test]
 fn a_setting_without_effect_is_accepted_and_named() {
     let dir = Dir::new();
     let file = dir.path("nodosum.toml");

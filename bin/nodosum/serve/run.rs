@@ -61,7 +61,7 @@ const ECHO_WORKERS: usize = 2;
 
 pub(crate) fn run() -> Result<Exit, Failure> {
     let mut settings = settings::load()?;
-    logging::init(settings.run.log_format, &settings.log_filter());
+    logging::init(settings.run.log_format, &settings.run.log);
     for warning in [variables::warnings(), settings.warnings()].concat() {
         log::warn!(target: "node", "{warning}");
     }

@@ -62,19 +62,6 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Returns the log filter. Uses the first of these places that contains a filter: `--log`, `NODOSUM_LOG`,
-    /// `RUST_LOG`, the configuration file, the default value.
-    pub(crate) fn log_filter(&self) -> String {
-        let is_given = self
-            .rows
-            .iter()
-            .any(|row| row.key == "log" && matches!(row.origin.as_str(), "--log" | "NODOSUM_LOG"));
-        if !is_given && let Some(filter) = logging::from_env() {
-            return filter;
-        }
-        self.run.log.clone()
-    }
-
     /// Returns a warning for each setting that has no effect. That is no error, because nodes can share a file.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -161,16 +148,31 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
     }
 
     let matches = parse(with_defaults(args::command(), &entries), &line)?;
-    let run =
+    let mut run =
         Run::from_arg_matches(&matches).map_err(|error| Failure::configuration(reason(&error)))?;
-    let rows: Vec<Setting> = flags
+    let mut rows: Vec<Setting> = flags
         .iter()
         .map(|arg| setting(arg, &matches, &entries))
         .collect();
+    apply_rust_log(&mut run, &mut rows);
+
     for row in &rows {
         check_no_secret(&row.origin, &row.key, &row.values.join(" "))?;
     }
     Ok(Settings { run, rows })
+}
+
+/// `RUST_LOG` ranks between `NODOSUM_LOG` and the file. Its syntax is not checked, because it can be meant for other
+/// programs.
+fn apply_rust_log(run: &mut Run, rows: &mut [Setting]) {
+    if let Some(filter) = logging::from_env()
+        && let Some(row) = rows.iter_mut().find(|row| row.key == "log")
+        && !matches!(row.origin.as_str(), "--log" | "NODOSUM_LOG")
+    {
+        "RUST_LOG".clone_into(&mut row.origin);
+        row.values = vec![filter.clone()];
+        run.log = filter;
+    }
 }
 
 /// Reads the configuration file. The mistakes of a key file are not shown, because they would quote the key.
@@ -438,13 +440,13 @@ mod tests {
     #[test]
     fn what_is_shown_is_a_file_that_means_the_same() {
         let text =
-            "node = \"n1\"\nseeds = [\"a:1\"]\nlog = \"debug\"\n[tags]\n\"a.b\" = \"c \\\" d\"\n";
+            "node = \"n1\"\nseeds = [\"a:1\"]\nworkers = 2\n[tags]\n\"a.b\" = \"c \\\" d\"\n";
         let before = settled(text, &[]);
         let shown = to_toml(&before.rows, true);
         let mut after = settled(&shown, &[]);
         assert_eq!(after.keep(&before, |_| true), [""; 0], "{shown}");
         let mut other = settled("node = \"n2\"\n", &[]);
         let changed = other.keep(&before, |key| key != "tags");
-        assert_eq!(changed, ["node", "seeds", "log"]);
+        assert_eq!(changed, ["node", "seeds", "workers"]);
     }
 }

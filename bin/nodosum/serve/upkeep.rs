@@ -357,7 +357,7 @@ impl Upkeep {
             new.run.tags.clone_from(&self.settings.run.tags);
         }
         new.keep(&self.settings, |key| kept.contains(&key));
-        logging::set_configured(&new.log_filter());
+        logging::set_configured(&new.run.log);
 
         let restart = new.keep(&self.settings, |key| !RELOADED.contains(&key));
         if !restart.is_empty() {
