@@ -108,6 +108,20 @@ fn files_from_pipes_hold_at_the_start_and_after_a_reload() {
 }
 
 #[test]
+fn doctor_finds_the_node_by_the_file_unless_a_flag_names_another_socket() {
+    let site = Site::new(crate::PROGRAM, "found");
+    done(&site, "secret create --cluster found --out secret");
+    let _node = started(bare(&site, "n1", "--node n1 --secret-file secret"));
+    write(&site, "n1.toml", "admin = 'n1.sock'\n");
+
+    let report = printed(&run(&site, "doctor --config n1.toml"));
+    assert!(report.contains("[ok]   node"), "{report}");
+
+    let report = printed(&run(&site, "doctor --config n1.toml --admin none"));
+    assert!(report.contains("[warn] node"), "{report}");
+}
+
+#[test]
 fn doctor_names_the_running_node_although_the_secret_is_in_its_environment() {
     let site = Site::new(crate::PROGRAM, "running");
     done(&site, "secret create --cluster running --out secret");

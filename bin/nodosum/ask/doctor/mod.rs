@@ -65,11 +65,17 @@ fn examine(args: &Doctor) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut seeds = args.seeds.clone();
 
-    let status = client::status(&args.admin);
+    let settings = settings::load_file(args.config.as_deref());
+    let admin = match &settings {
+        Ok(settings) if args.admin.path.is_none() => settings.run.admin.clone(),
+        _ => args.admin.clone(),
+    };
+
+    let status = client::status(&admin);
     // The environment alone does not say what a running node is, because that may have had flags.
     let checks_files = status.is_err() || args.config.is_some() || args.tls_dir.is_some();
 
-    let identity = match settings::load_file(args.config.as_deref()) {
+    let identity = match settings {
         Ok(settings) => {
             let mut run = settings.run;
             run.tls_dir = args.tls_dir.clone().or(run.tls_dir);
@@ -97,7 +103,7 @@ fn examine(args: &Doctor) -> Vec<Finding> {
     let is_identity_checked = identity.is_some();
     findings.extend(identity.into_iter().flatten());
 
-    findings.extend(machine::check(status.is_ok().then_some(&args.admin)));
+    findings.extend(machine::check(status.is_ok().then_some(&admin)));
     for name in seeds.iter().take(seeds::MAX_SEEDS) {
         findings.extend(seeds::check(name, args.timeout));
     }
@@ -110,7 +116,7 @@ fn examine(args: &Doctor) -> Vec<Finding> {
         })
     });
 
-    let mut of_node = node::check(&args.admin, status);
+    let mut of_node = node::check(&admin, status);
     if is_covered {
         // The running node may still use an older certificate. That is worth a second line only if it has a problem.
         of_node.retain(|found| found.subject != CERTIFICATE || found.level != Level::Ok);
