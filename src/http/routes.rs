@@ -143,13 +143,15 @@ impl Watch {
         let stage = self.checks();
         let mut checks = vec![stage.reactor, stage.joined, stage.member];
 
-        let wants_voter = head.value("voter").is_some();
+        // Unknown parameters are ignored, so the spellings of `nodosum wait` would otherwise always pass.
+        let wants_voter = head.value("voter").or(head.value("voting")).is_some();
+        let wants_contact = head.value("contact").or(head.value("in-contact")).is_some();
         let state = self
             .shared
             .leases
             .as_ref()
             .and_then(|leases| leases.own_state());
-        if head.value("contact").is_some() || (wants_voter && state.is_some()) {
+        if wants_contact || (wants_voter && state.is_some()) {
             let contact = self.shared.snapshot.standing().contact;
             checks.push(Check {
                 name: "contact",

@@ -276,6 +276,7 @@ fn readiness_can_wait_until_a_voter_votes() {
         answer.body
     );
     assert_eq!(get(http, "/readyz?quorum").status, 503);
+    assert_eq!(get(http, "/readyz?voting").status, 503);
 
     let (no_voter, http) = start("n2", "n1", long);
     assert_eq!(get(http, "/readyz?voter").status, 200);
@@ -303,7 +304,9 @@ fn readiness_can_require_contact_with_the_cluster() {
                 .body
                 .contains("[-]contact this node reaches only 1 of 2")
     });
+    assert_eq!(get(http, "/readyz?in-contact").status, 503);
     assert_eq!(get(http, "/readyz?joined").status, 200);
+    assert_eq!(get(http, "/readyz?nocache=7").status, 200);
     assert_eq!(get(http, "/readyz").status, 200);
     stop(nodes);
 }
