@@ -236,7 +236,7 @@ impl Mesh {
     /// Dials the near members of `node`, because `node` has stopped answering.
     ///
     /// Does nothing unless the cluster is large and this node has at most two near members. In that
-    /// case, the permanent connections form a single ring, which would break at `node`.
+    /// case, the persistent connections form a single ring, which would break at `node`.
     pub fn bridge(&mut self, now: Instant, node: &NodeId) {
         if !self.is_small() && self.near.members().count() <= 2 {
             for other in self.near_members_of(node) {

@@ -237,7 +237,7 @@ impl Builder {
     /// use needs a thread; see [`workers`](Self::workers). Each peer also needs up to four file descriptors. Many
     /// systems allow only 1,024 file descriptors for each process by default.
     ///
-    /// If the cluster has more members than `count`, the node keeps permanent connections to at most 8 of them. It
+    /// If the cluster has more members than `count`, the node keeps persistent connections to at most 8 of them. It
     /// connects to any other member when an application sends something to that member. To make room, it evicts the
     /// idle connection that has been unused for the longest time.
     ///
@@ -249,13 +249,13 @@ impl Builder {
     /// Connections to nodes that speak protocol version 1 do not count towards the limit, because those nodes
     /// insist on a connection to every member.
     ///
-    /// A `count` below 3 is raised to 3, with a warning. If `count` is below 24, the permanent connections leave little
+    /// A `count` below 3 is raised to 3, with a warning. If `count` is below 24, the persistent connections leave little
     /// room for other connections. Default: 256.
     pub fn max_connections(mut self, count: usize) -> Self {
         self.mesh.max_connections = count.max(MIN_CONNECTIONS);
         if count < MIN_CONNECTIONS {
             log::warn!(target: "node", configured = count, used = MIN_CONNECTIONS;
-                "max_connections is too low and was raised: a node needs two permanent connections and one on demand");
+                "max_connections is too low and was raised: a node needs two persistent connections and one on demand");
         }
         self
     }

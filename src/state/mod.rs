@@ -218,7 +218,7 @@ impl Replicator {
         };
         self.links.insert(connection, link);
 
-        // A joiner does not wait for its permanent connections.
+        // A joiner does not wait for its persistent connections.
         if self.links.values().all(|link| link.outgoing.is_none()) {
             self.open(connection);
         }

@@ -3,7 +3,7 @@
 //! ```text
 //! offset  bytes
 //!  0      1    version, 0x01 (no QUIC packet begins with this byte)
-//!  1      8    id of the group key
+//!  1      8    id of the gossip key
 //!  9      1    n, length of the sender's node id
 //! 10      n    sender's node id
 //! 10+n    16   sender's boot id
@@ -13,24 +13,24 @@
 //!
 //! A *boot id* identifies one process of a node. After a restart, the node has a new boot id.
 //!
-//! **Receiver.** All members share a secret, the *group key*. Without it, nobody can compute the authentication tag at
+//! **Receiver.** All members share a secret, the *gossip key*. Without it, nobody can compute the authentication tag at
 //! the end of a datagram. Besides the payload, the tag covers associated data: the unencrypted header, and the node id
 //! and the boot id of the receiver. So if an attacker captures a datagram and sends it to another process, that process
 //! cannot open it.
 //!
-//! **Keys.** No process seals datagrams with the group key itself. Each process derives its own key with
-//! HKDF-SHA256 from the group key, the cluster, the node id and the boot id. AES-GCM needs a number, the
+//! **Keys.** No process seals datagrams with the gossip key itself. Each process derives its own key with
+//! HKDF-SHA256 from the gossip key, the cluster, the node id and the boot id. AES-GCM needs a number, the
 //! *nonce*, that is never used twice with the same key. The nonce is the counter of the datagram. As each
 //! process has its own key, it can start its counter at zero.
 //!
 //! **Opening.** The caller first parses the header, which needs no cryptography. The header names the sender, and the
 //! caller looks up the sender's current boot id. The caller passes the datagram to an `Opener`, which checks the boot
-//! id, the group key, the counter and the tag, in this order. A forged datagram changes no state. So a forger can
+//! id, the gossip key, the counter and the tag, in this order. A forged datagram changes no state. So a forger can
 //! neither fill the opener's table of senders nor make real datagrams look like replays.
 //!
-//! **Stolen keys.** An attacker with a stolen group key can seal datagrams in the name of any node. If the
+//! **Stolen keys.** An attacker with a stolen gossip key can seal datagrams in the name of any node. If the
 //! attacker uses a high counter, the sender's real datagrams look too old. So the opener remembers the
-//! counters separately for each group key. After a rotation, which creates a new key, the opener accepts the
+//! counters separately for each gossip key. After a rotation, which creates a new key, the opener accepts the
 //! sender's datagrams again.
 
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ pub enum OpenError {
     /// This version of the library does not know the version of the datagram.
     #[error("datagram version {0:#04x} is not known")]
     Version(u8),
-    /// This node's [`Keyring`] does not contain the group key of the datagram.
+    /// This node's [`Keyring`] does not contain the gossip key of the datagram.
     #[error("datagram is sealed under unknown key {0}")]
     UnknownKey(KeyId),
     /// The boot id in the datagram differs from the one in the sender's record. Usually, the sender has
@@ -95,7 +95,7 @@ pub enum OpenError {
 /// succeeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header<'a> {
-    /// The id of the group key.
+    /// The id of the gossip key.
     pub key: KeyId,
     /// The sender's node id. [`Header::parse`] checks only that this text has 1 to 63 bytes. The caller must
     /// refuse the datagram unless a member has this id.
@@ -187,7 +187,7 @@ impl Sealer {
 }
 
 /// The replay windows of one sender. A *replay window* remembers which of the sender's datagrams this node
-/// has already accepted. There is one window for each process of the sender and each group key. When the
+/// has already accepted. There is one window for each process of the sender and each gossip key. When the
 /// opener adds a window, it deletes the windows of earlier processes and of removed keys.
 type Windows = Vec<((BootId, KeyId), ReplayWindow)>;
 

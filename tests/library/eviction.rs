@@ -180,7 +180,7 @@ fn a_connection_with_work_in_flight_is_never_evicted() {
 fn beyond_the_hard_limit_the_caller_learns_the_limit() {
     let members = start("hard-limit", 68, 6);
     let here = &members[0];
-    eventually("only permanent connections and a few more", || {
+    eventually("only persistent connections and a few more", || {
         here.node.peers().len() <= 6
     });
 

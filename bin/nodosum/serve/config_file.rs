@@ -274,7 +274,7 @@ const TEMPLATE_HEAD: &str = "\
 /// The example is an inline table. With a `[tags]` header, every key that the user appends to the file would become a
 /// tag.
 const TEMPLATE_TAGS: &str = "
-# Labels of this node (NODOSUM_TAG, separated by commas)
+# Tags of this node (NODOSUM_TAG, separated by commas)
 #tags = { zone = \"a\" }
 ";
 
