@@ -1,4 +1,20 @@
-//! What the tests and benchmarks of nodosum share. The section "Tests" of docs/ARCHITECTURE.md says which part serves what.
+//! What the tests and benchmarks of nodosum share. The section "Tests" of docs/ARCHITECTURE.md says where a test belongs.
+//!
+//! Only what they use is `pub`, so the compiler finds dead code. Cargo tells the path of the program only to the
+//! package `nodosum`, so its tests pass that path in.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `sim` | one virtual clock and network, and the driver: campaigns, shrinking and planted faults |
+//! | `worlds` | what `sim` plays: whole clusters, leases, shared state, certificates, load, the mesh, transcripts, and the arena of the `experiments` |
+//! | `nodes`, `processes`, `chaos` | real clusters: in this process, as processes on loopback, and on hosts of their own |
+//! | `path` | carries and disturbs UDP datagrams, without root |
+//! | `ledger` | compares what was sent and acknowledged with what arrived |
+//! | `raw_quic`, `web`, `certificates`, `fuzz` | clients and inputs that break the rules |
+//! | `report` | tables, medians and plots |
+//!
+//! Two more carriers need root, because they carry IP packets between namespaces: the switch of `chaos` for many hosts
+//! with faults, and the line of `./run bench paths` for two hosts with an exact bottleneck.
 
 #![allow(
     missing_docs,

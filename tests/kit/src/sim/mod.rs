@@ -5,7 +5,8 @@
 //! - [`campaign`] plays many seeds, [`shrink`] shortens a script that fails, and [`planted`] puts known bugs into the
 //!   code under test.
 //!
-//! The worlds are in [`crate::worlds`].
+//! The worlds are in [`crate::worlds`]. A campaign fails if a run breaks an invariant, or if something in the world's
+//! `COVERAGE` never happens.
 
 pub mod campaign;
 mod clock;

@@ -1,5 +1,8 @@
 //! Simulates leases, with the real code that votes and asks for votes.
 //!
+//! Voters and proposers of old and new versions meet crashes, cuts, wrong and corrected wall clocks, very different
+//! delays and busy names.
+//!
 //! Seven seeds of eight play a `storm`, in which leases must stay safe. The eighth plays the mild faults of `steady`,
 //! under which they must also be granted quickly, and never be lost.
 
