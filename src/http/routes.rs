@@ -144,8 +144,8 @@ impl Watch {
         let mut checks = vec![stage.reactor, stage.joined, stage.member];
 
         // Unknown parameters are ignored, so the spellings of `nodosum wait` would otherwise always pass.
-        let wants_voter = head.value("voter").or(head.value("voting")).is_some();
-        let wants_contact = head.value("contact").or(head.value("in-contact")).is_some();
+        let wants_voter = head.value("voter").is_some() || head.value("voting").is_some();
+        let wants_contact = head.value("contact").is_some() || head.value("in-contact").is_some();
         let state = self
             .shared
             .leases
