@@ -604,6 +604,8 @@ mod tests {
         fn write(&self, name: &str, content: &str, mode: u32) {
             use std::os::unix::fs::PermissionsExt as _;
             let path = self.0.join(name);
+            // Only root could overwrite a read-only file.
+            let _ = fs::remove_file(&path);
             fs::write(&path, content).unwrap();
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         }
