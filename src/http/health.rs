@@ -8,7 +8,7 @@ use super::{
     text::{self, plural},
 };
 use crate::{
-    membership::Ending,
+    membership::{Accused, Ending},
     names::NodeId,
     observe::{
         problem::Severity,
@@ -148,14 +148,7 @@ pub(crate) fn reasons(explained: &Explanation) -> String {
     };
 
     let mut parts = Vec::new();
-    if let Some(first) = case.accusations.first() {
-        let more = case.accusations.len() as u64 - 1 + case.more_accusations;
-        let mut text = format!("accused by {}", first.by);
-        if more > 0 {
-            text += &format!(" and {}", plural(more, "other"));
-        }
-        parts.push(text);
-    }
+    parts.extend(accusers(&case.accusations, case.more_accusations));
 
     let failed = case.probes.iter().filter(|probe| !probe.answered).count() as u64;
     if failed > 0 {
@@ -182,6 +175,20 @@ pub(crate) fn reasons(explained: &Explanation) -> String {
         Some(Ending::Refuted | Ending::Left) | None => None,
     });
     parts.join("; ")
+}
+
+/// Names the first accuser, and counts the others. A member can accuse several times, so the `unlisted` accusations may
+/// or may not come from further members.
+fn accusers(accusations: &[Accused], unlisted: u64) -> Option<String> {
+    let mut text = format!("accused by {}", accusations.first()?.by);
+
+    let members: BTreeSet<&NodeId> = accusations.iter().map(|it| &it.by).collect();
+    let others = members.len() as u64 - 1;
+    if others > 0 {
+        let bound = if unlisted > 0 { "at least " } else { "" };
+        text += &format!(" and {bound}{}", plural(others, "other"));
+    }
+    Some(text)
 }
 
 #[cfg(test)]
@@ -446,5 +453,24 @@ mod tests {
             "Warning: and 88 more; the tables below have all of it"
         );
         assert_eq!(all_said[0], "Warning: n2 is not connected");
+    }
+
+    #[test]
+    fn a_member_that_accuses_twice_counts_once() {
+        let accusations = ["n3", "n3", "n2", "n4", "n2"].map(|name| Accused {
+            by: id(name),
+            at: Instant::now(),
+            first_hand: true,
+            dead: false,
+            counted: false,
+        });
+
+        for (listed, unlisted, text) in [
+            (2, 0, "accused by n3"),
+            (5, 0, "accused by n3 and 2 others"),
+            (5, 9, "accused by n3 and at least 2 others"),
+        ] {
+            assert_eq!(accusers(&accusations[..listed], unlisted).unwrap(), text);
+        }
     }
 }
