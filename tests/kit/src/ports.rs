@@ -1,38 +1,48 @@
 //! Finds free ports for nodes that must have the same address after a restart.
 
 use std::{
+    env,
+    fs::File,
     hash::{DefaultHasher, Hash as _, Hasher as _},
+    io::{Seek as _, Write as _},
     net::{Ipv4Addr, SocketAddr, UdpSocket},
-    process,
-    sync::atomic::{AtomicU16, Ordering::Relaxed},
 };
 
 /// These ports lie below the ephemeral range, so the system never gives one away while its node restarts.
 const FIRST_PORT: u16 = 10_000;
-const PORT_COUNT: u16 = 20_000;
+const PORT_COUNT: u64 = 20_000;
 
 /// The distance between two candidates. It is coprime to [`PORT_COUNT`], so that the search can reach every port.
-const STRIDE: u16 = 7;
+const STRIDE: u64 = 7;
 
 /// Returns an address with a free port. The next port is also free, so that the node can use it for gossip.
 pub fn free_addr() -> SocketAddr {
-    static SEARCHED: AtomicU16 = AtomicU16::new(0);
-
-    let start = start_of_search();
     loop {
-        let offset = start.wrapping_add(SEARCHED.fetch_add(STRIDE, Relaxed));
-        let port = FIRST_PORT + offset % PORT_COUNT;
+        let port = next_candidate();
         if is_free(port) && is_free(port + 1) {
             return SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         }
     }
 }
 
-/// Each process begins elsewhere, so that two of them rarely choose the same port.
-fn start_of_search() -> u16 {
+/// A port still looks free until its node has bound it. So the suites of a build, which run at once, share one counter:
+/// the length of a file, to which each call appends a byte.
+fn next_candidate() -> u16 {
+    let path = env::current_exe().unwrap().with_file_name("ports-taken");
+    let mut counter = File::options()
+        .create(true)
+        .append(true)
+        .open(&path)
+        .unwrap();
+    counter.write_all(b".").unwrap();
+    let taken = counter.stream_position().unwrap();
+
+    // Each checkout begins elsewhere, so that two of them rarely choose the same port.
     let mut hasher = DefaultHasher::new();
-    process::id().hash(&mut hasher);
-    hasher.finish() as u16
+    path.hash(&mut hasher);
+    let start = hasher.finish() % PORT_COUNT;
+
+    FIRST_PORT + ((start + taken * STRIDE) % PORT_COUNT) as u16
 }
 
 fn is_free(port: u16) -> bool {
