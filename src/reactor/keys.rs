@@ -70,6 +70,18 @@ pub(super) struct Rekey {
     is_repeated: bool,
 }
 
+/// Whether this process has received all gossip keys of a peer yet.
+///
+/// Keys are not saved, so a restarted node has none, or one that it has made itself. Until it has the cluster's keys, it
+/// can neither make a newer one, nor tell an old key from a rotation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ClusterKeys {
+    Awaited,
+    /// This node has stopped trusting somebody who may know the keys. It schedules a rotation when they arrive.
+    AwaitedForRekey,
+    Received,
+}
+
 impl Reactor {
     pub(super) fn merge_keyring(
         &mut self,
@@ -115,6 +127,11 @@ impl Reactor {
 
         if merged.ahead {
             self.shared.counts.lock().refused.keyrings += 1;
+        } else if !offer.is_empty() {
+            if self.cluster_keys == ClusterKeys::AwaitedForRekey {
+                self.plan_rekey(now);
+            }
+            self.cluster_keys = ClusterKeys::Received;
         }
     }
 
@@ -202,10 +219,9 @@ impl Reactor {
             }
         }
 
-        // The first keys that a restarted node gets may be of any age.
         let newest = self.newest_key();
         if let Some(rekey) = &mut self.rekey
-            && (rekey.known.is_none() || now < rekey.denied_at + REKEY_DOUBT)
+            && now < rekey.denied_at + REKEY_DOUBT
         {
             rekey.known = newest;
         }
@@ -267,6 +283,10 @@ impl Reactor {
 
     /// Schedules a rotation of the gossip key, because this node has stopped trusting somebody who may know the key.
     pub(super) fn request_rekey(&mut self, now: Instant) {
+        if self.cluster_keys == ClusterKeys::Awaited {
+            self.cluster_keys = ClusterKeys::AwaitedForRekey;
+        }
+
         match &mut self.rekey {
             Some(rekey) => rekey.is_repeated = true,
             None => self.plan_rekey(now),
@@ -336,8 +356,7 @@ impl Reactor {
             log::warn!(target: "node", error:%;
                 "no new gossip key after certificates were denied");
         }
-        // A node that has no key yet must rotate the one that it will get.
-        if rekey.is_repeated || rekey.known.is_none() {
+        if rekey.is_repeated {
             self.plan_rekey(now);
         }
     }

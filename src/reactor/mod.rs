@@ -66,7 +66,7 @@ use crate::{
         commands::{Command, LeaveWaiter, Shutdown},
         explain::Moments,
         fetching::Fetches,
-        keys::Rekey,
+        keys::{ClusterKeys, Rekey},
         rate_limit::RateLimiter,
         renewal::Trust,
         saved::Saved,
@@ -149,6 +149,7 @@ pub(crate) struct Reactor {
     /// the application registry from which that list was copied. `None` forces a new copy.
     advertised_apps: Option<u64>,
     rekey: Option<Rekey>,
+    cluster_keys: ClusterKeys,
     /// For each disconnected member, the history of its earlier connections. The next connection
     /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
     pasts: BTreeMap<NodeId, History>,
@@ -242,6 +243,7 @@ impl Reactor {
             overloading: BTreeSet::new(),
             advertised_apps: None,
             rekey: None,
+            cluster_keys: ClusterKeys::Awaited,
             pasts: BTreeMap::new(),
             given_up: BTreeMap::new(),
             gone: BTreeSet::new(),

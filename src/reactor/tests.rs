@@ -5,6 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ring::rand::SystemRandom;
+
 use crate::{
     Node,
     apps::events::EventKind,
@@ -14,7 +16,7 @@ use crate::{
     published::Ready,
     reactor::{Reactor, commands::QUEUE_TIME, sync::member_frames},
     transport::Notice,
-    trust::{Identity, testing::Authority},
+    trust::{Identity, Keyring, testing::Authority},
     wire::{
         close::CloseReason,
         control::{Known, SyncFrame},
@@ -515,19 +517,65 @@ fn events_without_a_certificate_are_held_within_limits_and_then_given_up() {
     });
 }
 
+fn keyring_of_generation(generation: u32) -> Keyring {
+    let mut keyring = Keyring::new();
+    for _ in 0..generation {
+        keyring.rotate(&SystemRandom::new()).unwrap();
+    }
+    keyring
+}
+
+fn offer_keys(reactor: &mut Reactor, now: Instant, keyring: &Keyring) {
+    let connection = reactor.cluster.mesh.allocate();
+    reactor.merge_keyring(now, connection, &"n2".parse().unwrap(), &keyring.encode());
+}
+
+fn generation(reactor: &Reactor) -> u32 {
+    reactor.keyring.keys().last().unwrap().generation()
+}
+
 #[test]
 fn a_key_that_arrives_long_after_a_restart_with_a_denial_is_still_rotated() {
-    let node = nodes(1).remove(0);
-    let generations = on_reactor(&node, |reactor, now| {
-        let of_the_cluster = std::mem::take(&mut reactor.keyring);
-        let first = of_the_cluster.keys().last().unwrap().generation();
-        reactor.request_rekey(now);
-        reactor.rekey_if_due(now + 20 * SECOND);
+    // A node without seeds makes a key of its own at once, and catches up by one generation with each offer.
+    for has_own_key in [false, true] {
+        for delay in [0, 2, 23] {
+            let node = nodes(1).remove(0);
+            let reached = on_reactor(&node, move |reactor, now| {
+                if !has_own_key {
+                    reactor.keyring = Keyring::new();
+                }
+                reactor.request_rekey(now);
 
-        reactor.keyring = of_the_cluster;
-        reactor.on_keyring_changed(now + 23 * SECOND);
-        reactor.rekey_if_due(now + 100 * SECOND);
-        (first, reactor.keyring.keys().last().unwrap().generation())
-    });
-    assert_eq!(generations.1, generations.0 + 1);
+                let of_the_cluster = keyring_of_generation(5);
+                for second in delay..100 {
+                    reactor.rekey_if_due(now + second * SECOND);
+                    offer_keys(reactor, now + second * SECOND, &of_the_cluster);
+                }
+                generation(reactor)
+            });
+            assert_eq!(reached, 6, "own key: {has_own_key}, after {delay} s");
+        }
+    }
+}
+
+#[test]
+fn a_restarted_node_makes_no_key_without_a_denial_or_after_a_peer_has_made_one() {
+    for has_denied in [false, true] {
+        let node = nodes(1).remove(0);
+        let reached = on_reactor(&node, move |reactor, now| {
+            let mut of_the_cluster = keyring_of_generation(2);
+            if has_denied {
+                reactor.request_rekey(now);
+            }
+            offer_keys(reactor, now, &of_the_cluster);
+
+            if has_denied {
+                of_the_cluster.rotate(&SystemRandom::new()).unwrap();
+                offer_keys(reactor, now + 3 * SECOND, &of_the_cluster);
+            }
+            reactor.rekey_if_due(now + 100 * SECOND);
+            generation(reactor)
+        });
+        assert_eq!(reached, if has_denied { 3 } else { 2 });
+    }
 }

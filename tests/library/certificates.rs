@@ -481,7 +481,9 @@ fn a_restart_without_the_old_ca_forgets_its_members_and_rotates_the_key() {
     full_mesh(&nodes, TIMEOUT);
     let [n1, n2, n3] = nodes;
     n1.shutdown(TIMEOUT);
-    let known = newest_key(&n3);
+    // The restarted n1 has no seeds, so it makes a first key. Only a higher generation shows a rotation.
+    let generation = |node: &Node| node.keys().unwrap().keys[0].generation;
+    let known = generation(&n3);
     n3.abort();
 
     let n1 = builder(issued_by(&new, "n1", &[&new]))
@@ -489,9 +491,7 @@ fn a_restart_without_the_old_ca_forgets_its_members_and_rotates_the_key() {
         .start()
         .unwrap();
     n1.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
-    eventually("the key is rotated", || {
-        n2.keys().unwrap().keys[0].id != known
-    });
+    eventually("the key is rotated", || generation(&n2) > known);
     // n2 still gossips about n3, and n1 dials such a hint a few times. So only a handshake may appear.
     let mut rows = n1.connections();
     rows.retain(|row| row.state != ConnectionState::Handshaking);
