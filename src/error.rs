@@ -16,8 +16,8 @@ pub enum StartError {
     /// [`IdentityError`].
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The node could not open a socket. For example, the port is already in use, or the address
-    /// does not belong to this host.
+    /// The node could not open a socket. For example, the port is still in use after a second, or the
+    /// address does not belong to this host.
     #[error("cannot bind {purpose} socket to {addr}: {source}")]
     Bind {
         /// What the socket is for: `QUIC`, `gossip` or `HTTP`.

@@ -3,7 +3,8 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr, TcpListener},
-    time::Instant,
+    thread,
+    time::{Duration, Instant},
 };
 
 use crate::{
@@ -15,6 +16,12 @@ use crate::{
         udp::{self, BoundSocket, Listener, Offload},
     },
 };
+
+/// How long a start waits for a port that is in use. A port outlives the node that closed it if another thread is
+/// spawning a process, because the child has a copy of every socket until its `exec`. That takes milliseconds.
+const BIND_TIMEOUT: Duration = Duration::from_secs(1);
+
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The addresses in the settings. [`Builder`](super::Builder) has a method of the same name for each.
 #[derive(Debug)]
@@ -130,13 +137,23 @@ impl AddressSettings {
 fn bind<T>(
     purpose: &'static str,
     addr: SocketAddr,
-    open: impl FnOnce(SocketAddr) -> io::Result<T>,
+    open: impl Fn(SocketAddr) -> io::Result<T>,
 ) -> Result<T, StartError> {
-    open(addr).map_err(|source| StartError::Bind {
-        purpose,
-        addr,
-        source,
-    })
+    let deadline = Instant::now() + BIND_TIMEOUT;
+    loop {
+        let source = match open(addr) {
+            Ok(socket) => return Ok(socket),
+            Err(source) => source,
+        };
+        if source.kind() != io::ErrorKind::AddrInUse || Instant::now() >= deadline {
+            return Err(StartError::Bind {
+                purpose,
+                addr,
+                source,
+            });
+        }
+        thread::sleep(BIND_RETRY_INTERVAL);
+    }
 }
 
 /// Returns the address with the next port. For the ports 0 and 65,535 the result has port 0, so the system chooses one.

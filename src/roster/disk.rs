@@ -25,7 +25,7 @@
 //! only the first failure.
 
 use std::{
-    fs::{self, File},
+    fs,
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
     sync::{
@@ -60,7 +60,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(crate) struct StateDir {
     path: PathBuf,
-    _lock: File,
+    _lock: files::Lock,
 }
 
 /// The numbers of successful and of failed writes since the start of the node.

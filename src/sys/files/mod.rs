@@ -21,7 +21,8 @@ use self::windows as system;
 
 pub use system::is_secret;
 pub(crate) use system::{
-    check_private_dir, create_private, create_private_dir, lock, mode, open_without_links, sync_dir,
+    Lock, check_private_dir, create_private, create_private_dir, lock, mode, open_without_links,
+    sync_dir,
 };
 
 /// Replaces or creates a file for this user alone. Readers and a crash find either the old content or the new one.

@@ -63,8 +63,19 @@ pub(crate) fn open_without_links(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Locks a file without waiting, and creates it if necessary. The lock lasts until the file is closed.
-pub(crate) fn lock(path: &Path) -> Result<File, LockError> {
+/// The lock on a file. It ends when this value is dropped.
+#[derive(Debug)]
+pub(crate) struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that another thread spawns has a copy of the descriptor until its `exec`.
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
+/// Locks a file without waiting, and creates it if necessary.
+pub(crate) fn lock(path: &Path) -> Result<Lock, LockError> {
     let file = OpenOptions::new()
         .create(true)
         .truncate(false)
@@ -75,7 +86,7 @@ pub(crate) fn lock(path: &Path) -> Result<File, LockError> {
         .map_err(LockError::Open)?;
 
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(Lock(file)),
         Err(Errno::WOULDBLOCK) => Err(LockError::Held),
         Err(error) => Err(LockError::Lock(error.into())),
     }

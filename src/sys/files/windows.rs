@@ -38,8 +38,11 @@ pub(crate) fn open_without_links(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
+/// The lock on a file. It ends when this value is dropped.
+pub(crate) type Lock = File;
+
 /// Opens the file without sharing it, so that nobody else can open it until it is closed.
-pub(crate) fn lock(path: &Path) -> Result<File, LockError> {
+pub(crate) fn lock(path: &Path) -> Result<Lock, LockError> {
     let opened = OpenOptions::new()
         .create(true)
         .truncate(false)
