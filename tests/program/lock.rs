@@ -860,7 +860,12 @@ fn skip_if_held_hides_nothing_but_a_lease_that_is_held() {
     let skip = ["lock", "job", "--skip-if-held", "--", "sh", "-c", "exit 75"];
     let mut node = lone_voter(&site).flags(&["--lease-time", "10m"]);
     node.start();
-    assert_eq!(node.exit_code(&skip), 69);
+    let at_once = ["lock", "job", "--skip-if-held", "--no-wait", "--", "true"];
+    assert_eq!(node.exit_code(&at_once), 69);
+    // Without `--no-wait`, it gives up on the starting voter after five minutes. `./run endurance` sits them out.
+    if std::env::var_os("NODOSUM_FULL").is_some() {
+        assert_eq!(node.exit_code(&skip), 69);
+    }
     drop(node);
 
     let node = voting(lone_voter(&site));
