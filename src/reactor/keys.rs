@@ -32,6 +32,10 @@ const REKEY_AFTER: Duration = Duration::from_secs(5);
 /// sooner may be older than the denial, so the denied node may know it.
 const REKEY_DOUBT: Duration = Duration::from_secs(1);
 
+/// How long after its first keyring a restarted node expects further keys from before its restart. Its first peer may
+/// have restarted too. This covers the redials of the others, and ends the rotations that late keys cause.
+const LATE_KEYS_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// This node lets peers change its set of gossip keys at most eight times per second.
 ///
 /// Each key has a generation number, which each rotation raises by one. A malicious member could send one new key after
@@ -79,6 +83,10 @@ pub(super) enum ClusterKeys {
     Awaited,
     /// This node has stopped trusting somebody who may know the keys. It schedules a rotation when they arrive.
     AwaitedForRekey,
+    /// The rotation is scheduled or done. Until this time, a newer key that is already in use needs another one.
+    Provisional {
+        until: Instant,
+    },
     Received,
 }
 
@@ -109,6 +117,7 @@ impl Reactor {
             return;
         }
 
+        let newest_before = self.newest_key();
         let merged = self.keyring.merge(&offer);
         // Notes that the peer has the keys that it has just sent. A delayed offer can contain removed keys that the
         // peer no longer has.
@@ -128,10 +137,30 @@ impl Reactor {
         if merged.ahead {
             self.shared.counts.lock().refused.keyrings += 1;
         } else if !offer.is_empty() {
-            if self.cluster_keys == ClusterKeys::AwaitedForRekey {
+            // A peer uses a new key only after its connected members have confirmed it. So a key that is already in use
+            // when it arrives may be of any age.
+            let newest = self.newest_key();
+            let is_late = newest != newest_before && newest == offer.send_key().map(GroupKey::id);
+            self.on_caught_up(now, is_late);
+        }
+    }
+
+    /// This node has all keys of a peer now. Schedules a rotation if they may be older than a denial at its start.
+    fn on_caught_up(&mut self, now: Instant, is_newest_late: bool) {
+        match self.cluster_keys {
+            ClusterKeys::AwaitedForRekey => {
+                let until = now + LATE_KEYS_TIMEOUT;
+                self.cluster_keys = ClusterKeys::Provisional { until };
                 self.plan_rekey(now);
             }
-            self.cluster_keys = ClusterKeys::Received;
+            ClusterKeys::Provisional { until } if now < until => {
+                if is_newest_late {
+                    self.plan_rekey(now);
+                }
+            }
+            ClusterKeys::Awaited | ClusterKeys::Provisional { .. } | ClusterKeys::Received => {
+                self.cluster_keys = ClusterKeys::Received;
+            }
         }
     }
 

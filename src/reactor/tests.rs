@@ -522,6 +522,7 @@ fn keyring_of_generation(generation: u32) -> Keyring {
     for _ in 0..generation {
         keyring.rotate(&SystemRandom::new()).unwrap();
     }
+    keyring.select(std::iter::empty());
     keyring
 }
 
@@ -555,6 +556,25 @@ fn a_key_that_arrives_long_after_a_restart_with_a_denial_is_still_rotated() {
             });
             assert_eq!(reached, 6, "own key: {has_own_key}, after {delay} s");
         }
+    }
+}
+
+#[test]
+fn two_nodes_that_restart_with_a_denial_and_meet_first_rotate_a_late_key_but_not_for_ever() {
+    for (delay, expected) in [(3, 6), (60, 6), (200, 5)] {
+        let node = nodes(1).remove(0);
+        let reached = on_reactor(&node, move |reactor, now| {
+            reactor.request_rekey(now);
+            offer_keys(reactor, now, &keyring_of_generation(1));
+
+            let of_the_cluster = keyring_of_generation(5);
+            for second in delay..300 {
+                reactor.rekey_if_due(now + second * SECOND);
+                offer_keys(reactor, now + second * SECOND, &of_the_cluster);
+            }
+            generation(reactor)
+        });
+        assert_eq!(reached, expected, "after {delay} s");
     }
 }
 
