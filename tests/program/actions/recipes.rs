@@ -159,7 +159,8 @@ fn start_nginx(site: &Site, node: &Node<'_>, nginx: &Path) -> Running {
         .map(|kind| format!("{kind}_temp_path {kind};"))
         .concat();
     let config = format!(
-        "pid nginx.pid; events {{}} http {{ access_log off; {temporary} include conf.d/*.conf; }}"
+        "pid nginx.pid; error_log error.log notice; events {{}}
+        http {{ access_log off; {temporary} include conf.d/*.conf; }}"
     );
     fs::write(dir.join("nginx.conf"), config).unwrap();
     let wrapper = format!(
@@ -174,9 +175,24 @@ fn start_nginx(site: &Site, node: &Node<'_>, nginx: &Path) -> Running {
     server
 }
 
+fn nginx_log(site: &Site) -> String {
+    fs::read_to_string(site.path("etc/nginx/error.log")).unwrap()
+}
+
+/// For 100 ms after a reload, the old worker still accepts some requests, and sends them to the old upstream.
+fn await_exit_of_old_workers(site: &Site) {
+    eventually("only the newest worker of nginx is left", || {
+        let log = nginx_log(site);
+        let started = log.matches("start worker processes").count();
+        let exited = log.matches("exited with code").count();
+        started == exited + 1
+    });
+}
+
 /// Makes a change, and waits until the node knows it and the proxy uses exactly `backends`.
 #[expect(clippy::print_stderr, reason = "the full run reports its times")]
 fn follow(
+    site: &Site,
     node: &Node<'_>,
     proxy: SocketAddr,
     what: &str,
@@ -205,6 +221,7 @@ fn follow(
         TcpStream::connect(proxy).is_ok()
             && (0..8).map(|_| served_by(proxy)).collect::<BTreeSet<_>>() == names
     });
+    await_exit_of_old_workers(site);
 
     let delay = unknown_at.elapsed();
     if env::var_os("NODOSUM_FULL").is_some() {
@@ -257,6 +274,7 @@ fn a_load_balancer_fails_no_request_while_nodes_restart_or_its_own_is_cut_off() 
     install(&script);
     let watch = Running::start(typed(&site, &lb, &watch));
     follow(
+        &site,
         &lb,
         proxy,
         "it has started",
@@ -304,7 +322,11 @@ fn a_load_balancer_fails_no_request_while_nodes_restart_or_its_own_is_cut_off() 
     drop(stop);
     let answers = client.join().unwrap();
     let failed: Vec<&String> = answers.iter().filter(|it| *it != "web").collect();
-    assert!(!answers.is_empty() && failed.is_empty(), "{failed:?}");
+    assert!(
+        !answers.is_empty() && failed.is_empty(),
+        "{failed:?}\n{}",
+        nginx_log(&site)
+    );
 }
 
 #[test]
@@ -334,23 +356,35 @@ fn a_load_balancer_follows_the_cluster() {
         lb.text(&["state", "set", &format!("services/web/bad{number}"), value]);
     }
     let _watch = Running::start(typed(&site, &lb, &watch));
-    follow(&lb, proxy, "two have started", &[first, second], || {});
+    follow(
+        &site,
+        &lb,
+        proxy,
+        "two have started",
+        &[first, second],
+        || {},
+    );
 
     let mut web3 = site.node("web3").flags(&["--seed", &lb.quic]);
     let three = Backend::start(&site, &web3, &hold);
     let third = ("web3", three.addr);
-    follow(&lb, proxy, "one is added", &[first, second, third], || {
-        web3.start()
-    });
+    follow(
+        &site,
+        &lb,
+        proxy,
+        "one is added",
+        &[first, second, third],
+        || web3.start(),
+    );
 
-    follow(&lb, proxy, "one is killed", &[second, third], || {
+    follow(&site, &lb, proxy, "one is killed", &[second, third], || {
         web1.kill();
         one.hold.signal(Signal::KILL);
     });
-    follow(&lb, proxy, "one fails its check", &[third], || {
+    follow(&site, &lb, proxy, "one fails its check", &[third], || {
         two.is_healthy.store(false, SeqCst)
     });
-    follow(&lb, proxy, "it recovers", &[second, third], || {
+    follow(&site, &lb, proxy, "it recovers", &[second, third], || {
         two.is_healthy.store(true, SeqCst)
     });
 
