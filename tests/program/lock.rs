@@ -862,9 +862,11 @@ fn skip_if_held_hides_nothing_but_a_lease_that_is_held() {
     node.start();
     let at_once = ["lock", "job", "--skip-if-held", "--no-wait", "--", "true"];
     assert_eq!(node.exit_code(&at_once), 69);
-    // Without `--no-wait`, it gives up on the starting voter after five minutes. `./run endurance` sits them out.
+    // Without `--no-wait`, it gives up on the starting voter after five minutes.
     if std::env::var_os("NODOSUM_FULL").is_some() {
         assert_eq!(node.exit_code(&skip), 69);
+    } else {
+        kit::skip("the wait for a voter takes five minutes; `./run endurance` runs it");
     }
     drop(node);
 
