@@ -965,7 +965,12 @@ mod of_two {
         fn take_from(&mut self, end: &mut End, mbit: u64, now: Instant) {
             let time_to_send = |bytes: usize| Duration::from_nanos(bytes as u64 * 8_000 / mbit);
 
-            end.write(now);
+            // These are the worker's calls. Without `must_send`, an acknowledgement stays due and ends every pause.
+            end.session.write(now);
+            if !end.session.must_send() {
+                return;
+            }
+
             while end.session.pace.paused_until.is_none()
                 && let Some((bytes, _)) = end.next_batch(false, now)
             {
@@ -989,7 +994,7 @@ mod of_two {
 
     /// Sends messages for 15 s at 3 Mbit/s, and then at 30 Mbit/s. Returns the Mbit/s of the sixth second after that.
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
-    fn rate_after_widening() -> usize {
+    fn rate_after_widening(may_rest: bool) -> usize {
         const MESSAGE_BYTES: usize = 10_000;
         let began = Instant::now();
         let mut ends = pair_at(["192.0.2.1:1", "192.0.2.2:1"], Config::default(), 7, began);
@@ -1012,6 +1017,9 @@ mod of_two {
             {
                 sender.turn(now, |session, turn| session.handle_command(turn, command));
             }
+            if !may_rest {
+                sender.session.pace.rests.note_break();
+            }
             if seconds < 20 {
                 receiver.node.messages.clear();
             }
@@ -1026,14 +1034,23 @@ mod of_two {
         ends[1].node.messages.len() * MESSAGE_BYTES * 8 / 1_000_000
     }
 
-    /// Without `bbr::Rests`, quiche gets stuck only in some runs. So one pass does not show that the rests can go.
     #[test]
     fn the_rate_returns_when_a_narrow_path_widens() {
         if std::env::var_os("NODOSUM_FULL").is_none() {
             return kit::skip("takes 21 s on a quiet host; `./run endurance` runs it");
         }
-        let mbit = rate_after_widening();
+        let mbit = rate_after_widening(true);
         assert!(mbit >= 15, "{mbit} Mbit/s");
+    }
+
+    /// If this fails after an update of quiche, `bbr::Rests` can go.
+    #[test]
+    fn quiche_alone_does_not_notice_when_a_narrow_path_widens() {
+        if std::env::var_os("NODOSUM_FULL").is_none() {
+            return kit::skip("takes 21 s on a quiet host; `./run endurance` runs it");
+        }
+        // A stall of this thread acts as a rest, so one recovery proves nothing.
+        assert!((0..3).any(|_| (1..10).contains(&rate_after_widening(false))));
     }
 
     #[test]
