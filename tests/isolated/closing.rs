@@ -471,27 +471,38 @@ fn dials_of_black_holes_follow_the_backoff() {
 
 const FORGOTTEN: &str = "the peer forgot the connection (stateless reset)";
 
+/// Starts a node that can restart unnoticed. Without the path, its host would refuse a packet while the port is closed,
+/// and that ends the connection for another reason.
+fn start_behind(path: &Path, identity: nodosum::Identity, gossip: SocketAddr) -> Node {
+    Node::builder(identity)
+        .profile(nodosum::Profile::Local)
+        .bind(path.target)
+        .advertise(path.addr)
+        .gossip_bind(gossip)
+        .start()
+        .unwrap()
+}
+
 #[test]
 fn a_peer_that_has_forgotten_the_connection_resets_it() {
     kit::alone(|| {
         logs::capture(LevelFilter::Debug);
         let lab = Lab::new("amnesia");
         let identity = lab.identity("n1");
-        let start = |bind: SocketAddr, gossip: SocketAddr| {
-            Node::builder(identity.clone())
-                .profile(nodosum::Profile::Local)
-                .bind(bind)
-                .gossip_bind(gossip)
-                .start()
-        };
-        let first = start(local(), local()).unwrap();
-        let (quic, gossip) = (first.quic_addr(), first.gossip_addr());
-        let second = lab.builder("n2").seed(quic.to_string()).start().unwrap();
+        let path = Path::to(free_addr());
+        let gossip = free_addr();
+        let start = || start_behind(&path, identity.clone(), gossip);
+        let first = start();
+        let second = lab
+            .builder("n2")
+            .seed(path.addr.to_string())
+            .start()
+            .unwrap();
         second.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
         let events = second.events();
         first.abort();
         drop(first);
-        let again = start(quic, gossip).unwrap();
+        let again = start();
         assert_one_end(&events, "n1", FORGOTTEN);
         again.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
         full_mesh(&[again, second], TIMEOUT);
@@ -503,13 +514,15 @@ fn a_peer_that_restarts_with_a_renewed_key_resets_the_connection() {
     kit::alone(|| {
         logs::capture(LevelFilter::Debug);
         let lab = Lab::new("renewed");
-        let [quic, gossip] = [free_addr(), free_addr()];
-        let start = || {
-            let builder = Node::builder(lab.identity("n1")).profile(nodosum::Profile::Local);
-            builder.bind(quic).gossip_bind(gossip).start().unwrap()
-        };
+        let path = Path::to(free_addr());
+        let gossip = free_addr();
+        let start = || start_behind(&path, lab.identity("n1"), gossip);
         let first = start();
-        let second = lab.builder("n2").seed(quic.to_string()).start().unwrap();
+        let second = lab
+            .builder("n2")
+            .seed(path.addr.to_string())
+            .start()
+            .unwrap();
         second.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
         let events = second.events();
         first.abort();
