@@ -4,7 +4,7 @@
 //! other rounds, a lost message must be reported at both ends. Order, duplicates and damage are checked in all rounds.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt::Debug,
     mem,
     sync::{
@@ -79,8 +79,8 @@ struct Round {
     failed_calls: Vec<String>,
     /// For each pair, how many messages the sender has reported as unacknowledged.
     unacknowledged: BTreeMap<Pair, u64>,
-    /// The pairs whose receiver has reported that messages may be missing.
-    gaps: BTreeSet<Pair>,
+    /// The pairs whose receiver has reported that messages may be missing, with the last reason.
+    gaps: BTreeMap<Pair, String>,
     violations: Vec<String>,
 }
 
@@ -210,8 +210,8 @@ impl Round {
                 | EventKind::Unacknowledged { node, messages } => {
                     *self.unacknowledged.entry((here.clone(), node)).or_default() += messages;
                 }
-                EventKind::MessagesMissed { node, .. } => {
-                    self.gaps.insert((node, here.clone()));
+                EventKind::MessagesMissed { node, reason } => {
+                    self.gaps.insert((node, here.clone()), reason);
                 }
                 EventKind::Lagged { .. } => self.violations.push("events were dropped".to_owned()),
                 _ => {}
@@ -240,7 +240,7 @@ impl Round {
                     "{pair:?}: the sender does not know of {count} losses"
                 ));
             }
-            if !self.gaps.contains(pair) {
+            if !self.gaps.contains_key(pair) {
                 missing.push(format!(
                     "{pair:?}: the receiver does not know of {count} losses"
                 ));
@@ -263,7 +263,7 @@ impl Round {
             wrong.extend(
                 self.gaps
                     .iter()
-                    .map(|pair| format!("{pair:?}: a gap is reported")),
+                    .map(|(pair, reason)| format!("{pair:?}: a gap is reported: {reason}")),
             );
         }
 

@@ -31,7 +31,7 @@ use kit::{
     nodes::{Lab, raise_descriptor_limit},
     path::Path,
     ports::free_addr,
-    wait::{TIMEOUT, eventually},
+    wait::{TIMEOUT, eventually, retry},
 };
 use nodosum::{ConnectionState, Profile, Ready, transport::Config, unversioned::Rng};
 
@@ -126,15 +126,25 @@ fn is_at_rest(member: &Member) -> bool {
     connections.len() <= MAX_CONNECTIONS && peers.len() == connections.len()
 }
 
+/// Fails unless the member is at rest, and all its peers answer.
+fn check_connections(member: &Member) -> Result<(), String> {
+    let node = &member.node;
+    for peer in node.peers() {
+        if let Err(error) = node.ping(&peer.node, TIMEOUT) {
+            return Err(format!("{}: {error}", node.id()));
+        }
+    }
+
+    if !is_at_rest(member) {
+        return Err(format!("{} has {:?}", node.id(), node.connections()));
+    }
+    Ok(())
+}
+
 /// Waits until every connection that a rebind has broken is gone, so that the next round begins without one.
 fn await_repair(members: &[Member]) {
-    eventually("all connections work", || {
-        members.iter().all(|member| {
-            let peers = member.node.peers();
-            let mut pings = peers.iter().map(|it| member.node.ping(&it.node, TIMEOUT));
-            pings.all(|ping| ping.is_ok()) && is_at_rest(member)
-        })
-    });
+    let repaired = retry(TIMEOUT, || members.iter().try_for_each(check_connections));
+    assert_eq!(repaired, Ok(()));
 
     // No ping reaches a connection that broke while it was being evicted. It ends only after some seconds of silence,
     // and the gap that it then reports belongs to this round.
