@@ -436,6 +436,8 @@ impl Mesh {
             peer.contact_mut().dials = 0;
         }
         if peer.is_connected() {
+            // The remaining connection may be the peer's only one now, and so can be evicted.
+            self.make_room();
             return;
         }
 

@@ -2102,8 +2102,9 @@ fn connections_that_nobody_needs_make_room() {
     assert_eq!(story.dials().len(), 1);
 }
 
-#[test]
-fn a_full_node_accepts_a_peer_although_the_others_can_make_room_only_later() {
+/// Returns a mesh with one peer too many, whose other on-demand peers have two connections each. Also returns the used
+/// and the unused connection of one of them.
+fn crowded_by_duplicates() -> (Story, ConnectionId, ConnectionId) {
     let (mut story, names) = crowded();
     let near = story.connect_all();
     // Picks far peers with a lower id than this node (`m`). If such a peer has two connections to this
@@ -2121,11 +2122,25 @@ fn a_full_node_accepts_a_peer_although_the_others_can_make_room_only_later() {
     story.accept(far[room], 1);
     assert!(story.is_up(far[room]), "it may already have sent requests");
     story.actions();
+    (story, connection, new)
+}
+
+#[test]
+fn a_full_node_accepts_a_peer_although_the_others_can_make_room_only_later() {
+    let (mut story, connection, new) = crowded_by_duplicates();
     story.used(new);
     assert_eq!(
         story.actions(),
         [Action::Drain { connection }, Action::MakeRoom]
     );
+}
+
+#[test]
+fn a_full_node_makes_room_when_a_peer_closes_its_second_connection() {
+    let (mut story, used, unused) = crowded_by_duplicates();
+    story.down(unused, CloseReason::Peer(CloseCode::Duplicate));
+    assert_eq!(story.actions(), [Action::MakeRoom]);
+    assert!(story.mesh.spare().any(|spare| spare == used));
 }
 
 #[test]
