@@ -320,10 +320,13 @@ impl Mesh {
     /// Emits `Connected` or `Replaced`, to report that `connection` is now in use.
     ///
     /// A peer that has left the cluster may still accept a connection, but closes it at once. So for
-    /// such a peer, the event waits until `member_up` reports that the peer is back.
+    /// such a peer, it emits `Unannounced`, and `Connected` waits until `member_up` reports that the peer is back.
     pub(super) fn announce(&mut self, node: &NodeId, connection: ConnectionId) {
         let peer = self.peer_mut(node);
         if !peer.announced && peer.kind == PeerKind::Gone && peer.has_left {
+            let node = node.clone();
+            self.events
+                .push_back(Event::Unannounced { node, connection });
             return;
         }
 

@@ -172,6 +172,14 @@ pub enum Event {
         /// The new connection.
         connection: ConnectionId,
     },
+    /// This node now uses a connection to a peer that has left the cluster. `Connected` follows only if the peer becomes
+    /// a member again.
+    Unannounced {
+        /// The peer.
+        node: NodeId,
+        /// The connection in use.
+        connection: ConnectionId,
+    },
     /// The last connection to the peer has ended.
     Disconnected {
         /// The peer.

@@ -1954,9 +1954,14 @@ fn who_left_counts_as_connected_only_when_it_is_a_member_again() {
     let connection = story.dial_within(SECOND);
     story.up(connection, "z", 1, Side::Dialed);
     story.down(connection, CloseReason::Peer(CloseCode::Shutdown));
-    assert_eq!(story.events(), []);
+    let unannounced = |connection| Event::Unannounced {
+        node: id("z"),
+        connection,
+    };
+    assert_eq!(story.events(), [unannounced(connection)]);
     let connection = story.dial_within(2 * SECOND);
     story.up(connection, "z", 2, Side::Dialed);
+    assert_eq!(story.events(), [unannounced(connection)]);
     story.member("z", 2);
     let node = id("z");
     assert_eq!(story.events(), [Event::Connected { node, connection }]);

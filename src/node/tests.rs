@@ -106,8 +106,8 @@ fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
     let far = link(1, 0);
     let standstill = far.hold();
     assert!(first.send(&app, b"sold", soon()).is_ok());
-    second.inherit(first.history());
-    third.inherit(second.history());
+    second.take_over(first.history());
+    third.take_over(second.history());
     let successor = Arc::downgrade(&second);
     drop(second);
     nodes[2].abort();
@@ -120,6 +120,41 @@ fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
     assert!(matches!(early, Err(SendErrorKind::Timeout(_))), "{early:?}");
     drop(standstill);
     assert_eq!(third.flush(&app, Instant::now() + TIMEOUT), Ok(()));
+}
+
+/// A connection to a third node stands in for the successor, so nothing drains the first one.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "timeouts are real")]
+fn a_replaced_connection_takes_no_message_even_before_it_drains() {
+    let nodes = three();
+    let [first, second] = [1, 2].map(|i| nodes[0].shared().snapshot.peer(nodes[i].id()).unwrap());
+    let app: Arc<str> = "orders".into();
+    let deadline = Instant::now() + TIMEOUT;
+
+    second.take_over(first.history());
+
+    let late = first.send(&app, b"sold", deadline);
+    assert!(matches!(late, Err(transport::Rejected::Gone)));
+    assert!(second.send(&app, b"sold", deadline).is_ok());
+}
+
+#[test]
+fn a_receiver_reports_the_messages_that_it_drops_to_keep_the_order() {
+    let nodes = connected(2);
+    let apps = [0, 1].map(|i| nodes[i].register("orders").unwrap());
+    let events = nodes[1].events();
+    let [from, to] = [nodes[0].id(), nodes[1].id()];
+    apps[0].send_confirmed(to, "first", TIMEOUT).unwrap();
+
+    let inbox = nodes[1].shared().context.registry.get("orders").unwrap();
+    let _newer = inbox.message_streams.open(from.clone());
+    apps[0].send(to, "second", TIMEOUT).unwrap();
+
+    until(
+        &events,
+        |kind| matches!(kind, EventKind::MessagesMissed { node, .. } if node == from),
+    );
+    assert_eq!(apps[1].messages().len(), 1);
 }
 
 #[test]

@@ -92,15 +92,14 @@ impl Snapshot {
         Err(self.missing_connection(to))
     }
 
-    /// Returns a connection to `to` that is in use, although the reactor has not published it yet. The peer's first
+    /// Returns a connection to `to` that the reactor has chosen, but has not published yet. The peer's first
     /// request can reach its handler that early, and an inline handler cannot wait for the reactor to send to the peer.
     fn just_established(&self, to: &NodeId) -> Option<Arc<Connection>> {
         self.links
             .read()
             .values()
-            .find(|link| {
-                link.peer() == Some(to) && link.last_info().state == ConnectionState::Established
-            })
+            .filter(|link| link.peer() == Some(to) && link.was_chosen() && !link.is_replaced())
+            .find(|link| link.last_info().state == ConnectionState::Established)
             .cloned()
     }
 

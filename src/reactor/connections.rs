@@ -98,6 +98,7 @@ impl Reactor {
             Notice::Used => self.cluster.mesh.handle_used(now, connection),
             Notice::Answered { at } => self.cluster.handle_answered(now, connection, at),
             Notice::Doubted(doubt) => self.cluster.handle_doubted(now, connection, doubt),
+            Notice::Overtaken => self.on_overtaken(connection),
             Notice::Worn => self.cluster.mesh.replace(now, connection),
             Notice::Eviction { is_agreed } => self.on_eviction(now, connection, is_agreed),
             Notice::Pinged(pong) => self.tell(connection, vec![Control::Pong(pong)]),
@@ -135,7 +136,13 @@ impl Reactor {
         unacknowledged: u64,
         may_have_missed: bool,
     ) {
-        let peer = self.cluster.peer_of(connection).cloned();
+        let mut peer = self.cluster.peer_of(connection).cloned();
+        if peer.is_none() && may_have_missed {
+            // The connection may have been up at the other end only.
+            let link = self.endpoint.connection(connection);
+            peer = link.and_then(|link| link.peer().cloned());
+        }
+
         self.on_down(now, connection, reason, unacknowledged);
         self.cluster.handle_down(now, connection, reason);
         let unreported = self.execute_all_after_close(now, unacknowledged);
@@ -387,9 +394,18 @@ impl Reactor {
                     "connected");
                 self.gone.remove(&node);
                 let past = old.or_else(|| self.pasts.remove(&node));
-                link.inherit(past.unwrap_or_default());
+                // An unannounced connection has taken over already.
+                if !link.was_chosen() {
+                    link.take_over(past.unwrap_or_default());
+                }
                 self.shared.snapshot.set_peer(&node, Some(link));
                 self.report_giving_up(now, &node);
+            }
+            mesh::Event::Unannounced { node, connection } => {
+                if let Some(link) = self.endpoint.connection(connection) {
+                    link.take_over(self.pasts.remove(&node).unwrap_or_default());
+                    self.pasts.insert(node, link.history());
+                }
             }
             mesh::Event::Disconnected { node, reason } => {
                 let level = match reason.kind() {

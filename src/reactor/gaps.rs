@@ -1,9 +1,9 @@
 //! Tells applications when messages from a peer may be missing ([`EventKind::MessagesMissed`]).
 //!
-//! There are two causes. A connection can end with messages in flight, which its session notices. Or a peer has
-//! considered this node dead, and has therefore sent it nothing. Only the peer knows that, so it says so with the frame
-//! `GaveUp` as soon as the two are in contact again. It repeats the frame on each new connection until it is
-//! acknowledged, because the first connection may be a leftover that the other end has closed.
+//! There are two causes. A connection can end, or be overtaken by another, with messages in flight, which its session
+//! notices. Or a peer has considered this node dead, and has therefore sent it nothing. Only the peer knows that, so it
+//! says so with the frame `GaveUp` as soon as the two are in contact again. It repeats the frame on each new connection
+//! until it is acknowledged, because the first connection may be a leftover that the other end has closed.
 //!
 //! In a large cluster, a node dials for this purpose only if a broadcast has left the member out. Otherwise, the end of
 //! a partition would make half the cluster dial the other half.
@@ -109,6 +109,14 @@ impl Reactor {
     /// Handles the end of a connection on which messages from the peer may have been in flight.
     pub(super) fn on_broken(&self, peer: NodeId, reason: &CloseReason) {
         self.report_gap(peer, format!("a connection ended: {reason}"));
+    }
+
+    /// Handles messages that were dropped to keep the order. Their connection may still end as if nothing were missing.
+    pub(super) fn on_overtaken(&self, connection: ConnectionId) {
+        if let Some(peer) = self.cluster.peer_of(connection) {
+            let reason = "messages on another connection have overtaken them";
+            self.report_gap(peer.clone(), reason.to_owned());
+        }
     }
 
     fn report_gap(&self, node: NodeId, reason: String) {

@@ -11,7 +11,7 @@ use crate::{
     Node,
     apps::events::EventKind,
     cluster, membership,
-    names::{BootId, Fingerprint, NodeId},
+    names::{BootId, ConnectionId, Fingerprint, NodeId},
     observe::rows::{MemberStatus, Side},
     published::Ready,
     reactor::{Reactor, commands::QUEUE_TIME, sync::member_frames},
@@ -598,4 +598,78 @@ fn a_restarted_node_makes_no_key_without_a_denial_or_after_a_peer_has_made_one()
         });
         assert_eq!(reached, if has_denied { 3 } else { 2 });
     }
+}
+
+/// Starts `n1` and `n2`, which do not know each other.
+fn strangers(authority: &Authority) -> [Node; 2] {
+    ["n1", "n2"].map(|name| {
+        let node = Node::builder(authority.identity(name)).start().unwrap();
+        node.wait_ready(Ready::Started, TIMEOUT).unwrap();
+        node
+    })
+}
+
+/// Dials `addr`, and handles the notices before the `wanted` one. Returns the connection.
+fn dial_until(
+    reactor: &mut Reactor,
+    addr: SocketAddr,
+    wanted: fn(&Notice) -> bool,
+) -> ConnectionId {
+    let now = Instant::now();
+    let mesh = &mut reactor.cluster.mesh;
+    mesh.join(now, vec![addr.to_string()]);
+    mesh.handle_resolved(now, &addr.to_string(), Ok(vec![addr]));
+    loop {
+        reactor.execute_all(now);
+        let (connection, notice) = *reactor.notices.recv_timeout(TIMEOUT).unwrap();
+        if wanted(&notice) {
+            return connection;
+        }
+        reactor.handle_notice(now, connection, notice);
+    }
+}
+
+/// After crossed dials, USE arrives on two connections, and only the reactor knows their order.
+#[test]
+fn callers_get_a_connection_exactly_when_the_reactor_has_chosen_it() {
+    for has_left in [false, true] {
+        let authority = Authority::new();
+        let [first, second] = strangers(&authority);
+        let (peer, addr) = (first.id().clone(), first.quic_addr());
+        let earlier = record(&authority.identity("n1"), false);
+
+        on_reactor(&second, move |reactor, now| {
+            let connection = dial_until(reactor, addr, |notice| matches!(notice, Notice::Used));
+            let link = Arc::clone(reactor.endpoint.connection(connection).unwrap());
+            link.fresh_info(now + TIMEOUT);
+            assert!(reactor.shared.snapshot.connection(&peer).is_err());
+
+            if has_left {
+                hear(reactor, now, earlier);
+                reactor.cluster.mesh.member_gone(now, &peer, true);
+            }
+            reactor.handle_notice(now, connection, Notice::Used);
+            reactor.execute_all(now);
+
+            let snapshot = &reactor.shared.snapshot;
+            assert_eq!(snapshot.peer(&peer).is_none(), has_left);
+            assert_eq!(snapshot.connection(&peer).map(|it| it.id), Ok(connection));
+        });
+    }
+}
+
+#[test]
+fn a_dialler_that_falls_silent_when_it_could_send_causes_a_gap() {
+    let [first, second] = strangers(&Authority::new());
+    let events = second.events();
+    let addr = second.quic_addr();
+
+    on_reactor(&first, move |reactor, _| {
+        let connection = dial_until(reactor, addr, |notice| matches!(notice, Notice::Up { .. }));
+        let _standstill = reactor.endpoint.connection(connection).unwrap().hold();
+        eventually("the acceptor reports a gap", || {
+            let mut events = events.receiver().try_iter();
+            events.any(|it| matches!(it.kind, EventKind::MessagesMissed { node, .. } if node.as_str() == "n1"))
+        });
+    });
 }

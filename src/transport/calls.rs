@@ -56,7 +56,7 @@ impl Connection {
     /// Waits until applications may use the connection and `take` returns a value. Returns that value
     /// and the lock guard. If `deadline` passes first, returns the error that `late` creates.
     ///
-    /// Returns `Rejected::Gone` if the connection is draining or has ended. Nothing was queued, so the
+    /// Returns `Rejected::Gone` if the connection is replaced, draining or has ended. Nothing was queued, so the
     /// caller can try another connection. But if the connection has ended and this thread must not wait
     /// (as in an inline handler), returns `Rejected::Failed`.
     pub(super) fn await_open<T, E: From<SendErrorKind>>(
@@ -67,6 +67,7 @@ impl Connection {
     ) -> Result<(T, Guard<'_>), Rejected<E>> {
         let taken = self.await_session(deadline, |session| match session.phase {
             Phase::Handshaking | Phase::Hello | Phase::Ready | Phase::Up => None,
+            Phase::InUse if self.is_replaced() => Some(Err(Rejected::Gone)),
             Phase::InUse if session.is_paused() => None,
             Phase::InUse => take(&mut session.outbox)
                 .map_err(Rejected::Failed)

@@ -114,6 +114,9 @@ pub(crate) struct Connection {
     /// [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
     pub(crate) counted: Mutex<Counted>,
     pub(super) history: Mutex<History>,
+    /// These two are outside of `state`, because the reactor sets them and must not wait for that lock.
+    pub(super) was_chosen: AtomicBool,
+    pub(super) is_replaced: AtomicBool,
     /// The names of the peer's applications. `None` if the peer has not sent them. Nodes with protocol version 1
     /// never send them.
     pub(super) apps: Mutex<Option<Arc<[String]>>>,
@@ -235,6 +238,8 @@ pub(super) fn new(
         wants_info: AtomicBool::new(false),
         counted: Mutex::default(),
         history: Mutex::default(),
+        was_chosen: AtomicBool::new(false),
+        is_replaced: AtomicBool::new(false),
         apps: Mutex::default(),
         unused_for: AtomicU64::new(0),
         due: Due::never(),

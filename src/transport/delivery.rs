@@ -254,6 +254,10 @@ impl Host for NodeHost<'_> {
         admitted.as_ref().is_none_or(|peers| peers.contains(peer))
     }
 
+    fn has_chosen(&self) -> bool {
+        self.connection.was_chosen()
+    }
+
     fn reactor_age(&self) -> Duration {
         self.connection.context.reactor_age(self.now)
     }

@@ -1,9 +1,15 @@
 //! What a connection must know about earlier connections to the same peer: which of them still have messages in
 //! flight, and which messages they have lost.
+//!
+//! The connections that the reactor chooses form a chain, and applications send only on the last one. The peer relies on
+//! that: it [drops](crate::delivery::order) the messages of a connection once another one has brought some.
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::Ordering::{Acquire, Release},
+    },
     time::Instant,
 };
 
@@ -92,11 +98,29 @@ impl Connection {
         history
     }
 
-    /// Stores the information about earlier connections to the peer. The caller must do this before
-    /// any thread sends data on this connection.
+    /// Makes this the connection on which applications send, in place of the earlier ones in `history`.
     #[cold]
-    pub(crate) fn inherit(&self, history: History) {
+    pub(crate) fn take_over(&self, history: History) {
+        // Their workers may not have begun to drain them yet, and a caller may have looked one up just now.
+        for earlier in history.replaced.iter().filter_map(Weak::upgrade) {
+            earlier.is_replaced.store(true, Release);
+        }
         *self.history.lock() = history;
+        self.was_chosen.store(true, Release);
+
+        // What the peer has already sent can be delivered now.
+        self.wake();
+    }
+
+    /// Returns true once the connection has [taken over](Self::take_over).
+    pub(crate) fn was_chosen(&self) -> bool {
+        self.was_chosen.load(Acquire)
+    }
+
+    /// Returns true once a later connection has taken over. A sender must ask while it holds the connection's lock. Then
+    /// a sender on the later connection sees all that is ever queued here, and can wait for it.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Acquire)
     }
 
     /// Removes dropped connections from `History::replaced`. This frees their memory, which stays

@@ -245,6 +245,8 @@ pub(crate) enum Notice {
     /// recently, the connection answers on its behalf. Otherwise, the connection sends this notice, and the reactor
     /// must send the enclosed answer.
     Pinged(Pong),
+    /// Messages from the peer were dropped, because [another connection](crate::delivery::order) has brought some.
+    Overtaken,
     /// The connection's key has encrypted many packets. The reactor must replace the connection before their number
     /// reaches [`Config::max_packets`].
     Worn,

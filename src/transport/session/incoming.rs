@@ -243,6 +243,12 @@ impl Session {
         self.notices.len() > MAX_KEPT_NOTICES && is_bidirectional(id)
     }
 
+    /// Returns true if applications may get the peer's messages, requests and datagrams. After the peer's USE, these wait
+    /// for the reactor's decision, because an inline handler would find no connection to send on.
+    fn may_deliver(&self, host: &dyn Host) -> bool {
+        self.phase == Phase::Draining || (self.phase == Phase::InUse && host.has_chosen())
+    }
+
     /// Reads a stream. Does nothing if it is too early to read this stream, for example during the handshake.
     fn visit(&mut self, turn: &mut Turn<'_>, piece: &mut [u8], id: u64) -> Result<(), Refusal> {
         let may_read = match self.phase {
@@ -253,7 +259,7 @@ impl Session {
             // This node reads the control stream and the sync streams, which are bidirectional. Raw
             // streams are bidirectional too, but `Session::open` holds them back until `InUse`.
             Phase::Up => id == CONTROL || is_bidirectional(id),
-            Phase::InUse | Phase::Draining => true,
+            Phase::InUse | Phase::Draining => is_bidirectional(id) || self.may_deliver(turn.host),
         };
 
         if !may_read {
@@ -588,7 +594,7 @@ impl Session {
 
     /// Delivers the received datagrams to the applications.
     pub(super) fn read_datagrams(&mut self, host: &mut dyn Host) {
-        if !matches!(self.phase, Phase::InUse | Phase::Draining) {
+        if !self.may_deliver(host) {
             return;
         }
 
@@ -639,6 +645,7 @@ impl Session {
                     .as_ref()
                     .is_some_and(StreamOrder::is_overtaken)
                 {
+                    self.notices.push_back(Notice::Overtaken);
                     return Ok(Taken::Unwanted);
                 }
                 let taken = turn.host.take_message(&preamble.app, unit);

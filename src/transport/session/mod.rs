@@ -116,6 +116,8 @@ pub(super) trait Host {
     fn is_denied(&self, leaf: &[u8]) -> bool;
     /// Returns false if this node has reached its hard limit of connections, and `peer` would add one.
     fn admits(&self, peer: &NodeId) -> bool;
+    /// Returns true once the reactor has chosen this connection for what applications send.
+    fn has_chosen(&self) -> bool;
     /// Returns how long ago the reactor last ran.
     fn reactor_age(&self) -> Duration;
     /// Returns the time between two health pings. This time is longer if the node has many peers.
@@ -789,7 +791,11 @@ impl Session {
     pub(super) fn may_have_missed_messages(&self, own: &NodeId, reason: &CloseReason) -> bool {
         // The node with the lower name allows the use of a connection. So it knows if the peer cannot have used it.
         let is_lower = Some(own) < self.peer.as_ref();
-        if self.up_at.is_none() || (is_lower && !self.was_in_use) {
+        if is_lower && !self.was_in_use {
+            return false;
+        }
+        // A dialler needs only this node's HELLO. Its first messages can be lost together with its READY.
+        if self.up_at.is_none() && self.greeted.is_none() {
             return false;
         }
         if *reason == CloseReason::Local(CloseCode::Shutdown) || self.drain.has_peer_finished() {

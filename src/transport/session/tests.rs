@@ -75,6 +75,7 @@ mod of_two {
     struct Node {
         hello: Hello,
         has_room: bool,
+        has_chosen: bool,
         ping_interval: Duration,
         messages: Vec<Vec<u8>>,
         requests: Vec<Vec<u8>>,
@@ -92,6 +93,9 @@ mod of_two {
         }
         fn admits(&self, _: &NodeId) -> bool {
             true
+        }
+        fn has_chosen(&self) -> bool {
+            self.has_chosen
         }
         fn reactor_age(&self) -> Duration {
             Duration::ZERO
@@ -270,6 +274,7 @@ mod of_two {
                     requests: Vec::new(),
                     apps_of_peer: Vec::new(),
                     accepted: Vec::new(),
+                    has_chosen: true,
                 },
             }
         })
@@ -395,6 +400,66 @@ mod of_two {
         settle(&mut ends, now);
         let reason = ends[1].session.close_reason(&ends[1].node.hello.node);
         assert_eq!(reason, CloseReason::Peer(CloseCode::Shutdown));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_message_waits_until_the_reactor_chooses_or_drains_its_connection() {
+        for is_chosen in [true, false] {
+            let now = Instant::now();
+            let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
+            ends[1].node.has_chosen = false;
+            let unit = Unit::new(&[], b"sold");
+            let outbox = &mut ends[0].session.outbox;
+            assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None));
+            settle(&mut ends, now);
+            assert!(ends[1].node.messages.is_empty());
+
+            ends[1].node.has_chosen = is_chosen;
+            ends[1].turn(now, |session, turn| {
+                if !is_chosen {
+                    session.handle_command(turn, Command::Drain);
+                }
+                session.proceed(turn);
+            });
+            assert_eq!(ends[1].node.messages, [b"sold"]);
+        }
+    }
+
+    #[test]
+    fn a_first_message_that_does_not_fit_opens_no_stream() {
+        let mut outbox = Outbox::new(true, 1 << 20);
+        let piece = bytes::Bytes::from(vec![0; 1 << 20]);
+        let mut offer = |app: &str, mebibytes| {
+            let unit = Unit::Frames(vec![piece.clone(); mebibytes]);
+            outbox.offer(StreamKind::Messages, &app.into(), &unit, None)
+        };
+
+        assert!(offer("stock", 1));
+        assert!(!offer(
+            "orders",
+            1 + (send_stream::process_queued().1 >> 20)
+        ));
+        assert!(outbox.streams.iter().all(|it| &*it.app != "orders"));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn an_acceptor_that_awaits_ready_may_miss_messages_unless_the_dialler_closes_without_any() {
+        let now = Instant::now();
+        let mut ends = pair(now);
+        let own = ends[1].node.hello.node.clone();
+        let timeout = CloseReason::HandshakeTimeout(Duration::ZERO);
+        assert!(!ends[1].session.may_have_missed_messages(&own, &timeout));
+
+        exchange(&mut ends, now);
+        assert_eq!(ends[1].session.phase, Phase::Ready);
+        assert!(ends[1].session.may_have_missed_messages(&own, &timeout));
+
+        ends[0].session.close(CloseCode::Duplicate);
+        exchange(&mut ends, now);
+        let reason = ends[1].session.close_reason(&own);
+        assert!(!ends[1].session.may_have_missed_messages(&own, &reason));
     }
 
     /// Takes all datagrams that the session has to send, and drops them. Returns their number.

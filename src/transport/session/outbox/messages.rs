@@ -6,7 +6,7 @@ use super::{Outbox, find};
 use crate::{
     delivery::inbox::MAX_APPS,
     transport::{
-        session::send_stream::{Confirmation, SendStream},
+        session::send_stream::{Confirmation, SendStream, Unit},
         slot::Slot,
     },
     wire::framing::StreamKind,
@@ -28,6 +28,19 @@ pub(crate) struct Undelivered {
 }
 
 impl Outbox {
+    /// Opens the application's stream of messages, but only if the message fits. The next connection would not wait for
+    /// an empty stream, so the peer could see that stream last, and take it for [the newer one](crate::delivery::order).
+    #[cold]
+    pub(super) fn offer_first_message(&mut self, app: &Arc<str>, unit: &Unit<'_>) -> bool {
+        let trial = SendStream::open(self.next_uni, StreamKind::Messages, app);
+        if !trial.fits_process(unit.bytes()) {
+            return false;
+        }
+
+        self.app(StreamKind::Messages, app).push_unit(unit, None);
+        true
+    }
+
     /// Returns the stream of the application's messages, but only if the peer has refused that stream. The peer does so
     /// if it has no such application.
     fn refused(&mut self, app: &Arc<str>) -> Option<&mut SendStream> {

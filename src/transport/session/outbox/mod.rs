@@ -339,7 +339,11 @@ impl Outbox {
 
             return fits;
         }
-        let stream = self.app(kind, app);
+        let stream = match self.existing(kind, app) {
+            Some(stream) => stream,
+            None if kind == StreamKind::Messages => return self.offer_first_message(app, unit),
+            None => self.app(kind, app),
+        };
         let has_room = stream.fits_process(bytes) && stream.has_room(bytes);
         if has_room {
             stream.push_unit(unit, request);

@@ -323,6 +323,7 @@ fn transition_name(event: &cluster::Event) -> &'static str {
         cluster::Event::Peer(event) => match event {
             mesh::Event::Connected { .. } => "connected",
             mesh::Event::Replaced { .. } => "replaced",
+            mesh::Event::Unannounced { .. } => "unannounced",
             mesh::Event::Disconnected { .. } => "disconnected",
             mesh::Event::SeedReached { .. } => "seed_reached",
             mesh::Event::SeedFailed { .. } => "seed_failed",

@@ -23,6 +23,9 @@ impl Simulation {
                 tally.transition("replaced");
                 assert!(connected.contains(&peer), "replaced nothing");
             }
+            Event::Unannounced { node: peer, .. } => {
+                assert!(!connected.contains(&peer), "replaced without notice");
+            }
             Event::Disconnected { node: peer, .. } => {
                 tally.transition("disconnected");
                 assert!(connected.remove(&peer), "disconnected twice");

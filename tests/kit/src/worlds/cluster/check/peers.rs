@@ -63,6 +63,10 @@ impl Simulation {
             mesh::Event::Replaced {
                 node: name,
                 connection,
+            }
+            | mesh::Event::Unannounced {
+                node: name,
+                connection,
             } => self.check_identity(node, *connection, name),
             mesh::Event::Disconnected { node: name, .. } => {
                 if index_of(name).is_some_and(|peer| peers.unmet.contains_key(&peer)) {
