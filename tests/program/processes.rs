@@ -446,7 +446,15 @@ fn events_are_followed_without_a_gap_through_restarts_and_readers_may_die() {
             .map(|task| fs::read_to_string(task.path().join("comm")));
         !names.any(|name| name.is_ok_and(|name| name.starts_with("nd-admin-client")))
     });
-    nothing_alarming(&[n1]);
+
+    // The node rightly warns if its only peer takes more than 2 s to come back from the kill, as on a busy host.
+    let mut alarms = n1.log();
+    alarms.retain(|line| line["level"] == "WARN" || line["level"] == "ERROR");
+    match &alarms[..] {
+        [] => {}
+        [alarm] => assert_eq!(alarm["msg"], "out of contact with the cluster"),
+        _ => panic!("{alarms:#?}"),
+    }
 }
 
 #[test]
