@@ -635,7 +635,8 @@ fn callers_get_a_connection_exactly_when_the_reactor_has_chosen_it() {
     for has_left in [false, true] {
         let authority = Authority::new();
         let [first, second] = strangers(&authority);
-        let (peer, addr) = (first.id().clone(), first.quic_addr());
+        let peer = first.id().clone();
+        let addr = first.quic_addr();
         let earlier = record(&authority.identity("n1"), false);
 
         on_reactor(&second, move |reactor, now| {
