@@ -138,6 +138,27 @@ fn a_replaced_connection_takes_no_message_even_before_it_drains() {
     assert!(second.send(&app, b"sold", deadline).is_ok());
 }
 
+/// The stream races with the receiver's reactor, so one pair of nodes would show little.
+#[test]
+fn a_datagram_can_answer_the_first_stream_of_a_peer() {
+    let authority = authority();
+    for _ in 0..20 {
+        let receiver = builder_of(&authority, "n2").start().unwrap();
+        let there = receiver.register("orders").unwrap();
+        let seed = receiver.quic_addr().to_string();
+        let sender = builder_of(&authority, "n1").seed(seed).start().unwrap();
+        let here = sender.register("orders").unwrap();
+        sender.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+
+        let _opened = here.open_stream(receiver.id(), TIMEOUT).unwrap();
+        let accepted = there.streams().recv_timeout(TIMEOUT).unwrap();
+        there.send_datagram(accepted.peer(), b"sold").unwrap();
+
+        sender.abort();
+        receiver.abort();
+    }
+}
+
 #[test]
 fn a_receiver_reports_the_messages_that_it_drops_to_keep_the_order() {
     let nodes = connected(2);

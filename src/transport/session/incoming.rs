@@ -243,10 +243,15 @@ impl Session {
         self.notices.len() > MAX_KEPT_NOTICES && is_bidirectional(id)
     }
 
-    /// Returns true if applications may get the peer's messages, requests and datagrams. After the peer's USE, these wait
-    /// for the reactor's decision, because an inline handler would find no connection to send on.
+    /// Returns true if applications may get what the peer sends. After the peer's USE, it waits for the reactor's
+    /// decision, because an answer that cannot wait, such as a datagram, would find no connection to travel on.
     fn may_deliver(&self, host: &dyn Host) -> bool {
-        self.phase == Phase::Draining || (self.phase == Phase::InUse && host.has_chosen())
+        match self.phase {
+            // Once the peer has closed, whatever still waits would be lost.
+            Phase::InUse => host.has_chosen() || self.quic.peer_error().is_some(),
+            Phase::Draining => true,
+            Phase::Handshaking | Phase::Hello | Phase::Ready | Phase::Up | Phase::Ended => false,
+        }
     }
 
     /// Reads a stream. Does nothing if it is too early to read this stream, for example during the handshake.
@@ -257,9 +262,10 @@ impl Session {
             // name.
             Phase::Hello | Phase::Ready => id == CONTROL,
             // This node reads the control stream and the sync streams, which are bidirectional. Raw
-            // streams are bidirectional too, but `Session::open` holds them back until `InUse`.
-            Phase::Up => id == CONTROL || is_bidirectional(id),
-            Phase::InUse | Phase::Draining => is_bidirectional(id) || self.may_deliver(turn.host),
+            // streams are bidirectional too, but `Session::open` holds them back.
+            Phase::Up | Phase::InUse | Phase::Draining => {
+                is_bidirectional(id) || self.may_deliver(turn.host)
+            }
         };
 
         if !may_read {
@@ -546,7 +552,7 @@ impl Session {
 
         incoming.decoder.set_max_unit_bytes(max_unit);
         if kind == StreamKind::Raw {
-            if self.phase == Phase::Up {
+            if !self.may_deliver(turn.host) {
                 return Ok(false);
             }
             if !self.may_open(kind) || !self.offer_raw(turn, id, &preamble.app) {

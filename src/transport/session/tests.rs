@@ -404,25 +404,40 @@ mod of_two {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
-    fn a_message_waits_until_the_reactor_chooses_or_drains_its_connection() {
-        for is_chosen in [true, false] {
+    fn messages_and_streams_wait_until_their_connection_is_chosen_drained_or_closed() {
+        #[derive(Debug)]
+        enum Fate {
+            Chosen,
+            Drained,
+            ClosedByPeer,
+        }
+
+        for fate in [Fate::Chosen, Fate::Drained, Fate::ClosedByPeer] {
             let now = Instant::now();
             let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
             ends[1].node.has_chosen = false;
             let unit = Unit::new(&[], b"sold");
             let outbox = &mut ends[0].session.outbox;
             assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None));
+            let stream = open_stream(&mut ends[0]);
             settle(&mut ends, now);
             assert!(ends[1].node.messages.is_empty());
+            assert!(ends[1].node.accepted.is_empty());
 
-            ends[1].node.has_chosen = is_chosen;
-            ends[1].turn(now, |session, turn| {
-                if !is_chosen {
+            match fate {
+                Fate::Chosen => ends[1].node.has_chosen = true,
+                Fate::Drained => ends[1].turn(now, |session, turn| {
                     session.handle_command(turn, Command::Drain);
+                }),
+                Fate::ClosedByPeer => {
+                    ends[0].session.close(CloseCode::Shutdown);
+                    exchange(&mut ends, now);
                 }
-                session.proceed(turn);
-            });
-            assert_eq!(ends[1].node.messages, [b"sold"]);
+            }
+
+            ends[1].turn(now, |session, turn| session.proceed(turn));
+            assert_eq!(ends[1].node.messages, [b"sold"], "{fate:?}");
+            assert_eq!(ends[1].node.accepted, [stream], "{fate:?}");
         }
     }
 
