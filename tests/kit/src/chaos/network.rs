@@ -116,6 +116,12 @@ impl Network {
         );
     }
 
+    /// Lets a host refuse every packet for a closed port. By default, Linux sends each peer one refusal a second.
+    pub(super) fn disable_icmp_rate_limit(&self, host: usize) {
+        let script = "echo 0 > /proc/sys/net/ipv4/icmp_ratemask";
+        ip(&["netns", "exec", &self.namespace(host), "sh", "-c", script]);
+    }
+
     /// Runs the program `ip` in the namespace of a host.
     fn ip(&self, host: usize, args: &[&str]) {
         ip(&[&["-n", &self.namespace(host)], args].concat());

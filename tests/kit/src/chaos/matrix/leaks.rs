@@ -75,6 +75,8 @@ fn dials(trial: &mut Trial) -> Outcome {
     let cluster = &mut trial.cluster;
     let victim = cluster.last_host();
 
+    // A dial that is not refused keeps its socket until it times out, which would look like a leak.
+    cluster.network.disable_icmp_rate_limit(PROGRAM_HOST);
     for closed_port in 20_000..20_030 {
         let seed = format!("{}:{closed_port}", address(PROGRAM_HOST));
         cluster.hosts[victim]
