@@ -14,11 +14,11 @@ use std::{
 };
 
 use nodosum::crossbeam_channel::{Receiver, bounded};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use kit::{
     ports::free_addr,
-    processes::Site,
+    processes::{Site, send_signal},
     wait::{TIMEOUT, eventually},
 };
 
@@ -99,7 +99,7 @@ impl Program {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        send_signal(&self.child, signal);
     }
 
     fn write(&mut self, line: &str) {
@@ -306,11 +306,10 @@ fn one_leader_at_a_time_counts_and_another_one_goes_on_when_it_stops() {
     for program in &programs {
         while program.line().parse::<u64>().is_err() {}
     }
-    let stopped = Pid::from_child(&programs[first].child);
-    kill_process(stopped, Signal::STOP).unwrap();
+    programs[first].signal(Signal::STOP);
     let second = next_leader(&programs);
     assert_ne!(first, second);
-    kill_process(stopped, Signal::CONT).unwrap();
+    programs[first].signal(Signal::CONT);
     programs.remove(second).kill();
     next_leader(&programs);
     programs.into_iter().for_each(Program::end);

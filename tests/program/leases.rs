@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use kit::{
     nodes::{full_mesh, id},
-    processes::meshed,
+    processes::{meshed, send_signal},
     wait::TIMEOUT,
 };
 
@@ -138,7 +138,7 @@ fn no_process_of_a_command_outlives_its_lease() {
             "guard" => kill(Pid::from_raw(pids[0].parse().unwrap()).unwrap()),
             "hung node" => nodes[2].signal(Signal::STOP),
             _ => {
-                kill_process(Pid::from_child(&lock), Signal::STOP).unwrap();
+                send_signal(&lock, Signal::STOP);
                 nodes[2].kill();
             }
         }

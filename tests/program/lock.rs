@@ -23,7 +23,7 @@ use rustix::{
 use serde_json::{Value, json};
 
 use kit::{
-    processes::{Node, Site, meshed},
+    processes::{Node, Site, meshed, send_signal},
     wait::{TIMEOUT, eventually, for_a_while},
 };
 
@@ -86,7 +86,7 @@ impl Running {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(self.pid(), signal).unwrap();
+        send_signal(&self.child, signal);
     }
 
     fn signal_group(&self, signal: Signal) {

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use kit::{
     ports::free_addr,
-    processes::{Node, Site, meshed},
+    processes::{Node, Site, meshed, send_signal},
     wait::{TIMEOUT, eventually},
 };
 
@@ -170,7 +170,7 @@ impl Running {
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        send_signal(&self.child, signal);
     }
 
     /// Waits for the exit. Returns `None` if a signal has killed the process.

@@ -6,6 +6,7 @@
 mod checks;
 mod client;
 mod node;
+mod signals;
 mod site;
 
 use std::{
@@ -19,6 +20,7 @@ use serde_json::Value;
 pub use self::{
     checks::{meshed, nothing_alarming, one_connection_per_pair},
     node::Node,
+    signals::send_signal,
     site::{Program, Site},
 };
 

@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
-use super::Site;
+use super::{Site, send_signal};
 use crate::{
     ports::free_addr,
     wait::{eventually, retry},
@@ -156,8 +156,7 @@ impl<'site> Node<'site> {
     }
 
     pub fn signal(&self, signal: Signal) {
-        let pid = Pid::from_child(self.child.as_ref().unwrap());
-        kill_process(pid, signal).unwrap();
+        send_signal(self.child.as_ref().unwrap(), signal);
     }
 
     /// Kills the process and waits until it has exited.
