@@ -801,6 +801,11 @@ impl Session {
         if *reason == CloseReason::Local(CloseCode::Shutdown) || self.drain.has_peer_finished() {
             return false;
         }
+        // The peer had nothing in flight when the eviction was agreed, and has begun nothing since. So it does not matter
+        // that the connection may end before the peer's `Drained`, which needs the reactors of both nodes.
+        if self.eviction.is_agreed && self.eviction.is_negotiated {
+            return false;
+        }
 
         match reason {
             CloseReason::Peer(_) if self.eviction.is_negotiated => {
