@@ -502,18 +502,10 @@ impl Call {
             Answer::Reply(Ok(payload)) if payload.len() > MAX_MESSAGE_BYTES => {
                 Err(self.remote_error("reply is larger than a message may be"))
             }
-            Answer::Reply(Ok(payload)) => Ok(payload),
-            Answer::Reply(Err(message)) => Err(self.remote_error(message)),
             Answer::NoHandler if self.is_node_stopped() => Err(RequestError::Stopped),
-            Answer::NoHandler => Err(RequestError::NoHandler {
-                peer: self.node.clone(),
-                app: app.to_string(),
-            }),
+            // A request to this node expires only at its own deadline, at which the reply of a peer would be too late.
             Answer::Refused(Rejection::Expired) => Err(self.timeout_error()),
-            Answer::Refused(Rejection::Overloaded) => {
-                Err(RequestError::Overloaded(self.node.clone()))
-            }
-            Answer::Refused(Rejection::Stopping) => Err(RequestError::Stopped),
+            answer => answer.into_outcome(&self.node, app),
         });
     }
 

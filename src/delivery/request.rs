@@ -2,7 +2,14 @@
 
 use std::{fmt, sync::Arc, thread, time::Instant};
 
-use crate::{delivery::request_queue::Place, names::NodeId, schedule::Rejection, sys::waker::now};
+use crate::{
+    delivery::request_queue::Place,
+    error::RequestError,
+    names::NodeId,
+    schedule::Rejection,
+    sys::waker::now,
+    wire::framing::{self, ReplyStatus},
+};
 
 /// A request from a peer.
 #[derive(Debug)]
@@ -88,6 +95,59 @@ pub(crate) enum Answer {
     NoHandler,
     /// The queue has decided that no handler starts.
     Refused(Rejection),
+}
+
+impl Answer {
+    /// Returns the status and the payload of the reply.
+    pub(crate) fn into_wire(self) -> (ReplyStatus, Vec<u8>) {
+        match self {
+            Self::Reply(Ok(payload)) => (ReplyStatus::Ok, payload),
+            Self::Reply(Err(message)) => (ReplyStatus::Error, message.into_bytes()),
+            Self::NoHandler => (ReplyStatus::NoHandler, Vec::new()),
+            // Older callers fail over only after the status `NoHandler`.
+            Self::Refused(Rejection::Overloaded) => {
+                (ReplyStatus::NoHandler, framing::OVERLOADED.to_vec())
+            }
+            Self::Refused(Rejection::Stopping) => {
+                (ReplyStatus::NoHandler, framing::STOPPING.to_vec())
+            }
+            Self::Refused(Rejection::Expired) => (ReplyStatus::Expired, Vec::new()),
+        }
+    }
+
+    pub(crate) fn from_wire(status: ReplyStatus, payload: Vec<u8>) -> Self {
+        match status {
+            ReplyStatus::Ok => Self::Reply(Ok(payload)),
+            ReplyStatus::Error => Self::Reply(Err(String::from_utf8_lossy(&payload).into_owned())),
+            ReplyStatus::NoHandler if payload == framing::OVERLOADED => {
+                Self::Refused(Rejection::Overloaded)
+            }
+            ReplyStatus::NoHandler if payload == framing::STOPPING => {
+                Self::Refused(Rejection::Stopping)
+            }
+            ReplyStatus::NoHandler => Self::NoHandler,
+            ReplyStatus::Expired => Self::Refused(Rejection::Expired),
+        }
+    }
+
+    /// Returns what the requester gets from the application `app` on the node `peer`, which may be its own node.
+    pub(crate) fn into_outcome(self, peer: &NodeId, app: &str) -> Result<Vec<u8>, RequestError> {
+        match self {
+            Self::Reply(Ok(payload)) => Ok(payload),
+            Self::Reply(Err(message)) => Err(RequestError::Remote {
+                peer: peer.clone(),
+                message,
+            }),
+            Self::NoHandler => Err(RequestError::NoHandler {
+                peer: peer.clone(),
+                app: app.to_owned(),
+            }),
+            Self::Refused(Rejection::Expired | Rejection::Overloaded) => {
+                Err(RequestError::Overloaded(peer.clone()))
+            }
+            Self::Refused(Rejection::Stopping) => Err(RequestError::NotConnected(peer.clone())),
+        }
+    }
 }
 
 /// Sends answers to the requester: over a connection, or directly if this node has sent the request to itself.

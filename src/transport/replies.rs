@@ -12,7 +12,6 @@ use super::{
 use crate::{
     delivery::request::{Answer, Replier},
     observe::counts::DropReason,
-    schedule::Rejection,
     wire::framing::{self, ReplyStatus, StreamKind},
 };
 
@@ -39,21 +38,11 @@ impl Connection {
                 ReplyStatus::Error,
                 b"reply is larger than a message may be".to_vec(),
             ),
-            Answer::Reply(Ok(payload)) => (ReplyStatus::Ok, payload),
-            Answer::Reply(Err(message)) => (ReplyStatus::Error, message.into_bytes()),
-            Answer::NoHandler => (ReplyStatus::NoHandler, Vec::new()),
-            // Older callers fail over only after the status `NoHandler`.
-            Answer::Refused(Rejection::Overloaded) => {
-                (ReplyStatus::NoHandler, framing::OVERLOADED.to_vec())
-            }
-            Answer::Refused(Rejection::Stopping) => {
-                (ReplyStatus::NoHandler, framing::STOPPING.to_vec())
-            }
-            Answer::Refused(Rejection::Expired) => {
-                self.context.count(|counts| counts.requests_expired += 1);
-                (ReplyStatus::Expired, Vec::new())
-            }
+            answer => answer.into_wire(),
         };
+        if status == ReplyStatus::Expired {
+            self.context.count(|counts| counts.requests_expired += 1);
+        }
 
         payload.truncate(max);
         (status, payload)

@@ -15,8 +15,7 @@ use super::{
     raw_read::Reset, refusal, windows::Progress,
 };
 use crate::{
-    delivery::order::StreamOrder,
-    error::RequestError,
+    delivery::{order::StreamOrder, request::Answer},
     observe::rows::Side,
     transport::{
         Notice,
@@ -26,7 +25,7 @@ use crate::{
     wire::{
         close::CloseCode,
         control::{Control, Hello, MAX_CONTROL_BYTES, MAX_HELLO_BYTES, MessageAck, SyncFrame},
-        framing::{self, Decoder, FramingError, Preamble, ReplyStatus, RequestHead, StreamKind},
+        framing::{self, Decoder, FramingError, Preamble, RequestHead, StreamKind},
     },
 };
 
@@ -701,25 +700,7 @@ impl Session {
             return Ok(());
         };
 
-        let outcome = match status {
-            ReplyStatus::Ok => Ok(payload),
-            ReplyStatus::Error => Err(RequestError::Remote {
-                peer: peer.clone(),
-                message: String::from_utf8_lossy(&payload).into_owned(),
-            }),
-            ReplyStatus::Expired => Err(RequestError::Overloaded(peer.clone())),
-            ReplyStatus::NoHandler if payload == framing::OVERLOADED => {
-                Err(RequestError::Overloaded(peer.clone()))
-            }
-            ReplyStatus::NoHandler if payload == framing::STOPPING => {
-                Err(RequestError::NotConnected(peer.clone()))
-            }
-            ReplyStatus::NoHandler => Err(RequestError::NoHandler {
-                peer: peer.clone(),
-                app: app.to_owned(),
-            }),
-        };
-
+        let outcome = Answer::from_wire(status, payload).into_outcome(peer, app);
         turn.host.take_reply(awaited, outcome);
         Ok(())
     }
