@@ -6,7 +6,8 @@
 //!    requests until their connection is up and has room.
 //! 2. `context` bundles these for all applications of a node.
 //! 3. `app` is the handle that programs use. `handlers`, `fanout` and `nonblocking` add methods to it.
-//! 4. `queries`, `rtts` and `leases` are applications of the library itself; `internal` has their names.
+//! 4. `queries`, `rtts` and `leases` are applications of the library itself; `internal` has their names, and
+//!    `questions` is the queue of a query handler.
 //!
 //! `events` and `subscribers` stand apart: they carry what the node reports to the program.
 
@@ -21,6 +22,7 @@ pub(crate) mod leases;
 mod loopback;
 pub(crate) mod nonblocking;
 pub(crate) mod queries;
+mod questions;
 pub(crate) mod receipts;
 mod replicas;
 pub(crate) mod rtts;

@@ -5,13 +5,12 @@
 //! the caller's filter. The iterator [`Answers`] ends when all these members have answered or
 //! refused, or at the timeout.
 //!
-//! **Answering.** Each handler has its own thread and its own channel for questions. So a slow
-//! handler does not delay other work. The thread sends the answer as a request to the internal
-//! application [`internal::QUERIES`] on the asking node, and does not wait for it. A node without a handler for the question sends a
-//! refusal, so that the asking node does not wait for it.
+//! **Answering.** Each handler has its own thread and its own [queue](super::questions). So a slow handler does not
+//! delay other work. The thread sends the answer as a request to the internal application [`internal::QUERIES`] on the
+//! asking node, and does not wait for it. A node whose handler is missing or overloaded sends a refusal, so that the
+//! asking node does not wait for it.
 //!
-//! **Limits.** The constants below limit the number of queries, the number of waiting questions,
-//! and the size of answers.
+//! **Limits.** The constants below limit the number of queries and the size of answers.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -29,10 +28,11 @@ use parking_lot::{Condvar, Mutex};
 use prost::Message as _;
 
 use crate::{
-    apps::{app::App, context::AppContext, internal},
+    apps::{app::App, context::AppContext, internal, questions::Questions},
     delivery::request::Request,
     error::{RegisterError, RequestError},
     names::{BootId, NodeId},
+    schedule::{Rejection, Ticket, Timing},
     sys::{
         threads::catch,
         waker::{deadline_after, now},
@@ -57,9 +57,12 @@ const MAX_WAITING_BYTES: usize = 16 << 20;
 /// The estimated size in bytes of an unread answer without its payload.
 const ANSWER_OVERHEAD_BYTES: usize = 128;
 
-/// The maximum number of incoming queries that wait for one handler. At this limit, the node drops further queries for
-/// that handler and counts them.
-const QUESTION_CAPACITY: usize = 64;
+/// The maximum number of refusals that wait to be sent, which is a whole burst of events. Further queries stay
+/// unanswered, and are counted.
+const REFUSAL_CAPACITY: usize = 1_024;
+
+/// The reason that the asking node gets from a handler that could not have answered in time.
+const OVERLOADED: &str = "overloaded";
 
 /// The maximum number of query handlers. Each handler needs a thread.
 const MAX_HANDLERS: usize = 32;
@@ -89,6 +92,7 @@ pub(crate) struct Question {
     pub(crate) number: u64,
     /// The time at which the asking node stops waiting for answers.
     pub(crate) deadline: Instant,
+    pub(crate) timeout: Duration,
 }
 
 /// Gives the answer to one query, now or later, from any thread; see
@@ -99,6 +103,8 @@ pub struct QueryResponder {
     queries: Arc<Queries>,
     question: Question,
     has_answered: bool,
+    /// The queue of the handler, and this question's place among the running ones. `None` only in `drop`.
+    place: Option<(Arc<Questions<Question>>, Ticket)>,
 }
 
 impl QueryResponder {
@@ -124,6 +130,9 @@ impl QueryResponder {
 
 impl Drop for QueryResponder {
     fn drop(&mut self) {
+        if let Some((questions, ticket)) = self.place.take() {
+            questions.finish(ticket);
+        }
         if self.has_answered {
             return;
         }
@@ -158,8 +167,9 @@ impl Drop for QueryHandler {
     fn drop(&mut self) {
         if let Some(queries) = self.queries.upgrade()
             && let Some(handlers) = &mut *queries.handlers.lock()
+            && let Some(questions) = handlers.by_name.remove(&self.name)
         {
-            handlers.by_name.remove(&self.name);
+            questions.close();
         }
     }
 }
@@ -170,7 +180,8 @@ impl Drop for QueryHandler {
 pub struct QueryReport {
     /// The nodes that have answered. Some of their answers may still wait in [`Answers`].
     pub answered: Vec<NodeId>,
-    /// The nodes that have refused to answer, each with the reason.
+    /// The nodes that have refused to answer, each with the reason. That is `no handler`, `overloaded`, or a text about
+    /// the handler. A node is also listed here if its answer found 16 MiB of unread ones.
     pub refused: Vec<(NodeId, String)>,
     /// The nodes that have neither answered nor refused yet. Nodes that were not alive at the start
     /// of the query are not in this list.
@@ -240,13 +251,17 @@ impl Slot {
             return Err("already answered");
         }
 
+        let mut result = Ok(());
         match outcome {
+            Outcome::Answer(answer)
+                if state.bytes + answer.len() + ANSWER_OVERHEAD_BYTES > MAX_WAITING_BYTES =>
+            {
+                let why = "too many answers are unread";
+                state.refused.insert(from.clone(), why.to_owned());
+                result = Err(why);
+            }
             Outcome::Answer(answer) => {
-                let bytes = answer.len() + ANSWER_OVERHEAD_BYTES;
-                if state.bytes + bytes > MAX_WAITING_BYTES {
-                    return Err("too many answers are unread");
-                }
-                state.bytes += bytes;
+                state.bytes += answer.len() + ANSWER_OVERHEAD_BYTES;
                 state.answered.insert(from.clone());
                 state.ready.push_back((from.clone(), answer));
             }
@@ -259,7 +274,7 @@ impl Slot {
         state.waiting.remove(from);
         drop(state);
         self.changed.notify_all();
-        Ok(())
+        result
     }
 
     fn close(&self) {
@@ -342,7 +357,7 @@ impl Iterator for Answers {
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     /// The number of incoming queries that this node has neither answered nor refused. Usually, the
-    /// handler's queue was full, or the query had timed out.
+    /// query had timed out.
     pub(crate) unanswered: AtomicU64,
     /// The number of answers whose delivery to the asking node has failed or timed out.
     pub(crate) answers_lost: AtomicU64,
@@ -364,13 +379,13 @@ pub(crate) struct Queries {
     pub(crate) counters: Counters,
 }
 
-/// The channels to the threads that answer questions.
+/// The ways to the threads that answer questions.
 #[derive(Default)]
 struct Handlers {
-    by_name: BTreeMap<String, Sender<Question>>,
-    /// The channel to the thread that refuses queries for which this node has no handler. The thread
-    /// starts when the first such query arrives.
-    refuser: Option<Sender<Question>>,
+    by_name: BTreeMap<String, Arc<Questions<Question>>>,
+    /// The channel to the thread that sends the refusals of arriving questions, because the reactor must not wait for a
+    /// connection. The thread starts at the first refusal.
+    refuser: Option<Sender<(Question, &'static str)>>,
 }
 
 impl Queries {
@@ -448,6 +463,7 @@ impl Queries {
         name: &str,
         handle: impl Fn(QueryResponder) + Send + 'static,
     ) -> Result<(), RegisterError> {
+        let stats = Arc::clone(&self.app().inbox().stats);
         let mut handlers = self.handlers.lock();
         let by_name = &mut handlers.as_mut().ok_or(RegisterError::Stopped)?.by_name;
         if by_name.contains_key(name) {
@@ -457,63 +473,110 @@ impl Queries {
             return Err(RegisterError::TooMany(MAX_HANDLERS));
         }
 
-        let sender = self.start(handle)?;
-        by_name.insert(name.to_owned(), sender);
+        let questions = Arc::new(Questions::new(name, stats));
+        let queries = Arc::clone(self);
+        let served = Arc::clone(&questions);
+        self.context
+            .workers
+            .start(move || queries.serve(&served, handle))?;
+        by_name.insert(name.to_owned(), questions);
         Ok(())
     }
 
-    /// Queues an incoming query for the thread of its handler. If there is no handler, another thread
-    /// refuses the query. If the queue is full, the query stays unanswered: this function never waits.
-    pub(crate) fn deliver(self: &Arc<Self>, question: Question) {
-        let sender = match self.handler_of(&question.query.name) {
-            Ok(sender) => sender,
-            Err(error) => {
-                log::debug!(target: "node", error:%; "cannot refuse a query");
-                self.counters.unanswered.fetch_add(1, Relaxed);
-                return;
+    /// The main function of a handler's thread.
+    fn serve(
+        self: &Arc<Self>,
+        questions: &Arc<Questions<Question>>,
+        handle: impl Fn(QueryResponder),
+    ) {
+        while !self.context.snapshot.is_stopped()
+            && let Some(work) = questions.next()
+        {
+            for (question, rejection) in work.refused {
+                if rejection == Rejection::Expired {
+                    self.counters.unanswered.fetch_add(1, Relaxed);
+                } else {
+                    self.answer(&question, Outcome::Refusal(OVERLOADED.to_owned()));
+                }
             }
+
+            if let Some((question, ticket)) = work.started {
+                handle(QueryResponder {
+                    queries: Arc::clone(self),
+                    question,
+                    has_answered: false,
+                    place: Some((Arc::clone(questions), ticket)),
+                });
+            }
+        }
+    }
+
+    /// Queues an incoming query for its handler, or has it refused. Never waits.
+    pub(crate) fn deliver(self: &Arc<Self>, question: Question) {
+        let Some(questions) = self.handler_of(&question.query.name) else {
+            return self.refuse(question, "no handler");
         };
 
-        if let Err(refused) = sender.try_send(question) {
-            let query = refused.into_inner().query;
-            self.counters.unanswered.fetch_add(1, Relaxed);
-            log::debug!(target: "node", name = query.name.as_str(), from:% = query.from;
-                "query dropped: the queue of its handler is full");
+        let timing = Timing {
+            deadline: question.deadline,
+            timeout: question.timeout,
+            round_trip: Duration::ZERO,
+        };
+        let from = question.query.from.clone();
+        let bytes = question.query.payload.len();
+        if let Err((question, _)) = questions.push(from, timing, bytes, question) {
+            self.refuse(question, OVERLOADED);
         }
     }
 
-    fn handler_of(self: &Arc<Self>, name: &str) -> Result<Sender<Question>, RegisterError> {
+    fn handler_of(&self, name: &str) -> Option<Arc<Questions<Question>>> {
+        self.handlers.lock().as_ref()?.by_name.get(name).cloned()
+    }
+
+    fn refuse(self: &Arc<Self>, question: Question, reason: &'static str) {
+        let is_queued = self
+            .refuser()
+            .is_ok_and(|refuser| refuser.try_send((question, reason)).is_ok());
+        if !is_queued {
+            log::debug!(target: "node", reason; "cannot refuse a query");
+            self.counters.unanswered.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Returns the channel to the thread that sends refusals. Starts the thread if necessary.
+    fn refuser(self: &Arc<Self>) -> Result<Sender<(Question, &'static str)>, RegisterError> {
         let mut handlers = self.handlers.lock();
-        let Handlers { by_name, refuser } = handlers.as_mut().ok_or(RegisterError::Stopped)?;
-        if let Some(sender) = by_name.get(name).or(refuser.as_ref()) {
+        let refuser = &mut handlers.as_mut().ok_or(RegisterError::Stopped)?.refuser;
+        if let Some(sender) = refuser {
             return Ok(sender.clone());
         }
-        let sender = self.start(|responder| responder.reply(Err("no handler".to_owned())))?;
-        Ok(refuser.insert(sender).clone())
-    }
 
-    fn start(
-        self: &Arc<Self>,
-        handle: impl Fn(QueryResponder) + Send + 'static,
-    ) -> Result<Sender<Question>, RegisterError> {
-        let (sender, questions) = crossbeam_channel::bounded::<Question>(QUESTION_CAPACITY);
+        let (sender, refused) = crossbeam_channel::bounded::<(Question, &str)>(REFUSAL_CAPACITY);
         let queries = Arc::clone(self);
         self.context.workers.start(move || {
             while !queries.context.snapshot.is_stopped()
-                && let Ok(question) = questions.recv()
+                && let Ok((question, reason)) = refused.recv()
             {
                 if now() >= question.deadline {
                     queries.counters.unanswered.fetch_add(1, Relaxed);
                 } else {
-                    handle(QueryResponder {
-                        queries: Arc::clone(&queries),
-                        question,
-                        has_answered: false,
-                    });
+                    queries.answer(&question, Outcome::Refusal(reason.to_owned()));
                 }
             }
         })?;
-        Ok(sender)
+        Ok(refuser.insert(sender).clone())
+    }
+
+    /// Returns the names of the queries whose handlers cannot answer in time.
+    pub(crate) fn overloaded(&self) -> Vec<String> {
+        let now = now();
+        self.handlers
+            .lock()
+            .iter()
+            .flat_map(|handlers| &handlers.by_name)
+            .filter(|(_, questions)| questions.is_overloaded(now))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     /// Sends an answer to the asking node, which can also be this node.
@@ -579,7 +642,11 @@ impl Queries {
 
     /// Ends all queries, because the node has stopped.
     pub(crate) fn close(&self) {
-        self.handlers.lock().take();
+        let handlers = self.handlers.lock().take();
+        for questions in handlers.unwrap_or_default().by_name.values() {
+            questions.close();
+        }
+
         let asked = std::mem::take(&mut *self.asked.lock());
         for slot in asked.values().filter_map(Weak::upgrade) {
             slot.close();
@@ -735,6 +802,7 @@ mod tests {
             queries.take_answer(&request).err()
         });
         assert_eq!(refused.as_deref(), Some("too many answers are unread"));
+        assert_eq!(answers.report().refused.len(), 1, "the asking node knows");
         assert!(answers.next().is_some());
         assert!(
             queries

@@ -3,7 +3,7 @@
 pub(crate) mod inbox;
 pub(crate) mod order;
 pub(crate) mod pipe;
-mod refusals;
+pub(crate) mod refusals;
 pub(crate) mod request;
 pub(crate) mod request_queue;
 pub(crate) mod stream;

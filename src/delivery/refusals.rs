@@ -1,4 +1,4 @@
-//! Counts the requests that an application refuses, and warns of an overload.
+//! Counts the requests or queries that a handler refuses, and warns of an overload.
 
 use std::{
     sync::{
@@ -21,8 +21,14 @@ const OVERLOADED_FOR: Duration = Duration::from_secs(10);
 /// A lasting overload is logged this often.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The name of what can be overloaded.
+pub(crate) enum Subject {
+    Application(String),
+    Query(String),
+}
+
 pub(crate) struct Refusals {
-    app: String,
+    subject: Subject,
     stats: Arc<SharedAppStats>,
     times: Mutex<Times>,
     /// A connection notes refusals under its lock, where it must not log.
@@ -36,9 +42,9 @@ struct Times {
 }
 
 impl Refusals {
-    pub(super) fn new(app: &str, stats: Arc<SharedAppStats>) -> Self {
+    pub(crate) fn new(subject: Subject, stats: Arc<SharedAppStats>) -> Self {
         Self {
-            app: app.to_owned(),
+            subject,
             stats,
             times: Mutex::default(),
             is_warning_due: AtomicBool::new(false),
@@ -46,7 +52,7 @@ impl Refusals {
     }
 
     /// Notes the refusal of a request that has waited in the queue.
-    pub(super) fn note(&self, now: Instant, rejection: Rejection) {
+    pub(crate) fn note(&self, now: Instant, rejection: Rejection) {
         let reason = match rejection {
             Rejection::Expired => DropReason::Expired,
             Rejection::Overloaded => DropReason::Overloaded,
@@ -58,7 +64,7 @@ impl Refusals {
         }
     }
 
-    pub(super) fn note_overload(&self, now: Instant) {
+    pub(crate) fn note_overload(&self, now: Instant) {
         let mut times = self.times.lock();
         times.overloaded_until = Some(now + OVERLOADED_FOR);
         if times.next_warning_at.is_none_or(|at| now >= at) {
@@ -68,14 +74,14 @@ impl Refusals {
     }
 
     /// Notes the refusal of a request that has just arrived. If it has expired, the network may be to blame.
-    pub(super) fn note_at_arrival(&self, now: Instant, rejection: Rejection) {
+    pub(crate) fn note_at_arrival(&self, now: Instant, rejection: Rejection) {
         match rejection {
             Rejection::Expired => self.stats.drop_for(DropReason::Expired, 1),
             Rejection::Overloaded | Rejection::Stopping => self.note(now, rejection),
         }
     }
 
-    pub(super) fn is_overloaded(&self, now: Instant) -> bool {
+    pub(crate) fn is_overloaded(&self, now: Instant) -> bool {
         self.times
             .lock()
             .overloaded_until
@@ -88,9 +94,15 @@ impl Refusals {
 
     /// Logs the overload if it is time for that. The caller must hold no lock.
     pub(crate) fn warn_if_due(&self) {
-        if self.is_warning_due() && self.is_warning_due.swap(false, Relaxed) {
-            log::warn!(target: "node", app = self.app.as_str();
-                "an application is overloaded, and its requests wait too long to be answered; unless its handlers hang, add handlers or replicas");
+        if !self.is_warning_due() || !self.is_warning_due.swap(false, Relaxed) {
+            return;
+        }
+
+        match &self.subject {
+            Subject::Application(app) => log::warn!(target: "node", app = app.as_str();
+                "an application is overloaded, and its requests wait too long to be answered; unless its handlers hang, add handlers or replicas"),
+            Subject::Query(query) => log::warn!(target: "node", query = query.as_str();
+                "a query handler is overloaded, and its queries wait too long to be answered; unless it hangs, ask less often or answer faster"),
         }
     }
 }

@@ -20,7 +20,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
     delivery::{
-        refusals::Refusals,
+        refusals::{Refusals, Subject},
         request::{Answer, PendingRequest, Replier, Request, Responder},
     },
     names::NodeId,
@@ -105,7 +105,7 @@ impl RequestQueue {
             woken,
             has_room: Condvar::new(),
             wake_sweeper: Condvar::new(),
-            refusals: Refusals::new(app, Arc::clone(&stats)),
+            refusals: Refusals::new(Subject::Application(app.to_owned()), Arc::clone(&stats)),
             stats,
         })
     }

@@ -292,6 +292,9 @@ impl Node {
     /// [`MAX_ANSWER_BYTES`](crate::MAX_ANSWER_BYTES) bytes. If the handler returns `None`, panics or returns a larger
     /// answer, the asking node gets a refusal. A node that has no handler for the name also sends a refusal.
     ///
+    /// Queries wait for the handler as requests do. If more arrive than it can answer in time, the node refuses the excess
+    /// with the reason `overloaded`, and reports a [problem](Self::problems).
+    ///
     /// # Errors
     ///
     /// [`RegisterError`] in these cases:

@@ -48,6 +48,8 @@ pub(crate) struct LocalFacts {
     /// The voters out of reach, if the others are no quorum.
     pub(crate) quorum_lacks: Vec<NodeId>,
     pub(crate) voter_warnings: Vec<String>,
+    /// The names of the queries whose handlers cannot answer in time.
+    pub(crate) overloaded_queries: Vec<String>,
     /// What `nodosum run` has found in its settings and files.
     pub(crate) of_program: Vec<Problem>,
 }
@@ -266,6 +268,13 @@ impl Facts<'_> {
                     format!("a handler of application {app} has panicked, {times} so far");
                 problems.push(Problem::new(Kind::HandlerPanicked, message));
             }
+        }
+
+        for query in &self.local.overloaded_queries {
+            let message = format!(
+                "the handler of query {query} is overloaded: queries wait too long to be answered"
+            );
+            problems.push(Problem::new(Kind::Overloaded, message));
         }
         problems
     }

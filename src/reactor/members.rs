@@ -133,6 +133,7 @@ impl Reactor {
                 boot: event.boot,
                 number: event.number,
                 deadline: now + query.timeout,
+                timeout: query.timeout,
             });
         }
     }

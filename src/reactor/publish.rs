@@ -232,6 +232,7 @@ impl Shared {
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let mut local = LocalFacts {
             has_further_names: self.issuing.credentials().identity().has_further_names(),
+            overloaded_queries: self.queries.overloaded(),
             of_program: self.program_problems.lock().clone(),
             ..LocalFacts::default()
         };
