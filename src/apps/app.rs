@@ -21,6 +21,7 @@ use crate::{
     },
     error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
     names::NodeId,
+    observe::counts::DropReason,
     sys::waker::{deadline_after, now},
     transport::{self, Callback, Connection, Rejected, RequestOptions, must_not_wait},
     wire::framing::is_app_name,
@@ -181,7 +182,7 @@ impl App {
 
     /// Sends a message to the application with the same name on the node `to`, which can also be this node itself. If
     /// the receiver reads too slowly, this call waits until there is room for the message, but not longer than
-    /// `timeout`. It also waits for a connection; see [`App`].
+    /// `timeout`. Calls that wait get room in the order in which they came. It also waits for a connection; see [`App`].
     ///
     /// `Ok` means that the message is waiting to be sent. It does not mean that the peer has received the message. Call
     /// [`flush`](Self::flush) to wait until the peer has received all messages. Before the process ends, call
@@ -204,7 +205,18 @@ impl App {
         let payload = payload.into();
         let deadline = deadline_after(now(), timeout);
         self.send_bytes(to, &payload, Some(deadline), deadline, Connection::send)
+            .inspect_err(|kind| self.count_timeout(kind))
             .map_err(|kind| SendError { kind, payload })
+    }
+
+    /// Counts a message or a stream whose call has waited in vain.
+    pub(super) fn count_timeout(&self, error: &SendErrorKind) {
+        if matches!(
+            error,
+            SendErrorKind::Timeout(_) | SendErrorKind::TooManyStreams { .. }
+        ) {
+            self.inbox().stats.drop_for(DropReason::Timeout, 1);
+        }
     }
 
     /// Sends a message and increments the application's `sent` counter. If `to` is a peer, calls `send`
@@ -266,6 +278,7 @@ impl App {
             deadline,
             Connection::send_confirmed,
         )
+        .inspect_err(|kind| self.count_timeout(kind))
         .map_err(|kind| SendError { kind, payload })
     }
 

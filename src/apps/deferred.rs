@@ -24,6 +24,7 @@ use crate::{
     error::{RegisterError, RequestError},
     names::NodeId,
     published::Snapshot,
+    schedule::Reservation,
     sys::waker::now,
     transport::{
         Callback, Connection, Rejected, RequestOptions, SentRequest, must_not_wait, run_inline,
@@ -104,6 +105,7 @@ struct Waiting {
     ask_at: Instant,
     caller: Caller,
     tracking: Tracking,
+    reservation: Reservation,
 }
 
 /// Who gets the outcome of a waiting request.
@@ -304,6 +306,7 @@ impl DeferredRequests {
             ask_at: options.started_at,
             caller,
             tracking: Tracking::default(),
+            reservation: Reservation::default(),
         };
 
         let mut backlog = self.backlog.lock();
@@ -459,6 +462,7 @@ impl Waiting {
             timeout: self.timeout,
             deadline: self.deadline,
             tracking: Cell::new(mem::take(&mut self.tracking)),
+            reservation: mem::take(&mut self.reservation),
         };
 
         // With a deadline in the past, `on_current` does not hold up the other lanes for the successor of a connection.
@@ -466,6 +470,7 @@ impl Waiting {
             self.caller.send(connection, &self.payload, &options)
         });
         self.tracking = options.tracking.take();
+        self.reservation = options.reservation;
         sent
     }
 

@@ -12,6 +12,7 @@ use super::app::App;
 use crate::{
     error::SendErrorKind,
     names::NodeId,
+    schedule::Reservation,
     sys::waker::{deadline_after, now},
     transport::{Unit, must_not_wait},
 };
@@ -39,6 +40,8 @@ struct Target<'a> {
     ask_at: Instant,
     /// True if the node's queue was full in the last pass. Otherwise, the node waits for a connection.
     is_full: bool,
+    /// Keeps the place among those who wait for room, from one pass to the next.
+    reservation: Reservation,
 }
 
 /// One call of [`App::send_many`].
@@ -79,6 +82,7 @@ impl App {
                 index,
                 ask_at: start,
                 is_full: false,
+                reservation: Reservation::default(),
             })
             .collect();
 
@@ -137,7 +141,10 @@ impl Fanout<'_> {
             let node = to[index].clone();
             match outcome {
                 Ok(()) => delivery.ok.push(node),
-                Err(kind) => delivery.failed.push((node, kind)),
+                Err(kind) => {
+                    self.app.count_timeout(&kind);
+                    delivery.failed.push((node, kind));
+                }
             }
         }
         delivery
@@ -163,7 +170,13 @@ impl Fanout<'_> {
             None,
             until,
             |connection, app, _, until| {
-                connection.send_unit(app, &self.unit, self.payload.len(), until)
+                connection.send_unit(
+                    app,
+                    &self.unit,
+                    self.payload.len(),
+                    until,
+                    &target.reservation,
+                )
             },
         );
         match outcome {

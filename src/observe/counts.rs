@@ -133,25 +133,28 @@ named! {
         Abandoned = "abandoned",
     }
 
-    /// The reason why a node dropped an application's message, datagram, request or reply.
+    /// The reason why a node dropped an application's message, stream, datagram, request or reply.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     #[non_exhaustive]
     pub enum DropReason {
         /// A datagram arrived, but the inbox of the application was closed or already contained 1,024 datagrams.
         InboxFull = "inbox_full",
-        /// A peer sent data to an application that this node does not have.
+        /// Data was for an application that the receiving node does not have. Both nodes count it.
         NoApplication = "no_application",
-        /// The connection ended before the peer had acknowledged the message. The peer has possibly received the
-        /// message.
+        /// The connection ended before the peer had acknowledged the message, or the end of the stream. The peer has
+        /// possibly received it.
         Unacknowledged = "unacknowledged",
         /// This node could not send its reply, because the requester read too slowly or the connection had ended.
         Reply = "reply",
         /// The requester had stopped waiting before a handler could start.
         Expired = "expired",
-        /// This node refused a request, because it had waited too long for a handler.
+        /// This node refused a request or a query, because it had waited too long for a handler.
         Overloaded = "overloaded",
         /// This node refused a request, because it would have stopped before the reply.
         Stopping = "stopping",
+        /// A call that sends a message or opens a stream has failed at its timeout. After `send_confirmed`, the message
+        /// may still arrive.
+        Timeout = "timeout",
     }
 }
 
@@ -165,7 +168,7 @@ pub struct AppStats {
     pub received: u64,
     /// The number of requests that this application has received.
     pub requests_received: u64,
-    /// The number of messages, datagrams, requests and replies that were not delivered, for each reason.
+    /// The number of messages, streams, datagrams, requests and replies that were not delivered, for each reason.
     pub dropped: BTreeMap<DropReason, u64>,
     /// The number of requests of this application that are waiting for a reply. Always 0 if the node does not measure
     /// requests; see [`Node::stats`](crate::Node::stats).

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | Which request runs next, and which is refused? | [`Queue`] |
 //! | Which bytes leave next on a connection? | [`Shares`] and [`Congestion`] |
+//! | Which sender gets room next? | `WaitList` |
 //! | Which replica is asked next? | [`Replicas`] |
 //!
 //! All are pure: they take the time as an argument, and know no thread or lock.
@@ -13,7 +14,9 @@ mod overload;
 mod queue;
 mod replicas;
 mod shares;
+mod wait_list;
 
+pub(crate) use self::wait_list::{Reservation, WaitList};
 pub use self::{
     congestion::Congestion,
     overload::Timing,

@@ -26,6 +26,7 @@ use super::{
 use crate::{
     error::{DatagramError, RequestError, SendErrorKind},
     names::NodeId,
+    schedule::Reservation,
     wire::framing::StreamKind,
 };
 
@@ -173,20 +174,23 @@ impl Connection {
     /// Puts a message into the outbox. If the outbox has no room, waits for room until `deadline`.
     pub(crate) fn send(&self, app: &Arc<str>, payload: &[u8], deadline: Instant) -> Sent<()> {
         self.check_size(payload.len())?;
-        self.send_queued(self.put(app, &Unit::new(&[], payload), deadline, None)?);
+        let unit = Unit::new(&[], payload);
+        self.send_queued(self.put(app, &unit, deadline, &Reservation::default(), None)?);
         Ok(())
     }
 
-    /// Does the same as [`send`](Self::send) for a message of `bytes` bytes that is framed already.
+    /// Does the same as [`send`](Self::send) for a message of `bytes` bytes that is framed already. If the caller
+    /// tries again after a timeout, `reservation` has kept its place.
     pub(crate) fn send_unit(
         &self,
         app: &Arc<str>,
         unit: &Unit<'_>,
         bytes: usize,
         deadline: Instant,
+        reservation: &Reservation,
     ) -> Sent<()> {
         self.check_size(bytes)?;
-        self.send_queued(self.put(app, unit, deadline, None)?);
+        self.send_queued(self.put(app, unit, deadline, reservation, None)?);
         Ok(())
     }
 
@@ -197,6 +201,7 @@ impl Connection {
         app: &Arc<str>,
         unit: &Unit<'_>,
         deadline: Instant,
+        reservation: &Reservation,
         slot: Option<&Arc<Slot<Confirmation>>>,
     ) -> Sent<Guard<'_>> {
         if !self.await_predecessor(StreamKind::Messages, app, deadline) {
@@ -216,7 +221,7 @@ impl Connection {
                 (Some(_), None) => return Err(self.no_application(app)),
             }
 
-            if !outbox.offer(StreamKind::Messages, app, unit, None) {
+            if !outbox.offer_in_turn(StreamKind::Messages, app, unit, None, reservation) {
                 return Ok(None);
             }
             if let Some(slot) = slot {
@@ -265,7 +270,7 @@ impl Connection {
         deadline: Instant,
     ) -> Sent<Option<Confirmation>> {
         let slot = Arc::new(Slot::default());
-        let state = self.put(app, unit, deadline, Some(&slot))?;
+        let state = self.put(app, unit, deadline, &Reservation::default(), Some(&slot))?;
         if must_not_wait() {
             self.send_queued(state);
         } else {

@@ -21,6 +21,7 @@ use crate::{
     },
     error::RequestError,
     names::NodeId,
+    schedule::Reservation,
     sys::waker::deadline_after,
     wire::framing::{MAX_REQUEST_HEAD_BYTES, RequestHead, StreamKind},
 };
@@ -35,6 +36,7 @@ pub(crate) struct RequestOptions<'a> {
     pub(crate) deadline: Instant,
     /// Whoever accepts the request takes this along.
     pub(crate) tracking: Cell<Tracking>,
+    pub(crate) reservation: Reservation,
 }
 
 impl<'a> RequestOptions<'a> {
@@ -47,6 +49,7 @@ impl<'a> RequestOptions<'a> {
             timeout,
             deadline: deadline_after(started_at, timeout),
             tracking: Cell::new(Tracking::begin(registry, app, to, started_at)),
+            reservation: Reservation::default(),
         }
     }
 
@@ -136,7 +139,8 @@ impl Connection {
             {
                 return Err(RequestError::Busy(self.peer_name()));
             }
-            if !outbox.offer(StreamKind::Requests, app, &unit, Some(id)) {
+            let reservation = &options.reservation;
+            if !outbox.offer_in_turn(StreamKind::Requests, app, &unit, Some(id), reservation) {
                 return Ok(None);
             }
 

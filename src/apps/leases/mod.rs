@@ -43,6 +43,7 @@ use crate::{
         clock,
         waker::{deadline_after, now},
     },
+    transport::Connection,
 };
 
 /// Reads the clocks of this host.
@@ -343,14 +344,14 @@ impl Leases {
     fn send_outbox(&self, state: &mut MutexGuard<'_, State>) {
         state.is_sending = true;
         while let Some((to, letter)) = state.outbox.pop() {
-            let sent =
-                MutexGuard::unlocked(state, || self.app.send(&to, letter.bytes, Duration::ZERO));
+            // `App::send` would count each try without room as a dropped message.
+            let sent = MutexGuard::unlocked(state, || {
+                let now = now();
+                self.app
+                    .send_bytes(&to, &letter.bytes, Some(now), now, Connection::send)
+            });
             if let Err(error) = sent {
-                let letter = Letter {
-                    bytes: error.payload,
-                    queued_at: letter.queued_at,
-                };
-                self.handle_unsent(state, &to, letter, &error.kind);
+                self.handle_unsent(state, &to, letter, &error);
             }
         }
         state.is_sending = false;

@@ -35,11 +35,13 @@ use super::{
     abort::Abort,
     pace::MIN_ROOM_BYTES,
     send_buffer::SendBuffer,
-    send_stream::{Confirmation, MAX_SMALL_BYTES, SendStream, Unit, fits_process},
+    send_stream::{
+        Confirmation, MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream, Unit, fits_process,
+    },
 };
 use crate::{
     delivery::inbox::MAX_APPS,
-    schedule::{Claim, Congestion, Shares},
+    schedule::{Claim, Congestion, Reservation, Shares, WaitList},
     transport::{quic::DATAGRAM_QUEUE, requests::Awaited, slot::Slot},
     wire::{
         control::{Control, Window},
@@ -126,6 +128,8 @@ pub(crate) struct Outbox {
     /// The streams in which a request has lately timed out unsent, by their ids.
     pub(super) congested: BTreeMap<u64, Congestion>,
     shares: Shares,
+    /// The calls that wait for room in the queue of an application, or for a place for a stream.
+    wait_list: WaitList<(StreamKind, Arc<str>)>,
     /// A scratch buffer in which [`write`](Self::write) sorts the streams. Reusing it saves an allocation per call.
     claims: Vec<Claim>,
     /// The number of raw streams that applications of this node have opened and still use.
@@ -313,6 +317,51 @@ impl Outbox {
         } else {
             self.forget_refused();
         }
+    }
+
+    /// Does the same as [`offer`](Self::offer), but leaves room for the calls that have waited longer. If this call finds no
+    /// room, `reservation` keeps its place for the next try.
+    pub(crate) fn offer_in_turn(
+        &mut self,
+        kind: StreamKind,
+        app: &Arc<str>,
+        unit: &Unit<'_>,
+        request: Option<u64>,
+        reservation: &Reservation,
+    ) -> bool {
+        if self.wait_list.is_empty() && self.offer(kind, app, unit, request) {
+            return true;
+        }
+        self.offer_behind_others(kind, app, unit, request, reservation)
+    }
+
+    #[cold]
+    fn offer_behind_others(
+        &mut self,
+        kind: StreamKind,
+        app: &Arc<str>,
+        unit: &Unit<'_>,
+        request: Option<u64>,
+        reservation: &Reservation,
+    ) -> bool {
+        let key = (kind, Arc::clone(app));
+        let ahead = self.wait_list.ahead(&key, reservation);
+        let needed = ahead + unit.bytes();
+
+        let mut may_go = ahead == 0 || self.goes_alone(kind, unit.bytes());
+        if !may_go && let Some(stream) = self.existing(kind, app) {
+            may_go =
+                stream.queued_bytes + needed <= MAX_QUEUED_BYTES && stream.fits_process(needed);
+            stream.is_awaited = true;
+        }
+
+        if may_go && self.offer(kind, app, unit, request) {
+            self.wait_list.leave(reservation);
+            self.has_changed = true;
+            return true;
+        }
+        self.wait_list.join(&key, reservation, unit.bytes());
+        false
     }
 
     /// Queues a message, request or reply of an application. `request` is the id by which it can be withdrawn.
