@@ -6,6 +6,7 @@ use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
 use crate::{
     names::{CaId, KeyId, NodeId},
     observe::certificates::IssuerRefusal,
+    wire::{close::CloseReason, control::StreamRefusal},
 };
 
 /// The reason why a node did not start. After this error, no part of the node is running.
@@ -352,7 +353,8 @@ pub enum SendErrorKind {
         /// The name of the application.
         app: String,
     },
-    /// Too many streams to the peer are already open, so this node cannot open another one.
+    /// The application has too many streams to the peer, and none has ended within the timeout. A stream counts until
+    /// this node has dropped it, and the peer has dropped it or read it to its end.
     #[error("{max} streams to {peer} are already open")]
     TooManyStreams {
         /// The peer.
@@ -395,6 +397,102 @@ impl SendErrorKind {
             self,
             Self::NotConnected(_) | Self::TooManyConnections { .. } | Self::PeerFull(_)
         )
+    }
+}
+
+/// The reason why a call of a [`Stream`](crate::Stream) failed. It travels inside the [`io::Error`].
+///
+/// ```
+/// # use std::{io::Read, time::Duration};
+/// # use nodosum::{Node, StreamError, ca::CertificateAuthority};
+/// # let hour = Duration::from_secs(3_600);
+/// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
+/// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
+/// # let app = node.register("files")?;
+/// let mut stream = app.open_stream(node.id(), hour)?;
+/// app.streams().recv()?.reset(7);
+///
+/// let error = stream.read(&mut [0]).unwrap_err();
+/// assert_eq!(StreamError::of(&error), Some(&StreamError::Reset { code: Some(7) }));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StreamError {
+    /// The peer has no application with this name, or the application ended before it took the stream. Nothing was read.
+    #[error("the peer has no application {app:?}")]
+    NoApplication {
+        /// The name of the application.
+        app: String,
+    },
+    /// The peer's application has left so many streams of earlier connections waiting that its node takes no more.
+    /// Nothing was read. Try again later, or ask another node.
+    #[error("the peer's application {app:?} is overloaded, and has not taken the stream")]
+    Overloaded {
+        /// The name of the application.
+        app: String,
+    },
+    /// The peer has aborted its direction of the stream.
+    #[error("the peer reset the stream{}", code.map(|it| format!(" with code {it}")).unwrap_or_default())]
+    Reset {
+        /// What the peer has passed to [`reset`](crate::Stream::reset). It is 3 after a panic. A peer before version 0.1.3
+        /// also sends 1 if it refuses the stream, and the code of an old peer can get lost.
+        code: Option<u64>,
+    },
+    /// The peer has stopped reading, or has dropped the stream.
+    #[error("the peer wants no more of the stream")]
+    NotRead,
+    /// The connection has ended. The peer may lack some of the written bytes.
+    #[error("connection to {peer} ended: {reason}")]
+    Disconnected {
+        /// The peer.
+        peer: NodeId,
+        /// The reason why the connection ended.
+        reason: CloseReason,
+    },
+    /// The peer is older than version 0.1.3, and does not say what it has read. The stream is finished, and may still arrive.
+    #[error("the peer is too old to confirm a stream")]
+    Unconfirmable,
+    /// The node is shut down. Only a stream from a node to itself fails like this.
+    #[error("node is shut down")]
+    Stopped,
+}
+
+impl StreamError {
+    /// Returns the reason inside an error of a stream. Returns `None` for a timeout, and for a write after this end has
+    /// finished.
+    pub fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    pub(crate) fn refused(refusal: StreamRefusal, app: &str) -> Self {
+        let app = app.to_owned();
+        match refusal {
+            StreamRefusal::NoApplication => Self::NoApplication { app },
+            StreamRefusal::Overloaded => Self::Overloaded { app },
+        }
+    }
+
+    /// Returns the error of a read.
+    pub(crate) fn of_read(self) -> io::Error {
+        self.wrap(io::ErrorKind::ConnectionReset)
+    }
+
+    /// Returns the error of a write.
+    pub(crate) fn of_write(self) -> io::Error {
+        self.wrap(io::ErrorKind::BrokenPipe)
+    }
+
+    fn wrap(self, kind_of_direction: io::ErrorKind) -> io::Error {
+        let kind = match self {
+            Self::Disconnected { .. } | Self::Stopped => io::ErrorKind::ConnectionAborted,
+            Self::Unconfirmable => io::ErrorKind::Unsupported,
+            Self::NoApplication { .. }
+            | Self::Overloaded { .. }
+            | Self::Reset { .. }
+            | Self::NotRead => kind_of_direction,
+        };
+        io::Error::new(kind, self)
     }
 }
 

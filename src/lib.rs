@@ -220,7 +220,7 @@ pub mod errors {
         error::{
             CommandError, CredentialError, DatagramError, EnrollError, EventError, IdentityError,
             NotReady, RegisterError, RenewError, RequestError, SendError, SendErrorKind,
-            StartError, StateError,
+            StartError, StateError, StreamError,
         },
         lease::error::LeaseError,
         names::{InvalidFingerprint, InvalidKeyId, InvalidName},

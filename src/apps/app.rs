@@ -475,33 +475,37 @@ impl App {
     ///
     /// The peer's application gets the stream from [`streams`](Self::streams), even before you have written to it.
     ///
-    /// This call waits for a connection, for at most `timeout`; see [`App`]. It also waits if the peer is more than a
-    /// thousand streams behind. Reads and writes have their own timeouts. A stream to this node itself arrives at once.
+    /// An application can have 1,024 streams to each peer. A stream counts until this node has dropped it, and the peer
+    /// has dropped it or read it to its end. At the limit, this call waits, so a slow receiver slows its senders down. It
+    /// also waits for a connection; see [`App`]. Reads and writes have their own timeouts.
     ///
     /// # Errors
     ///
-    /// [`SendErrorKind`] if there is no connection, if the time is up, or if 64 streams to the peer are already open.
+    /// [`SendErrorKind::TooManyStreams`] if no stream has ended within `timeout`, or another [`SendErrorKind`] if there
+    /// is no connection.
     ///
-    /// The peer can also refuse the stream later. Reads and writes then return an error. The peer refuses the stream if
-    /// it has no such application, or if 64 streams are already waiting for the application.
+    /// This call does not wait for an answer of the peer. If the peer has no such application, later calls of the stream
+    /// fail with a [`StreamError`](crate::StreamError), and the node reports the event
+    /// [`StreamsLost`](crate::EventKind::StreamsLost).
     pub fn open_stream(&self, to: &NodeId, timeout: Duration) -> Result<Stream, SendErrorKind> {
-        if *to == self.context().node {
-            return self.context().loopback.open_stream(&self.inbox().name);
-        }
-
         let deadline = deadline_after(now(), timeout);
-        let pipe =
-            self.context()
+        let context = self.context();
+        let opened = if *to == context.node {
+            context.loopback.open_stream(self.inbox(), deadline)
+        } else {
+            context
                 .snapshot
                 .on_current(to, Some(deadline), deadline, |connection| {
-                    connection.open_stream(&self.inbox().name, deadline)
-                })?;
-        Ok(Stream::new(Arc::new(pipe)))
+                    let pipe = connection.open_stream(&self.inbox().name, deadline)?;
+                    Ok(Stream::new(Arc::new(pipe)))
+                })
+        };
+        opened.inspect_err(|kind| self.count_timeout(kind))
     }
 
     /// Returns the channel with the streams that peers have opened to this application. Call `recv` on the channel, or
-    /// use it in `crossbeam_channel::select!`. The channel has room for 64 streams. If it is full, the node refuses new
-    /// streams. If a peer opens several streams at once, they can arrive in any order.
+    /// use it in `crossbeam_channel::select!`. Streams wait here for as long as it takes, up to 1,024 of each peer. If a
+    /// peer opens several streams at once, they can arrive in any order.
     pub fn streams(&self) -> &Receiver<Stream> {
         &self.inbox().streams
     }

@@ -108,6 +108,21 @@ pub enum EventKind {
         /// For example `it had considered this node dead`, or `a connection ended: …`.
         reason: String,
     },
+    /// Streams on which this node has written did not arrive whole, or may not have. The peer has refused them, or their
+    /// connection has ended before the peer had read them. So a program that has already dropped its [`Stream`](crate::Stream) learns of it too.
+    ///
+    /// The event does not say which streams they were. Use [`finish_confirmed`](crate::Stream::finish_confirmed) to know
+    /// that for each.
+    StreamsLost {
+        /// The peer.
+        node: NodeId,
+        /// The name of the application.
+        app: String,
+        /// The number of streams. Losses within a second can share one event.
+        streams: u64,
+        /// The text of their [`StreamError`](crate::StreamError).
+        reason: String,
+    },
     /// This subscriber reads too slowly, so the node has dropped some events. To get the current state, call
     /// [`Node::members`](crate::Node::members) and [`Node::peers`](crate::Node::peers).
     Lagged {
@@ -150,6 +165,7 @@ impl EventKind {
             Self::Disconnected { .. } => "disconnected",
             Self::Unacknowledged { .. } => "unacknowledged",
             Self::MessagesMissed { .. } => "messages_missed",
+            Self::StreamsLost { .. } => "streams_lost",
             Self::Lagged { .. } => "lagged",
             Self::TooManySubscribers => "too_many_subscribers",
             Self::UserEvent { .. } => "user_event",
@@ -171,6 +187,7 @@ impl EventKind {
             | Self::Disconnected { node, .. }
             | Self::Unacknowledged { node, .. }
             | Self::MessagesMissed { node, .. }
+            | Self::StreamsLost { node, .. }
             | Self::UserEvent { from: node, .. } => Some(node),
             Self::Ready | Self::Lagged { .. } | Self::TooManySubscribers | Self::Leaving => None,
         }
@@ -183,6 +200,7 @@ impl EventKind {
             | Self::MemberDead { reason, .. }
             | Self::MemberLeft { reason, .. }
             | Self::MessagesMissed { reason, .. }
+            | Self::StreamsLost { reason, .. }
             | Self::Disconnected { reason, .. } => Some(reason),
             Self::Ready
             | Self::MemberUp { .. }

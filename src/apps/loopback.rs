@@ -19,17 +19,17 @@ use parking_lot::Mutex;
 use crate::{
     apps::{withdrawal::Withdrawal, workers::Workers},
     delivery::{
-        inbox::{Inbox, InlineMessages, InlineRequests, Message, NOBODY_TAKES_IT, Permit},
+        inbox::{Inbox, InlineMessages, InlineRequests, Message, Permit},
         pipe::{Flows, pair},
         request::{Answer, PendingRequest, Replier, Request},
-        stream::Stream,
+        stream::{MAX_STREAMS, Stream},
     },
     error::{DatagramError, RegisterError, RequestError, SendErrorKind},
     names::NodeId,
     published::Snapshot,
-    schedule::{Rejection, Timing},
+    schedule::{Rejection, Reservation, Timing},
     sys::waker::now,
-    transport::{Callback, MAX_RAW_STREAMS, RequestOptions, must_not_wait, run_inline},
+    transport::{Callback, RequestOptions, must_not_wait, run_inline},
 };
 
 /// The maximum size of a datagram from a node to itself. A datagram of this size also fits the usual network path
@@ -97,6 +97,9 @@ type InFlight = Arc<()>;
 
 /// The interval at which a shutdown checks whether the requests of this node to itself are over.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Nobody wakes a thread that waits for a stream's place when the node stops, so it checks at this interval.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Loopback {
     pub(super) fn new(node: NodeId, snapshot: Arc<Snapshot>, workers: Arc<Workers>) -> Self {
@@ -322,29 +325,40 @@ impl Loopback {
         Ok(())
     }
 
-    pub(super) fn open_stream(&self, app: &Arc<str>) -> Result<Stream, SendErrorKind> {
-        if self.snapshot.is_stopped() {
-            return Err(SendErrorKind::Stopped);
-        }
+    /// Opens a stream for the application `from`, which need not be registered any more.
+    pub(super) fn open_stream(
+        &self,
+        from: &Inbox,
+        deadline: Instant,
+    ) -> Result<Stream, SendErrorKind> {
+        let deadline = wait_until(deadline);
+        let reservation = Reservation::default();
+        let place = loop {
+            if self.snapshot.is_stopped() {
+                return Err(SendErrorKind::Stopped);
+            }
 
-        let (flows, [here, there]) = pair(&self.node);
+            let until = deadline.min(now() + STOP_CHECK_INTERVAL);
+            if let Some(place) = from.own_streams.await_place(&reservation, until) {
+                break place;
+            }
+            if until == deadline {
+                return Err(SendErrorKind::TooManyStreams {
+                    peer: self.node.clone(),
+                    max: MAX_STREAMS,
+                });
+            }
+        };
+
+        let (flows, [here, there]) = pair(&self.node, &from.name, place);
         let mut streams = self.streams.lock();
         streams.retain(|other| other.strong_count() > 0);
-        if streams.len() >= MAX_RAW_STREAMS {
-            return Err(SendErrorKind::TooManyStreams {
-                peer: self.node.clone(),
-                max: MAX_RAW_STREAMS,
-            });
-        }
         streams.push(Arc::downgrade(&flows));
         drop(streams);
 
-        let refused = match self.inbox(app) {
-            Some(inbox) => inbox.deliver_stream(there).err(),
-            None => Some(there),
-        };
-        if let Some(there) = refused {
-            there.reset(NOBODY_TAKES_IT);
+        match self.inbox(&from.name) {
+            Some(inbox) => inbox.deliver_stream(there),
+            None => from.refuse_stream(there),
         }
         Ok(here)
     }

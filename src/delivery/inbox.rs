@@ -5,6 +5,9 @@
 //! stream that contains the item, so the sender must wait. The connection continues to read its
 //! other streams.
 //!
+//! A stream never waits outside of its inbox. Its sender waits instead, because it has only
+//! [so many](super::stream::MAX_STREAMS) streams at a time.
+//!
 //! Connections that need room wait in a queue. While the item of the first connection does not fit,
 //! no other connection gets room. Otherwise, many small items could block a large item forever.
 //!
@@ -22,12 +25,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crossbeam_channel::{Receiver, Sender, TrySendError};
+use crossbeam_channel::{Receiver, Sender};
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
     delivery::{
         order::NewestStreams,
+        pipe::OwnStreams,
         request::{Answer, Request},
         request_queue::RequestQueue,
         stream::Stream,
@@ -55,11 +59,9 @@ const ITEM_OVERHEAD_BYTES: usize = 256;
 /// needs room would stay first and block the others.
 const MAX_WAKE_UPS: u32 = 8;
 
-/// The error code with which this node resets a stream that no application accepts.
-pub(crate) const NOBODY_TAKES_IT: u64 = 1;
-
-/// The maximum number of incoming streams that wait for one application to accept them.
-const MAX_WAITING_STREAMS: usize = 64;
+/// The streams of a connection that has ended can still be read, but their sender has got its places back. So their number
+/// has no limit. While they hold this much memory, and some streams wait, the application gets no new ones.
+const MAX_LEFTOVER_BYTES: usize = 128 << 20;
 
 /// The maximum number of datagrams that wait for one application. At the limit, the node drops and
 /// counts new datagrams.
@@ -158,6 +160,11 @@ impl Budget {
             budget: Arc::clone(self),
             bytes,
         }
+    }
+
+    /// Counts bytes that are there already, whether they fit or not.
+    pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Permit {
+        self.reserve(&mut self.state.lock(), bytes)
     }
 
     /// Reserves room for an item that this node sends to itself. If there is not enough room, waits for
@@ -304,6 +311,9 @@ pub(crate) struct Inbox {
     /// What this application has seen of the nodes that it asks. Empty until it first orders them by load.
     pub(crate) replicas: OnceLock<Arc<Mutex<Replicas>>>,
     pub(crate) streams: Receiver<Stream>,
+    /// The memory of the peers' streams whose connections have ended.
+    pub(crate) leftover_streams: Arc<Budget>,
+    pub(crate) own_streams: Arc<OwnStreams>,
     pub(crate) datagrams: Receiver<Datagram>,
     pub(crate) dropped_datagrams: AtomicU64,
     /// The sending ends of the inbox's channels. Closing the inbox sets this to `None`. That
@@ -335,23 +345,32 @@ impl Inbox {
     }
 
     pub(crate) fn deliver(&self, message: Message) {
+        let Some(senders) = &*self.senders.read() else {
+            return self.stats.drop_for(DropReason::NoApplication, 1);
+        };
         self.stats.received.fetch_add(1, Relaxed);
-        if let Some(senders) = &*self.senders.read() {
-            // The send cannot fail, because the inbox itself keeps the channel's receiver alive.
-            let _ = senders.messages.send(message);
-        }
+        // The send cannot fail, because the inbox itself keeps the channel's receiver alive.
+        let _ = senders.messages.send(message);
     }
 
-    /// Adds a stream that a peer has opened. If too many streams are waiting or the inbox is
-    /// closed, this function returns the stream as an error.
-    pub(crate) fn deliver_stream(&self, stream: Stream) -> Result<(), Stream> {
-        match &*self.senders.read() {
-            Some(senders) => senders
-                .streams
-                .try_send(stream)
-                .map_err(TrySendError::into_inner),
-            None => Err(stream),
+    /// Returns false if the application is too far behind to get another stream; see [`MAX_LEFTOVER_BYTES`].
+    pub(crate) fn takes_streams(&self) -> bool {
+        self.streams.is_empty() || self.leftover_streams.held() < MAX_LEFTOVER_BYTES
+    }
+
+    /// Adds a stream that a peer has opened, or refuses it if the inbox is closed. The caller must hold no lock.
+    pub(crate) fn deliver_stream(&self, stream: Stream) {
+        if let Some(senders) = &*self.senders.read() {
+            // The send cannot fail, because the inbox itself keeps the channel's receiver alive.
+            let _ = senders.streams.send(stream);
+            return;
         }
+        self.refuse_stream(stream);
+    }
+
+    pub(crate) fn refuse_stream(&self, stream: Stream) {
+        self.stats.drop_for(DropReason::NoApplication, 1);
+        stream.refuse();
     }
 
     /// Closes the inbox, so that it gets no new items. The application can read the messages and
@@ -366,7 +385,7 @@ impl Inbox {
         // Each waiting stream and request refers to its connection, and the connection refers to this inbox. This
         // reference cycle would leak memory. Removing the streams and requests breaks the cycle.
         for stream in self.streams.try_iter() {
-            stream.reset(NOBODY_TAKES_IT);
+            self.refuse_stream(stream);
         }
         self.requests.close();
 
@@ -520,11 +539,11 @@ impl Registry {
     /// Creates an inbox, but does not register it. Nobody can send to the inbox until the caller registers it.
     #[expect(
         clippy::disallowed_methods,
-        reason = "the budget limits the bytes of the messages"
+        reason = "the budget limits the bytes of the messages, and each connection the number of its streams"
     )]
     pub(crate) fn inbox(&self, name: &str, is_internal: bool) -> Arc<Inbox> {
         let (message_sender, messages) = crossbeam_channel::unbounded();
-        let (stream_sender, streams) = crossbeam_channel::bounded(MAX_WAITING_STREAMS);
+        let (stream_sender, streams) = crossbeam_channel::unbounded();
         let (datagram_sender, datagrams) = crossbeam_channel::bounded(MAX_WAITING_DATAGRAMS);
         let senders = Senders {
             messages: message_sender,
@@ -543,6 +562,8 @@ impl Registry {
             requests: RequestQueue::new(name, Arc::clone(&stats)),
             replicas: OnceLock::new(),
             streams,
+            leftover_streams: Arc::default(),
+            own_streams: Arc::default(),
             datagrams,
             dropped_datagrams: AtomicU64::new(0),
             senders: RwLock::new(Some(senders)),

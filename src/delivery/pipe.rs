@@ -10,12 +10,68 @@ use std::{
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
-    delivery::stream::{Given, Pipe, Stream},
+    delivery::stream::{Given, MAX_STREAMS, Pipe, Stream, write_after_end},
+    error::StreamError,
     names::NodeId,
+    schedule::{Reservation, WaitList},
+    wire::control::StreamRefusal,
 };
 
 /// The maximum number of unread bytes in each direction. A stream to another node has the same limit by default.
 const MAX_UNREAD_BYTES: usize = 512 << 10;
+
+/// So many streams of an application get [`MAX_UNREAD_BYTES`]. The more there are beyond that, the less a new one gets.
+const WIDE_STREAMS: usize = 64;
+
+/// Counts the streams that one application has to its own node.
+#[derive(Default)]
+pub(crate) struct OwnStreams {
+    state: Mutex<Places>,
+    freed: Condvar,
+}
+
+#[derive(Default)]
+struct Places {
+    taken: usize,
+    wait_list: WaitList<()>,
+}
+
+/// The place of one stream. Dropping it frees the place.
+pub(crate) struct Place {
+    streams: Arc<OwnStreams>,
+    max_unread_bytes: usize,
+}
+
+impl OwnStreams {
+    /// Waits until the application may have another stream. Returns `None` at `deadline`.
+    pub(crate) fn await_place(
+        self: &Arc<Self>,
+        reservation: &Reservation,
+        deadline: Instant,
+    ) -> Option<Place> {
+        let mut places = self.state.lock();
+        while places.wait_list.ahead(&(), reservation) + places.taken >= MAX_STREAMS {
+            places.wait_list.join(&(), reservation, 1, ());
+            if self.freed.wait_until(&mut places, deadline).timed_out() {
+                return None;
+            }
+        }
+
+        places.wait_list.leave(reservation);
+        places.taken += 1;
+        Some(Place {
+            streams: Arc::clone(self),
+            max_unread_bytes: MAX_UNREAD_BYTES * WIDE_STREAMS / places.taken.max(WIDE_STREAMS),
+        })
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.streams.state.lock().taken -= 1;
+        self.streams.freed.notify_all();
+    }
+}
 
 /// The bytes that flow in one direction.
 #[derive(Default)]
@@ -28,24 +84,29 @@ struct Flow {
 struct State {
     bytes: VecDeque<u8>,
     end: Option<End>,
-    /// True if the reader wants no more bytes.
-    is_stopped: bool,
+    reader: Reader,
 }
 
 #[derive(Clone, Copy)]
 enum End {
     Finished,
     Reset(u64),
+    /// No application has taken the writer's end.
+    Refused,
     /// The node has stopped.
     Aborted,
 }
 
-fn aborted() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "node is shut down")
-}
-
-fn broken_pipe(why: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, why)
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum Reader {
+    #[default]
+    Reading,
+    /// It has read the end, or has stopped with no byte unread.
+    HasAll,
+    /// It has stopped, and has left bytes unread.
+    Stopped,
+    /// No application has taken the reader's end.
+    Refused,
 }
 
 impl Flow {
@@ -65,13 +126,16 @@ impl Flow {
 }
 
 /// Both directions of a stream.
-#[derive(Default)]
-pub(crate) struct Flows([Flow; 2]);
+pub(crate) struct Flows {
+    directions: [Flow; 2],
+    app: Arc<str>,
+    place: Place,
+}
 
 impl Flows {
     /// Ends the stream, because the node has stopped.
     pub(crate) fn abort(&self) {
-        for flow in &self.0 {
+        for flow in &self.directions {
             flow.change(|state| {
                 state.end.get_or_insert(End::Aborted);
             });
@@ -80,8 +144,12 @@ impl Flows {
 }
 
 /// Creates an in-memory stream from `node` to itself. Returns the shared state and the two ends.
-pub(crate) fn pair(node: &NodeId) -> (Arc<Flows>, [Stream; 2]) {
-    let flows = Arc::new(Flows::default());
+pub(crate) fn pair(node: &NodeId, app: &Arc<str>, place: Place) -> (Arc<Flows>, [Stream; 2]) {
+    let flows = Arc::new(Flows {
+        directions: Default::default(),
+        app: Arc::clone(app),
+        place,
+    });
     let ends = [0, 1].map(|side| {
         Stream::new(Arc::new(Half {
             node: node.clone(),
@@ -101,11 +169,36 @@ struct Half {
 
 impl Half {
     fn outgoing(&self) -> &Flow {
-        &self.flows.0[self.side]
+        &self.flows.directions[self.side]
     }
 
     fn incoming(&self) -> &Flow {
-        &self.flows.0[1 - self.side]
+        &self.flows.directions[1 - self.side]
+    }
+
+    fn refusal(&self) -> StreamError {
+        StreamError::refused(StreamRefusal::NoApplication, &self.flows.app)
+    }
+
+    /// Waits until there are bytes to read, or until there will be none.
+    fn await_bytes(&self, deadline: Instant) -> io::Result<MutexGuard<'_, State>> {
+        let flow = self.incoming();
+        let mut state = flow.state.lock();
+        while state.bytes.is_empty() {
+            let error = match state.end {
+                Some(End::Finished) => break,
+                Some(End::Reset(code)) => StreamError::Reset { code: Some(code) },
+                Some(End::Refused) => self.refusal(),
+                Some(End::Aborted) => StreamError::Stopped,
+                None if state.reader != Reader::Reading => break,
+                None => {
+                    flow.wait(&mut state, deadline)?;
+                    continue;
+                }
+            };
+            return Err(error.of_read());
+        }
+        Ok(state)
     }
 }
 
@@ -115,43 +208,38 @@ impl Pipe for Half {
     }
 
     fn read(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
-        let flow = self.incoming();
-        let mut state = flow.state.lock();
-        loop {
-            if !state.bytes.is_empty() {
-                let count = state.bytes.read(buffer)?;
-                drop(state);
-                flow.changed.notify_all();
-                return Ok(count);
-            }
-
-            match state.end {
-                Some(End::Finished) => return Ok(0),
-                Some(End::Reset(code)) => {
-                    let why = format!("the peer reset the stream with code {code}");
-                    return Err(io::Error::new(io::ErrorKind::ConnectionReset, why));
-                }
-                Some(End::Aborted) => return Err(aborted()),
-                None if state.is_stopped => return Ok(0),
-                None => flow.wait(&mut state, deadline)?,
-            }
+        let mut state = self.await_bytes(deadline)?;
+        let count = state.bytes.read(buffer)?;
+        if count == 0 && state.reader == Reader::Reading {
+            state.reader = Reader::HasAll;
         }
+
+        drop(state);
+        self.incoming().changed.notify_all();
+        Ok(count)
+    }
+
+    fn peek(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
+        let mut state = self.await_bytes(deadline)?;
+        let mut bytes: &[u8] = state.bytes.make_contiguous();
+        bytes.read(buffer)
     }
 
     fn write(&self, bytes: Given<'_>, deadline: Instant) -> io::Result<usize> {
         let flow = self.outgoing();
         let mut state = flow.state.lock();
         loop {
-            match state.end {
-                Some(End::Aborted) => return Err(aborted()),
-                Some(_) => return Err(broken_pipe("this end of the stream is finished")),
-                None if state.is_stopped => {
-                    return Err(broken_pipe("the peer wants no more of the stream"));
+            match (state.end, state.reader) {
+                (Some(End::Aborted), _) => return Err(StreamError::Stopped.of_write()),
+                (Some(_), _) => return Err(write_after_end()),
+                (None, Reader::Refused) => return Err(self.refusal().of_write()),
+                (None, Reader::HasAll | Reader::Stopped) => {
+                    return Err(StreamError::NotRead.of_write());
                 }
-                None => {}
+                (None, Reader::Reading) => {}
             }
 
-            let room = MAX_UNREAD_BYTES - state.bytes.len();
+            let room = self.flows.place.max_unread_bytes - state.bytes.len();
             let count = room.min(bytes.as_ref().len());
             if count > 0 {
                 state.bytes.extend(&bytes.as_ref()[..count]);
@@ -164,9 +252,26 @@ impl Pipe for Half {
     }
 
     fn flush(&self, _: Instant) -> io::Result<()> {
-        match self.outgoing().state.lock().end {
-            Some(End::Aborted) => Err(aborted()),
+        let state = self.outgoing().state.lock();
+        match (state.end, state.reader) {
+            (Some(End::Aborted), _) => Err(StreamError::Stopped.of_write()),
+            (_, Reader::Refused) => Err(self.refusal().of_write()),
             _ => Ok(()),
+        }
+    }
+
+    fn confirm(&self, deadline: Instant) -> io::Result<()> {
+        let flow = self.outgoing();
+        let mut state = flow.state.lock();
+        loop {
+            match (state.end, state.reader) {
+                (Some(End::Aborted), _) => return Err(StreamError::Stopped.of_write()),
+                (Some(End::Reset(_)), _) => return Err(write_after_end()),
+                (_, Reader::HasAll) => return Ok(()),
+                (_, Reader::Stopped) => return Err(StreamError::NotRead.of_write()),
+                (_, Reader::Refused) => return Err(self.refusal().of_write()),
+                (_, Reader::Reading) => flow.wait(&mut state, deadline)?,
+            }
         }
     }
 
@@ -188,12 +293,32 @@ impl Pipe for Half {
 
     fn stop(&self) {
         self.incoming().change(|state| {
-            state.bytes.clear();
-            state.is_stopped = true;
+            if state.reader == Reader::Reading {
+                state.reader = if state.bytes.is_empty() {
+                    Reader::HasAll
+                } else {
+                    Reader::Stopped
+                };
+            }
+            state.bytes = VecDeque::new();
         });
     }
 
-    fn release(&self) {}
+    fn refuse(&self) {
+        self.incoming()
+            .change(|state| state.reader = Reader::Refused);
+        self.outgoing().change(|state| {
+            state.end.get_or_insert(End::Refused);
+        });
+    }
+
+    fn release(&self, abort: Option<u64>) {
+        match abort {
+            Some(code) => self.reset(code),
+            None => self.finish(),
+        }
+        self.stop();
+    }
 }
 
 #[cfg(test)]
@@ -205,10 +330,17 @@ mod tests {
     };
 
     use super::*;
+    use crate::sys::waker::now;
+
+    fn open() -> (Arc<Flows>, [Stream; 2]) {
+        let streams = Arc::new(OwnStreams::default());
+        let place = streams.await_place(&Reservation::default(), now());
+        pair(&"n1".parse().unwrap(), &"files".into(), place.unwrap())
+    }
 
     #[test]
     fn bytes_come_whole_and_in_order_and_a_slow_reader_makes_the_writer_wait() {
-        let (_, [mut writer, mut reader]) = pair(&"n1".parse().unwrap());
+        let (_, [mut writer, mut reader]) = open();
         let sent: Vec<u8> = (0..3 * MAX_UNREAD_BYTES)
             .map(|at| (at % 251) as u8)
             .collect();
@@ -233,7 +365,7 @@ mod tests {
 
     #[test]
     fn each_way_to_end_a_stream_is_told_as_between_two_nodes() {
-        let (_, [here, mut there]) = pair(&"n1".parse().unwrap());
+        let (_, [here, mut there]) = open();
         (&here).write_all(b"lost").unwrap();
         here.reset(7);
         let error = there.read(&mut [0; 4]).unwrap_err();
@@ -242,7 +374,7 @@ mod tests {
         here.stop();
         assert_eq!(there.write(b"x").unwrap_err().kind(), ErrorKind::BrokenPipe);
         assert_eq!((&here).read(&mut [0; 4]).unwrap(), 0);
-        let (flows, [mut here, mut there]) = pair(&"n1".parse().unwrap());
+        let (flows, [mut here, mut there]) = open();
         here.write_all(b"late").unwrap();
         flows.abort();
         assert_eq!(there.read(&mut [0; 8]).unwrap(), 4);

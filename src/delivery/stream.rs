@@ -3,6 +3,7 @@
 use std::{
     fmt,
     io::{self, Read, Write},
+    net::Shutdown,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -18,8 +19,14 @@ use crate::{
     sys::waker::{deadline_after, now},
 };
 
+/// The maximum number of streams that one application can have open to one peer.
+pub(crate) const MAX_STREAMS: usize = 1_024;
+
 /// The error code of a stream that was dropped by a panic.
 const PANICKED: u64 = 3;
+
+/// Peeked bytes no longer count towards the window of their stream, so there is a limit for them.
+const MAX_PEEK_BYTES: usize = 64 << 10;
 
 /// The bytes for one call of [`Pipe::write`].
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +52,8 @@ pub(crate) trait Pipe: Send + Sync {
     /// Waits until there is at least one byte to read. Returns the number of bytes, which is 0 at
     /// the end of the stream.
     fn read(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize>;
+    /// Does the same as [`read`](Self::read), but leaves the bytes in the pipe.
+    fn peek(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize>;
     /// Waits until the pipe has room for at least one byte. Returns the number of bytes that the
     /// pipe has taken.
     fn write(&self, bytes: Given<'_>, deadline: Instant) -> io::Result<usize>;
@@ -52,12 +61,25 @@ pub(crate) trait Pipe: Send + Sync {
     fn flush(&self, deadline: Instant) -> io::Result<()>;
     /// Ends the sending direction. The pipe first sends all written bytes.
     fn finish(&self);
+    /// Waits until the other end reads no more. Fails unless it has read all bytes of this finished direction.
+    fn confirm(&self, deadline: Instant) -> io::Result<()>;
     /// Aborts the sending direction. Written bytes that the peer has not received yet can be lost.
     fn reset(&self, code: u64);
     /// Ends the receiving direction. After that, this node reads no more bytes from the stream.
     fn stop(&self);
-    /// Frees the stream. [`Stream`] calls this function when its last clone is dropped.
-    fn release(&self);
+    /// Ends both directions, because the application has ended without taking the stream.
+    fn refuse(&self);
+    /// Ends both directions, and frees the stream. The sending direction is aborted if there is a code, and finished
+    /// otherwise. [`Stream`] calls this function when its last clone is dropped.
+    fn release(&self, abort: Option<u64>);
+}
+
+/// Returns the error of a write after this end has finished or aborted its direction.
+pub(crate) fn write_after_end() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::BrokenPipe,
+        "this end of the stream is finished",
+    )
 }
 
 /// A byte stream between an application on this node and the application of the same name on a peer.
@@ -73,14 +95,16 @@ pub(crate) trait Pipe: Send + Sync {
 /// writes. So after an error, they may already have processed a part of the bytes.
 ///
 /// A write puts the bytes into a buffer of this node. [`flush`](Write::flush) waits until QUIC has
-/// taken all bytes from this buffer. The peer may not have read them yet.
+/// taken all bytes from this buffer. The peer may not have read them yet. To know that it has, end with
+/// [`finish_confirmed`](Self::finish_confirmed).
 ///
 /// Each node can end its own sending direction with [`finish`](Self::finish), and continue to read.
 /// When you drop the last clone of a stream, the node still sends all written bytes, but reads
 /// nothing more. If a panic drops an unfinished stream, the node resets it instead, so that the peer does not take a
 /// part of the data for all of it.
 ///
-/// The following events change the results of reads and writes on this node:
+/// The following events change the results of reads and writes on this node. [`StreamError::of`](crate::StreamError::of)
+/// tells them apart.
 ///
 /// | event | reads | writes |
 /// |---|---|---|
@@ -102,17 +126,42 @@ struct Shared {
     write_timeout: Mutex<Option<Duration>>,
     /// True if the application has called [`Stream::finish`].
     is_finished: AtomicBool,
+    is_nonblocking: AtomicBool,
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
         if std::thread::panicking() && !self.is_finished.load(Relaxed) {
-            self.pipe.reset(PANICKED);
+            self.pipe.release(Some(PANICKED));
         } else {
-            self.pipe.finish();
+            self.pipe.release(None);
         }
-        self.pipe.stop();
-        self.pipe.release();
+    }
+}
+
+impl Shared {
+    /// Makes a call of the pipe, which may wait for `timeout`, or not at all if the stream is nonblocking.
+    fn call<T>(
+        &self,
+        timeout: &Mutex<Option<Duration>>,
+        call: impl FnOnce(&dyn Pipe, Instant) -> io::Result<T>,
+    ) -> io::Result<T> {
+        if !self.is_nonblocking.load(Relaxed) {
+            return call(&*self.pipe, deadline(timeout));
+        }
+
+        match call(&*self.pipe, now()) {
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                Err(io::ErrorKind::WouldBlock.into())
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn write(&self, bytes: Given<'_>) -> io::Result<usize> {
+        self.call(&self.write_timeout, |pipe, deadline| {
+            pipe.write(bytes, deadline)
+        })
     }
 }
 
@@ -134,6 +183,7 @@ impl Stream {
                 read_timeout: Mutex::default(),
                 write_timeout: Mutex::default(),
                 is_finished: AtomicBool::new(false),
+                is_nonblocking: AtomicBool::new(false),
             }),
         }
     }
@@ -154,6 +204,40 @@ impl Stream {
     /// can wait forever. Default: `None`.
     pub fn set_write_timeout(&self, timeout: Option<Duration>) {
         *self.shared.write_timeout.lock() = timeout;
+    }
+
+    /// Returns the timeout of reads.
+    pub fn read_timeout(&self) -> Option<Duration> {
+        *self.shared.read_timeout.lock()
+    }
+
+    /// Returns the timeout of writes and flushes.
+    pub fn write_timeout(&self) -> Option<Duration> {
+        *self.shared.write_timeout.lock()
+    }
+
+    /// Makes reads and writes fail with [`WouldBlock`](io::ErrorKind::WouldBlock) instead of waiting, for all clones of
+    /// this stream. A flush then does not wait either; the node sends the bytes all the same. Default: false.
+    ///
+    /// A stream has no file descriptor, so `poll` cannot tell when to try again.
+    pub fn set_nonblocking(&self, is_nonblocking: bool) {
+        self.shared.is_nonblocking.store(is_nonblocking, Relaxed);
+    }
+
+    /// Waits like a read, but leaves the bytes in the stream. It shows at most 64 KiB.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as for a read.
+    pub fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = buffer.len().min(MAX_PEEK_BYTES);
+        if length == 0 {
+            return Ok(0);
+        }
+        self.shared
+            .call(&self.shared.read_timeout, |pipe, deadline| {
+                pipe.peek(&mut buffer[..length], deadline)
+            })
     }
 
     /// Writes all of `bytes`, usually without copying them.
@@ -180,8 +264,7 @@ impl Stream {
     /// written.
     pub fn write_bytes(&self, bytes: &mut Bytes) -> io::Result<()> {
         while !bytes.is_empty() {
-            let deadline = deadline(&self.shared.write_timeout);
-            let taken = self.shared.pipe.write(Given::Shared(bytes), deadline)?;
+            let taken = self.shared.write(Given::Shared(bytes))?;
             bytes.advance(taken);
         }
         Ok(())
@@ -194,6 +277,33 @@ impl Stream {
         self.shared.pipe.finish();
     }
 
+    /// Ends the sending direction, and waits until the peer's application has read all written bytes. The peer says so
+    /// when it reads the end of the stream, stops reading, or drops the stream. You can still read afterwards.
+    ///
+    /// ```
+    /// # use std::{io::{Read, Write}, time::Duration};
+    /// # use nodosum::{Node, ca::CertificateAuthority};
+    /// # let hour = Duration::from_secs(3_600);
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
+    /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
+    /// # let app = node.register("files")?;
+    /// # let streams = app.streams().clone();
+    /// # std::thread::spawn(move || streams.recv().unwrap().read_to_end(&mut Vec::new()));
+    /// let mut stream = app.open_stream(node.id(), Duration::from_secs(5))?;
+    /// stream.write_all(b"the whole file")?;
+    /// stream.finish_confirmed(Duration::from_secs(30))?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// A [`StreamError`](crate::StreamError), or [`TimedOut`](io::ErrorKind::TimedOut), after which you can call again.
+    /// After a timeout, `Disconnected` and `Unconfirmable`, the peer may read everything all the same.
+    pub fn finish_confirmed(&self, timeout: Duration) -> io::Result<()> {
+        self.finish();
+        self.shared.pipe.confirm(deadline_after(now(), timeout))
+    }
+
     /// Aborts the sending direction. The reads of the peer fail, and written bytes can be lost.
     pub fn reset(&self, code: u64) {
         self.shared.pipe.reset(code);
@@ -202,6 +312,27 @@ impl Stream {
     /// Ends the receiving direction. The peer's further writes to this stream fail.
     pub fn stop(&self) {
         self.shared.pipe.stop();
+    }
+
+    /// Calls [`stop`](Self::stop), [`finish`](Self::finish) or both, for code that was written for a
+    /// [`TcpStream`](std::net::TcpStream). A thread that waits in such a direction returns.
+    ///
+    /// # Errors
+    ///
+    /// None. The result is there so that such code compiles.
+    pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
+        if matches!(how, Shutdown::Write | Shutdown::Both) {
+            self.finish();
+        }
+        if matches!(how, Shutdown::Read | Shutdown::Both) {
+            self.stop();
+        }
+        Ok(())
+    }
+
+    /// Tells the peer that the application has ended without taking this stream.
+    pub(super) fn refuse(self) {
+        self.shared.pipe.refuse();
     }
 
     /// The earlier name of `clone`.
@@ -216,8 +347,10 @@ impl Read for &Stream {
         if buffer.is_empty() {
             return Ok(0);
         }
-        let deadline = deadline(&self.shared.read_timeout);
-        self.shared.pipe.read(buffer, deadline)
+        self.shared
+            .call(&self.shared.read_timeout, |pipe, deadline| {
+                pipe.read(buffer, deadline)
+            })
     }
 }
 
@@ -226,12 +359,19 @@ impl Write for &Stream {
         if bytes.is_empty() {
             return Ok(0);
         }
-        let deadline = deadline(&self.shared.write_timeout);
-        self.shared.pipe.write(Given::Borrowed(bytes), deadline)
+        self.shared.write(Given::Borrowed(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.shared.pipe.flush(deadline(&self.shared.write_timeout))
+        match self
+            .shared
+            .call(&self.shared.write_timeout, |pipe, deadline| {
+                pipe.flush(deadline)
+            }) {
+            // The flush of a socket never fails like this, so code for sockets would not try again.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
+            outcome => outcome,
+        }
     }
 }
 

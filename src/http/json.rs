@@ -485,6 +485,7 @@ pub fn event(seq: u64, at: SystemTime, kind: &EventKind) -> Event {
             event.unacknowledged = Some(*unacknowledged);
         }
         EventKind::Unacknowledged { messages, .. } => event.unacknowledged = Some(*messages),
+        EventKind::StreamsLost { streams, .. } => event.unacknowledged = Some(*streams),
         EventKind::UserEvent {
             name,
             lamport,

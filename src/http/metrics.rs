@@ -428,7 +428,7 @@ fn applications(out: &mut Encoder, stats: &Stats) {
     }
     let mut dropped = out.counter(
         "nodosum_messages_dropped",
-        "Undelivered messages, datagrams, requests and replies, by reason",
+        "Undelivered messages, streams, datagrams, requests and replies, by reason",
     );
     for (name, app) in &apps {
         for reason in DropReason::ALL {

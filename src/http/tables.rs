@@ -428,6 +428,7 @@ impl Page<'_> {
                 EventKind::MemberSuspect { .. }
                 | EventKind::Unacknowledged { .. }
                 | EventKind::MessagesMissed { .. }
+                | EventKind::StreamsLost { .. }
                 | EventKind::TooManySubscribers
                 | EventKind::Lagged { .. } => "warn",
                 EventKind::MemberUp { .. } | EventKind::Connected { .. } | EventKind::Ready => {

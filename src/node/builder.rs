@@ -233,6 +233,21 @@ impl Builder {
         self
     }
 
+    /// Lets open [streams](crate::Stream) wait this long for a silent peer, as TCP connections do. They then survive a
+    /// switch that restarts, or a process that pauses. **Both nodes need the setting.** A value above one day counts as one
+    /// day. Default: streams fail a few seconds after their peer has fallen silent, when it is declared dead.
+    ///
+    /// Nothing else waits. The peer is declared dead as usual, its leases expire, requests fail, and messages in flight are
+    /// reported as lost. A stream also fails at once if the peer has restarted, or if its host says that the port is closed.
+    ///
+    /// The price: a read or a write without a timeout blocks for `duration` if the peer's host is gone for good, and the
+    /// connection keeps its thread and its socket for as long. As with TCP, a stream that was busy can take as long as the outage has lasted to resume.
+    pub fn keep_streams_for(mut self, duration: Duration) -> Self {
+        let max = Duration::from_millis(transport::MAX_WAIT_MS);
+        self.transport.keep_streams_for = Some(duration.min(max));
+        self
+    }
+
     /// Sets the maximum number of peers that are connected at the same time. By default, each peer that applications
     /// use needs a thread; see [`workers`](Self::workers). Each peer also needs up to four file descriptors. Many
     /// systems allow only 1,024 file descriptors for each process by default.

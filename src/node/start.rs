@@ -247,6 +247,7 @@ impl Builder {
             apps: Arc::clone(apps),
             counts: Mutex::default(),
             program_problems: Mutex::default(),
+            streams_lost: AtomicU64::new(0),
             connections: Mutex::default(),
             subscribers: Arc::clone(&self.subscribers),
             queries,

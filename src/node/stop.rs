@@ -31,6 +31,10 @@ pub struct ShutdownReport {
     /// The names of the threads that did not end in time, for example because a handler is running. Each of these
     /// threads ends when it has finished its current work.
     pub threads_stuck: Vec<String>,
+    /// The number of streams that the node has reported as [lost](crate::EventKind::StreamsLost) since its start. It
+    /// includes the finished ones that had not reached their peer by the end of the shutdown. It does not include those
+    /// that have arrived, but that the peer's application has yet to read.
+    pub streams_lost: u64,
 }
 
 /// How a node stops.
@@ -135,6 +139,7 @@ impl Handle {
             return ShutdownReport {
                 left: self.has_left.load(Relaxed),
                 threads_stuck: vec!["nd-reactor".into()],
+                streams_lost: self.shared.streams_lost.load(Relaxed),
             };
         };
         if let Some(report) = &*ended {
@@ -150,6 +155,7 @@ impl Handle {
         let report = ShutdownReport {
             left,
             threads_stuck: self.stop(deadline, mode),
+            streams_lost: self.shared.streams_lost.load(Relaxed),
         };
         *ended = Some(report.clone());
         report

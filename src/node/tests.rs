@@ -8,6 +8,7 @@ use std::{
 use crate::{
     apps::{app::PendingReply, events::EventKind, subscribers::Events},
     ca::Authority,
+    delivery::stream::MAX_STREAMS,
     error::{
         CommandError, IdentityError, NotReady, RegisterError, RequestError, SendErrorKind,
         StartError,
@@ -26,9 +27,9 @@ use crate::{
     wire::close::CloseCode,
 };
 
-/// In a debug build, quiche walks through all streams for each packet. With the usual 1,024, a test that opens streams
-/// as fast as it can would take minutes. This is more than an application's inbox holds, so streams keep ending.
-const FEW_STREAMS: usize = 2 * transport::MAX_RAW_STREAMS;
+/// In a debug build, quiche walks through all streams for each packet. With the usual number, a test that opens streams
+/// as fast as it can would take minutes.
+const FEW_STREAMS: usize = 128;
 
 impl Node {
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -481,7 +482,7 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
 fn streams_that_are_opened_and_dropped_do_not_pile_up_while_the_peer_stands_still() {
     for is_reset in [false, true] {
         let nodes = two_with_few_streams();
-        let [here, _there] = [0, 1].map(|i| nodes[i].register("orders").unwrap());
+        let [here, there] = [0, 1].map(|i| nodes[i].register("orders").unwrap());
         let to = nodes[1].id();
         here.flush(to, TIMEOUT).unwrap();
         let far = nodes[1].shared().snapshot.peer(nodes[0].id()).unwrap();
@@ -495,12 +496,13 @@ fn streams_that_are_opened_and_dropped_do_not_pile_up_while_the_peer_stands_stil
                 Err(error) => break error,
             }
             opened += 1;
-            assert!(opened <= FEW_STREAMS + transport::MAX_RAW_STREAMS);
+            assert!(opened <= MAX_STREAMS);
         };
-        assert_eq!(error, SendErrorKind::Timeout(to.clone()));
-        assert!(opened >= FEW_STREAMS, "only {opened} streams");
+        let peer = to.clone();
+        assert_eq!(error, SendErrorKind::TooManyStreams { peer, max: opened });
 
         drop(standstill);
+        drop(there.streams().recv_timeout(TIMEOUT).unwrap());
         drop(here.open_stream(to, TIMEOUT).unwrap());
     }
 }

@@ -137,11 +137,12 @@ named! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     #[non_exhaustive]
     pub enum DropReason {
-        /// A datagram arrived, but the inbox of the application was closed or already contained 1,024 datagrams.
+        /// A datagram arrived, but the inbox of the application was closed or already contained 1,024 datagrams. Or a
+        /// stream was refused as [overloaded](crate::StreamError::Overloaded), which both nodes count.
         InboxFull = "inbox_full",
         /// Data was for an application that the receiving node does not have. Both nodes count it.
         NoApplication = "no_application",
-        /// The connection ended before the peer had acknowledged the message, or the end of the stream. The peer has
+        /// The connection ended before the peer had acknowledged the message, or had read the stream. The peer has
         /// possibly received it.
         Unacknowledged = "unacknowledged",
         /// This node could not send its reply, because the requester read too slowly or the connection had ended.

@@ -25,6 +25,9 @@ const UNHEALTHY_SCORE: u32 = 3;
 /// The number of health pings in a row without an answer that packet loss no longer explains.
 const MANY_PINGS: u64 = 3;
 
+/// With this many streams in an inbox, a single sender has nearly used up its own.
+const MANY_STREAMS: usize = 800;
+
 /// The first version of the protocol whose nodes accept further names in a certificate.
 const FURTHER_NAMES_SINCE: u32 = 4;
 
@@ -261,6 +264,13 @@ impl Facts<'_> {
                     );
                     problems.push(Problem::new(Kind::InboxFull, message));
                 }
+            }
+            if inbox.streams >= MANY_STREAMS {
+                let message = format!(
+                    "application {app} leaves {} streams waiting, and their senders may wait too",
+                    inbox.streams
+                );
+                problems.push(Problem::new(Kind::InboxFull, message));
             }
             if stats.handler_panics > 0 {
                 let times = plural(stats.handler_panics, "time");

@@ -89,6 +89,7 @@ impl Reactor {
 
                 if is_kept {
                     self.endpoint.command(connection, WorkerCommand::Accept);
+                    self.end_streams_of_other_processes(&peer, boot);
                     self.on_up(connection, &peer);
                     if shares_state {
                         self.on_state_link(connection, &peer);
@@ -99,6 +100,13 @@ impl Reactor {
             Notice::Answered { at } => self.cluster.handle_answered(now, connection, at),
             Notice::Doubted(doubt) => self.cluster.handle_doubted(now, connection, doubt),
             Notice::Overtaken => self.on_overtaken(connection),
+            Notice::StreamsLost {
+                app,
+                streams,
+                cause,
+            } => {
+                self.on_streams_lost(now, connection, &app, streams, &cause);
+            }
             Notice::Worn => self.cluster.mesh.replace(now, connection),
             Notice::Eviction { is_agreed } => self.on_eviction(now, connection, is_agreed),
             Notice::Pinged(pong) => self.tell(connection, vec![Control::Pong(pong)]),
@@ -114,12 +122,24 @@ impl Reactor {
             }
             Notice::SyncRefused => self.cluster.handle_sync_broken(connection),
             Notice::Stray { datagram } => self.handle_datagram(now, datagram),
+            Notice::Parked {
+                boot,
+                reason,
+                unacknowledged,
+                may_have_missed,
+            } => {
+                self.on_parked(now, connection, boot, &reason);
+                self.handle_down(now, connection, &reason, unacknowledged, may_have_missed);
+            }
             Notice::Down {
                 reason,
                 unacknowledged,
                 may_have_missed,
             } => {
-                self.handle_down(now, connection, &reason, unacknowledged, may_have_missed);
+                self.on_down(now, connection, &reason, unacknowledged);
+                if self.parked.remove(&connection).is_none() {
+                    self.handle_down(now, connection, &reason, unacknowledged, may_have_missed);
+                }
             }
             Notice::Gone => {
                 self.endpoint.handle_gone(connection);
@@ -128,6 +148,7 @@ impl Reactor {
         }
     }
 
+    /// Tells the cluster and the applications that a connection carries no more messages and requests.
     fn handle_down(
         &mut self,
         now: Instant,
@@ -143,7 +164,6 @@ impl Reactor {
             peer = link.and_then(|link| link.peer().cloned());
         }
 
-        self.on_down(now, connection, reason, unacknowledged);
         self.cluster.handle_down(now, connection, reason);
         let unreported = self.execute_all_after_close(now, unacknowledged);
         let Some(peer) = peer else {
@@ -206,7 +226,8 @@ impl Reactor {
         let info = link.info();
         let addr = link.addr;
         let side = link.side;
-        let was_up = self.cluster.peer_of(connection).is_some();
+        let was_up =
+            self.cluster.peer_of(connection).is_some() || self.parked.contains_key(&connection);
         let peer = info.peer.as_ref().map_or("unknown", NodeId::as_str);
         let what = if was_up {
             "connection closed"

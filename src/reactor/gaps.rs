@@ -1,6 +1,7 @@
-//! Tells applications when messages from a peer may be missing ([`EventKind::MessagesMissed`]).
+//! Tells applications when messages from a peer may be missing ([`EventKind::MessagesMissed`]), or when their own
+//! streams are lost ([`EventKind::StreamsLost`]).
 //!
-//! There are two causes. A connection can end, or be overtaken by another, with messages in flight, which its session
+//! Messages go missing for two reasons. A connection can end, or be overtaken by another, with messages in flight, which its session
 //! notices. Or a peer has considered this node dead, and has therefore sent it nothing. Only the peer knows that, so it
 //! says so with the frame `GaveUp` as soon as the two are in contact again. It repeats the frame on each new connection
 //! until it is acknowledged, because the first connection may be a leftover that the other end has closed.
@@ -8,13 +9,18 @@
 //! In a large cluster, a node dials for this purpose only if a broadcast has left the member out. Otherwise, the end of
 //! a partition would make half the cluster dial the other half.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
 
 use crate::{
     apps::events::EventKind,
+    error::StreamError,
     membership,
     names::{BootId, ConnectionId, NodeId},
-    reactor::Reactor,
+    observe::counts::DropReason,
+    reactor::{Reactor, rate_limit::Rate},
     wire::{close::CloseReason, control::Control},
 };
 
@@ -23,6 +29,12 @@ const FIRST_VERSION: u32 = 3;
 
 /// How long this node keeps dialling a member only to tell it of a gap. Any later connection brings the news too.
 const DIAL_FOR: Duration = Duration::from_secs(30);
+
+/// The rate limit for the warning that streams are lost: once a minute for each peer.
+pub(super) const LOST_STREAM_LINES: Rate = Rate {
+    max: 1_024,
+    period: Duration::from_secs(60),
+};
 
 /// A member that this node has considered dead.
 pub(super) struct GivenUp {
@@ -117,6 +129,40 @@ impl Reactor {
             let reason = "messages on another connection have overtaken them";
             self.report_gap(peer.clone(), reason.to_owned());
         }
+    }
+
+    /// Counts and reports streams of this node that did not arrive whole, or may not have.
+    pub(super) fn on_streams_lost(
+        &mut self,
+        now: Instant,
+        connection: ConnectionId,
+        app: &str,
+        streams: u64,
+        cause: &StreamError,
+    ) {
+        let dropped = match cause {
+            StreamError::NoApplication { .. } => DropReason::NoApplication,
+            StreamError::Overloaded { .. } => DropReason::InboxFull,
+            _ => DropReason::Unacknowledged,
+        };
+        let stats = self.shared.context.registry.stats_of(app);
+        stats.drop_for(dropped, streams);
+        self.shared.streams_lost.fetch_add(streams, Relaxed);
+
+        let link = self.endpoint.connection(connection);
+        let Some(node) = link.and_then(|link| link.peer().cloned()) else {
+            return;
+        };
+        if self.limiters.lost_stream_lines.try_acquire_for(now, &node) {
+            log::warn!(target: "transport", peer:% = node, app, streams, reason:% = cause;
+                "streams may not have arrived whole");
+        }
+        self.emit(EventKind::StreamsLost {
+            node,
+            app: app.to_owned(),
+            streams,
+            reason: cause.to_string(),
+        });
     }
 
     fn report_gap(&self, node: NodeId, reason: String) {

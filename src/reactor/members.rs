@@ -46,6 +46,7 @@ impl Reactor {
                 self.gone.remove(&node);
                 self.forget_confirmations(&node);
                 self.doubt(&node, false);
+                self.end_streams_if_restarted(&node);
                 self.emit(EventKind::MemberUp { node });
             }
             membership::Event::Suspect { node, by } => {
@@ -68,6 +69,10 @@ impl Reactor {
                 self.emit(EventKind::MemberDead { node, reason });
             }
             membership::Event::Left { node, by } => {
+                if by.is_some() {
+                    self.end_streams_of(&node);
+                }
+
                 // A node that leaves by itself also disconnects, and one line is enough for both.
                 let level = match by {
                     Some(_) => log::Level::Info,
@@ -83,6 +88,7 @@ impl Reactor {
             } => {
                 if boot_changed {
                     self.forget_confirmations(&node);
+                    self.end_streams_if_restarted(&node);
                 }
                 log::debug!(target: "swim", node:%; "member updated");
                 self.emit(EventKind::MemberUpdated { node });

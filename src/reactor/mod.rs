@@ -31,6 +31,7 @@ mod intermediates;
 pub(crate) mod issuing;
 mod keys;
 mod members;
+mod parked;
 pub(crate) mod publish;
 mod rate_limit;
 mod renewal;
@@ -98,6 +99,7 @@ struct RateLimiters {
     refusal_lines: RateLimiter<SocketAddr>,
     superseded_lines: RateLimiter<NodeId>,
     certificate_lines: RateLimiter<NodeId>,
+    lost_stream_lines: RateLimiter<NodeId>,
     key_syncs: RateLimiter<NodeId>,
     ring_changes: RateLimiter,
     ring_answers: RateLimiter,
@@ -109,6 +111,7 @@ impl RateLimiters {
             refusal_lines: RateLimiter::new(connections::REFUSAL_LINES),
             superseded_lines: RateLimiter::new(connections::SUPERSEDED_LINES),
             certificate_lines: RateLimiter::new(fetching::CERTIFICATE_LINES),
+            lost_stream_lines: RateLimiter::new(gaps::LOST_STREAM_LINES),
             key_syncs: RateLimiter::new(gossip::KEY_SYNCS),
             ring_changes: RateLimiter::new(keys::RING_CHANGES),
             ring_answers: RateLimiter::new(keys::RING_ANSWERS),
@@ -155,6 +158,7 @@ pub(crate) struct Reactor {
     pasts: BTreeMap<NodeId, History>,
     /// The members that this node has considered dead, and that have not acknowledged this news yet.
     given_up: BTreeMap<NodeId, gaps::GivenUp>,
+    parked: BTreeMap<ConnectionId, parked::Parked>,
     /// The members for which this node has already logged "disconnected", "dead" or "left" at level
     /// INFO. Further such lines, except "dead", have level DEBUG, until the member comes back.
     gone: BTreeSet<NodeId>,
@@ -246,6 +250,7 @@ impl Reactor {
             cluster_keys: ClusterKeys::Awaited,
             pasts: BTreeMap::new(),
             given_up: BTreeMap::new(),
+            parked: BTreeMap::new(),
             gone: BTreeSet::new(),
             moments: Moments::new(),
             leave_waiters: Vec::new(),

@@ -3,6 +3,7 @@
 use std::{
     net::SocketAddr,
     sync::Arc,
+    sync::atomic::AtomicU64,
     thread,
     time::{Duration, Instant, SystemTime},
 };
@@ -69,6 +70,7 @@ pub(crate) struct Shared {
     /// What `nodosum run` has found in its settings and files.
     pub(crate) program_problems: Mutex<Vec<Problem>>,
     pub(crate) connections: Mutex<ConnectionStats>,
+    pub(crate) streams_lost: AtomicU64,
     pub(crate) subscribers: Arc<Subscribers>,
     pub(crate) queries: Arc<Queries>,
     /// Asks other nodes for the round-trip times that they have measured, and answers the same question from them.

@@ -13,27 +13,28 @@ use std::{
 #[derive(Debug, Default)]
 pub(crate) struct Reservation(OnceCell<Arc<()>>);
 
-/// The calls that wait for room. Only those with the same key compete with each other.
+/// The calls that wait for room. Only those with the same key compete with each other. `W` is what wakes a call.
 #[derive(Debug)]
-pub(crate) struct WaitList<K> {
-    waiters: VecDeque<Waiter<K>>,
+pub(crate) struct WaitList<K, W = ()> {
+    waiters: VecDeque<Waiter<K, W>>,
 }
 
 #[derive(Debug)]
-struct Waiter<K> {
+struct Waiter<K, W> {
     key: K,
     amount: usize,
     reservation: Weak<()>,
+    waker: W,
 }
 
-impl<K> Waiter<K> {
+impl<K, W> Waiter<K, W> {
     fn has(&self, reservation: &Reservation) -> bool {
         let token = reservation.0.get();
         token.is_some_and(|it| Arc::as_ptr(it) == self.reservation.as_ptr())
     }
 }
 
-impl<K> Default for WaitList<K> {
+impl<K, W> Default for WaitList<K, W> {
     fn default() -> Self {
         Self {
             waiters: VecDeque::new(),
@@ -41,7 +42,7 @@ impl<K> Default for WaitList<K> {
     }
 }
 
-impl<K: PartialEq + Clone> WaitList<K> {
+impl<K: PartialEq + Clone, W> WaitList<K, W> {
     pub(crate) fn is_empty(&self) -> bool {
         self.waiters.is_empty()
     }
@@ -58,15 +59,25 @@ impl<K: PartialEq + Clone> WaitList<K> {
     }
 
     /// Notes that a call waits for `amount`. A call that waits already keeps its place.
-    pub(crate) fn join(&mut self, key: &K, reservation: &Reservation, amount: usize) {
-        if self.waiters.iter().any(|it| it.has(reservation)) {
+    pub(crate) fn join(&mut self, key: &K, reservation: &Reservation, amount: usize, waker: W) {
+        if let Some(waiter) = self.waiters.iter_mut().find(|it| it.has(reservation)) {
+            waiter.waker = waker;
             return;
         }
         self.waiters.push_back(Waiter {
             key: key.clone(),
             amount,
             reservation: Arc::downgrade(reservation.0.get_or_init(Arc::default)),
+            waker,
         });
+    }
+
+    /// Returns the key and the waker of each call that still waits, the earliest first.
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = (&K, &W)> {
+        self.waiters
+            .iter()
+            .filter(|it| it.reservation.strong_count() > 0)
+            .map(|it| (&it.key, &it.waker))
     }
 
     /// Notes that a call has got its room.
@@ -83,10 +94,10 @@ mod tests {
     fn a_call_yields_to_earlier_ones_with_its_key_until_they_are_served_or_give_up() {
         let mut list = WaitList::default();
         let [first, second, other, newcomer] = [(); 4].map(|()| Reservation::default());
-        list.join(&"a", &first, 500);
-        list.join(&"b", &other, 7);
-        list.join(&"a", &second, 1);
-        list.join(&"a", &first, 500);
+        list.join(&"a", &first, 500, ());
+        list.join(&"b", &other, 7, ());
+        list.join(&"a", &second, 1, ());
+        list.join(&"a", &first, 500, ());
 
         assert_eq!(list.ahead(&"a", &first), 0);
         assert_eq!(list.ahead(&"a", &second), 500);

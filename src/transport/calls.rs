@@ -17,8 +17,8 @@ use super::{
     raw::RawPipe,
     role::must_not_wait,
     session::{
-        MAX_RAW_STREAMS, MIN_ROOM_BYTES, Phase, Session,
-        outbox::{NoRoomForRaw, Outbox, Undelivered},
+        MIN_ROOM_BYTES, Phase, Session,
+        outbox::{Outbox, Undelivered},
         send_stream::{Confirmation, Unit},
     },
     slot::Slot,
@@ -29,6 +29,10 @@ use crate::{
     schedule::Reservation,
     wire::framing::StreamKind,
 };
+
+/// A call that waits to open a stream also looks for a place at this interval. The call that was woken for one may just
+/// have given up.
+const PLACE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why a connection did not accept a message, a request or a stream.
 pub(crate) enum Rejected<E> {
@@ -93,7 +97,9 @@ impl Connection {
         let replaced = self.history.lock().replaced.clone();
         replaced.iter().filter_map(Weak::upgrade).all(|connection| {
             connection.await_condition(deadline, |session| {
-                session.phase == Phase::Ended || session.outbox.has_written_out(kind, app)
+                session.phase == Phase::Ended
+                    || session.is_parked
+                    || session.outbox.has_written_out(kind, app)
             })
         })
     }
@@ -109,20 +115,31 @@ impl Connection {
     /// It does not wait for replies to requests that this node sends after the call began.
     pub(crate) fn await_idle(&self, soon: Instant, deadline: Instant) {
         let next = self.next_request.load(Relaxed);
-        self.await_condition(deadline, |Session { phase, outbox, .. }| {
-            if !matches!(phase, Phase::InUse | Phase::Draining) {
-                return true;
-            }
-            if outbox.is_ending() {
-                return false;
-            }
+        self.await_condition(
+            deadline,
+            |Session {
+                 phase,
+                 outbox,
+                 is_parked,
+                 ..
+             }| {
+                if !matches!(phase, Phase::InUse | Phase::Draining) {
+                    return true;
+                }
+                if outbox.is_ending() {
+                    return false;
+                }
+                if *is_parked {
+                    return true;
+                }
 
-            let has_answered = outbox.has_answered(next);
-            if clock() < soon {
-                return has_answered && outbox.is_written_out();
-            }
-            has_answered || outbox.peer_awaits.is_none()
-        });
+                let has_answered = outbox.has_answered(next);
+                if clock() < soon {
+                    return has_answered && outbox.is_written_out();
+                }
+                has_answered || outbox.peer_awaits.is_none()
+            },
+        );
     }
 
     /// Waits until a peer that knows of this node's leave has got all answers, except those of running handlers.
@@ -145,7 +162,10 @@ impl Connection {
     /// Returns the error `Disconnected` for lost messages. The error says why the connection has ended. If the
     /// connection has not ended, the error contains the text `otherwise` instead.
     fn lost(&self, session: &Session, otherwise: &str) -> SendErrorKind {
-        let reason = session.reason.as_deref().unwrap_or(otherwise).to_owned();
+        let reason = session
+            .reason
+            .as_ref()
+            .map_or_else(|| otherwise.to_owned(), ToString::to_string);
         let peer = self.peer_name();
         SendErrorKind::Disconnected { peer, reason }
     }
@@ -368,19 +388,36 @@ impl Connection {
 
     /// Opens a raw stream, on which the application sends and receives plain bytes.
     pub(crate) fn open_stream(&self, app: &Arc<str>, deadline: Instant) -> Sent<RawPipe> {
-        let (id, mut state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
-            match outbox.open_raw(app) {
-                Ok(id) => Ok(Some(id)),
-                Err(NoRoomForRaw::MustWait) => Ok(None),
-                Err(NoRoomForRaw::TooMany) => Err(SendErrorKind::TooManyStreams {
+        let reservation = Reservation::default();
+        loop {
+            let (opened, mut state) =
+                self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
+                    Ok(Some(outbox.open_raw(app, &reservation)))
+                })?;
+            let slot = match opened {
+                Ok(id) => {
+                    state.session.expect(id, StreamKind::Raw, app, 0);
+                    self.send_queued(state);
+                    return Ok(RawPipe::new(self, id));
+                }
+                Err(slot) => slot,
+            };
+
+            if clock() >= deadline || must_not_wait() {
+                let max = state.session.outbox.max_raws();
+                return Err(SendErrorKind::TooManyStreams {
                     peer: self.peer_name(),
-                    max: MAX_RAW_STREAMS,
-                }),
+                    max,
+                }
+                .into());
             }
-        })?;
-        state.session.expect(id, StreamKind::Raw, app, 0);
-        self.send_queued(state);
-        Ok(RawPipe::new(self, id))
+            self.send_and_wait(
+                state,
+                &slot,
+                deadline.min(clock() + PLACE_RECHECK_INTERVAL),
+                |_| (),
+            );
+        }
     }
 
     /// Sends a datagram. If the outbox has no room, returns an error without waiting.

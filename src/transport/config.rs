@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::{
     Offload, memory, millis,
-    session::outbox::{MAX_LARGE_STREAMS, MAX_RAW_STREAMS},
+    session::{narrowing::WIDE_STREAMS, outbox::MAX_LARGE_STREAMS},
 };
 use crate::{
-    delivery::inbox::MAX_APPS,
+    delivery::{inbox::MAX_APPS, stream::MAX_STREAMS},
     sys::{is_without, udp},
 };
 
@@ -22,6 +22,9 @@ pub struct Config {
     pub dial_timeout: Duration,
     /// The connection ends if the peer sends nothing for this time. Default: 15 s.
     pub idle_timeout: Duration,
+    /// How long streams wait for a silent peer; see [`Builder::keep_streams_for`](crate::Builder::keep_streams_for).
+    /// Default: `None`. Maximum: one day.
+    pub keep_streams_for: Option<Duration>,
     /// The time between two health pings on a connection. With a health ping, a node tests whether
     /// its peer still answers. Default: 1 s, and 5 s with the profile `wan`.
     ///
@@ -64,12 +67,12 @@ pub struct Config {
     /// The flow-control window of a connection: the maximum number of unread bytes from the peer on all streams
     /// together. Default: 400 MiB.
     ///
-    /// It must have room for 204 initial windows, the most that applications can leave unread. quiche renews the window
+    /// It must have room for 204 initial windows, which applications can leave unread. quiche renews the window
     /// only while less than half of it is unread. So from 408 times [`stream_window`](Self::stream_window) on, an
     /// application that does not read never blocks another one. What exceeds that is for windows that grow.
     pub connection_window: u64,
     /// The maximum number of bidirectional streams that a peer can have open at the same time.
-    /// Default: 1,024.
+    /// Default: 33,792, which is 1,024 for each application and as many for the node itself.
     pub max_bidi_streams: u64,
     /// The maximum number of unidirectional streams that a peer can have open at the same time.
     /// Default: 256.
@@ -117,8 +120,8 @@ pub struct Config {
 /// polling would only waste CPU time.
 const MAX_SPIN_MS: u64 = 10;
 
-/// The maximum value of `dial_timeout`, `drain_timeout` and `ping_interval`: one day.
-const MAX_WAIT_MS: u64 = 86_400_000;
+/// The maximum value of `dial_timeout`, `drain_timeout`, `ping_interval` and `keep_streams_for`: one day.
+pub(crate) const MAX_WAIT_MS: u64 = 86_400_000;
 
 /// The maximum value of [`Config::max_message_bytes`]: 1 GiB. One connection can need four times
 /// this much memory for incomplete messages.
@@ -131,8 +134,8 @@ const MAX_SETTING: u64 = (1 << 30) - 1;
 /// The maximum value of [`Config::connection_window`], and the largest number that QUIC can encode.
 const MAX_CONNECTION_WINDOW: u64 = (1 << 62) - 1;
 
-/// The number of streams on one connection that applications can leave unread.
-const STALLING_STREAMS: u64 = (2 * (MAX_APPS + MAX_RAW_STREAMS) + MAX_LARGE_STREAMS) as u64;
+/// The number of initial windows that applications can leave unread on one connection. Further streams get narrower ones.
+const STALLING_STREAMS: u64 = (2 * (MAX_APPS + WIDE_STREAMS) + MAX_LARGE_STREAMS) as u64;
 
 /// By how much the window of a stream can grow. The default of 16 MiB fills 800 Mbit/s at a round trip of 80 ms,
 /// because quiche renews a window only when half of it is used.
@@ -146,12 +149,13 @@ impl Default for Config {
         Self {
             dial_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(15),
+            keep_streams_for: None,
             ping_interval: Duration::from_secs(1),
             drain_timeout: Duration::from_secs(10),
             max_datagram_bytes: 1_452,
             stream_window: 512 << 10,
             connection_window: 400 << 20,
-            max_bidi_streams: 1_024,
+            max_bidi_streams: ((MAX_APPS + 1) * MAX_STREAMS) as u64,
             max_uni_streams: 256,
             max_message_bytes: 16 << 20,
             max_requests_in_flight: 1_024,
@@ -217,6 +221,10 @@ impl Config {
             ("dial_timeout", self.dial_timeout),
             ("drain_timeout", self.drain_timeout),
             ("ping_interval", self.ping_interval),
+            (
+                "keep_streams_for",
+                self.keep_streams_for.unwrap_or_default(),
+            ),
         ] {
             within(&format!("{name} in ms"), millis(wait), 0, MAX_WAIT_MS)?;
         }

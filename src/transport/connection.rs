@@ -53,7 +53,7 @@ const INJECT_CAPACITY: usize = COMMAND_CAPACITY / 2;
 /// While a thread waits for room in the outbox, it checks at this interval whether there is room. The check is
 /// necessary because all connections of the process share one memory limit, and nobody wakes the thread if another
 /// connection frees memory.
-pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a call keeps waiting for a connection's lock after the call's deadline has passed. A
 /// thread holds the lock that long only if application code blocks, such as a logger that quiche
@@ -368,13 +368,8 @@ impl Connection {
 
     /// Wakes the threads that wait for the outbox, if it has changed or has new room.
     pub(super) fn wake_waiters(&self, session: &mut Session) {
-        let outbox = &mut session.outbox;
-        let has_room = std::mem::take(&mut outbox.has_room);
-        if std::mem::take(&mut outbox.has_changed) || has_room {
+        if std::mem::take(&mut session.outbox.has_changed) {
             self.changed.notify_all();
-        }
-        if has_room {
-            outbox.writers.drain(..).for_each(|writer| writer.fill(()));
         }
     }
 

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     delivery::{
-        inbox::{Inbox, InlineMessages, InlineRequests, Message, NOBODY_TAKES_IT},
+        inbox::{Inbox, InlineMessages, InlineRequests, Message, Permit},
         order::StreamOrder,
         request::{Answer, PendingRequest, Request},
         request_queue::NotQueued,
@@ -36,7 +36,7 @@ use crate::{
     trust,
     wire::{
         close::CloseCode,
-        control::Hello,
+        control::{Hello, StreamRefusal},
         framing::{REPLY_HEAD_BYTES, RequestHead},
         record::PROTOCOL_VERSIONS,
     },
@@ -175,11 +175,7 @@ impl Effect {
             }
             Self::Message { handler, message } => handler(message),
             Self::Warning(inbox) => inbox.requests.refusals.warn_if_due(),
-            Self::Stream { inbox, stream } => {
-                if let Err(stream) = inbox.deliver_stream(stream) {
-                    stream.reset(NOBODY_TAKES_IT);
-                }
-            }
+            Self::Stream { inbox, stream } => inbox.deliver_stream(stream),
         }
         None
     }
@@ -408,14 +404,34 @@ impl Host for NodeHost<'_> {
         self.note_asked();
     }
 
-    fn take_stream(&mut self, app: &str, id: u64) -> bool {
-        let Some(inbox) = self.inbox(app) else {
-            return false;
-        };
+    fn take_stream(&mut self, app: &str, id: u64) -> Result<(), StreamRefusal> {
+        let inbox = self.inbox(app).ok_or(StreamRefusal::NoApplication)?;
+        if !inbox.takes_streams() {
+            inbox.stats.drop_for(DropReason::InboxFull, 1);
+            return Err(StreamRefusal::Overloaded);
+        }
+
         let stream = Stream::new(Arc::new(RawPipe::new(self.connection, id)));
         let effect = Effect::Stream { inbox, stream };
         self.delivery.effects.push_back(effect);
         self.connection.note_use();
-        true
+        Ok(())
+    }
+
+    fn keep_stream(&mut self, app: &str, bytes: usize) -> Option<Permit> {
+        Some(self.look_up(app)?.leftover_streams.charge(bytes))
+    }
+
+    fn has_app(&self, app: &str) -> bool {
+        self.connection.context.registry.get(app).is_some()
+    }
+
+    fn lose_messages(&self, outbox: &Outbox) -> u64 {
+        self.connection.count_losses(outbox)
+    }
+
+    fn count_dropped(&self, app: &str, reason: DropReason, count: u64) {
+        let stats = self.connection.context.registry.stats_of(app);
+        stats.drop_for(reason, count);
     }
 }

@@ -14,7 +14,7 @@ use super::{
     Connection, Notice,
     connection::{State, clock},
     drive::RETRY_AFTER,
-    session::Phase,
+    session::{Phase, outbox::Outbox},
     timer::Precision,
 };
 use crate::{
@@ -41,11 +41,11 @@ impl Connection {
                 return;
             }
 
-            let unacknowledged = self.count_losses(&state);
+            let unacknowledged = self.count_losses(&state.session.outbox);
             let own = &self.context.node;
             let may_have_missed = state.session.may_have_missed_messages(own, &reason);
             self.begin_turn(&mut state, &mut [], now, |session, turn| {
-                session.end(turn.host, &reason);
+                session.end(turn, &reason);
             });
 
             state.delivery.recent = None;
@@ -78,15 +78,17 @@ impl Connection {
     }
 
     /// Counts all unacknowledged messages as lost, and returns their number.
-    fn count_losses(&self, state: &State) -> u64 {
-        let outbox = &state.session.outbox;
+    pub(super) fn count_losses(&self, outbox: &Outbox) -> u64 {
         let all = outbox.unacknowledged();
         self.context
             .count(|counts| counts.messages_unacknowledged += all);
 
         for lost in outbox.unacknowledged_by_app() {
-            let stats = self.context.registry.stats_of(&lost.app);
-            stats.drop_for(DropReason::Unacknowledged, lost.messages);
+            // Refused messages were counted at their refusal.
+            if !lost.was_refused {
+                let stats = self.context.registry.stats_of(&lost.app);
+                stats.drop_for(DropReason::Unacknowledged, lost.messages);
+            }
             self.add_loss(lost);
         }
         all

@@ -1,8 +1,8 @@
 //! Limits the memory that the whole process spends on filling paths with a long round trip.
 //!
 //! Such a path needs megabytes in flight. The sender keeps them until they are acknowledged, and the receiver keeps
-//! them if its application stops reading. Each of the two has a [`Budget`]. Nobody waits for a budget: while it is used
-//! up, connections work with the small windows with which they began.
+//! them if its application stops reading. Each of the two has a [`Budget`], and so do the streams that wait for a reader.
+//! Nobody waits for a budget: while it is used up, connections work with smaller windows.
 
 use std::sync::{
     LazyLock,
@@ -22,6 +22,9 @@ pub(super) static SENDING: Budget = Budget::new();
 /// The unread bytes that quiche holds beyond the first window of each stream; see
 /// [`windows`](super::session::windows).
 pub(super) static UNREAD: Budget = Budget::new();
+
+/// The bytes on the streams that applications have not begun to read; see [`narrowing`](super::session::narrowing).
+pub(super) static UNTOUCHED: Budget = Budget::new();
 
 /// Returns the size of each budget in bytes.
 pub(super) fn limit() -> usize {
@@ -47,8 +50,12 @@ impl Budget {
         }
     }
 
+    pub(super) fn used(&self) -> usize {
+        self.used.load(Relaxed)
+    }
+
     pub(super) fn is_used_up(&self) -> bool {
-        self.used.load(Relaxed) > limit()
+        self.used() > limit()
     }
 }
 

@@ -75,6 +75,7 @@ use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
 pub(crate) use calls::Rejected;
+pub(crate) use config::MAX_WAIT_MS;
 use config::MIN_DATAGRAM_BYTES;
 pub use config::{Config, MAX_WORKERS};
 pub(crate) use connection::{Connection, Counted};
@@ -84,16 +85,14 @@ pub(crate) use history::History;
 pub(crate) use quic::{QUICHE_VERSION, quic_config};
 pub(crate) use requests::{Callback, RequestOptions, SentRequest};
 pub(crate) use role::{holds_lock, must_not_wait, run_inline};
+pub(crate) use session::send_stream::{Unit, process_queued};
 use session::withdrawal::Withdrawal;
-pub(crate) use session::{
-    MAX_RAW_STREAMS,
-    send_stream::{Unit, process_queued},
-};
 pub(crate) use workers::IDLE_THREADS;
 
 pub use crate::sys::udp::Offload;
 use crate::{
     delivery::inbox::Registry,
+    error::StreamError,
     names::{BootId, ClusterName, ConnectionId, NodeId},
     observe::{
         counts::Durations,
@@ -247,6 +246,12 @@ pub(crate) enum Notice {
     Pinged(Pong),
     /// Messages from the peer were dropped, because [another connection](crate::delivery::order) has brought some.
     Overtaken,
+    /// Streams on which an application of this node has written did not arrive whole, or may not have.
+    StreamsLost {
+        app: Arc<str>,
+        streams: u64,
+        cause: StreamError,
+    },
     /// The connection's key has encrypted many packets. The reactor must replace the connection before their number
     /// reaches [`Config::max_packets`].
     Worn,
@@ -265,6 +270,14 @@ pub(crate) enum Notice {
     /// A datagram that arrived at the wrong socket. The datagram belongs to another connection or
     /// opens a new one.
     Stray { datagram: Datagram },
+    /// The connection has ended for everything except its raw streams, which wait for the peer's process `boot`. The other
+    /// fields are those of `Down`, which follows when the streams have ended too.
+    Parked {
+        boot: BootId,
+        reason: CloseReason,
+        unacknowledged: u64,
+        may_have_missed: bool,
+    },
     /// The connection has ended. Only the notice `Gone` follows.
     Down {
         reason: CloseReason,

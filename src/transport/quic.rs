@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Config, tls::tls_context};
+use super::{Config, millis, tls::tls_context};
 use crate::trust::Identity;
 
 /// A quiche connection that does not copy outgoing bytes.
@@ -59,8 +59,8 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
         .map_err(|error| error.to_string())?;
     quic.set_application_protos(&[ALPN, ENROLLMENT_ALPN])
         .map_err(|error| error.to_string())?;
-    let idle_ms = u64::try_from(config.idle_timeout.as_millis()).unwrap_or(u64::MAX);
-    quic.set_max_idle_timeout(idle_ms);
+    let keep_streams_for = config.keep_streams_for.unwrap_or_default();
+    quic.set_max_idle_timeout(millis(config.idle_timeout.max(keep_streams_for)));
     quic.set_max_recv_udp_payload_size(MAX_RECEIVED_DATAGRAM_BYTES);
     quic.set_max_send_udp_payload_size(config.max_packet_bytes());
     quic.discover_pmtu(true);

@@ -17,14 +17,21 @@ use parking_lot::Mutex;
 
 use crate::{
     delivery::stream::{Given, Pipe},
+    error::StreamError,
     names::NodeId,
     transport::{
-        connection::{Connection, Guard, RECHECK_INTERVAL, State, clock},
+        connection::{Connection, Guard, State, clock},
         role::must_not_wait,
-        session::{Phase, RawRead, Session},
+        session::{Phase, RawRead, Session, outbox::Outbox},
         slot::Slot,
     },
+    wire::{
+        close::{CloseCode, CloseReason},
+        control::StreamRefusal,
+    },
 };
+
+type Read = fn(&mut Session, u64, &mut [u8]) -> RawRead;
 
 /// This node's end of a raw stream, on which applications exchange plain bytes.
 ///
@@ -54,35 +61,99 @@ impl RawPipe {
     fn connection(&self) -> io::Result<Arc<Connection>> {
         match self.connection.upgrade() {
             Some(connection) => Ok(connection),
-            None => Err(self.ended(self.lock()?.session.end_reason())),
+            None => Err(self.ended(&self.lock()?.session)),
         }
     }
 
-    fn ended(&self, reason: &str) -> io::Error {
-        let why = format!("connection to {} ended: {reason}", self.peer);
-        io::Error::new(io::ErrorKind::ConnectionAborted, why)
+    /// Returns the error for a stream whose connection has ended.
+    fn ended(&self, session: &Session) -> io::Error {
+        let peer = self.peer.clone();
+        // A connection that was dropped without a reason has gone with its node.
+        let reason = session
+            .reason
+            .clone()
+            .unwrap_or(CloseReason::Local(CloseCode::Shutdown));
+        StreamError::Disconnected { peer, reason }.of_write()
     }
 
     fn check(&self, session: &Session) -> io::Result<()> {
         match session.phase {
-            Phase::Ended => Err(self.ended(session.end_reason())),
+            Phase::Ended => Err(self.ended(session)),
             _ => Ok(()),
         }
     }
 
-    /// Reads what arrived before the connection ended.
-    fn read_rest(&self, buffer: &mut [u8]) -> io::Result<usize> {
+    /// Calls `attempt` until it fails or returns a value. In between, waits for the slot that `subscribe` returns.
+    fn await_outbox<T>(
+        &self,
+        deadline: Instant,
+        subscribe: fn(&mut Outbox, u64) -> Arc<Slot<()>>,
+        mut attempt: impl FnMut(&mut Session) -> io::Result<Option<T>>,
+    ) -> io::Result<(T, Guard<'_>)> {
         let mut state = self.lock()?;
-        if state.session.phase != Phase::Ended {
-            return Err(self.ended("it is ending"));
+        loop {
+            if let Some(value) = attempt(&mut state.session)? {
+                return Ok((value, state));
+            }
+            let Some(connection) = self.connection.upgrade() else {
+                return Err(self.ended(&state.session));
+            };
+            if clock() >= deadline || must_not_wait() {
+                return Err(Self::late());
+            }
+
+            let slot = subscribe(&mut state.session.outbox, self.id);
+            state.session.outbox.blocked_writers += 1;
+            connection.send_and_wait(state, &slot, deadline, |_| ());
+            drop(connection);
+            state = self.lock()?;
+            state.session.outbox.blocked_writers -= 1;
         }
+    }
+
+    /// Waits until `read` has a result. It is one of the session's two ways to read a raw stream.
+    fn await_read(&self, read: Read, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
+        let Some(connection) = self.connection.upgrade() else {
+            return self.read_rest(read, buffer);
+        };
+
+        let mut outcome = None;
+        loop {
+            if outcome.is_none() {
+                outcome = connection.with_session(|session, _| read(session, self.id, buffer));
+            }
+
+            let slot = match outcome.take() {
+                Some(RawRead::Done(outcome)) => return outcome,
+                Some(RawRead::Wait(slot)) => slot,
+                None => return self.read_rest(read, buffer),
+            };
+            if clock() >= deadline || must_not_wait() {
+                return Err(Self::late());
+            }
+
+            // The closure reads the new bytes before this node sends the ACK for them. Reading raises the
+            // flow-control limit, and the new limit can then go out in the same datagram as the ACK.
+            connection.send_and_wait(self.lock()?, &slot, deadline, |session| {
+                outcome = Some(read(session, self.id, buffer));
+            });
+            if outcome.is_none() && !slot.is_done() {
+                return Err(Self::late());
+            }
+        }
+    }
+
+    /// Reads what arrived before the connection ended.
+    fn read_rest(&self, read: Read, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut state = self.lock()?;
         // After a panic, the state of QUIC may be wrong, so nothing is read from it.
-        if !state.is_broken
-            && let RawRead::Done(read) = state.session.read_raw(self.id, buffer)
+        if state.session.phase == Phase::Ended
+            && !state.is_broken
+            && let RawRead::Done(outcome) = read(&mut state.session, self.id, buffer)
         {
-            return read;
+            return outcome;
         }
-        Err(self.ended(state.session.end_reason()))
+        Err(self.ended(&state.session))
     }
 
     /// Calls `change` with the session and the id of this stream, unless the connection has ended.
@@ -90,6 +161,15 @@ impl RawPipe {
         let id = self.id;
         if let Some(connection) = self.connection.upgrade() {
             connection.change(move |session, _| change(session, id));
+        }
+    }
+
+    /// Frees what an ended connection still keeps of this stream.
+    fn forget_if_ended(&self) {
+        if let Ok(mut state) = self.lock()
+            && state.session.phase == Phase::Ended
+        {
+            state.session.forget_raw(self.id);
         }
     }
 
@@ -109,71 +189,45 @@ impl Pipe for RawPipe {
     }
 
     fn read(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
-        let Some(connection) = self.connection.upgrade() else {
-            return self.read_rest(buffer);
-        };
+        self.await_read(Session::read_raw, buffer, deadline)
+    }
 
-        let mut read = None;
-        loop {
-            if read.is_none() {
-                read = connection.with_session(|session, _| session.read_raw(self.id, buffer));
-            }
-
-            let slot = match read.take() {
-                Some(RawRead::Done(read)) => return read,
-                Some(RawRead::Wait(slot)) => slot,
-                None => return self.read_rest(buffer),
-            };
-            if clock() >= deadline || must_not_wait() {
-                return Err(Self::late());
-            }
-
-            // The closure reads the new bytes before this node sends the ACK for them. Reading raises the
-            // flow-control limit, and the new limit can then go out in the same datagram as the ACK.
-            connection.send_and_wait(self.lock()?, &slot, deadline, |session| {
-                read = Some(session.read_raw(self.id, buffer));
-            });
-            if read.is_none() && !slot.is_done() {
-                return Err(Self::late());
-            }
-        }
+    fn peek(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
+        self.await_read(Session::peek_raw, buffer, deadline)
     }
 
     fn write(&self, bytes: Given<'_>, deadline: Instant) -> io::Result<usize> {
         let connection = self.connection()?;
-        let mut state = self.lock()?;
-        loop {
-            self.check(&state.session)?;
-            if let Some(count) = state.session.outbox.write_raw(self.id, bytes)? {
-                connection.send_written(state, count);
-                return Ok(count);
-            }
-
-            let now = clock();
-            if now >= deadline || must_not_wait() {
-                return Err(Self::late());
-            }
-
-            let slot = Arc::new(Slot::default());
-            state.session.outbox.writers.push(Arc::clone(&slot));
-            connection.send_and_wait(state, &slot, deadline.min(now + RECHECK_INTERVAL), |_| ());
-            state = self.lock()?;
-            let writers = &mut state.session.outbox.writers;
-            writers.retain(|other| !Arc::ptr_eq(other, &slot));
-        }
+        let (count, state) = self.await_outbox(deadline, Outbox::await_raw_room, |session| {
+            self.check(session)?;
+            session.outbox.write_raw(self.id, bytes)
+        })?;
+        connection.send_written(state, count);
+        Ok(count)
     }
 
     fn flush(&self, deadline: Instant) -> io::Result<()> {
-        let connection = self.connection()?;
-        let outcome = connection.await_session(deadline, |session| match self.check(session) {
-            Ok(()) => session.outbox.is_written(self.id).then_some(Ok(())),
-            error => Some(error),
+        let flushed = self.await_outbox(deadline, Outbox::await_raw_room, |session| {
+            if let Some(refusal) = session.outbox.refusal_of(self.id) {
+                return Err(refusal.of_write());
+            }
+            self.check(session)?;
+            Ok(session.outbox.is_written(self.id).then_some(()))
         });
-        outcome.ok_or_else(Self::late)?.0
+        flushed.map(drop)
     }
 
-    fn release(&self) {
-        self.change(|session, id| session.outbox.give_back_raw(id));
+    fn confirm(&self, deadline: Instant) -> io::Result<()> {
+        let confirmed =
+            self.await_outbox(
+                deadline,
+                Outbox::await_confirmation,
+                |session| match session.outbox.confirmation_of(self.id) {
+                    Some(outcome) => outcome.map(Some),
+                    None => self.check(session).map(|()| None),
+                },
+            );
+        confirmed.map(drop)
     }
 
     fn finish(&self) {
@@ -181,15 +235,27 @@ impl Pipe for RawPipe {
     }
 
     fn reset(&self, code: u64) {
-        self.change(move |session, id| session.outbox.abort(id, code));
+        self.change(move |session, id| session.outbox.abort_raw(id, code));
     }
 
     fn stop(&self) {
-        self.change(Session::stop_raw);
-        if self.connection.strong_count() == 0
-            && let Ok(mut state) = self.lock()
-        {
-            state.session.forget_raw(self.id);
-        }
+        self.change(|session, id| session.stop_raw(id, None));
+        self.forget_if_ended();
+    }
+
+    fn refuse(&self) {
+        self.change(|session, id| session.refuse_raw(id, StreamRefusal::NoApplication));
+    }
+
+    fn release(&self, abort: Option<u64>) {
+        self.change(move |session, id| {
+            match abort {
+                Some(code) => session.outbox.abort_raw(id, code),
+                None => session.outbox.finish_raw(id),
+            }
+            session.stop_raw(id, None);
+            session.outbox.release_raw(id);
+        });
+        self.forget_if_ended();
     }
 }

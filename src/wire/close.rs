@@ -34,7 +34,7 @@ pub enum CloseCode {
 }
 
 /// The known codes with their names. The index of a code in this list is its number on the wire.
-const CODES: [(CloseCode, &str); 12] = [
+const CODES: [(CloseCode, &str); 13] = [
     (CloseCode::Shutdown, "shutdown"),
     (CloseCode::Duplicate, "duplicate connection"),
     (CloseCode::Identity, "identity"),
@@ -47,6 +47,7 @@ const CODES: [(CloseCode, &str); 12] = [
     (CloseCode::Denied, "certificate denied"),
     (CloseCode::EVICTED, "idle, evicted to make room"),
     (CloseCode::FULL, "hard limit of connections reached"),
+    (CloseCode::SILENT, "it has heard nothing for too long"),
 ];
 
 impl CloseCode {
@@ -54,6 +55,8 @@ impl CloseCode {
     pub const EVICTED: Self = Self::Unknown(10);
     /// The closing node has reached its hard limit of busy connections, and admits no new peer.
     pub const FULL: Self = Self::Unknown(11);
+    /// The closing node has heard nothing from its peer for too long.
+    pub const SILENT: Self = Self::Unknown(12);
 
     /// Returns the number that a node sends for this code.
     pub fn to_wire(self) -> u64 {
@@ -97,7 +100,8 @@ pub enum CloseReason {
     Local(CloseCode),
     /// The peer closed the connection.
     Peer(CloseCode),
-    /// The peer sent nothing for the whole idle timeout.
+    /// The peer sent nothing for the whole idle timeout. If the cluster considers the peer dead, or the connection is
+    /// replaced, three unanswered pings are enough.
     Idle,
     /// The handshake did not finish within this time. The handshake consists of the TLS handshake and the two HELLO
     /// frames, in which the nodes exchange their names.

@@ -120,6 +120,51 @@ pub struct Window {
     pub end: u64,
 }
 
+/// Says that the sender reads no more of a raw stream; see [`Hello::shares_streams`].
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Done {
+    /// The id of the QUIC stream.
+    #[prost(uint64, tag = "1")]
+    pub stream: u64,
+    /// The number of bytes that the sender's application has read.
+    #[prost(uint64, tag = "2")]
+    pub read_bytes: u64,
+    /// 0 if an application has had the stream. Otherwise, a [`StreamRefusal`].
+    #[prost(uint32, tag = "3")]
+    pub refusal: u32,
+}
+
+/// Why no application gets a raw stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StreamRefusal {
+    /// The node has no application of that name, or it has ended.
+    NoApplication = 1,
+    /// The application has no room for the stream.
+    Overloaded = 2,
+}
+
+impl Done {
+    /// Returns why the stream was refused, if it was. A reason of a later version reads as an overload.
+    pub fn refused(&self) -> Option<StreamRefusal> {
+        match self.refusal {
+            0 => None,
+            1 => Some(StreamRefusal::NoApplication),
+            _ => Some(StreamRefusal::Overloaded),
+        }
+    }
+}
+
+/// Narrows the windows of one application's raw streams, or ends that.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Narrow {
+    /// The name of the application.
+    #[prost(string, tag = "1")]
+    pub app: String,
+    /// How far the peer may send on a stream for which it has got no [`Window`]. 0 ends the limit.
+    #[prost(uint64, tag = "2")]
+    pub window: u64,
+}
+
 /// The record of a new member, with what it takes to verify it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Join {
@@ -243,6 +288,15 @@ pub enum Control {
     /// How far a throttled peer may send on a stream.
     #[prost(message, tag = "51")]
     Window(Window),
+    /// The sender holds many unread bytes on the raw streams of one application.
+    #[prost(message, tag = "52")]
+    Narrow(Narrow),
+    /// The sender reads no more of a raw stream.
+    #[prost(message, tag = "53")]
+    Done(Done),
+    /// The peer was silent for so long that the sender has given up all on this connection except its raw streams.
+    #[prost(bool, tag = "54")]
+    Parked(bool),
     /// Offers, fetches and answers of shared state; see [`Hello::shares_state`].
     #[prost(message, boxed, tag = "60")]
     State(Box<StateFrame>),
@@ -331,7 +385,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 30, 31, 32, 33, 34, 50, 51, 60, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 60, 70, 71"
     )]
     body: Option<Control>,
 }
@@ -477,6 +531,12 @@ impl Hello {
     /// the connection.
     pub fn takes_aborted_replies(&self) -> bool {
         self.protocol.1 >= 4
+    }
+
+    /// Returns true if the peer gives each application its own share of raw streams. It then knows the frames
+    /// [`Control::Done`], [`Control::Narrow`] and [`Control::Parked`].
+    pub fn shares_streams(&self) -> bool {
+        self.protocol.1 >= 5
     }
 
     /// Returns true if this build and the peer support a common protocol version.

@@ -37,7 +37,7 @@ pub const MAX_SIGNATURE_BYTES: usize = 128;
 
 /// The lowest and the highest protocol version that this build supports. The functions of
 /// [`Hello`](super::control::Hello) tell what each version adds.
-pub const PROTOCOL_VERSIONS: (u32, u32) = (1, 4);
+pub const PROTOCOL_VERSIONS: (u32, u32) = (1, 5);
 
 /// The content of a record. With a record, a node describes itself.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -284,10 +284,12 @@ fn a_request_that_fails_over_keeps_its_whole_timeout() {
 fn requests_that_a_leaving_node_never_begins_have_certainly_not_run() {
     let cluster = cluster(2);
     let desk = Desk::one_at_a_time(cluster.program("n1"));
-    let outcomes: Vec<_> = (0..20)
+    let mut outcomes: Vec<_> = (0..20)
         .map(|_| ask(cluster.program("n2"), "", TIMEOUT))
         .collect();
     let running = desk.take();
+    // The node's own caller gets the same error as a peer.
+    outcomes.push(ask(cluster.program("n1"), "", TIMEOUT));
 
     cluster.node("n1").leave(3 * SECOND).unwrap();
 

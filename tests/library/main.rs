@@ -4,6 +4,7 @@
 //! counts the threads, memory or log lines of its process belongs in `tests/isolated`.
 
 mod applications;
+mod backpressure;
 #[cfg(unix)]
 mod certificates;
 mod elections;
@@ -30,6 +31,8 @@ mod requests;
 mod roster;
 #[cfg(all(feature = "node", unix))]
 mod state;
+mod stream_outages;
 #[cfg(unix)]
 mod streams;
+mod uploads;
 mod user_events;

@@ -8,13 +8,14 @@
 
 use std::{
     io::{ErrorKind, Read, Write},
-    net::UdpSocket,
+    net::{Shutdown, UdpSocket},
     thread,
     time::{Duration, Instant},
 };
 
 use nodosum::{
-    App, Bytes, DatagramError, Node, NodeId, RequestError, SendErrorKind, Stream, transport::Config,
+    App, Bytes, DatagramError, Node, NodeId, RequestError, SendErrorKind, Stream, StreamError,
+    transport::Config,
 };
 
 use kit::{
@@ -64,28 +65,20 @@ impl Pair {
         (opened, accepted)
     }
 
-    /// Opens a stream after a test has opened and dropped many other streams. The peer may refuse
-    /// the first attempts, because too many of the old streams still wait to be accepted.
+    /// Opens a stream after a test has opened and dropped many other streams, of which some may still wait to be
+    /// accepted.
     fn open_after_others(&self) -> (Stream, Stream) {
-        let deadline = Instant::now() + TIMEOUT;
-        while Instant::now() < deadline {
-            let mut opened = self.here.open_stream(self.to(), 10 * SECOND).unwrap();
-            opened.set_read_timeout(Some(TIMEOUT));
-            // The peer may refuse the stream before or after this write.
-            let _ = opened.write_all(b"hello");
-            while let Ok(mut accepted) = self.there.streams().recv_timeout(SECOND) {
-                accepted.set_read_timeout(Some(TIMEOUT));
-                let mut hello = [0; 5];
-                if accepted.read_exact(&mut hello).is_ok() && &hello == b"hello" {
-                    return (opened, accepted);
-                }
+        let mut opened = self.here.open_stream(self.to(), 10 * SECOND).unwrap();
+        opened.set_read_timeout(Some(TIMEOUT));
+        opened.write_all(b"hello").unwrap();
+        loop {
+            let mut accepted = self.there.streams().recv_timeout(TIMEOUT).unwrap();
+            accepted.set_read_timeout(Some(TIMEOUT));
+            let mut hello = [0; 5];
+            if accepted.read_exact(&mut hello).is_ok() && &hello == b"hello" {
+                return (opened, accepted);
             }
-            assert!(
-                opened.write_all(b"?").is_err(),
-                "neither offered nor refused"
-            );
         }
-        panic!("no stream was taken in time");
     }
 
     fn shut_down(self) {
@@ -261,8 +254,7 @@ fn a_stream_that_nobody_reads_stops_its_writer_and_nobody_else() {
     pair.there
         .on_request(1, |request| Ok(request.payload.clone()))
         .unwrap();
-    // Opens the maximum number of streams to one peer. Nobody reads the streams, so the peer
-    // accepts at most 512 KiB of each. The other bytes wait in this node.
+    // Nobody reads the streams, so the peer accepts at most 512 KiB of each. The other bytes wait in this node.
     let mut stalled = Vec::new();
     for _ in 0..64 {
         let mut stream = pair.here.open_stream(pair.to(), 10 * SECOND).unwrap();
@@ -285,13 +277,7 @@ fn a_stream_that_nobody_reads_stops_its_writer_and_nobody_else() {
         let answer = pair.here.request(pair.to(), "still there?", 10 * SECOND);
         assert_eq!(answer.as_deref(), Ok("still there?".as_bytes()));
     }
-    // Opening one more stream must fail immediately.
-    let (peer, max) = (pair.to().clone(), 64);
-    assert_eq!(
-        pair.here.open_stream(pair.to(), SECOND).unwrap_err(),
-        SendErrorKind::TooManyStreams { peer, max }
-    );
-    // The other node may open streams too, because each side has its own limit.
+    // The other node may open streams too.
     let back = pair.there.open_stream(pair.nodes[0].id(), SECOND).unwrap();
     (&back).write_all(b"x").unwrap();
     let back_here = pair.here.streams().recv_timeout(TIMEOUT).unwrap();
@@ -376,15 +362,14 @@ fn write_all_until_reset(mut stream: &Stream) {
 #[test]
 fn streams_that_are_given_up_at_once_cost_nothing_for_good() {
     let pair = Pair::new("given-up");
-    // QUIC allows 1,024 open streams, so this loop works only if the earlier streams end. Many of
+    // An application can have 1,024 streams, so this loop works only if the earlier streams end. Many of
     // them are reset before the peer knows which application they are for.
     for round in 0..1_200_u64 {
         let mut stream = pair.here.open_stream(pair.to(), 10 * SECOND).unwrap();
         match round % 3 {
             0 => stream.reset(round),
             1 => {
-                // The peer may refuse the stream earlier, because too many others wait to be
-                // accepted.
+                // The peer may have dropped the stream already.
                 let _ = stream.write_all(b"never mind");
                 stream.reset(round);
             }
@@ -440,6 +425,11 @@ fn an_application_that_is_dropped_refuses_the_streams_that_wait_for_it() {
     for mut stream in waiting {
         let error = stream.read(&mut [0; 1]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
+        let app = "gone".to_owned();
+        assert_eq!(
+            StreamError::of(&error),
+            Some(&StreamError::NoApplication { app })
+        );
     }
     let (opened, accepted) = pair.open();
     drop((opened, accepted));
@@ -512,6 +502,10 @@ fn a_reset_reaches_the_reader_and_a_stop_the_writer() {
     let error = (&accepted).read(&mut [0; 1]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
     assert!(error.to_string().contains("code 7"), "{error}");
+    assert_eq!(
+        StreamError::of(&error),
+        Some(&StreamError::Reset { code: Some(7) })
+    );
     // The other direction must still work.
     (&accepted).write_all(b"yes").unwrap();
     let mut yes = [0; 3];
@@ -523,6 +517,89 @@ fn a_reset_reaches_the_reader_and_a_stop_the_writer() {
         written.is_err_and(|error| error.kind() == ErrorKind::BrokenPipe)
     });
     pair.shut_down();
+}
+
+/// Runs `test` on the two ends of a stream between two nodes, and of one within a node.
+fn on_both_kinds_of_streams(cluster: &str, test: impl Fn(&dyn Fn() -> (Stream, Stream))) {
+    let pair = Pair::new(cluster);
+    test(&|| pair.open());
+    test(&|| {
+        let opened = pair.here.open_stream(pair.nodes[0].id(), TIMEOUT).unwrap();
+        (opened, pair.here.streams().recv_timeout(TIMEOUT).unwrap())
+    });
+    pair.shut_down();
+}
+
+#[test]
+fn a_stream_is_confirmed_only_if_the_peer_has_read_all_of_it() {
+    on_both_kinds_of_streams("confirmed", |open| {
+        let (mut opened, mut accepted) = open();
+        opened.write_all(b"file").unwrap();
+        let unread = opened.finish_confirmed(SECOND / 10).unwrap_err();
+        assert_eq!(unread.kind(), ErrorKind::TimedOut, "{unread}");
+        assert_eq!(accepted.read_to_end(&mut Vec::new()).unwrap(), 4);
+        opened.finish_confirmed(TIMEOUT).unwrap();
+        accepted.write_all(b"!").unwrap();
+        opened.read_exact(&mut [0]).unwrap();
+
+        for (read_bytes, expected) in [(4, None), (3, Some(StreamError::NotRead))] {
+            let (mut opened, mut accepted) = open();
+            opened.write_all(b"file").unwrap();
+            accepted.read_exact(&mut vec![0; read_bytes]).unwrap();
+            drop(accepted);
+            let error = opened.finish_confirmed(TIMEOUT).err();
+            assert_eq!(
+                error.map(|it| StreamError::of(&it).unwrap().clone()),
+                expected
+            );
+        }
+    });
+}
+
+#[test]
+fn code_for_sockets_can_peek_poll_and_shut_down() {
+    on_both_kinds_of_streams("sockets", |open| {
+        let (mut opened, mut accepted) = open();
+        accepted.set_read_timeout(Some(TIMEOUT));
+        assert_eq!(accepted.clone().read_timeout(), Some(TIMEOUT));
+
+        let mut head = [0; 4];
+        opened.write_all(b"GE").unwrap();
+        assert_eq!(accepted.peek(&mut head).unwrap(), 2);
+        opened.write_all(b"T /").unwrap();
+        eventually("a peek sees what has come since", || {
+            accepted.peek(&mut head).unwrap() == 4
+        });
+        assert_eq!(&head, b"GET ");
+        let mut line = [0; 5];
+        accepted.read_exact(&mut line).unwrap();
+        assert_eq!(&line, b"GET /");
+
+        accepted.set_nonblocking(true);
+        assert_eq!(
+            accepted.read(&mut line).unwrap_err().kind(),
+            ErrorKind::WouldBlock
+        );
+        let mut written = 0;
+        let full = loop {
+            match accepted.write(&[7; 10_000]) {
+                Ok(count) => written += count,
+                Err(error) => break error,
+            }
+        };
+        assert_eq!(full.kind(), ErrorKind::WouldBlock, "{full}");
+        accepted.flush().unwrap();
+        accepted.set_nonblocking(false);
+
+        accepted.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(opened.read_to_end(&mut Vec::new()).unwrap(), written);
+        assert_eq!(opened.peek(&mut head).unwrap(), 0);
+        thread::scope(|scope| {
+            let reader = scope.spawn(|| (&accepted).read(&mut [0]).unwrap());
+            accepted.shutdown(Shutdown::Both).unwrap();
+            assert_eq!(reader.join().unwrap(), 0);
+        });
+    });
 }
 
 #[test]
@@ -566,6 +643,19 @@ fn a_stream_to_an_application_that_is_not_there_is_reset() {
     }
     let error = stream.read(&mut [0; 1]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
+
+    let missing = StreamError::NoApplication {
+        app: "lonely".to_owned(),
+    };
+    let later = [
+        stream.write(b"x").unwrap_err(),
+        stream.flush().unwrap_err(),
+        stream.finish_confirmed(TIMEOUT).unwrap_err(),
+    ];
+    for error in later.iter().chain([&error]) {
+        assert_eq!(StreamError::of(error), Some(&missing));
+    }
+
     let stranger = "n9".parse().unwrap();
     let error = lonely.open_stream(&stranger, SECOND).unwrap_err();
     assert_eq!(error, SendErrorKind::NotConnected(stranger));
@@ -584,8 +674,7 @@ fn many_streams_one_after_the_other_leave_nothing_behind() {
             stream.write_all(&text).unwrap();
         }
     });
-    // QUIC allows 1,024 streams at first, and more only when earlier streams have ended. So this
-    // loop works only if the earlier streams end.
+    // An application can have 1,024 streams, so this loop works only if the earlier streams end.
     for round in 0..1_500_u32 {
         let mut stream = pair.here.open_stream(pair.to(), 10 * SECOND).unwrap();
         stream.set_read_timeout(Some(TIMEOUT));

@@ -23,7 +23,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("schedule", &["names", "pure"]),
     (
         "delivery",
-        &["names", "observe", "error", "schedule", "sys"],
+        &["names", "observe", "wire", "error", "schedule", "sys"],
     ),
     (
         "trust",

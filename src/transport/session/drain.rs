@@ -85,7 +85,8 @@ impl Session {
 
     #[cold]
     pub(super) fn continue_drain(&mut self, now: Instant) {
-        let is_finished = self.has_finished_own_work() && self.syncs() == 0;
+        // The reactor no longer answers the syncs of a parked connection.
+        let is_finished = self.has_finished_own_work() && (self.is_parked || self.syncs() == 0);
         if is_finished && !self.drain.is_drained {
             self.drain.is_drained = true;
             self.outbox.push_control(Control::Drained(true));
@@ -98,28 +99,20 @@ impl Session {
             self.deadline = None;
         }
 
-        // This node cannot see whether the peer's application still reads a raw stream.
-        if self.has_work_in_flight() || self.outbox.had_raws {
+        // This node cannot see whether the peer's application still reads a raw stream, or has opened one during an outage.
+        if self.has_work_in_flight() || self.outbox.had_raws || self.is_parked {
             self.deadline = None;
         } else {
             self.deadline.get_or_insert(now + self.drain.timeout);
         }
 
         let is_done = is_finished && self.drain.peer == PeerDrained::Last;
-        if is_done || self.is_late(now) || self.is_stuck(now) {
+        if is_done || self.is_late(now) {
             self.close_drained();
         }
     }
 
-    /// Returns true if the peer is silent, and waiting for the idle timeout is not worth it. Applications cannot send
-    /// on the new connection while their earlier messages are stuck on this one. Streams hold up nobody.
-    fn is_stuck(&self, now: Instant) -> bool {
-        let is_settled = self.outbox.is_written_out() && self.outbox.has_answered(u64::MAX);
-        let has_only_streams = is_settled && self.outbox.had_raws;
-        !has_only_streams && self.health.is_silent(now, self.config.ping_interval)
-    }
-
-    fn close_drained(&mut self) {
+    pub(super) fn close_drained(&mut self) {
         if !self.eviction.is_agreed {
             self.close(CloseCode::Duplicate);
         } else if self.eviction.is_negotiated {

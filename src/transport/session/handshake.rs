@@ -113,10 +113,12 @@ impl Session {
             check_room(turn.host, &hello)?;
         }
 
+        self.peer_boot = Some(hello.boot);
         self.eviction.is_negotiated = hello.negotiates_evictions();
         self.outbox.marks_ends = hello.marks_ends();
         self.outbox.aborts_in_band = hello.aborts_in_band();
         self.outbox.aborts_replies = hello.takes_aborted_replies();
+        self.outbox.raws.peer_sends_done = hello.shares_streams();
         if hello.knows_deadlines() {
             self.clock_started_at = Some(turn.now);
         }

@@ -154,7 +154,7 @@ impl Session {
     ///
     /// - The cluster considers the peer dead.
     /// - A new connection replaces this one, and callers may be waiting for this one to deliver its remaining data.
-    fn is_watched(&self) -> bool {
+    pub(super) fn is_watched(&self) -> bool {
         self.phase == Phase::Draining || self.health.is_doubtful
     }
 
@@ -202,7 +202,7 @@ impl Session {
         Some(silent_at.min(self.health.asked_at + own))
     }
 
-    /// Closes the connection if the peer is gone. Otherwise, sends a health ping if it is time for one.
+    /// Closes the connection if the peer has lost it. Otherwise, sends a health ping if it is time for one.
     pub(super) fn look_after_peer(&mut self, stretched: Duration, now: Instant) {
         // `health.refused` holds a sign that the peer is gone, such as an ICMP "port unreachable". Anybody
         // can forge it. So the connection closes only after `REFUSED_TIMEOUT`, or at once if the cluster
@@ -224,14 +224,6 @@ impl Session {
         if self.health.ping_at.is_some_and(|at| now >= at) {
             self.send_health_ping(now);
             self.health.ping_at = self.next_ping_at(stretched);
-        }
-
-        let is_ending = self.closing.is_some() || self.phase == Phase::Draining;
-        if self.health.is_doubtful
-            && !is_ending
-            && self.health.is_silent(now, self.config.ping_interval)
-        {
-            self.close_for(CloseCode::Overloaded, CloseReason::Idle);
         }
     }
 

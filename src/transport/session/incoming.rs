@@ -8,7 +8,7 @@
 //! On a *raw* stream, applications exchange plain bytes instead of units. Applications read these bytes
 //! themselves; see [`raw_read`](super::raw_read).
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use super::{
     CONTROL, Host, MAX_KEPT_NOTICES, Phase, Refusal, Session, Taken, Turn, outbox, protocol,
@@ -23,7 +23,7 @@ use crate::{
         slot::Slot,
     },
     wire::{
-        close::CloseCode,
+        close::{CloseCode, CloseReason},
         control::{Control, Hello, MAX_CONTROL_BYTES, MAX_HELLO_BYTES, MessageAck, SyncFrame},
         framing::{self, Decoder, FramingError, Preamble, RequestHead, StreamKind},
     },
@@ -33,10 +33,15 @@ use crate::{
 /// plus the frames that carry the gossip keys and say what the peer knows already.
 const MAX_SYNC_FRAMES: usize = 20_000;
 
-/// The maximum memory for unfinished messages on one connection, as a multiple of the maximum message size. A
-/// message is unfinished if it has arrived only partly, or if its inbox has no room for it. Above this limit,
-/// this node closes the connection.
-const MAX_PARTIAL_UNITS: usize = 4;
+/// The maximum memory for the unfinished units of one application on one connection, as a multiple of the maximum
+/// message size. A unit is unfinished if it has arrived only partly, or if its inbox has no room for it. Above this
+/// limit, this node closes the connection. An honest peer stays below: it can have a message, a request and a reply
+/// unfinished, and as much again on the streams for large requests and for large replies.
+const MAX_PARTIAL_UNITS: usize = 6;
+
+/// quiche lists a raw stream as readable for as long as its application leaves bytes unread. If it lists more streams than
+/// this, the session clears the list, so that each turn need not visit them all again.
+const MAX_UNREAD_LISTED: usize = 16;
 
 /// One stream on which the peer sends data.
 #[derive(Default)]
@@ -94,7 +99,7 @@ impl Incoming {
                 .is_some_and(|preamble| preamble.kind == kind)
     }
 
-    fn app(&self) -> &str {
+    pub(super) fn app(&self) -> &str {
         self.preamble.as_ref().map_or("", |preamble| &preamble.app)
     }
 
@@ -147,13 +152,20 @@ impl Incoming {
         Err(protocol(FramingError::Short))
     }
 
+    /// Drops what has arrived and what still comes, and does not tell the peer.
+    pub(super) fn drop_rest(&mut self) {
+        self.refused = true;
+        self.blocked = None;
+        self.leftover = Vec::new();
+    }
+
     /// Tells the peer that no application on this node wants the stream.
     ///
     /// Sends the control frame `Refused` instead of QUIC's frame STOP_SENDING. After a STOP_SENDING, the QUIC
     /// library (quiche) never forgets the stream. The stream would then count towards the peer's limit for open
     /// streams forever.
     #[cold]
-    pub(super) fn refuse(&mut self, id: u64, outbox: &mut outbox::Outbox) {
+    fn refuse(&mut self, id: u64, outbox: &mut outbox::Outbox) {
         self.refused = true;
         outbox.push_control(Control::Refused(id));
     }
@@ -185,6 +197,10 @@ impl Session {
             .filter_map(|(id, stream)| Some((*id, stream.as_deref()?)))
     }
 
+    pub(super) fn incoming_at(&self, id: u64) -> Option<&Incoming> {
+        self.streams.get(&id)?.as_deref()
+    }
+
     /// Returns true if the peer has opened the stream and both nodes may send on it. Bit 0 of the id shows
     /// which node has opened the stream (RFC 9000 §2.1).
     pub(super) fn is_theirs(&self, stream: u64) -> bool {
@@ -207,6 +223,11 @@ impl Session {
         }
 
         let readable = self.quic.readable();
+        if readable.len() > MAX_UNREAD_LISTED && self.may_deliver(turn.host) {
+            // quiche lists a stream again when it was read empty and gets new bytes.
+            while self.quic.stream_readable_next().is_some() {}
+        }
+
         let mut stalled = Vec::new();
         if !self.stalled.is_empty() {
             stalled = self.take_stalled();
@@ -298,28 +319,51 @@ impl Session {
 
         let mut incoming = incoming.unwrap_or_else(Incoming::unopened);
         match self.read(turn, piece, id, &mut incoming)? {
-            Reading::Waiting => self.put_back(id, incoming),
+            Reading::Waiting => self.put_back(turn.host, id, incoming),
             Reading::Stalled => {
                 self.stalled.insert(id);
-                self.put_back(id, incoming)
+                self.put_back(turn.host, id, incoming)
             }
             end @ (Reading::Finished | Reading::Reset) => self.end_incoming(id, &incoming, end),
         }
     }
 
     /// Keeps a stream that has not ended. Fails if the peer has made this node hold too many incomplete units.
-    fn put_back(&mut self, id: u64, incoming: Box<Incoming>) -> Result<(), Refusal> {
+    fn put_back(
+        &mut self,
+        host: &dyn Host,
+        id: u64,
+        incoming: Box<Incoming>,
+    ) -> Result<(), Refusal> {
         let is_large = incoming.partial_bytes() > framing::MAX_FRAME_BYTES;
         self.streams.insert(id, Some(incoming));
+        self.note_read(id);
         if !is_large {
             return Ok(());
         }
 
-        let partial: usize = self.incoming().map(|(_, it)| it.partial_bytes()).sum();
-        if partial > MAX_PARTIAL_UNITS * self.config.max_message_bytes {
+        let max = MAX_PARTIAL_UNITS * self.config.max_message_bytes;
+        let all: usize = self.incoming().map(|(_, it)| it.partial_bytes()).sum();
+        if all > max && self.most_partial_bytes(host) > max {
             return Err(refusal(CloseCode::Overloaded));
         }
         Ok(())
+    }
+
+    /// Returns the bytes in unfinished units of the application that has the most. All names that are not registered count
+    /// as one application, so that a peer gains nothing by inventing them.
+    #[cold]
+    fn most_partial_bytes(&self, host: &dyn Host) -> usize {
+        let mut by_app: BTreeMap<&str, usize> = BTreeMap::new();
+        for (_, stream) in self.incoming().filter(|(_, it)| !it.is(StreamKind::Raw)) {
+            let app = if host.has_app(stream.app()) {
+                stream.app()
+            } else {
+                ""
+            };
+            *by_app.entry(app).or_default() += stream.partial_bytes();
+        }
+        by_app.into_values().max().unwrap_or(0)
     }
 
     /// Forgets a stream that the peer has finished or reset.
@@ -332,7 +376,7 @@ impl Session {
         if incoming.preamble.is_none() && self.is_theirs(id) {
             // The peer has ended the stream before its preamble (the header that names the kind of stream) was
             // complete. This node must end its own direction too, or the stream would stay open.
-            self.reset_half(id);
+            self.outbox.abort_unadopted(id);
         }
 
         if incoming.is(StreamKind::LargeRequest) && incoming.frames == 0 {
@@ -455,6 +499,33 @@ impl Session {
         Ok(false)
     }
 
+    /// Gives applications the raw streams that wait for the choice of this connection, because it is about to end. QUIC has
+    /// acknowledged their bytes, so the peer may take them for delivered.
+    #[cold]
+    pub(super) fn open_waiting_raws(&mut self, turn: &mut Turn<'_>) {
+        let waiting: Vec<u64> = self
+            .incoming()
+            .filter(|(_, it)| {
+                it.is_waiting
+                    && it
+                        .preamble
+                        .as_ref()
+                        .is_some_and(|it| it.kind == StreamKind::Raw)
+            })
+            .map(|(id, _)| id)
+            .collect();
+
+        for id in waiting {
+            self.phase = Phase::Draining;
+            if let Some(mut incoming) = self.streams.remove(&id).flatten() {
+                let leftover = std::mem::take(&mut incoming.leftover);
+                if self.decode(turn, id, &mut incoming, &leftover).is_ok() {
+                    self.streams.insert(id, Some(incoming));
+                }
+            }
+        }
+    }
+
     /// Delivers a unit: a message, a request, a reply, a control frame or a sync frame. Returns `true`
     /// if the application has no room for it now, so that the stream must wait. Refuses the stream if
     /// no application wants it.
@@ -554,11 +625,7 @@ impl Session {
             if !self.may_deliver(turn.host) {
                 return Ok(false);
             }
-            if !self.may_open(kind) || !self.offer_raw(turn, id, &preamble.app) {
-                // Refuses the stream in both directions, because the peer may be waiting for bytes from this node.
-                self.reset_half(id);
-                incoming.refuse(id, &mut self.outbox);
-            }
+            self.open_raw_of_peer(turn, id, incoming, &preamble.app);
         } else if kind.is_single() {
             // If the peer already has too many streams for large requests or replies, the new stream waits.
             // This is no protocol error: the peer may have ended an older stream, whose last packet is still
@@ -566,6 +633,8 @@ impl Session {
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));
+        } else if kind == StreamKind::Messages && self.is_parked {
+            incoming.drop_rest();
         } else if kind == StreamKind::Messages {
             incoming.order = turn.host.open_messages(&preamble.app);
             if incoming.order.is_none() {
@@ -583,17 +652,14 @@ impl Session {
     fn may_open(&self, kind: StreamKind) -> bool {
         use StreamKind::{LargeReply, LargeRequest, Messages, Raw, Replies, Requests};
         let (same, max): (&[StreamKind], _) = match kind {
-            StreamKind::Control | StreamKind::Sync => return true,
-            Raw => (&[Raw], outbox::MAX_RAW_STREAMS),
+            StreamKind::Control | StreamKind::Sync | Raw => return true,
             LargeRequest => (&[LargeRequest], outbox::MAX_LARGE_STREAMS),
             LargeReply => (&[LargeReply], outbox::MAX_LARGE_STREAMS),
             _ => (&[Messages, Requests, Replies], 2 * outbox::MAX_APP_STREAMS),
         };
-        let live = self.incoming().filter(|(id, stream)| {
-            let is_same = same.iter().any(|kind| stream.is(*kind));
-            let is_counted = kind != Raw || (self.is_theirs(*id) && stream.is_open_raw());
-            is_same && is_counted && !stream.refused
-        });
+        let live = self
+            .incoming()
+            .filter(|(_, stream)| same.iter().any(|kind| stream.is(*kind)) && !stream.refused);
         live.count() < max
     }
 
@@ -734,7 +800,8 @@ impl Session {
             (_, Some(Control::Ping(ping))) => self.on_ping(turn, ping.id),
             (_, Some(Control::Pong(pong))) => self.on_pong(turn.now, &pong),
             (_, Some(Control::MessageAck(ack))) => self.outbox.acknowledge(ack.stream, ack.count),
-            (_, Some(Control::Refused(stream))) => self.on_refused(stream),
+            (_, Some(Control::Refused(stream))) => self.on_refused(turn.host, stream),
+            (_, Some(Control::Done(done))) => self.on_done(done),
             (_, Some(Control::Aborted(aborted))) => self.on_aborted(&aborted)?,
             (_, Some(Control::Withdrawn(request))) => {
                 if self.outbox.asked.remove(&request)
@@ -754,11 +821,13 @@ impl Session {
             }
             (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
             (_, Some(Control::Throttle(is_on))) => self.on_throttle(is_on),
+            (_, Some(Control::Narrow(narrow))) => self.on_narrow(narrow),
             (_, Some(Control::Window(window))) => self.outbox.set_window(&window),
             (_, Some(frame @ Control::Drained(_))) => {
                 self.drain.on_peer_drained();
                 self.notices.push_back(Notice::Control(frame));
             }
+            (_, Some(Control::Parked(_))) => self.park(turn, CloseReason::Peer(CloseCode::SILENT)),
             (_, Some(Control::Evict(_))) => self.on_evict(turn.now),
             (_, Some(Control::EvictReply(agrees))) => self.on_evict_reply(agrees),
             (_, Some(frame @ Control::GivesWay(_))) => {

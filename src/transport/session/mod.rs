@@ -16,13 +16,17 @@ mod eviction;
 mod handshake;
 mod health;
 mod incoming;
+pub(super) mod narrowing;
 pub(super) mod outbox;
 mod pace;
 mod peer_clock;
 mod probe;
+mod raw_ends;
 mod raw_read;
+mod raw_table;
 pub(super) mod send_buffer;
 pub(super) mod send_stream;
+mod silence;
 pub(super) mod windows;
 pub(super) mod withdrawal;
 
@@ -34,7 +38,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(crate) use self::outbox::MAX_RAW_STREAMS;
 pub(super) use self::pace::{LITTLE_BYTES, MIN_ROOM_BYTES};
 pub(super) use self::probe::Probe;
 pub(super) use self::raw_read::RawRead;
@@ -58,14 +61,17 @@ use super::{
     token::ID_BYTES,
 };
 use crate::{
-    delivery::order::StreamOrder,
+    delivery::{inbox::Permit, order::StreamOrder},
     error::RequestError,
-    names::{ConnectionId, NodeId},
-    observe::rows::{ConnectionInfo, ConnectionState, Side, TransportCounts},
+    names::{BootId, ConnectionId, NodeId},
+    observe::{
+        counts::DropReason,
+        rows::{ConnectionInfo, ConnectionState, Side, TransportCounts},
+    },
     schedule::Timing,
     wire::{
         close::{AEAD_LIMIT_REACHED, CloseCode, CloseReason, UNACKNOWLEDGED},
-        control::{Apps, Control, Hello, MAX_CONTROL_BYTES},
+        control::{Apps, Control, Hello, MAX_CONTROL_BYTES, StreamRefusal},
         framing::{FramingError, RequestHead, StreamKind},
     },
 };
@@ -141,9 +147,14 @@ pub(super) trait Host {
     ) -> Result<Taken, Refusal>;
     fn take_reply(&mut self, awaited: Awaited, outcome: Outcome);
     fn take_datagram(&mut self, datagram: Vec<u8>);
-    /// Gives an application a stream on which the peer sends plain bytes. Returns `false` if this node has no
-    /// such application.
-    fn take_stream(&mut self, app: &str, id: u64) -> bool;
+    /// Gives an application a stream on which the peer sends plain bytes, or counts it as dropped.
+    fn take_stream(&mut self, app: &str, id: u64) -> Result<(), StreamRefusal>;
+    /// Charges an application for a stream that outlives its connection, until the result is dropped.
+    fn keep_stream(&mut self, app: &str, bytes: usize) -> Option<Permit>;
+    fn has_app(&self, app: &str) -> bool;
+    /// Counts all unacknowledged messages as lost, and returns their number.
+    fn lose_messages(&self, outbox: &Outbox) -> u64;
+    fn count_dropped(&self, app: &str, reason: DropReason, count: u64);
 }
 
 /// The result of offering a message or a request to an application.
@@ -193,11 +204,13 @@ pub(super) struct Session {
     pub(super) quic: Quic,
     probe: Option<Box<Probe>>,
     pub(super) phase: Phase,
-    /// Why the connection has ended. `None` until then.
-    pub(super) reason: Option<String>,
+    /// Why the connection has ended or is parked. `None` until then.
+    pub(super) reason: Option<CloseReason>,
     pub(super) outbox: Outbox,
     /// The name of the peer. `None` until this node has checked the peer's certificate.
     pub(super) peer: Option<NodeId>,
+    /// The process of the peer. `None` until its HELLO.
+    peer_boot: Option<BootId>,
     /// Reports for the reactor. They wait here while the reactor's queue is full.
     pub(super) notices: VecDeque<Notice>,
     expected: Option<NodeId>,
@@ -223,9 +236,8 @@ pub(super) struct Session {
     stalled: BTreeSet<u64>,
     /// Streams with messages that have arrived, but that this node has not acknowledged yet.
     unacknowledged: Vec<u64>,
-    /// The peer can open a stream and refuse all data on it. Its `Refused` frame may then overtake the
-    /// stream's first bytes. This set holds the ids of such streams until those bytes arrive.
-    early_refusals: BTreeSet<u64>,
+    /// When the reactor was last told of streams that the peer has refused.
+    refusals_reported_at: Option<Instant>,
     early_withdrawals: Early,
     /// The version of the application list that this node last sent to the peer.
     advertised_apps: Option<u64>,
@@ -244,6 +256,8 @@ pub(super) struct Session {
     was_in_use: bool,
     eviction: Eviction,
     drain: Drain,
+    /// True if only the raw streams of the connection are left; see [`silence`].
+    pub(super) is_parked: bool,
     /// When [`key_usage`] reaches this number of packets, this node checks whether it needs a new
     /// connection with fresh keys. A key may encrypt only a limited amount of data (the AEAD
     /// confidentiality limit). `None` if the key has no such limit.
@@ -274,6 +288,7 @@ impl Session {
             reason: None,
             outbox: Outbox::new(start.side == Side::Dialed, config.max_message_bytes),
             peer: None,
+            peer_boot: None,
             notices: VecDeque::new(),
             expected: start.expected,
             greeted: None,
@@ -287,7 +302,7 @@ impl Session {
             streams: BTreeMap::new(),
             stalled: BTreeSet::new(),
             unacknowledged: Vec::new(),
-            early_refusals: BTreeSet::new(),
+            refusals_reported_at: None,
             early_withdrawals: Early::default(),
             advertised_apps: None,
             datagrams_seen: 0,
@@ -297,6 +312,7 @@ impl Session {
             was_in_use: false,
             eviction: Eviction::default(),
             drain: Drain::default(),
+            is_parked: false,
             check_key_at: None,
             resets_seen: 0,
             black_hole: BlackHole::default(),
@@ -466,6 +482,7 @@ impl Session {
             self.was_in_use = true;
         }
         self.outbox.has_changed = true;
+        self.outbox.dismiss_openers();
     }
 
     /// Returns the number of unfinished syncs on this connection, whichever node has started them.
@@ -535,11 +552,17 @@ impl Session {
         }
 
         self.look_after_peer(turn.host.ping_interval(), turn.now);
+        if self.is_watched() || self.config.keep_streams_for.is_some() {
+            self.check_silence(turn);
+        }
         if self.outbox.requests.next_expiry.is_some_and(|at| now >= at) {
             self.expire_requests(turn);
         }
         if !self.outbox.congested.is_empty() {
             self.shed_requests(turn);
+        }
+        if !self.outbox.raws.refused.is_empty() {
+            self.report_refusals_if_due(now);
         }
 
         self.outbox.report_unanswered();
@@ -605,6 +628,7 @@ impl Session {
             self.probe.as_ref().and_then(|probe| probe.deadline),
             self.outbox.requests.next_expiry,
             self.refused_until(),
+            self.refusals_due(),
             self.health.ping_at,
         ]
         .into_iter()
@@ -695,9 +719,12 @@ impl Session {
     /// Tells all waiting callers that the connection has ended. Keeps the raw streams (plain byte
     /// streams), because applications can still read what has arrived on them.
     #[cold]
-    pub(super) fn end(&mut self, host: &mut dyn Host, reason: &CloseReason) {
+    pub(super) fn end(&mut self, turn: &mut Turn<'_>, reason: &CloseReason) {
+        self.open_waiting_raws(turn);
+        let host = &mut *turn.host;
         self.enter(Phase::Ended);
-        self.reason = Some(reason.to_string());
+        self.reason = Some(reason.clone());
+        self.end_raws(host, reason);
 
         // `NotConnected` sends the caller to another node. A peer that lives on will soon be connected again.
         let is_peer_gone = matches!(
@@ -729,14 +756,9 @@ impl Session {
         }
 
         self.stalled.clear();
-        self.windows.excess.release_all();
+        self.windows.release();
         // Dropping the pings closes their channels, so callers stop waiting for the answers.
         self.health.pings.clear();
-    }
-
-    /// Returns why the connection has ended, for an error message.
-    pub(super) fn end_reason(&self) -> &str {
-        self.reason.as_deref().unwrap_or("it is ending")
     }
 
     /// Returns true if an application of this node has used the connection.
@@ -846,7 +868,7 @@ impl Session {
             received_packets: stats.recv as u64,
             lost_packets: stats.lost as u64,
             streams: streams.len() as u64,
-            last_error: self.reason.clone(),
+            last_error: self.reason.as_ref().map(CloseReason::to_string),
             up: self.up_at.map(|at| now.saturating_duration_since(at)),
             ..ConnectionInfo::empty(self.addr, state)
         };

@@ -41,6 +41,10 @@ pub(super) const SEND_AHEAD: Duration = Duration::from_millis(1);
 const MUCH_BYTES: usize = 8 * 1_024;
 const AFTER_MUCH: Duration = Duration::from_millis(100);
 
+/// How many streams with nothing to send a turn skips when there was no loss lately. To try once for each of a thousand
+/// open streams would cost more than the rest of the turn. If more are left, the next turn goes on.
+const LATE_IDLE_STREAMS: usize = 32;
+
 /// An upper bound for the size of QUIC's own frames, such as those for flow control. If a packet
 /// has more unused room than this, no such frame is waiting, because QUIC would have added it.
 const ROOM_FOR_A_FRAME: usize = 64;
@@ -93,8 +97,11 @@ pub(crate) struct Pace {
     repairs: usize,
     /// How many times `fill` calls quiche's `send` again if it returns no packet. After a packet loss,
     /// `send` can stop at a stream that has no data, although other streams have data. This happens at
-    /// most once per stream. So this is the number of streams after a loss, and 0 before.
+    /// most once per stream, and once per repair. So this is 0 before the first loss.
     idle_streams: usize,
+    /// The repairs since the last pause of [`AFTER_MUCH`] without any.
+    recent_repairs: usize,
+    repaired_at: Option<Instant>,
     /// The size of QUIC's unsent data, if that data is a single datagram or stream chunk. If the next
     /// packet is long enough to hold this data, `fill` can skip a last, useless call of `quic.send`.
     lone_bytes: Option<usize>,
@@ -131,15 +138,26 @@ impl Pace {
 
     /// Notes QUIC's counts of lost and retransmitted packets. `streams` is the number of incoming and
     /// outgoing streams. After a loss, quiche's `send` can fail once per stream although data is
-    /// waiting, so `fill` must retry that many times.
+    /// waiting, so `fill` must retry.
     pub(crate) fn note_repairs(&mut self, stats: &quiche::Stats, streams: usize, now: Instant) {
         let repairs = stats.lost + stats.retrans;
+        if self
+            .repaired_at
+            .take_if(|at| now >= *at + AFTER_MUCH)
+            .is_some()
+        {
+            self.recent_repairs = 0;
+        }
         if repairs != self.repairs {
+            self.recent_repairs += repairs - self.repairs;
             self.repairs = repairs;
+            self.repaired_at = Some(now);
             // QUIC may need several packets to retransmit all lost data.
             self.expect_more(now);
         }
-        self.idle_streams = if repairs > 0 { streams } else { 0 };
+        if repairs > 0 {
+            self.idle_streams = streams.min(LATE_IDLE_STREAMS + self.recent_repairs);
+        }
         self.has_lost = stats.lost > 0;
     }
 
@@ -178,8 +196,8 @@ impl Session {
         if self.pace.paused_until.is_some() && !self.end_pause(has_received, now) {
             return;
         }
-        if self.windows.is_throttling {
-            self.report_windows();
+        if self.outbox.has_stalled() {
+            self.outbox.resume_writable(&mut self.quic);
         }
 
         let is_used = matches!(self.phase, Phase::InUse | Phase::Draining);
@@ -355,7 +373,7 @@ impl Session {
     fn end_sending(&mut self, buffer: &mut [u8]) -> Batch {
         self.pace.rests.note_break();
         self.pace.lone_bytes = None;
-        if self.outbox.has_work() {
+        if self.outbox.has_work() || self.outbox.has_stalled() {
             return Batch::last(0);
         }
         Batch::last(bbr::note_app_limited(&mut self.quic, buffer).unwrap_or(0))

@@ -7,17 +7,15 @@
 use std::{io, sync::Arc};
 
 use super::{
-    Refusal, Session, Turn,
+    Phase, Session,
     incoming::{Incoming, Reading, read_quic},
-    outbox::MAX_RAW_STREAMS,
-    refusal,
+    outbox::NOBODY_TAKES_IT,
 };
 use crate::{
-    delivery::inbox::NOBODY_TAKES_IT,
+    error::StreamError,
     transport::slot::Slot,
     wire::{
-        close::CloseCode,
-        control::Aborted,
+        control::{Control, Done, StreamRefusal},
         framing::{END_FINISHED, StreamKind},
     },
 };
@@ -44,12 +42,11 @@ pub(super) enum Reset {
 }
 
 impl Reset {
-    fn error(self) -> io::Error {
-        let why = match self {
-            Self::WithoutCode => "the peer reset the stream".to_owned(),
-            Self::Code(code) => format!("the peer reset the stream with code {code}"),
-        };
-        io::Error::new(io::ErrorKind::ConnectionReset, why)
+    fn error(self) -> StreamError {
+        match self {
+            Self::WithoutCode => StreamError::Reset { code: None },
+            Self::Code(code) => StreamError::Reset { code: Some(code) },
+        }
     }
 }
 
@@ -89,79 +86,6 @@ impl Incoming {
 }
 
 impl Session {
-    /// Resets this node's sending half of the peer's stream `id`, because no application accepts it.
-    #[cold]
-    pub(super) fn reset_half(&mut self, id: u64) {
-        self.early_refusals.remove(&id);
-        self.outbox.adopt_raw(id, "");
-        self.outbox.abort(id, NOBODY_TAKES_IT);
-    }
-
-    /// Offers the raw stream `id` to the application `app`. Returns `false` if this node has no application with that
-    /// name.
-    #[cold]
-    pub(super) fn offer_raw(&mut self, turn: &mut Turn<'_>, id: u64, app: &str) -> bool {
-        if !turn.host.take_stream(app, id) {
-            return false;
-        }
-
-        self.outbox.adopt_raw(id, app);
-        if self.early_refusals.remove(&id) {
-            self.outbox.refuse(id, NOBODY_TAKES_IT);
-        }
-        true
-    }
-
-    /// Handles the frame `Refused`: the peer wants no more data on a stream.
-    #[cold]
-    pub(super) fn on_refused(&mut self, id: u64) {
-        if self.is_yet_to_open(id) && self.early_refusals.len() < MAX_RAW_STREAMS {
-            self.early_refusals.insert(id);
-        }
-        self.outbox.refuse(id, NOBODY_TAKES_IT);
-        self.pace.must_send = true;
-    }
-
-    /// Handles the frame `Aborted`: the peer has aborted its direction of a raw stream.
-    #[cold]
-    pub(super) fn on_aborted(&mut self, aborted: &Aborted) -> Result<(), Refusal> {
-        let id = aborted.stream;
-        if self.is_yet_to_open(id) {
-            // The peer announces an abort only after QUIC has allowed the stream. So an honest peer stays within
-            // QUIC's limit.
-            let unopened = self
-                .incoming()
-                .filter(|(_, it)| !it.is(StreamKind::Raw) && it.reset.is_some())
-                .count();
-            if unopened as u64 >= self.config.max_bidi_streams {
-                return Err(refusal(CloseCode::Protocol));
-            }
-
-            let place = self.streams.entry(id).or_default();
-            place.get_or_insert_with(Incoming::unopened);
-        }
-
-        if let Some(Some(incoming)) = self.streams.get_mut(&id) {
-            incoming.reset = Some(Reset::Code(aborted.code));
-            incoming.wake_readers();
-            self.discard_aborted(id);
-        }
-        Ok(())
-    }
-
-    /// Returns true if the peer has opened the stream, but its preamble has not been handled yet. A control frame about
-    /// a stream can overtake the stream's first bytes.
-    fn is_yet_to_open(&mut self, id: u64) -> bool {
-        if !self.is_theirs(id) {
-            return false;
-        }
-        match self.streams.get(&id) {
-            Some(Some(incoming)) => !incoming.is(StreamKind::Raw),
-            Some(None) => false,
-            None => !self.has_received_all(id),
-        }
-    }
-
     /// Drops the bytes that have arrived on an aborted raw stream, so that the writer gets room for the stream's end.
     #[cold]
     pub(super) fn discard_aborted(&mut self, id: u64) {
@@ -181,17 +105,63 @@ impl Session {
 
     /// Reads bytes from the raw stream `id` into `buffer`, for an application.
     pub(crate) fn read_raw(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
+        let read = self.take_bytes(id, buffer);
+        match read {
+            RawRead::Done(Ok(0)) => {
+                self.end_reading(id, None);
+                if self.incoming_at(id).is_some_and(|it| !it.refused) {
+                    self.streams.remove(&id);
+                }
+            }
+            RawRead::Done(Ok(count)) => {
+                if let Some(raw) = self.outbox.raws.get_mut(id) {
+                    raw.read_bytes += count as u64;
+                }
+            }
+            RawRead::Done(Err(_)) | RawRead::Wait(_) => {}
+        }
+
+        self.note_read(id);
+        read
+    }
+
+    /// Does the same as [`read_raw`](Self::read_raw), but the next read gets the bytes again.
+    pub(crate) fn peek_raw(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
+        let mut read = self.take_bytes(id, buffer);
+        if let RawRead::Done(Ok(count @ 1..)) = &mut read {
+            // The bytes of an earlier peek come by themselves, and more may have arrived since.
+            if *count < buffer.len()
+                && let RawRead::Done(Ok(more)) = self.take_bytes(id, &mut buffer[*count..])
+            {
+                *count += more;
+            }
+            if let Some(Some(incoming)) = self.streams.get_mut(&id) {
+                incoming
+                    .leftover
+                    .splice(..0, buffer[..*count].iter().copied());
+            }
+        }
+
+        self.note_read(id);
+        read
+    }
+
+    fn take_bytes(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
         let Some(Some(incoming)) = self.streams.get_mut(&id) else {
             return RawRead::Done(Ok(0));
         };
         if incoming.refused {
             return RawRead::Done(Ok(0));
         }
+        incoming.progress.is_begun = true;
 
         match incoming.reset {
             // The frame with the code is on its way.
             Some(Reset::WithoutCode) if self.outbox.aborts_in_band => return incoming.wait(),
-            Some(reset) => return RawRead::Done(Err(reset.error())),
+            Some(reset) => {
+                let error = self.outbox.refusal_of(id).unwrap_or_else(|| reset.error());
+                return RawRead::Done(Err(error.of_read()));
+            }
             None => {}
         }
 
@@ -199,11 +169,14 @@ impl Session {
             let count = incoming.leftover.len().min(buffer.len());
             buffer[..count].copy_from_slice(&incoming.leftover[..count]);
             incoming.leftover.drain(..count);
+            if incoming.leftover.is_empty() {
+                // An idle stream must not keep a buffer.
+                incoming.leftover = Vec::new();
+            }
             return RawRead::Done(Ok(count));
         }
 
         if incoming.fin {
-            self.streams.remove(&id);
             return RawRead::Done(Ok(0));
         }
 
@@ -252,11 +225,12 @@ impl Session {
         }
 
         // The stream has ended just now. The checks above tell how.
-        self.read_raw(id, buffer)
+        self.take_bytes(id, buffer)
     }
 
     /// Stops reading a raw stream, because the application wants no more bytes from it.
-    pub(crate) fn stop_raw(&mut self, id: u64) {
+    pub(crate) fn stop_raw(&mut self, id: u64, refusal: Option<StreamRefusal>) {
+        self.end_reading(id, refusal);
         let Some(Some(incoming)) = self.streams.get_mut(&id) else {
             return;
         };
@@ -265,7 +239,10 @@ impl Session {
         let mut is_over = incoming.fin;
         if !is_over && !incoming.refused {
             incoming.leftover = Vec::new();
-            incoming.refuse(id, &mut self.outbox);
+            incoming.refused = true;
+            if !self.outbox.raws.peer_sends_done {
+                self.outbox.push_control(Control::Refused(id));
+            }
             is_over = self.discard(id) != Reading::Waiting;
         }
         if is_over {
@@ -273,9 +250,35 @@ impl Session {
         }
     }
 
+    /// Ends both directions of a raw stream that has waited in an inbox, and that no application has taken.
+    pub(crate) fn refuse_raw(&mut self, id: u64, refusal: StreamRefusal) {
+        self.stop_raw(id, Some(refusal));
+        self.outbox.abort_raw(id, NOBODY_TAKES_IT);
+    }
+
+    /// Tells the peer how much the application has read, unless it was told before.
+    fn end_reading(&mut self, id: u64, refusal: Option<StreamRefusal>) {
+        let Some(raw) = self.outbox.raws.get_mut(id).filter(|it| it.is_reading) else {
+            return;
+        };
+        raw.is_reading = false;
+
+        let read_bytes = raw.read_bytes;
+        if self.outbox.raws.peer_sends_done && self.phase != Phase::Ended {
+            self.outbox.push_control(Control::Done(Done {
+                stream: id,
+                read_bytes,
+                refusal: refusal.map_or(0, |it| it as u32),
+            }));
+        }
+    }
+
     /// Drops the state of a raw stream that the application no longer reads. Until this call, the session keeps that
     /// state even after the connection has ended, so that the application can read the remaining bytes.
     pub(crate) fn forget_raw(&mut self, id: u64) {
         self.streams.remove(&id);
+        if let Some(raw) = self.outbox.raws.get_mut(id) {
+            raw.leftover = None;
+        }
     }
 }

@@ -70,8 +70,7 @@ pub(crate) enum Confirmation {
 pub(super) struct SendStream {
     pub(super) id: u64,
     pub(super) kind: StreamKind,
-    /// The name of the application that sends on the stream. It is empty for control streams, sync
-    /// streams, and streams that the peer has opened.
+    /// The name of the application that sends on the stream. It is empty for control streams and sync streams.
     pub(super) app: Arc<str>,
     pub(super) flow: Flow,
     pub(super) queue: VecDeque<Bytes>,
@@ -82,16 +81,22 @@ pub(super) struct SendStream {
     /// bytes, so that it rarely has to grow.
     last_tail_bytes: usize,
     pub(super) queued_bytes: usize,
+    /// For a raw stream, the sum of `queued_bytes` over the raw streams of its application.
+    pub(super) app_queued_bytes: Option<Arc<AtomicUsize>>,
     /// The number of bytes of the preamble that QUIC has not taken yet.
     pub(super) preamble_left: usize,
     /// The number of bytes that QUIC has taken.
     offset: u64,
     /// The end of the window that the peer has last named in a `Window` frame.
     pub(super) window_end: Option<u64>,
+    /// True while a raw or sync stream is in the outbox's list of turns, or stalled.
+    pub(super) has_turn: bool,
     pub(super) opened: bool,
     pub(super) fin: bool,
     /// True if a thread waits for room in the send queue of this stream.
     pub(super) is_awaited: bool,
+    /// The threads that wait for room on this raw stream. Filling a slot wakes its thread.
+    pub(super) writers: Vec<Arc<Slot<()>>>,
     /// The time at which a handler thread first found no room for its reply, because the peer does not read the earlier
     /// replies. Becomes `None` as soon as QUIC takes bytes of this stream.
     pub(super) stuck_since: Option<Instant>,
@@ -127,12 +132,15 @@ impl SendStream {
             tail: Vec::new(),
             last_tail_bytes: 0,
             queued_bytes: 0,
+            app_queued_bytes: None,
             preamble_left: 0,
             offset: 0,
             window_end: None,
+            has_turn: false,
             opened: false,
             fin: false,
             is_awaited: false,
+            writers: Vec::new(),
             stuck_since: None,
             pause: None,
             line: matches!(kind, StreamKind::Requests | StreamKind::Replies).then(Line::default),
@@ -261,13 +269,25 @@ impl SendStream {
         std::mem::take(&mut self.tail).into()
     }
 
+    /// Makes the queued bytes count towards those of the application, from now on.
+    pub(super) fn count_in(&mut self, of_app: Arc<AtomicUsize>) {
+        of_app.fetch_add(self.queued_bytes, Relaxed);
+        self.app_queued_bytes = Some(of_app);
+    }
+
     fn count(&mut self, bytes: usize) {
         self.queued_bytes += bytes;
+        if let Some(of_app) = &self.app_queued_bytes {
+            of_app.fetch_add(bytes, Relaxed);
+        }
         PROCESS_QUEUED.fetch_add(bytes, Relaxed);
     }
 
     pub(super) fn taken(&mut self, bytes: usize) {
         self.queued_bytes -= bytes;
+        if let Some(of_app) = &self.app_queued_bytes {
+            of_app.fetch_sub(bytes, Relaxed);
+        }
         PROCESS_QUEUED.fetch_sub(bytes, Relaxed);
         if self.queued_bytes <= MAX_QUEUED_BYTES {
             self.pause = None;
@@ -291,7 +311,12 @@ impl SendStream {
         usize::try_from(end.saturating_sub(self.offset)).unwrap_or(usize::MAX)
     }
 
+    pub(super) fn wake_writers(&mut self) {
+        self.writers.drain(..).for_each(|writer| writer.fill(()));
+    }
+
     pub(super) fn clear(&mut self) {
+        self.wake_writers();
         self.taken(self.queued_bytes);
         self.queue.clear();
         self.tail = Vec::new();
@@ -349,7 +374,7 @@ impl Drop for SendStream {
 }
 
 /// Returns the flow of a stream. An application has one for each kind of stream.
-pub(super) fn flow_of(kind: StreamKind, app: &str) -> Flow {
+fn flow_of(kind: StreamKind, app: &str) -> Flow {
     if kind == StreamKind::Control || (kind == StreamKind::Messages && app == framing::LEASES_APP) {
         return Flow::Urgent;
     }

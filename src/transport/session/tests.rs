@@ -57,6 +57,7 @@ mod of_two {
     use crate::{
         delivery::stream::Given,
         names::{BootId, ClusterName},
+        schedule::Reservation,
         transport::{
             distance::{Distance, LAN_ROUND_TRIP},
             quic::quic_config,
@@ -110,7 +111,7 @@ mod of_two {
             self.apps_of_peer = names;
         }
         fn open_messages(&mut self, app: &str) -> Option<StreamOrder> {
-            (app == "orders").then(StreamOrder::default)
+            self.has_app(app).then(StreamOrder::default)
         }
         fn take_message(&mut self, _: &str, payload: Cow<'_, [u8]>) -> Taken {
             if !self.has_room {
@@ -136,11 +137,23 @@ mod of_two {
             }
         }
         fn take_datagram(&mut self, _: Vec<u8>) {}
-        fn take_stream(&mut self, app: &str, id: u64) -> bool {
-            let is_known = app == "orders";
-            self.accepted.extend(is_known.then_some(id));
-            is_known
+        fn take_stream(&mut self, app: &str, id: u64) -> Result<(), StreamRefusal> {
+            if !self.has_app(app) {
+                return Err(StreamRefusal::NoApplication);
+            }
+            self.accepted.push(id);
+            Ok(())
         }
+        fn keep_stream(&mut self, _: &str, _: usize) -> Option<Permit> {
+            None
+        }
+        fn has_app(&self, app: &str) -> bool {
+            app.starts_with("orders")
+        }
+        fn lose_messages(&self, outbox: &Outbox) -> u64 {
+            outbox.unacknowledged()
+        }
+        fn count_dropped(&self, _: &str, _: DropReason, _: u64) {}
     }
 
     struct End {
@@ -564,13 +577,17 @@ mod of_two {
         });
         settle(&mut ends, now);
         let [first, second] = &mut ends;
-        let id = first.session.outbox.open_raw(&"none".into()).unwrap();
+        let id = first
+            .session
+            .outbox
+            .open_raw(&"none".into(), &Reservation::default())
+            .unwrap();
         first.session.expect(id, StreamKind::Raw, "none", 0);
         // The second node has no application `none`, so it refuses the stream as soon as it arrives.
         first.carry(second, now);
         assert!(second.session.streams.contains_key(&id));
         first.session.outbox.finish_raw(id);
-        first.session.stop_raw(id);
+        first.session.stop_raw(id, None);
         assert!(lose(first, now) > 0);
         second.carry(first, now);
         // Fires QUIC's retransmission timers. A timeout of 5 s or more is the idle timeout, which means
@@ -597,7 +614,11 @@ mod of_two {
         });
         settle(&mut ends, now);
         let [first, second] = &mut ends;
-        let id = first.session.outbox.open_raw(&"none".into()).unwrap();
+        let id = first
+            .session
+            .outbox
+            .open_raw(&"none".into(), &Reservation::default())
+            .unwrap();
         first.session.expect(id, StreamKind::Raw, "none", 0);
         first.carry(second, now);
         assert!(second.session.streams.contains_key(&id));
@@ -636,7 +657,11 @@ mod of_two {
         ends[0].turn(now, |session, turn| {
             session.handle_command(turn, Command::Use)
         });
-        let id = ends[0].session.outbox.open_raw(&"orders".into()).unwrap();
+        let id = ends[0]
+            .session
+            .outbox
+            .open_raw(&"orders".into(), &Reservation::default())
+            .unwrap();
         ends[0].session.expect(id, StreamKind::Raw, "orders", 0);
         settle(&mut ends, now);
         (ends, id)
@@ -723,7 +748,7 @@ mod of_two {
         ends[0].session.outbox.write_raw(id, bytes).unwrap();
         ends[0].session.outbox.finish_raw(id);
         settle(&mut ends, now);
-        ends[0].session.stop_raw(id);
+        ends[0].session.stop_raw(id, None);
         assert!((0..10).all(|_| pass(&mut ends)), "some bytes are unread");
         let mut read = [0; 100];
         for expected in [14, 0] {
@@ -858,7 +883,11 @@ mod of_two {
         first.session.quic.send(&mut [0; 300]).unwrap();
         second.carry(first, later);
         lose(first, later);
-        let id = first.session.outbox.open_raw(&"orders".into()).unwrap();
+        let id = first
+            .session
+            .outbox
+            .open_raw(&"orders".into(), &Reservation::default())
+            .unwrap();
         first.session.expect(id, StreamKind::Raw, "orders", 0);
         first.carry(second, later);
         assert_eq!(second.node.accepted, [id]);
@@ -1237,7 +1266,11 @@ mod of_two {
     }
 
     fn open_stream(end: &mut End) -> u64 {
-        let id = end.session.outbox.open_raw(&"orders".into()).unwrap();
+        let id = end
+            .session
+            .outbox
+            .open_raw(&"orders".into(), &Reservation::default())
+            .unwrap();
         end.session.expect(id, StreamKind::Raw, "orders", 0);
         id
     }
@@ -1496,6 +1529,191 @@ mod of_two {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn an_agreed_eviction_leaves_no_gap_although_the_reactor_of_the_peer_is_late() {
+        let now = Instant::now();
+        let mut ends = in_use(3, now);
+        let own = ends[0].node.hello.node.clone();
+        let reason = CloseReason::Local(CloseCode::EVICTED);
+        assert!(ends[0].session.may_have_missed_messages(&own, &reason));
+
+        for command in [Command::Evict, Command::Drain] {
+            ends[0].turn(now, |session, turn| session.handle_command(turn, command));
+            exchange(&mut ends, now);
+        }
+        ends[0].on_time(now + Config::default().drain_timeout);
+
+        assert_eq!(ends[0].session.close_reason(&own), reason);
+        assert!(!ends[0].session.drain.has_peer_finished());
+        assert!(!ends[0].session.may_have_missed_messages(&own, &reason));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_peer_that_was_silent_learns_that_this_was_the_reason() {
+        let now = Instant::now();
+        let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Doubt(true))
+        });
+        for seconds in 1..=5 {
+            ends[0].on_time(now + Duration::from_secs(seconds));
+        }
+        exchange(&mut ends, now);
+
+        let reasons = ends
+            .each_ref()
+            .map(|end| end.session.close_reason(&end.node.hello.node));
+        assert_eq!(
+            reasons,
+            [CloseReason::Idle, CloseReason::Peer(CloseCode::SILENT)]
+        );
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_stream_that_waits_for_the_choice_of_its_connection_is_delivered_if_that_breaks() {
+        let now = Instant::now();
+        let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
+        ends[1].node.has_chosen = false;
+        let id = open_stream(&mut ends[0]);
+        ends[0].session.outbox.finish_raw(id);
+        exchange(&mut ends, now);
+        assert!(ends[1].node.accepted.is_empty());
+
+        ends[1].turn(now, |session, turn| session.end(turn, &CloseReason::Idle));
+        assert_eq!(ends[1].node.accepted, [id]);
+        assert!(matches!(read_on(&mut ends[1], id), Some(Ok(()))));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn all_applications_share_64_streams_to_an_older_peer_which_gets_no_new_frame() {
+        let now = Instant::now();
+        let mut ends = in_use(4, now);
+        let ids: Vec<u64> = (0..64).map(|_| open_stream(&mut ends[0])).collect();
+        exchange(&mut ends, now);
+        assert_eq!(ends[1].node.accepted.len(), 64);
+
+        let other = "orders2".into();
+        let reservation = Reservation::default();
+        let session = &mut ends[0].session;
+        let slot = session.outbox.open_raw(&other, &reservation).unwrap_err();
+        session.outbox.finish_raw(ids[0]);
+        let unconfirmable = session.outbox.confirmation_of(ids[0]).unwrap().unwrap_err();
+        assert_eq!(unconfirmable.kind(), std::io::ErrorKind::Unsupported);
+
+        session.outbox.release_raw(ids[0]);
+        assert!(slot.is_done());
+        assert!(session.outbox.open_raw(&other, &reservation).is_ok());
+        exchange(&mut ends, now);
+        assert_eq!(
+            ends[1].node.accepted.len(),
+            64,
+            "the first one is still unread"
+        );
+
+        assert!(matches!(read_on(&mut ends[1], ids[0]), Some(Ok(()))));
+        assert!(!ends[1].session.outbox.has_work());
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn large_messages_of_many_applications_can_wait_for_their_inboxes_at_the_same_time() {
+        const BYTES: usize = 100_000;
+        let now = Instant::now();
+        let config = Config {
+            max_message_bytes: BYTES,
+            ..Config::default()
+        };
+        let mut ends = pair_with(config, 7, now);
+        settle(&mut ends, now);
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Use)
+        });
+        ends[1].node.has_room = false;
+
+        for app in 0..8 {
+            let unit = Unit::new(&[], &[7; BYTES]);
+            let app = format!("orders{app}").into();
+            assert!(
+                ends[0]
+                    .session
+                    .outbox
+                    .offer(StreamKind::Messages, &app, &unit, None)
+            );
+        }
+        repair(&mut ends);
+        assert!(!ends[1].session.is_over());
+
+        ends[1].node.has_room = true;
+        ends[1].turn(now, |session, turn| session.proceed(turn));
+        assert_eq!(ends[1].node.messages.len(), 8);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_narrowed_stream_flows_although_its_reader_waits_before_the_peer_knows_it() {
+        let now = Instant::now();
+        let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
+        let narrowing = narrowing::Narrowing {
+            untouched: 1_024,
+            begun: 100_000,
+        };
+        ends[0]
+            .session
+            .windows
+            .narrowed
+            .insert("orders".to_owned(), narrowing);
+        ends[1]
+            .session
+            .outbox
+            .narrow_windows
+            .insert("orders".to_owned(), narrowing.untouched);
+
+        let id = open_stream(&mut ends[0]);
+        assert!(read_on(&mut ends[0], id).is_none());
+        exchange(&mut ends, now);
+        let outbox = &mut ends[1].session.outbox;
+        outbox.write_raw(id, Given::Borrowed(&[7; 5_000])).unwrap();
+        outbox.finish_raw(id);
+        exchange(&mut ends, now);
+        assert!(read_on(&mut ends[0], id).is_none(), "the window is narrow");
+
+        exchange(&mut ends, now);
+        assert!(matches!(read_on(&mut ends[0], id), Some(Ok(()))));
+    }
+
+    #[test]
+    fn a_large_message_or_request_gets_room_before_small_ones_that_came_later() {
+        for kind in [StreamKind::Messages, StreamKind::Requests] {
+            let mut outbox = Outbox::new(true, 16 << 20);
+            let app = "orders".into();
+            let small = Unit::new(&[], &[0; 1_000]);
+            let large = Unit::new(&[], &[0; 60_000]);
+            let offer_small = |outbox: &mut Outbox| {
+                outbox.offer_in_turn(kind, &app, &small, None, &Reservation::default())
+            };
+            while offer_small(&mut outbox) {}
+
+            let waiting = Reservation::default();
+            assert!(!outbox.offer_in_turn(kind, &app, &large, None, &waiting));
+            outbox.streams[0].wrote(30_000);
+            assert!(!offer_small(&mut outbox), "the room is kept");
+            outbox.streams[0].wrote(40_000);
+            assert!(offer_small(&mut outbox), "there is room for both");
+            while offer_small(&mut outbox) {}
+            assert!(outbox.offer_in_turn(kind, &app, &large, None, &waiting));
+
+            let given_up = Reservation::default();
+            assert!(!outbox.offer_in_turn(kind, &app, &large, None, &given_up));
+            outbox.streams[0].wrote(30_000);
+            drop(given_up);
+            assert!(offer_small(&mut outbox));
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn a_peer_that_has_just_begun_work_declines_an_eviction() {
         let now = Instant::now();
         let mut ends = in_use(3, now);
@@ -1510,7 +1728,7 @@ mod of_two {
 
         for end in &mut ends {
             end.session.outbox.finish_raw(id);
-            end.session.stop_raw(id);
+            end.session.stop_raw(id, None);
         }
         repair(&mut ends);
         ends[0].turn(now, |session, turn| {
@@ -1622,8 +1840,8 @@ mod of_two {
             if self.is_finished
                 && (self.has_read_end || !self.reads_end && self.read == self.to_read)
             {
-                session.stop_raw(id);
-                session.outbox.give_back_raw(id);
+                session.stop_raw(id, None);
+                session.outbox.release_raw(id);
                 self.is_over = true;
             }
         }
@@ -1718,7 +1936,10 @@ mod of_two {
                     script.reads_end = script.finish == Finish::InAnswer || chance.below(2) == 0;
                 }
                 ends[opener].turn(now, |session, _| {
-                    let id = session.outbox.open_raw(&"orders".into()).unwrap();
+                    let id = session
+                        .outbox
+                        .open_raw(&"orders".into(), &Reservation::default())
+                        .unwrap();
                     session.expect(id, StreamKind::Raw, "orders", 0);
                     scripts.insert(id, script);
                 });

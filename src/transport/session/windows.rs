@@ -8,6 +8,8 @@
 //! connection or the process has too much of it, this node sends `Throttle`. The peer then keeps to the initial window
 //! on all streams, and `Window` frames tell it how far that reaches. Streams that are read go on at that pace.
 //!
+//! If very many raw streams stall, even their initial windows are too much; see [`narrowing`](super::narrowing).
+//!
 //! A peer that is older than protocol version 3 ignores these frames. Only QUIC's windows limit it.
 //!
 //! None of this limits a hostile peer, or what tiny pieces cost. quiche allocates each STREAM frame separately, and
@@ -15,28 +17,54 @@
 //!
 //! [`Config::stream_window`]: crate::transport::Config::stream_window
 
-use super::{CONTROL, Session};
+use std::collections::BTreeMap;
+
+use super::{CONTROL, Session, narrowing::Narrowing};
 use crate::{
-    transport::memory::{Charge, UNREAD},
-    wire::control::{Control, Window},
+    transport::memory::{Charge, UNREAD, UNTOUCHED},
+    wire::{
+        control::{Control, Window},
+        framing::StreamKind,
+    },
 };
+
+/// A measurement walks through all unread bytes. So the next one waits until they could have grown by this part.
+const MEASURE_AFTER_PART: u64 = 16;
 
 #[derive(Debug)]
 pub(super) struct Windows {
     /// The bytes that the connection had received when the excess was last measured.
     measured_at_bytes: u64,
+    /// What the raw streams held within their initial windows at that time.
+    held_bytes: u64,
     pub(super) excess: Charge,
+    /// The bytes on the raw streams that applications have not begun to read.
+    pub(super) untouched: Charge,
     /// True if this node has asked the peer to keep to the initial windows.
     pub(super) is_throttling: bool,
+    /// The applications for whose raw streams this node has asked for less than that.
+    pub(super) narrowed: BTreeMap<String, Narrowing>,
 }
 
 impl Default for Windows {
     fn default() -> Self {
         Self {
             measured_at_bytes: 0,
+            held_bytes: 0,
             excess: Charge::on(&UNREAD),
+            untouched: Charge::on(&UNTOUCHED),
             is_throttling: false,
+            narrowed: BTreeMap::new(),
         }
+    }
+}
+
+impl Windows {
+    /// Gives the memory back to the process, because the connection has ended.
+    pub(super) fn release(&mut self) {
+        self.excess.release_all();
+        self.untouched.release_all();
+        self.narrowed.clear();
     }
 }
 
@@ -44,14 +72,34 @@ impl Default for Windows {
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub(super) read_bytes: u64,
-    /// The value of `read_bytes` that the last `Window` frame was based on.
-    reported_bytes: u64,
+    /// True once the application has tried to read this raw stream.
+    pub(super) is_begun: bool,
+    /// The end that the last `Window` frame has named.
+    window_end: Option<u64>,
+}
+
+impl Progress {
+    /// Returns the frame that lets the peer send `window` bytes beyond those that were read, unless it would add less than
+    /// a quarter of that. Before any such frame, the peer sends up to `first_window`.
+    fn next_window(&mut self, stream: u64, first_window: u64, window: u64) -> Option<Control> {
+        let known = self.window_end.unwrap_or(first_window);
+        let end = self.read_bytes + window;
+        if (known..=known + window / 4).contains(&end) {
+            return None;
+        }
+
+        self.window_end = Some(end);
+        Some(Control::Window(Window { stream, end }))
+    }
 }
 
 impl Session {
     /// Measures the excess whenever another window of bytes has arrived. `received_bytes` is the connection's total.
     pub(super) fn watch_excess(&mut self, received_bytes: u64) {
-        if received_bytes - self.windows.measured_at_bytes >= self.config.stream_window {
+        let new_bytes = received_bytes - self.windows.measured_at_bytes;
+        if new_bytes >= self.config.stream_window
+            && new_bytes >= self.windows.held_bytes / MEASURE_AFTER_PART
+        {
             self.windows.measured_at_bytes = received_bytes;
             self.measure_excess();
         }
@@ -59,7 +107,7 @@ impl Session {
 
     /// Gives back to the process what applications have read since the last bytes arrived.
     pub(super) fn refresh_excess(&mut self) {
-        if self.windows.excess.bytes() > 0 {
+        if self.windows.excess.bytes() > 0 || self.windows.held_bytes > 0 {
             self.measure_excess();
         }
     }
@@ -70,12 +118,17 @@ impl Session {
             return;
         }
 
+        let unread: BTreeMap<u64, usize> = self
+            .streams
+            .keys()
+            .map(|&id| (id, self.quic.stream_readable_len(id, usize::MAX)))
+            .collect();
+        self.windows.held_bytes = self.narrow(&unread) as u64;
+
         let initial = self.config.stream_window as usize;
-        let excess: usize = self
-            .quic
-            .readable()
-            .map(|id| self.quic.stream_readable_len(id, usize::MAX))
-            .map(|unread| unread.saturating_sub(initial))
+        let excess: usize = unread
+            .values()
+            .map(|bytes| bytes.saturating_sub(initial))
             .sum();
         self.windows.excess.release_all();
         self.windows.excess.add(excess);
@@ -91,29 +144,64 @@ impl Session {
         }
     }
 
-    /// Tells a throttled peer how far it may send on the streams of which a quarter of a window has been read.
+    /// Tells the peer how far it may send on the throttled and the narrowed streams whose windows have moved.
     #[cold]
     pub(super) fn report_windows(&mut self) {
-        let window = self.config.stream_window;
-        for (&stream, incoming) in &mut self.streams {
-            let Some(incoming) = incoming else {
-                continue;
-            };
-            let progress = &mut incoming.progress;
-            if stream == CONTROL || progress.read_bytes - progress.reported_bytes <= window / 4 {
-                continue;
-            }
-
-            progress.reported_bytes = progress.read_bytes;
-            let end = progress.read_bytes + window;
-            self.outbox
-                .push_control(Control::Window(Window { stream, end }));
+        let ids: Vec<u64> = self.streams.keys().copied().collect();
+        for id in ids {
+            self.report_window(id);
         }
+    }
+
+    /// Notes that this node has read from a stream, and moves the stream's window on if it is throttled or narrowed.
+    pub(super) fn note_read(&mut self, id: u64) {
+        if !self.windows.is_throttling && self.windows.narrowed.is_empty() {
+            return;
+        }
+
+        // While a whole window is unread, the peer could not use a new one.
+        if let Some((_, window)) = self.windows_of(id)
+            && self.quic.stream_readable_len(id, window as usize) < window as usize
+        {
+            self.report_window(id);
+        }
+    }
+
+    fn report_window(&mut self, id: u64) {
+        if let Some((first_window, window)) = self.windows_of(id)
+            && let Some(Some(incoming)) = self.streams.get_mut(&id)
+            && let Some(frame) = incoming.progress.next_window(id, first_window, window)
+        {
+            self.outbox.push_control(frame);
+        }
+    }
+
+    /// Returns how far the peer sends on a stream without a `Window` frame, and the window that such a frame grants.
+    /// Returns `None` if the stream needs no frames.
+    fn windows_of(&self, id: u64) -> Option<(u64, u64)> {
+        let incoming = self.incoming_at(id).filter(|it| !it.fin && id != CONTROL)?;
+        // Until its first bytes have come, the peer may not know the stream, and would drop a frame about it.
+        if incoming.progress.read_bytes == 0 {
+            return None;
+        }
+
+        if incoming.is(StreamKind::Raw)
+            && let Some(narrowing) = self.windows.narrowed.get(incoming.app())
+        {
+            return incoming
+                .progress
+                .is_begun
+                .then_some((narrowing.untouched, narrowing.begun));
+        }
+
+        let window = self.config.stream_window;
+        self.windows.is_throttling.then_some((window, window))
     }
 
     /// Handles the peer's frame `Throttle`.
     #[cold]
     pub(super) fn on_throttle(&mut self, is_on: bool) {
+        self.outbox.resume_all();
         self.outbox.throttled_window = None;
         if is_on && let Some(peer) = self.quic.peer_transport_params() {
             self.outbox.throttled_window = Some(peer.initial_max_stream_data_uni);

@@ -19,6 +19,7 @@ enum OldRelease {
     Protocol2,
     Protocol3,
     Version011,
+    Version012,
 }
 
 impl OldRelease {
@@ -28,6 +29,7 @@ impl OldRelease {
             2 => Some(Self::Protocol2),
             3 if version == "0.1.0" => Some(Self::Protocol3),
             3 => Some(Self::Version011),
+            4 => Some(Self::Version012),
             _ => None,
         }
     }
@@ -48,6 +50,9 @@ impl OldRelease {
             }
             Self::Version011 => {
                 "0.1.1 does not protect its services from overload, and its requests carry no deadline"
+            }
+            Self::Version012 => {
+                "0.1.2 takes only 64 streams of a peer, and resets further ones without telling a sender that only writes"
             }
         }
     }
@@ -103,18 +108,20 @@ mod tests {
         let found = findings(&[
             json!({"node": "n1", "protocol": 3, "version": "0.1.1"}),
             json!({"node": "n6", "protocol": 4}),
+            json!({"node": "n7", "protocol": 5}),
             json!({"node": "n2", "protocol": 3}),
             json!({"node": "n3", "protocol": 2}),
             json!({"node": "n4", "protocol": 2}),
             json!({"node": "n5", "protocol": 1, "status": "left"}),
         ]);
 
-        assert_eq!(found.len(), 3);
-        for (finding, start) in
-            found
-                .iter()
-                .zip(["n3, n4: protocol 2 ", "n2: 0.1.0 ", "n1: 0.1.1 "])
-        {
+        assert_eq!(found.len(), 4);
+        for (finding, start) in found.iter().zip([
+            "n3, n4: protocol 2 ",
+            "n2: 0.1.0 ",
+            "n1: 0.1.1 ",
+            "n6: 0.1.2 ",
+        ]) {
             assert_eq!(finding["level"], "warn");
             assert!(
                 finding["told"].as_str().unwrap().starts_with(start),

@@ -87,6 +87,12 @@ impl Outbox {
         }
     }
 
+    /// Returns the application and the number of the messages that are lost if the peer refuses the stream `id` now.
+    pub(crate) fn messages_in_flight(&self, id: u64) -> Option<(&str, u64)> {
+        let stream = self.get(id).filter(|it| it.stopped.is_none())?;
+        Some((&stream.app, stream.unacknowledged()))
+    }
+
     /// If the peer has refused more than [`MAX_REFUSALS`] message streams, forgets the oldest of them.
     #[cold]
     pub(super) fn forget_refused(&mut self) {
@@ -125,6 +131,17 @@ impl Outbox {
             stream.confirm(stream.acknowledged, Confirmation::Received);
             self.has_changed = true;
         }
+    }
+
+    /// Removes all streams of messages, whose losses the caller has counted. Returns the ids of those that QUIC knows.
+    #[cold]
+    pub(crate) fn drop_messages(&mut self) -> Vec<u64> {
+        self.refused = 0;
+        self.streams
+            .extract_if(.., |it| it.kind == StreamKind::Messages)
+            .filter(|it| it.opened)
+            .map(|it| it.id)
+            .collect()
     }
 
     /// Returns how many messages the peer has not acknowledged.

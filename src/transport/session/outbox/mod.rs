@@ -18,6 +18,7 @@ mod awaiting;
 mod messages;
 mod raw;
 mod replies;
+mod turns;
 mod write;
 
 use std::{
@@ -25,15 +26,16 @@ use std::{
     sync::Arc,
 };
 
-use self::awaiting::Awaiting;
+pub(super) use self::raw::NOBODY_TAKES_IT;
+use self::{awaiting::Awaiting, turns::Turns};
 pub(crate) use self::{
     messages::{MAX_REFUSALS, Undelivered},
-    raw::{MAX_RAW_STREAMS, NoRoomForRaw},
     write::Written,
 };
 use super::{
     abort::Abort,
     pace::MIN_ROOM_BYTES,
+    raw_table::RawTable,
     send_buffer::SendBuffer,
     send_stream::{
         Confirmation, MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream, Unit, fits_process,
@@ -52,6 +54,10 @@ use crate::{
 /// The maximum number of bytes that may wait on the control stream, which carries for example health pings.
 /// If more bytes wait, this node closes the connection, because the peer probably does not read them.
 pub(crate) const MAX_CONTROL_QUEUED_BYTES: usize = 256 << 10;
+
+/// All raw streams can end or be narrowed at the same moment. So for each of them, this many more bytes may wait on the
+/// control stream.
+const CONTROL_BYTES_PER_RAW: usize = 128;
 
 /// The maximum number of streams that one node may use for applications on a connection. Each application has one
 /// stream for messages, one for requests and one for replies. The library's three internal applications need five more
@@ -84,6 +90,9 @@ pub(crate) const CONTROL: u64 = 0;
 /// all streams of lower priority until it gets new data.
 pub(super) const PRIORITY: u8 = 127;
 
+/// The list of streams does not shrink below what this many need.
+const MIN_STREAM_CAPACITY: usize = 8;
+
 /// A request that has a stream of its own.
 pub(super) struct LargeRequest {
     pub(super) stream: u64,
@@ -96,8 +105,9 @@ pub(crate) struct Outbox {
     is_dialer: bool,
     next_uni: u64,
     next_bidi: u64,
-    /// The streams on which this node sends, sorted by id. They are usually few, so a list is faster than a map.
+    /// The streams on which this node sends, sorted by [`order`]. They are usually few, so a list is faster than a map.
     pub(super) streams: Vec<SendStream>,
+    turns: Turns,
     /// The unanswered large requests that have their own streams. The key is the id of the request.
     pub(super) large: BTreeMap<u64, LargeRequest>,
     max_message_bytes: usize,
@@ -118,22 +128,21 @@ pub(crate) struct Outbox {
     pub(super) aborts_in_band: bool,
     /// See [`Hello::takes_aborted_replies`](crate::wire::control::Hello::takes_aborted_replies).
     pub(super) aborts_replies: bool,
-    /// The reference count of this `Arc` shows whether a finished raw stream has unacknowledged data.
-    /// The last buffer of each finished stream holds a clone. QUIC drops that buffer when the peer
-    /// acknowledges it.
-    ending: Arc<()>,
+    pub(super) raws: RawTable,
     pub(super) send_buffer: SendBuffer,
     /// The window of every stream while the peer throttles this node; see [`windows`](super::windows).
     pub(super) throttled_window: Option<u64>,
+    /// The first window of the raw streams of each application that the peer has narrowed.
+    pub(super) narrow_windows: BTreeMap<String, u64>,
     /// The streams in which a request has lately timed out unsent, by their ids.
     pub(super) congested: BTreeMap<u64, Congestion>,
     shares: Shares,
-    /// The calls that wait for room in the queue of an application, or for a place for a stream.
+    /// The calls that wait for room for a message or a request of an application.
     wait_list: WaitList<(StreamKind, Arc<str>)>,
+    /// The calls that wait for a place for a raw stream. Each has its own slot, because they can be very many.
+    openers: WaitList<Arc<str>, Arc<Slot<()>>>,
     /// A scratch buffer in which [`write`](Self::write) sorts the streams. Reusing it saves an allocation per call.
     claims: Vec<Claim>,
-    /// The number of raw streams that applications of this node have opened and still use.
-    open_raws: usize,
     /// True if the connection has ever had a raw stream.
     pub(crate) had_raws: bool,
     /// This node's requests that wait for a reply.
@@ -150,12 +159,10 @@ pub(crate) struct Outbox {
     /// The number of replies that the peer still expects from this node. The peer reports this number while this node
     /// is leaving the cluster. `None` if the peer has not reported it.
     pub(crate) peer_awaits: Option<u64>,
-    /// Threads that wait for room to write plain bytes to a stream. Filling a slot wakes its thread.
-    pub(crate) writers: Vec<Arc<Slot<()>>>,
+    /// The number of threads that wait for room on a raw stream.
+    pub(crate) blocked_writers: usize,
     /// True if the outbox or the session's phase has changed. Threads that wait for such a change must then be woken.
     pub(crate) has_changed: bool,
-    /// True if a stream may have room again, so that the threads in `writers` must try again.
-    pub(crate) has_room: bool,
 }
 
 impl Outbox {
@@ -183,7 +190,14 @@ impl Outbox {
     }
 
     fn remove(&mut self, id: u64) -> Option<SendStream> {
-        Some(self.streams.remove(index(&self.streams, id).ok()?))
+        let stream = self.streams.remove(index(&self.streams, id).ok()?);
+        self.turns.stalled.remove(&id);
+        // A thousand streams that have ended must not leave their memory behind.
+        let enough = 2 * self.streams.len().max(MIN_STREAM_CAPACITY);
+        if self.streams.capacity() > 2 * enough {
+            self.streams.shrink_to(enough);
+        }
+        Some(stream)
     }
 
     /// Returns the stream `id`. If it is missing, adds it with an empty application name.
@@ -217,7 +231,8 @@ impl Outbox {
 
     /// Returns whether the connection must close, because the peer does not read its control frames.
     pub(crate) fn is_flooded(&self) -> bool {
-        self.control_bytes() > MAX_CONTROL_QUEUED_BYTES
+        self.control_bytes()
+            > MAX_CONTROL_QUEUED_BYTES + CONTROL_BYTES_PER_RAW * self.raws.most_streams
     }
 
     /// If the peer is leaving the cluster, tells it how many replies this node still expects. The peer
@@ -236,7 +251,10 @@ impl Outbox {
     }
 
     fn existing(&mut self, kind: StreamKind, app: &Arc<str>) -> Option<&mut SendStream> {
-        self.streams.iter_mut().find(|it| it.is_of(kind, app))
+        self.streams
+            .iter_mut()
+            .take_while(|it| !takes_turns(it.id))
+            .find(|it| it.is_of(kind, app))
     }
 
     /// Returns the stream on which the application sends data of this kind. Creates the stream if there is
@@ -282,6 +300,7 @@ impl Outbox {
     pub(super) fn set_window(&mut self, window: &Window) {
         if let Some(stream) = find(&mut self.streams, window.stream) {
             stream.window_end = Some(window.end);
+            self.resume(window.stream);
         }
     }
 
@@ -311,7 +330,7 @@ impl Outbox {
         stream.confirm(1, Confirmation::Refused);
         stream.confirm(u64::MAX, Confirmation::Dropped);
         stream.stopped = Some(code);
-        self.has_room = true;
+        self.has_changed = true;
         if stream.fin || stream.kind.is_single() {
             self.remove(id);
         } else {
@@ -360,7 +379,7 @@ impl Outbox {
             self.has_changed = true;
             return true;
         }
-        self.wait_list.join(&key, reservation, unit.bytes());
+        self.wait_list.join(&key, reservation, unit.bytes(), ());
         false
     }
 
@@ -481,6 +500,7 @@ impl Outbox {
             framing::encode_unit(&[], frame, |frame| stream.push(frame));
         }
         stream.fin = true;
+        self.give_turn(id);
     }
 
     /// Returns the ids of the sync streams on which this node sends.
@@ -499,7 +519,7 @@ impl Outbox {
         {
             self.aborts.push(Abort::of(&stream, code));
         }
-        self.has_room = true;
+        self.has_changed = true;
     }
 
     /// Returns true if nothing is left to send on the stream `id`. This includes a stream that is gone,
@@ -509,9 +529,20 @@ impl Outbox {
             .is_none_or(|stream| stream.is_empty() || stream.stopped.is_some())
     }
 
-    /// Returns whether anything waits to be sent.
+    /// Returns the control stream and the unidirectional ones, of which there are never many.
+    fn few_streams(streams: &[SendStream]) -> impl Iterator<Item = &SendStream> {
+        streams.iter().take_while(|it| !takes_turns(it.id))
+    }
+
+    /// Returns true if a raw or sync stream has bytes that the peer does not allow yet.
+    pub(crate) fn has_stalled(&self) -> bool {
+        !self.turns.stalled.is_empty()
+    }
+
+    /// Returns whether anything waits to be sent, except on [stalled](Self::has_stalled) streams.
     pub(crate) fn has_work(&self) -> bool {
-        self.streams.iter().any(SendStream::has_work)
+        Self::few_streams(&self.streams).any(SendStream::has_work)
+            || self.turns.has_work()
             || !self.aborts.is_empty()
             || !self.datagrams.is_empty()
     }
@@ -554,9 +585,11 @@ impl Outbox {
     /// Drops all waiting data. Returns the requests that wait for a reply.
     #[cold]
     pub(crate) fn close(&mut self) -> Vec<Awaited> {
-        self.has_room = true;
+        self.has_changed = true;
         // Drops the waiting data now, because it counts towards the memory limit of the process.
         self.streams = Vec::new();
+        self.turns = Turns::default();
+        self.raws.wake_all();
         self.send_buffer.close();
         self.large.clear();
         self.aborts.clear();
@@ -573,7 +606,17 @@ fn find(streams: &mut [SendStream], id: u64) -> Option<&mut SendStream> {
 }
 
 fn index(streams: &[SendStream], id: u64) -> Result<usize, usize> {
-    streams.binary_search_by_key(&id, |it| it.id)
+    streams.binary_search_by_key(&order(id), |it| order(it.id))
+}
+
+/// Returns true for a raw or sync stream, which sends only when [`Turns`] says so. Bit 1 of its id is 0 (RFC 9000 §2.1).
+fn takes_turns(id: u64) -> bool {
+    id & 2 == 0 && id != CONTROL
+}
+
+/// Puts the streams that take turns last, so that a search for the others can end before them.
+fn order(id: u64) -> (bool, u64) {
+    (takes_turns(id), id)
 }
 
 /// Returns the id for a new stream, and advances `next`. The ids of one type differ by 4 (RFC 9000 §2.1).

@@ -1,53 +1,115 @@
 //! Opens, fills and finishes the *raw* streams, on which applications send plain bytes.
 
-use std::{io, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use super::{Outbox, find, take_id};
 use crate::{
-    delivery::stream::Given,
+    delivery::stream::{Given, write_after_end},
+    error::StreamError,
+    schedule::Reservation,
     transport::{
         buffers,
-        session::send_stream::{
-            MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream, fits_process, flow_of,
+        session::{
+            raw_table::{MAX_STREAMS_OF_OLD_PEER, Opener, RawStream, Writing},
+            send_stream::{MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream, fits_process},
         },
+        slot::Slot,
     },
-    wire::framing::{self, StreamKind},
+    wire::{
+        control::Done,
+        framing::{self, StreamKind},
+    },
 };
 
-/// The maximum number of raw streams that the applications of one node may open on a connection. The
-/// [`connection_window`](crate::transport::Config::connection_window) must have room for the unread bytes of all these
-/// streams.
-pub(crate) const MAX_RAW_STREAMS: usize = 64;
+/// The error code with which this node aborts a stream that one of the two nodes has refused.
+pub(in super::super) const NOBODY_TAKES_IT: u64 = 1;
 
-/// The maximum number of this node's raw streams that may wait for the peer to allow more streams. A dropped stream no
-/// longer counts towards [`MAX_RAW_STREAMS`], but it stays in the outbox until QUIC takes it. Without this limit, such
-/// streams would pile up while the peer is slow, and each of them makes every turn of the connection longer.
-const MAX_WAITING_RAW_STREAMS: usize = MAX_RAW_STREAMS;
-
-/// Why a raw stream cannot be opened now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoRoomForRaw {
-    /// The applications of this node already use [`MAX_RAW_STREAMS`] streams.
-    TooMany,
-    /// Earlier streams still wait for the peer; see [`MAX_WAITING_RAW_STREAMS`].
-    MustWait,
-}
+/// While the raw streams of one application have queued this much on a connection, each of them may queue only
+/// [`MIN_QUEUE_BYTES`]. So stalled streams do not use up the memory of the process, and do not stop each other.
+const MAX_APP_QUEUED_BYTES: usize = 32 << 20;
+const MIN_QUEUE_BYTES: usize = 16 << 10;
 
 impl Outbox {
-    /// Opens a stream on which an application sends plain bytes, and returns its id.
-    pub(crate) fn open_raw(&mut self, app: &Arc<str>) -> Result<u64, NoRoomForRaw> {
-        if self.open_raws >= MAX_RAW_STREAMS {
-            return Err(NoRoomForRaw::TooMany);
-        }
-        if self.waiting_raws() >= MAX_WAITING_RAW_STREAMS {
-            return Err(NoRoomForRaw::MustWait);
+    /// Returns how many streams an application can have open to the peer.
+    pub(crate) fn max_raws(&self) -> usize {
+        self.raws.places()
+    }
+
+    /// Opens a stream on which an application sends plain bytes, and returns its id. If the application has no place for it
+    /// now, `reservation` keeps the call's turn, and the error is a slot that is filled when another try is worth it.
+    pub(crate) fn open_raw(
+        &mut self,
+        app: &Arc<str>,
+        reservation: &Reservation,
+    ) -> Result<u64, Arc<Slot<()>>> {
+        // With an older peer, all applications wait for the same places.
+        let key = if self.raws.peer_sends_done {
+            Arc::clone(app)
+        } else {
+            Arc::default()
+        };
+        if self.openers.ahead(&key, reservation) >= self.free_places(app) {
+            let slot = Arc::new(Slot::default());
+            self.openers.join(&key, reservation, 1, Arc::clone(&slot));
+            return Err(slot);
         }
 
-        self.open_raws += 1;
-        self.had_raws = true;
+        self.openers.leave(reservation);
         let id = take_id(&mut self.next_bidi);
-        self.add(SendStream::open(id, StreamKind::Raw, app));
+        self.add_raw(SendStream::open(id, StreamKind::Raw, app), Opener::ThisNode);
+        self.give_turn(id);
         Ok(id)
+    }
+
+    fn free_places(&self, app: &str) -> usize {
+        // With an older peer, a dropped stream frees its place while it still waits for QUIC. Such streams must not pile up.
+        if !self.raws.peer_sends_done && self.waiting_raws() >= MAX_STREAMS_OF_OLD_PEER {
+            return 0;
+        }
+        self.raws
+            .places()
+            .saturating_sub(self.raws.taken_places(app))
+    }
+
+    /// Wakes as many of the calls that wait to open a stream as there are free places.
+    pub(crate) fn wake_openers(&self) {
+        let mut free: BTreeMap<&str, usize> = BTreeMap::new();
+        for (app, slot) in self.openers.waiters() {
+            let places = free.entry(app).or_insert_with(|| self.free_places(app));
+            if *places > 0 {
+                *places -= 1;
+                slot.fill(());
+            }
+        }
+    }
+
+    /// Wakes all calls that wait to open a stream, because they need another connection.
+    pub(crate) fn dismiss_openers(&self) {
+        self.openers.waiters().for_each(|(_, slot)| slot.fill(()));
+    }
+
+    /// Adds a stream that the peer has opened, so that this node can send on it.
+    pub(crate) fn adopt_raw(&mut self, id: u64, app: &str) {
+        let stream = SendStream::answer(id, StreamKind::Raw, &app.into());
+        self.add_raw(stream, Opener::Peer);
+    }
+
+    fn add_raw(&mut self, mut stream: SendStream, opener: Opener) {
+        stream.count_in(self.raws.add(stream.id, &stream.app, opener));
+        self.had_raws = true;
+        self.add(stream);
+    }
+
+    /// Aborts this node's direction of a stream that the peer has opened, and that no application gets.
+    pub(crate) fn abort_unadopted(&mut self, id: u64) {
+        self.raws.take_early(id);
+        self.find_or_add(id, StreamKind::Raw);
+        self.had_raws = true;
+        self.abort(id, NOBODY_TAKES_IT);
     }
 
     /// Returns how many of this node's raw streams, or aborts of its streams, QUIC has not taken yet.
@@ -64,11 +126,18 @@ impl Outbox {
             .count()
     }
 
-    /// Notes that the application has dropped a raw stream, which then no longer counts towards `MAX_RAW_STREAMS`.
-    pub(crate) fn give_back_raw(&mut self, id: u64) {
-        if self.is_ours(id) {
-            self.open_raws = self.open_raws.saturating_sub(1);
-        }
+    /// Notes that the peer reads no more of a stream, and drops what waits on it.
+    pub(crate) fn note_done(&mut self, done: Done) {
+        self.raws.note_done(done);
+        self.refuse(done.stream, NOBODY_TAKES_IT);
+        self.has_changed = true;
+        self.wake_openers();
+    }
+
+    /// Notes that the application has dropped a raw stream.
+    pub(crate) fn release_raw(&mut self, id: u64) {
+        self.raws.release(id);
+        self.wake_openers();
     }
 
     /// Returns true if this node can still send on a raw stream. Also returns true if a finished raw stream still has
@@ -77,70 +146,150 @@ impl Outbox {
         self.is_ending() || self.streams.iter().any(|it| it.kind == StreamKind::Raw)
     }
 
-    /// Adds a stream that the peer has opened, so that this node can send on it.
-    pub(crate) fn adopt_raw(&mut self, id: u64, app: &str) {
-        self.find_or_add(id, StreamKind::Raw).flow = flow_of(StreamKind::Raw, app);
-        self.had_raws = true;
+    /// Returns why the peer has refused a stream, if it has.
+    pub(crate) fn refusal_of(&self, id: u64) -> Option<StreamError> {
+        self.raws.get(id).and_then(RawStream::refusal)
     }
 
     /// Queues the first part of `bytes`: as many bytes as there is room for, but at most 64 KiB. Returns the length of
     /// that part, or `None` if there is no room now.
     pub(crate) fn write_raw(&mut self, id: u64, bytes: Given<'_>) -> io::Result<Option<usize>> {
-        let broken = |why: String| io::Error::new(io::ErrorKind::BrokenPipe, why);
-        let Some(stream) = find(&mut self.streams, id).filter(|it| !it.fin) else {
-            return Err(broken("this end of the stream is finished".to_owned()));
+        let stream = find(&mut self.streams, id).filter(|it| !it.fin);
+        let (Some(stream), Some(raw)) = (stream, self.raws.get_mut(id)) else {
+            return Err(write_after_end());
         };
-        if let Some(code) = stream.stopped {
-            let why = format!("the peer wants no more of the stream (code {code})");
-            return Err(broken(why));
+        if stream.stopped.is_some() {
+            return Err(raw.refusal().unwrap_or(StreamError::NotRead).of_write());
         }
 
-        let room = MAX_QUEUED_BYTES
+        let wanted = bytes.as_ref().len().min(framing::MAX_FRAME_BYTES);
+        let room = max_queued_bytes(stream, wanted)
             .saturating_sub(stream.queued_bytes)
-            .min(framing::MAX_FRAME_BYTES)
-            .min(bytes.as_ref().len());
-        if (room == 0 && !bytes.as_ref().is_empty()) || !fits_process(room) {
-            stream.is_awaited = true;
+            .min(wanted);
+        if room == 0 {
             return Ok(None);
         }
 
-        if room > 0 {
-            match bytes {
-                Given::Shared(bytes) if room > MAX_SMALL_BYTES => {
-                    stream.push(buffers::lent(bytes.slice(..room)));
-                }
-                bytes => stream.push_bytes(&bytes.as_ref()[..room]),
+        match bytes {
+            Given::Shared(bytes) if room > MAX_SMALL_BYTES => {
+                stream.push(buffers::lent(bytes.slice(..room)));
             }
+            bytes => stream.push_bytes(&bytes.as_ref()[..room]),
         }
+        raw.written_bytes += room as u64;
+        self.give_turn(id);
         Ok(Some(room))
+    }
+
+    /// Returns a slot that is filled when a write or a flush of the stream is worth another try. Each stream wakes only its own
+    /// writers, because a thousand others may wait too.
+    pub(crate) fn await_raw_room(&mut self, id: u64) -> Arc<Slot<()>> {
+        let slot = Arc::new(Slot::default());
+        match find(&mut self.streams, id) {
+            Some(stream) => {
+                // A thread that still waits holds a second `Arc` of its slot.
+                stream.writers.retain(|it| Arc::strong_count(it) > 1);
+                stream.writers.push(Arc::clone(&slot));
+                stream.is_awaited = true;
+            }
+            None => slot.fill(()),
+        }
+        slot
     }
 
     /// Ends this node's direction of a raw stream. The bytes that are already queued are still sent.
     pub(crate) fn finish_raw(&mut self, id: u64) {
-        if self.get(id).is_some_and(|stream| stream.stopped.is_some()) {
-            // `refuse` has already aborted this stream.
-            self.remove(id);
-        } else if let Some(stream) = find(&mut self.streams, id).filter(|it| !it.fin) {
-            let last: &[u8] = if self.marks_ends {
-                &[framing::END_FINISHED]
-            } else {
-                &[]
-            };
-            stream.push(buffers::end(last, &self.ending));
-            stream.fin = true;
+        let Some(raw) = self.raws.get_mut(id) else {
+            return;
+        };
+        if !matches!(raw.writing, Writing::Open) {
+            return;
         }
-        self.has_room = true;
+
+        let in_flight = Arc::new(());
+        match find(&mut self.streams, id) {
+            Some(stream) if stream.stopped.is_none() => {
+                let last: &[u8] = if self.marks_ends {
+                    &[framing::END_FINISHED]
+                } else {
+                    &[]
+                };
+                stream.push(buffers::end(last, &in_flight));
+                stream.fin = true;
+                stream.wake_writers();
+                raw.writing = Writing::Finished(in_flight);
+                self.give_turn(id);
+            }
+            // The peer wants no more, so `refuse` has already aborted this stream.
+            Some(_) | None => {
+                raw.writing = Writing::Finished(in_flight);
+                self.remove(id);
+            }
+        }
+    }
+
+    /// Aborts this node's direction of a raw stream, unless QUIC has taken its end.
+    pub(crate) fn abort_raw(&mut self, id: u64, code: u64) {
+        if self.get(id).is_some()
+            && let Some(raw) = self.raws.get_mut(id)
+        {
+            raw.writing = Writing::Aborted;
+            raw.wake_confirmers();
+        }
+        self.abort(id, code);
+    }
+
+    /// Tells whether the peer has read all of a finished stream. Returns `None` while that is not known yet.
+    pub(crate) fn confirmation_of(&self, id: u64) -> Option<io::Result<()>> {
+        let raw = self.raws.get(id)?;
+        if matches!(raw.writing, Writing::Aborted) {
+            return Some(Err(write_after_end()));
+        }
+        if !self.raws.peer_sends_done {
+            return Some(Err(StreamError::Unconfirmable.of_write()));
+        }
+
+        let done = raw.peer_done?;
+        Some(match raw.refusal() {
+            Some(refusal) => Err(refusal.of_write()),
+            None if done.read_bytes < raw.written_bytes => Err(StreamError::NotRead.of_write()),
+            None => Ok(()),
+        })
+    }
+
+    /// Returns a slot that is filled when [`confirmation_of`](Self::confirmation_of) may know more.
+    pub(crate) fn await_confirmation(&mut self, id: u64) -> Arc<Slot<()>> {
+        let slot = Arc::new(Slot::default());
+        if let Some(raw) = self.raws.get_mut(id) {
+            raw.confirmers.retain(|it| Arc::strong_count(it) > 1);
+            raw.confirmers.push(Arc::clone(&slot));
+        }
+        slot
     }
 
     /// Returns true if this node has finished writing to some raw stream, and the peer has not yet
-    /// acknowledged all of its data. The stream's last buffer holds a clone of `ending` until then.
+    /// acknowledged all of its data.
     ///
-    /// In protocol version 1, that buffer is empty, so there is nothing to acknowledge. Any bulk data
+    /// In protocol version 1, the last buffer of a stream is empty, so there is nothing to acknowledge. Any bulk data
     /// that quiche still holds counts instead.
     pub(crate) fn is_ending(&self) -> bool {
         if !self.marks_ends && self.had_raws && !self.send_buffer.is_empty() {
             return true;
         }
-        Arc::strong_count(&self.ending) > 1
+        self.raws.is_ending()
     }
+}
+
+/// Returns how many bytes may wait on a raw stream whose writer brings `wanted` more. It is never 0, so a writer can always
+/// go on once its own stream has moved.
+fn max_queued_bytes(stream: &SendStream, wanted: usize) -> usize {
+    if !fits_process(wanted) {
+        return MAX_SMALL_BYTES;
+    }
+
+    let of_app = stream.app_queued_bytes.as_ref();
+    if of_app.is_some_and(|bytes| bytes.load(Relaxed) >= MAX_APP_QUEUED_BYTES) {
+        return MIN_QUEUE_BYTES;
+    }
+    MAX_QUEUED_BYTES
 }

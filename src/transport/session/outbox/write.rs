@@ -1,11 +1,13 @@
 //! Moves the waiting data to QUIC, in the order that [`Shares`](crate::schedule::Shares) decides.
 
-use super::{Outbox, PRIORITY, find};
+use std::collections::BTreeMap;
+
+use super::{CONTROL, Outbox, PRIORITY, find, takes_turns};
 use crate::{
     schedule::{Claim, Flow},
     transport::{
         quic::Quic,
-        session::send_stream::{MAX_QUEUED_BYTES, MAX_SMALL_BYTES},
+        session::send_stream::{MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream},
     },
     wire::framing::StreamKind,
 };
@@ -13,6 +15,19 @@ use crate::{
 /// If a stream's send queue is full, a sending thread waits. The thread is woken when this many bytes of the queue are
 /// free. Waking it for less room would waste time.
 const ROOM_WORTH_WAKING_FOR: usize = MAX_QUEUED_BYTES / 4;
+
+/// What follows after a stream has had the chance to give QUIC a piece.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// The stream has more to send.
+    More,
+    /// It has nothing left, or is gone.
+    Done,
+    /// The peer allows no more on this stream, or no further stream.
+    Stalled,
+    /// The connection takes no more.
+    Full,
+}
 
 /// Describes the data that [`Outbox::write`] has given to QUIC.
 #[derive(Debug, Default, Clone, Copy)]
@@ -55,24 +70,72 @@ impl Outbox {
 
         self.send_buffer.resize(quic);
         self.write_streams(quic, &mut written);
+        if !self.openers.is_empty() && !self.raws.peer_sends_done {
+            self.wake_openers();
+        }
         written
     }
 
+    /// Notes that a raw or sync stream has something to send.
+    pub(super) fn give_turn(&mut self, id: u64) {
+        if let Some(stream) = find(&mut self.streams, id).filter(|it| !it.has_turn) {
+            stream.has_turn = true;
+            let claim = Claim {
+                flow: stream.flow,
+                stream: id,
+            };
+            self.turns
+                .push(claim, stream.queued_bytes <= MAX_SMALL_BYTES);
+        }
+    }
+
+    /// Lets a stalled stream try again.
+    pub(super) fn resume(&mut self, id: u64) {
+        if self.turns.stalled.remove(&id)
+            && let Some(stream) = find(&mut self.streams, id)
+        {
+            stream.has_turn = false;
+            self.give_turn(id);
+        }
+    }
+
+    /// Lets all stalled streams try again.
+    #[cold]
+    pub(crate) fn resume_all(&mut self) {
+        self.turns.needs_more_streams = false;
+        while let Some(&id) = self.turns.stalled.first() {
+            self.resume(id);
+        }
+    }
+
+    /// Resumes the stalled streams for which QUIC's flow control has room again.
+    pub(crate) fn resume_writable(&mut self, quic: &mut Quic) {
+        while let Some(id) = quic.stream_writable_next() {
+            self.resume(id);
+        }
+        if self.turns.needs_more_streams && quic.peer_streams_left_bidi() > 0 {
+            self.resume_all();
+        }
+    }
+
     fn write_streams(&mut self, quic: &mut Quic, written: &mut Written) {
-        let mut busy = self
-            .streams
-            .iter()
+        let mut busy = Self::few_streams(&self.streams)
             .filter(|it| it.has_work())
             .map(|it| Claim {
                 flow: it.flow,
                 stream: it.id,
-            });
+            })
+            .chain(self.turns.claims());
         let Some(first) = busy.next() else {
             return;
         };
         let Some(second) = busy.next() else {
-            // A stream that sends alone takes nothing from the others.
-            while self.write_frame(quic, first.stream, written) {}
+            drop(busy);
+            // A flow that sends alone takes nothing from the others.
+            let mut next = Some(first);
+            while let Some(claim) = next {
+                next = self.serve(quic, claim, written);
+            }
             return;
         };
 
@@ -80,9 +143,8 @@ impl Outbox {
         self.shares.sort(&mut self.claims);
         while let Some(claim) = self.claims.pop() {
             let before = written.bytes;
-            if self.write_frame(quic, claim.stream, written) {
-                self.claims.push(claim);
-            }
+            let next = self.serve(quic, claim, written);
+            self.claims.extend(next);
 
             if written.bytes > before {
                 self.shares.charge(claim, written.bytes - before);
@@ -91,16 +153,40 @@ impl Outbox {
         }
     }
 
-    /// Gives QUIC at most one piece of a stream's data. Returns `true` if QUIC might take more data in another call.
-    fn write_frame(&mut self, quic: &mut Quic, id: u64, written: &mut Written) -> bool {
+    /// Gives QUIC at most one piece for a claim. Returns the claim that takes its place, if QUIC might take more.
+    fn serve(&mut self, quic: &mut Quic, claim: Claim, written: &mut Written) -> Option<Claim> {
+        let step = self.write_frame(quic, claim.stream, written);
+        if !takes_turns(claim.stream) {
+            return (step == Step::More).then_some(claim);
+        }
+        if step == Step::Full {
+            return None;
+        }
+
+        self.turns.pop(claim.flow);
+        if step == Step::More {
+            self.turns.push(claim, false);
+        } else if step == Step::Stalled {
+            self.turns.stalled.insert(claim.stream);
+        } else if let Some(stream) = find(&mut self.streams, claim.stream) {
+            stream.has_turn = false;
+        }
+        self.turns.claim_of(claim.flow)
+    }
+
+    /// Gives QUIC at most one piece of a stream's data.
+    fn write_frame(&mut self, quic: &mut Quic, id: u64, written: &mut Written) -> Step {
         let Some(stream) = find(&mut self.streams, id).filter(|s| s.has_work()) else {
-            return false;
+            return Step::Done;
         };
         if !stream.opened {
             // This call opens the stream. It fails if the peer does not allow another stream now. Then the
             // stream must wait.
             if quic.stream_priority(id, PRIORITY, true).is_err() {
-                return false;
+                if takes_turns(id) {
+                    self.turns.needs_more_streams = true;
+                }
+                return Step::Stalled;
             }
 
             stream.opened = true;
@@ -111,24 +197,23 @@ impl Outbox {
             Ok(capacity) => capacity,
             Err(quiche::Error::StreamStopped(code)) => {
                 self.stop(id, code);
-                return true;
+                return Step::Done;
             }
             // The peer has refused the stream and ended its own direction. So the stream no longer exists.
             Err(quiche::Error::InvalidStreamState(_)) => {
                 self.stop(id, 0);
-                return true;
+                return Step::Done;
             }
             // Any other error means that the connection has ended. The QUIC library remembers the reason.
-            Err(_) => return false,
+            Err(_) => return Step::Full,
         };
 
         // Small amounts and urgent streams skip the limit of the send buffer, so that they do not wait for a bulk transfer.
-        let is_control = stream.kind == StreamKind::Control;
         let is_bulk = stream.queued_bytes > MAX_SMALL_BYTES && stream.flow != Flow::Urgent;
         if is_bulk && self.send_buffer.is_full() {
-            return false;
+            return Step::Full;
         }
-        if !is_control && let Some(window) = self.throttled_window {
+        if let Some(window) = window_of(stream, self.throttled_window, &self.narrow_windows) {
             capacity = capacity.min(stream.room_in(window));
         }
 
@@ -140,7 +225,11 @@ impl Outbox {
             stream.queue.push_front(piece.split_off(capacity));
         }
         if piece.is_empty() && !stream.is_empty() {
-            return false;
+            // The capacity of a stream is also 0 if that of the connection is. Another stream tells which it is.
+            if quic.stream_capacity(CONTROL) == Ok(0) {
+                return Step::Full;
+            }
+            return Step::Stalled;
         }
 
         let bytes = piece.len();
@@ -154,7 +243,7 @@ impl Outbox {
             // The piece fits into the stream's `capacity`, so an error means that the connection has ended.
             Err(_) => {
                 stream.taken(bytes);
-                return false;
+                return Step::Full;
             }
         }
 
@@ -172,7 +261,7 @@ impl Outbox {
         if is_done || (stream.is_awaited && has_room) {
             if stream.is_awaited {
                 stream.is_awaited = false;
-                self.has_room = true;
+                stream.wake_writers();
             }
 
             self.has_changed = true;
@@ -181,6 +270,19 @@ impl Outbox {
         if fin {
             self.remove(id);
         }
-        has_more
+        if has_more { Step::More } else { Step::Done }
+    }
+}
+
+/// Returns the first window of a stream, if the peer has set one besides QUIC's; see [`windows`](super::super::windows).
+fn window_of(
+    stream: &SendStream,
+    throttled: Option<u64>,
+    narrow: &BTreeMap<String, u64>,
+) -> Option<u64> {
+    match stream.kind {
+        StreamKind::Control => None,
+        StreamKind::Raw => narrow.get(&*stream.app).copied().or(throttled),
+        _ => throttled,
     }
 }

@@ -1,0 +1,297 @@
+//! Follows each raw stream until both ends are done with it.
+//!
+//! QUIC forgets a stream as soon as its bytes have arrived, whether or not an application has read them. So each end sends
+//! the frame [`Done`] when its application reads no more. That frame does three things:
+//!
+//! - It frees the stream's place. An application has [`MAX_STREAMS`] places on a connection, so it cannot get further
+//!   ahead of its reader than that, and takes nothing from other applications.
+//! - It tells the writer whether everything was read.
+//! - It brings the reason for a refusal.
+//!
+//! A peer that is older than protocol version 5 sends no such frame. All applications then share
+//! [`MAX_STREAMS_OF_OLD_PEER`] places, and a place is free as soon as this node drops the stream.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicUsize},
+};
+
+use crate::{
+    delivery::{
+        inbox::{MAX_APPS, Permit},
+        stream::MAX_STREAMS,
+    },
+    error::StreamError,
+    transport::slot::Slot,
+    wire::control::{Done, StreamRefusal},
+};
+
+/// The number of raw streams that a peer before protocol version 5 opens or accepts on a connection.
+pub(crate) const MAX_STREAMS_OF_OLD_PEER: usize = 64;
+
+/// The most `Done` frames that are kept because they have overtaken their streams. An honest peer has fewer streams.
+const MAX_EARLY: usize = MAX_APPS * MAX_STREAMS;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Opener {
+    ThisNode,
+    Peer,
+}
+
+/// The state of this node's direction of a stream.
+#[derive(Debug)]
+pub(super) enum Writing {
+    Open,
+    /// The last buffer of the stream holds a clone, until the peer has acknowledged all bytes.
+    Finished(Arc<()>),
+    Aborted,
+}
+
+#[derive(Debug)]
+pub(super) struct RawStream {
+    pub(super) app: Arc<str>,
+    pub(super) opener: Opener,
+    /// True while the application or its inbox has the stream.
+    is_held: bool,
+    /// False once this node reads no more.
+    pub(super) is_reading: bool,
+    /// The bytes that the application has read.
+    pub(super) read_bytes: u64,
+    pub(super) writing: Writing,
+    pub(super) written_bytes: u64,
+    /// Set once the peer reads no more.
+    pub(super) peer_done: Option<Done>,
+    /// The threads that wait for that.
+    pub(super) confirmers: Vec<Arc<Slot<()>>>,
+    /// What the stream counts against its inbox after the end of the connection.
+    pub(super) leftover: Option<Permit>,
+}
+
+impl RawStream {
+    /// Returns true if the application has finished writing, and the peer still needs some of the bytes.
+    fn is_ending(&self) -> bool {
+        let is_unacknowledged =
+            matches!(&self.writing, Writing::Finished(last) if Arc::strong_count(last) > 1);
+        is_unacknowledged && self.peer_done.is_none()
+    }
+
+    pub(super) fn wake_confirmers(&mut self) {
+        self.confirmers.drain(..).for_each(|it| it.fill(()));
+    }
+
+    pub(super) fn refusal(&self) -> Option<StreamError> {
+        let refusal = self.peer_done?.refused()?;
+        Some(StreamError::refused(refusal, &self.app))
+    }
+}
+
+/// The raw streams of one application.
+#[derive(Debug, Default)]
+struct AppStreams {
+    ours: usize,
+    theirs: usize,
+    /// The bytes that wait in the outbox on all of them.
+    queued_bytes: Arc<AtomicUsize>,
+}
+
+impl AppStreams {
+    fn count_of(&mut self, opener: Opener) -> &mut usize {
+        match opener {
+            Opener::ThisNode => &mut self.ours,
+            Opener::Peer => &mut self.theirs,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RawTable {
+    /// See [`Hello::shares_streams`](crate::wire::control::Hello::shares_streams).
+    pub(super) peer_sends_done: bool,
+    streams: BTreeMap<u64, RawStream>,
+    apps: BTreeMap<Arc<str>, AppStreams>,
+    /// The frames that have overtaken the first bytes of their streams.
+    early: BTreeMap<u64, Done>,
+    /// The highest number of streams so far.
+    pub(super) most_streams: usize,
+    /// The refused streams that are not reported yet, by application and reason.
+    pub(super) refused: BTreeMap<(Arc<str>, StreamRefusal), u64>,
+}
+
+impl RawTable {
+    pub(super) fn get(&self, id: u64) -> Option<&RawStream> {
+        self.streams.get(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut RawStream> {
+        self.streams.get_mut(&id)
+    }
+
+    /// Returns how many streams an application can open.
+    pub(super) fn places(&self) -> usize {
+        if self.peer_sends_done {
+            MAX_STREAMS
+        } else {
+            MAX_STREAMS_OF_OLD_PEER
+        }
+    }
+
+    /// Returns how many of the places of `app` are taken.
+    pub(super) fn taken_places(&self, app: &str) -> usize {
+        if self.peer_sends_done {
+            return self.apps.get(app).map_or(0, |it| it.ours);
+        }
+        self.streams
+            .values()
+            .filter(|it| it.opener == Opener::ThisNode && it.is_held)
+            .count()
+    }
+
+    /// Returns false if the peer has more streams to `app` than an honest one would. That is twice its places, because a
+    /// new stream can overtake the peer's `Done` for an old one.
+    pub(super) fn peer_may_open(&self, app: &str) -> bool {
+        let max = 2 * MAX_STREAMS;
+        if self.apps.get(app).is_none_or(|it| it.theirs < max) {
+            return true;
+        }
+
+        // The application may keep streams whose places are free again.
+        let open = self
+            .streams
+            .values()
+            .filter(|it| it.opener == Opener::Peer && *it.app == *app)
+            .filter(|it| it.is_reading || it.peer_done.is_none());
+        open.count() < max
+    }
+
+    /// Adds a stream. Returns the counter of the bytes that its application has queued.
+    pub(super) fn add(&mut self, id: u64, app: &Arc<str>, opener: Opener) -> Arc<AtomicUsize> {
+        let stream = RawStream {
+            app: Arc::clone(app),
+            opener,
+            is_held: true,
+            is_reading: true,
+            read_bytes: 0,
+            writing: Writing::Open,
+            written_bytes: 0,
+            peer_done: None,
+            confirmers: Vec::new(),
+            leftover: None,
+        };
+        self.streams.insert(id, stream);
+        self.most_streams = self.most_streams.max(self.streams.len());
+
+        let of_app = self.apps.entry(Arc::clone(app)).or_default();
+        *of_app.count_of(opener) += 1;
+        Arc::clone(&of_app.queued_bytes)
+    }
+
+    /// Notes that the application has dropped a stream.
+    pub(super) fn release(&mut self, id: u64) {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return;
+        };
+        stream.is_held = false;
+        stream.leftover = None;
+        if stream.peer_done.is_some() {
+            self.remove(id);
+        }
+
+        if !self.peer_sends_done {
+            let over: Vec<u64> = self
+                .streams
+                .iter()
+                .filter(|(_, it)| !it.is_held && !it.is_ending())
+                .map(|(id, _)| *id)
+                .collect();
+            for id in over {
+                self.remove(id);
+            }
+        }
+    }
+
+    /// Notes that the peer reads no more of a stream.
+    pub(super) fn note_done(&mut self, done: Done) {
+        let Some(stream) = self.streams.get_mut(&done.stream) else {
+            return;
+        };
+        if stream.peer_done.is_some() {
+            return;
+        }
+
+        stream.peer_done = Some(done);
+        stream.wake_confirmers();
+        if let Some(refusal) = done.refused() {
+            let key = (Arc::clone(&stream.app), refusal);
+            *self.refused.entry(key).or_default() += 1;
+        }
+        if !stream.is_held {
+            self.remove(done.stream);
+        }
+    }
+
+    pub(super) fn note_early(&mut self, done: Done) {
+        if self.early.len() < MAX_EARLY {
+            self.early.insert(done.stream, done);
+        }
+    }
+
+    pub(super) fn take_early(&mut self, id: u64) -> Option<Done> {
+        self.early.remove(&id)
+    }
+
+    /// Wakes the threads that wait for the peer, because the connection has ended.
+    pub(super) fn wake_all(&mut self) {
+        self.streams
+            .values_mut()
+            .for_each(RawStream::wake_confirmers);
+    }
+
+    /// Returns true if some finished stream has bytes that the peer has not acknowledged.
+    pub(super) fn is_ending(&self) -> bool {
+        self.streams.values().any(RawStream::is_ending)
+    }
+
+    /// Returns the number of streams of each application whose written bytes may never be read if the connection ends now.
+    ///
+    /// A node that shuts down knows of the streams that it has left unfinished, and has no reason to doubt that its peer
+    /// will read what has arrived. Otherwise, the peer may have gone with the streams in its inbox.
+    pub(super) fn incomplete(&self, is_own_shutdown: bool) -> BTreeMap<Arc<str>, u64> {
+        let mut counts = BTreeMap::new();
+        for stream in self.streams.values() {
+            let is_in_doubt = match stream.writing {
+                Writing::Open => !is_own_shutdown,
+                Writing::Finished(_) => {
+                    stream.is_ending() || (self.peer_sends_done && !is_own_shutdown)
+                }
+                Writing::Aborted => false,
+            };
+            if is_in_doubt && stream.written_bytes > 0 && stream.peer_done.is_none() {
+                *counts.entry(Arc::clone(&stream.app)).or_default() += 1;
+            }
+        }
+        counts
+    }
+
+    /// Returns the ids of the peer's streams that the application or its inbox still has.
+    pub(super) fn held_of_peer(&self) -> Vec<u64> {
+        self.streams
+            .iter()
+            .filter(|(_, it)| it.opener == Opener::Peer && it.is_held)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    fn remove(&mut self, id: u64) {
+        let Some(stream) = self.streams.remove(&id) else {
+            return;
+        };
+        let of_app = self
+            .apps
+            .get_mut(&stream.app)
+            .expect("`add` has counted it");
+        *of_app.count_of(stream.opener) -= 1;
+        if of_app.ours + of_app.theirs == 0 {
+            self.apps.remove(&stream.app);
+        }
+    }
+}

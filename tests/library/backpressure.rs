@@ -1,0 +1,382 @@
+//! Tests that streams, messages and queries wait for room in order, and that nothing is dropped without a report.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "real nodes and threads run against the real clock; tests panic, in their helpers too"
+)]
+
+use std::{
+    io::{ErrorKind, Read as _, Write as _},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
+
+use kit::nodes::{await_event, id};
+use nodosum::{
+    App, DropReason, EventKind, Node, NodeId, ProblemKind, Profile, QueryFilter, SendErrorKind,
+    Stream, StreamError,
+    testing::{Cluster, TIMEOUT, eventually},
+    transport::Config,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A call that finds no room for this long will not find any.
+const FULL_AFTER: Duration = Duration::from_millis(500);
+
+const MAX_STREAMS: usize = 1_024;
+
+fn two_nodes() -> Cluster {
+    Cluster::start_with(2, |_, builder| builder.profile(Profile::Lan))
+}
+
+fn register(cluster: &Cluster, app: &str) -> [App; 2] {
+    ["n1", "n2"].map(|node| cluster.node(node).register(app).unwrap())
+}
+
+fn dropped(node: &Node, app: &str, reason: DropReason) -> u64 {
+    node.stats().apps[app]
+        .dropped
+        .get(&reason)
+        .copied()
+        .unwrap_or(0)
+}
+
+fn upload(app: &App, to: &NodeId, number: usize, timeout: Duration) -> Result<(), SendErrorKind> {
+    let mut stream = app.open_stream(to, timeout)?;
+    stream.write_all(&number.to_be_bytes()).unwrap();
+    Ok(())
+}
+
+fn accept(app: &App) -> Stream {
+    let stream = app.streams().recv_timeout(TIMEOUT).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT));
+    stream
+}
+
+fn download(app: &App) -> usize {
+    let mut bytes = Vec::new();
+    accept(app).read_to_end(&mut bytes).unwrap();
+    usize::from_be_bytes(bytes.try_into().unwrap())
+}
+
+#[test]
+fn the_sender_of_streams_waits_for_a_reader_that_pauses_and_all_arrive() {
+    let cluster = two_nodes();
+    let [sender, peer] = register(&cluster, "files");
+    for (to, receiver) in [(id("n2"), &peer), (id("n1"), &sender)] {
+        for number in 0..MAX_STREAMS {
+            upload(&sender, &to, number, TIMEOUT).unwrap();
+        }
+        let full = SendErrorKind::TooManyStreams {
+            peer: to.clone(),
+            max: MAX_STREAMS,
+        };
+        assert_eq!(upload(&sender, &to, 0, FULL_AFTER), Err(full));
+        let is_reported = || {
+            let problems = cluster.node(to.as_str()).problems();
+            problems.iter().any(|it| it.kind == ProblemKind::InboxFull)
+        };
+        eventually("the receiver reports the backlog", is_reported);
+
+        let all = 0..2 * MAX_STREAMS;
+        let mut arrived: Vec<usize> = thread::scope(|scope| {
+            scope.spawn(|| {
+                for number in MAX_STREAMS..all.end {
+                    upload(&sender, &to, number, TIMEOUT).unwrap();
+                }
+            });
+            all.clone().map(|_| download(receiver)).collect()
+        });
+        arrived.sort_unstable();
+        assert!(arrived.into_iter().eq(all));
+        assert!(!is_reported());
+    }
+    assert_eq!(dropped(cluster.node("n1"), "files", DropReason::Timeout), 2);
+}
+
+#[test]
+fn a_thousand_stalled_streams_hold_little_memory_and_stop_nobody() {
+    // The windows are a 32nd of the default. The stalled streams alone would fill the connection's.
+    const WINDOW: usize = 16 << 10;
+    static FILE: [u8; 2 * WINDOW] = [7; 2 * WINDOW];
+    let cluster = Cluster::start_with(2, |_, builder| {
+        builder
+            .transport(Config {
+                stream_window: WINDOW as u64,
+                connection_window: 800 * WINDOW as u64,
+                ..Config::default()
+            })
+            .profile(Profile::Lan)
+    });
+    let [backup, stalled] = register(&cluster, "backup");
+    let [shell, server] = register(&cluster, "shell");
+    server.on_request(1, |it| Ok(it.payload.clone())).unwrap();
+    let to = id("n2");
+
+    for _ in 0..MAX_STREAMS {
+        backup
+            .open_stream(&to, TIMEOUT)
+            .unwrap()
+            .write_all(&FILE)
+            .unwrap();
+        // Bytes that are in flight escape the narrowing, and these windows are too small to allow for that.
+        assert_eq!(shell.request(&to, "there?", TIMEOUT).unwrap(), b"there?");
+    }
+    let connections = cluster.node("n2").connections();
+    let received: u64 = connections.iter().map(|it| it.received_bytes).sum();
+    assert!(received < 350 * WINDOW as u64, "{received}");
+
+    let mut stream = shell.open_stream(&to, TIMEOUT).unwrap();
+    stream.write_all(&FILE).unwrap();
+    stream.finish();
+    assert_eq!(
+        accept(&server).read_to_end(&mut Vec::new()).unwrap(),
+        FILE.len()
+    );
+
+    // The last stream has the narrowest window, and must not wait for the others.
+    let streams: Vec<Stream> = (0..MAX_STREAMS).map(|_| accept(&stalled)).collect();
+    for mut stream in streams.into_iter().rev() {
+        let mut file = Vec::new();
+        stream.read_to_end(&mut file).unwrap();
+        assert!(file == FILE);
+    }
+}
+
+#[test]
+fn streams_that_nobody_reads_leave_the_memory_for_sending_to_others() {
+    let cluster = two_nodes();
+    let [backup, _stalled] = register(&cluster, "backup");
+    let mut written = 0;
+    let mut streams = Vec::new();
+    for _ in 0..300 {
+        let mut stream = backup.open_stream(&id("n2"), TIMEOUT).unwrap();
+        stream.set_nonblocking(true);
+        let before = written;
+        while let Ok(count) = stream.write(&[7; 1 << 16]) {
+            written += count;
+        }
+        assert!(written > before, "each stream has some room");
+        streams.push(stream);
+    }
+
+    // The peer holds less than 100 MiB of this. With a whole queue for each stream, the process would be at its limit.
+    assert!(written < 150 << 20, "{written}");
+    for stream in streams {
+        stream.reset(0);
+    }
+}
+
+#[test]
+fn a_sender_that_has_dropped_its_streams_learns_that_they_were_refused_or_not_read() {
+    let mut cluster = two_nodes();
+    let events = cluster.node("n1").events();
+    let sender = cluster.node("n1").register("files").unwrap();
+    let await_losses = |count: u64, why: &str| {
+        let mut lost = 0;
+        await_event(&events, "report of the losses", |kind| {
+            if let EventKind::StreamsLost {
+                node,
+                app,
+                streams,
+                reason,
+            } = kind
+            {
+                assert_eq!((node.as_str(), app.as_str()), ("n2", "files"));
+                assert!(reason.contains(why), "{reason}");
+                lost += streams;
+            }
+            lost == count
+        });
+    };
+
+    for _ in 0..5 {
+        // The refusal may come before the write.
+        let _ = sender
+            .open_stream(&id("n2"), TIMEOUT)
+            .unwrap()
+            .write(b"file");
+    }
+    await_losses(5, "no application");
+    assert_eq!(
+        dropped(cluster.node("n1"), "files", DropReason::NoApplication),
+        5
+    );
+
+    let receiver = cluster.node("n2").register("files").unwrap();
+    for number in 0..4 {
+        upload(&sender, &id("n2"), number, TIMEOUT).unwrap();
+    }
+    download(&receiver);
+    eventually("the others wait", || receiver.streams().len() == 3);
+    cluster.node("n2").ping(&id("n1"), TIMEOUT).unwrap();
+    cluster.stop("n2");
+    await_losses(3, "shutdown");
+    assert_eq!(
+        dropped(cluster.node("n1"), "files", DropReason::Unacknowledged),
+        3
+    );
+}
+
+#[test]
+fn a_shutdown_ends_in_time_beside_a_reader_that_never_reads_and_counts_what_it_cuts_off() {
+    let cluster = two_nodes();
+    let [sender, receiver] = register(&cluster, "files");
+    upload(&sender, &id("n2"), 7, TIMEOUT).unwrap();
+    eventually("the small file has arrived", || {
+        !receiver.streams().is_empty()
+    });
+    let beyond_the_window = vec![0; 700_000];
+    sender
+        .open_stream(&id("n2"), TIMEOUT)
+        .unwrap()
+        .write_all(&beyond_the_window)
+        .unwrap();
+
+    let report = cluster.node("n1").shutdown(5 * SECOND);
+    assert_eq!((report.streams_lost, report.threads_stuck), (1, Vec::new()));
+    assert_eq!(download(&receiver), 7);
+    assert!(accept(&receiver).read_to_end(&mut Vec::new()).is_err());
+}
+
+#[test]
+fn an_application_that_leaves_the_streams_of_many_connections_waiting_refuses_more_until_it_reads()
+{
+    let mut cluster = two_nodes();
+    let receiver = cluster.node("n2").register("files").unwrap();
+    let file = vec![7; 500_000];
+
+    let mut rounds = 0;
+    let sender = loop {
+        let sender = cluster.node("n1").register("files").unwrap();
+        let mut probe = sender.open_stream(&id("n2"), TIMEOUT).unwrap();
+        probe.set_read_timeout(Some(FULL_AFTER));
+        let error = probe.read(&mut [0]).unwrap_err();
+        if error.kind() != ErrorKind::TimedOut {
+            let app = "files".to_owned();
+            assert_eq!(
+                StreamError::of(&error),
+                Some(&StreamError::Overloaded { app })
+            );
+            break sender;
+        }
+
+        rounds += 1;
+        assert!(rounds < 10, "the memory has no limit");
+        for _ in 0..60 {
+            sender
+                .open_stream(&id("n2"), TIMEOUT)
+                .unwrap()
+                .write_all(&file)
+                .unwrap();
+        }
+        // Other tests of this process can make the windows narrow, so the files need not arrive whole.
+        cluster.node("n1").shutdown(2 * SECOND);
+        cluster.crash("n1");
+        cluster.restart("n1");
+        cluster.wait_converged();
+    };
+    assert_eq!(
+        dropped(cluster.node("n2"), "files", DropReason::InboxFull),
+        1
+    );
+
+    receiver.streams().try_iter().for_each(drop);
+    for number in 0..2 {
+        upload(&sender, &id("n2"), number, TIMEOUT).unwrap();
+    }
+    assert_eq!(download(&receiver) + download(&receiver), 1);
+}
+
+#[test]
+fn a_large_message_and_a_large_broadcast_get_their_turn_among_small_messages() {
+    let cluster = two_nodes();
+    let [sender, receiver] = register(&cluster, "log");
+    let to = id("n2");
+    while sender.send(&to, [0; 1_000], FULL_AFTER).is_ok() {}
+    let failed = sender.broadcast(&[0; 1_000], FULL_AFTER).failed;
+    assert_eq!(failed, [(to.clone(), SendErrorKind::Timeout(to.clone()))]);
+    assert_eq!(dropped(cluster.node("n1"), "log", DropReason::Timeout), 2);
+
+    // The reader is slow enough for the queue to stay full.
+    receiver
+        .on_message(1, |_| thread::sleep(Duration::from_micros(500)))
+        .unwrap();
+    let is_done = AtomicBool::new(false);
+    let (sent, delivery) = thread::scope(|scope| {
+        for _ in 0..2 {
+            scope.spawn(|| {
+                while !is_done.load(Relaxed) {
+                    sender.send(&to, [0; 1_000], TIMEOUT).unwrap();
+                }
+            });
+        }
+        let large = vec![1; 900_000];
+        let sent = sender.send(&to, large.clone(), TIMEOUT / 2);
+        let delivery = sender.broadcast(&large, TIMEOUT / 2);
+        is_done.store(true, Relaxed);
+        (sent.map_err(|it| it.kind), delivery)
+    });
+    assert_eq!(sent, Ok(()));
+    assert_eq!(delivery.failed, []);
+}
+
+#[test]
+fn messages_that_the_peer_refuses_are_counted_by_their_sender() {
+    let cluster = two_nodes();
+    let sender = cluster.node("n1").register("log").unwrap();
+    let error = sender.send_confirmed(&id("n2"), "x", TIMEOUT).unwrap_err();
+    assert!(matches!(error.kind, SendErrorKind::NoApplication { .. }));
+    assert_eq!(
+        dropped(cluster.node("n1"), "log", DropReason::NoApplication),
+        1
+    );
+}
+
+#[test]
+fn an_overloaded_query_handler_keeps_answering_and_says_so_until_the_load_is_gone() {
+    const HANDLER_TIME: Duration = Duration::from_millis(100);
+    let cluster = two_nodes();
+    let [asker, server] = ["n1", "n2"].map(|name| cluster.node(name));
+    let handler = |_: &_| {
+        thread::sleep(HANDLER_TIME);
+        Some(Vec::new())
+    };
+    server.on_query("health", handler).unwrap();
+    let ask = || {
+        let filter = QueryFilter::all().node(id("n2"));
+        let mut answers = asker.query("health", "", filter, SECOND).unwrap();
+        answers.by_ref().for_each(drop);
+        answers.report()
+    };
+    let is_overloaded = || {
+        server
+            .problems()
+            .iter()
+            .any(|it| it.kind == ProblemKind::Overloaded)
+    };
+
+    // Twice what the handler can do. The first half is the time in which the backlog builds up.
+    let reports: Vec<_> = thread::scope(|scope| {
+        let mut askers = Vec::new();
+        for _ in 0..120 {
+            askers.push(scope.spawn(ask));
+            thread::sleep(HANDLER_TIME / 2);
+        }
+        askers
+            .into_iter()
+            .skip(60)
+            .map(|it| it.join().unwrap())
+            .collect()
+    });
+    let answered = reports.iter().filter(|it| !it.answered.is_empty()).count();
+    assert!(answered >= 10, "{answered} of 60");
+    let refusal = (id("n2"), "overloaded".to_owned());
+    assert!(reports.iter().any(|it| it.refused.contains(&refusal)));
+    assert!(is_overloaded());
+
+    eventually("the problem is gone", || !is_overloaded());
+    assert_eq!(ask().answered, [id("n2")]);
+}
