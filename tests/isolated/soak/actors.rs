@@ -7,13 +7,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nodosum::{App, Builder, Events, Message, Node, NodeId, Request, Stream, unversioned::Rng};
+use nodosum::{
+    App, Builder, Events, Message, Node, NodeId, Request, SendErrorKind, Stream, unversioned::Rng,
+};
+use parking_lot::RwLock;
 
-use super::books::{Books, ReadEnd, WriteEnd};
+use super::books::{Books, Flow, ReadEnd, WriteEnd};
 use kit::{ledger::Sent, wait::TIMEOUT};
 
 /// The longest time for which a reader or a handler pauses.
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+
+/// The applications of each node. The last one is used only for floods, while its readers stall.
+const APPS: [&str; 3] = ["orders", "stock", "backup"];
+
+/// A call of a flood that finds no room for this long has filled every queue on its way.
+const FULL_AFTER: Duration = Duration::from_millis(500);
+
+/// A flood ends after this many calls of each kind even if no queue is full, because broken connections can empty them.
+const MAX_FLOOD: usize = 3_000;
 
 /// Each payload begins with its number and its length.
 const HEAD_BYTES: usize = 16;
@@ -64,46 +76,44 @@ fn dawdle(number: u64, rarity: u64) {
 
 pub(super) struct Member {
     pub(super) node: Node,
-    pub(super) app: App,
+    pub(super) programs: Vec<Program>,
     pub(super) events: Events,
+}
+
+/// One application of a member.
+pub(super) struct Program {
+    pub(super) app: App,
+    here: NodeId,
     books: Arc<Books>,
+    /// While somebody holds this for writing, the application takes neither messages nor streams.
+    stall: Arc<RwLock<()>>,
     acceptor: JoinHandle<()>,
 }
 
 impl Member {
     pub(super) fn start(builder: Builder, books: &Arc<Books>) -> Self {
-        let app = builder.register("soak").unwrap();
+        let apps = APPS.map(|name| builder.register(name).unwrap());
         let node = builder.start().unwrap();
-
-        let message_books = Arc::clone(books);
-        let here = node.id().clone();
-        app.on_message(1, move |message| {
-            handle_message(&message, &here, &message_books)
-        })
-        .unwrap();
-
-        let request_books = Arc::clone(books);
-        app.on_request(2, move |request| {
-            Ok(handle_request(request, &request_books))
-        })
-        .unwrap();
-
-        let stream_books = Arc::clone(books);
-        let streams = app.streams().clone();
-        let acceptor = thread::spawn(move || {
-            for stream in streams {
-                let books = Arc::clone(&stream_books);
-                thread::spawn(move || read_stream(stream, &books));
-            }
-        });
-
         Self {
+            programs: apps.map(|app| Program::start(app, node.id(), books)).into(),
             events: node.events(),
             node,
-            app,
-            books: Arc::clone(books),
-            acceptor,
         }
+    }
+
+    /// Stalls the readers of one application of `to`, and sends to it until every queue is full. The readers go on at `until`,
+    /// or then.
+    pub(super) fn flood(&self, to: &Self, until: Instant) {
+        let last = APPS.len() - 1;
+        let _stall = to.programs[last].stall.write();
+        let program = &self.programs[last];
+        let to = to.node.id();
+
+        thread::scope(|scope| {
+            scope.spawn(|| program.flood_with_messages(to));
+            program.flood_with_streams(to);
+        });
+        thread::sleep(until.saturating_duration_since(Instant::now()));
     }
 
     /// Starts one thread each for messages, requests and streams. They begin new calls until `until`.
@@ -114,18 +124,113 @@ impl Member {
         until: Instant,
         rng: &mut Rng,
     ) {
-        for act in [Self::send_messages, Self::request, Self::write_stream] {
+        for act in [
+            Program::send_messages,
+            Program::request,
+            Program::write_stream,
+        ] {
             let mut rng = Rng::new(rng.u64());
             scope.spawn(move || {
                 while Instant::now() < until {
                     let to = members[rng.index(members.len())].node.id();
                     if to != self.node.id() {
-                        act(self, to, &mut rng);
+                        act(&self.programs[rng.index(APPS.len() - 1)], to, &mut rng);
                         // Without pauses, no connection would ever be idle enough for an eviction.
                         thread::sleep(rng.between(Duration::ZERO, Duration::from_millis(30)));
                     }
                 }
             });
+        }
+    }
+
+    pub(super) fn shut_down(self) {
+        let report = self.node.shutdown(TIMEOUT);
+        assert!(report.threads_stuck.is_empty(), "{report:?}");
+        for program in self.programs {
+            program.acceptor.join().unwrap();
+        }
+    }
+}
+
+impl Program {
+    fn start(app: App, here: &NodeId, books: &Arc<Books>) -> Self {
+        let stall = Arc::new(RwLock::new(()));
+
+        let message_books = Arc::clone(books);
+        let message_stall = Arc::clone(&stall);
+        let name = app.name().to_owned();
+        let to = here.clone();
+        app.on_message(1, move |message| {
+            drop(message_stall.read());
+            let flow = Flow::new(&message.from, &to, &name);
+            handle_message(&message, flow, &message_books);
+        })
+        .unwrap();
+
+        let request_books = Arc::clone(books);
+        app.on_request(2, move |request| {
+            Ok(handle_request(request, &request_books))
+        })
+        .unwrap();
+
+        let stream_books = Arc::clone(books);
+        let stream_stall = Arc::clone(&stall);
+        let streams = app.streams().clone();
+        let acceptor = thread::spawn(move || {
+            for stream in streams {
+                let reading = stream_books.begin_reading();
+                drop(stream_stall.read());
+                let books = Arc::clone(&stream_books);
+                thread::spawn(move || {
+                    read_stream(stream, &books);
+                    drop(reading);
+                });
+            }
+        });
+
+        Self {
+            app,
+            here: here.clone(),
+            books: Arc::clone(books),
+            stall,
+            acceptor,
+        }
+    }
+
+    fn flow_to(&self, to: &NodeId) -> Flow {
+        Flow::new(&self.here, to, self.app.name())
+    }
+
+    fn flood_with_messages(&self, to: &NodeId) {
+        for _ in 0..MAX_FLOOD {
+            let number = self.books.next_number();
+            let sent = self.send(to, number, payload(number, 20_000), FULL_AFTER);
+            if let Err(SendErrorKind::Timeout(_)) = sent {
+                return self
+                    .books
+                    .queue_was_full(|totals| &mut totals.full_of_messages);
+            }
+        }
+    }
+
+    fn flood_with_streams(&self, to: &NodeId) {
+        for _ in 0..MAX_FLOOD {
+            let mut stream = match self.app.open_stream(to, FULL_AFTER) {
+                Ok(stream) => stream,
+                Err(SendErrorKind::TooManyStreams { .. }) => {
+                    return self
+                        .books
+                        .queue_was_full(|totals| &mut totals.full_of_streams);
+                }
+                Err(_) => continue,
+            };
+
+            let number = self.books.next_number();
+            let end = match stream.write_all(&payload(number, 100)) {
+                Ok(()) => WriteEnd::Finished,
+                Err(_) => WriteEnd::Failed,
+            };
+            self.books.stream_written(self.flow_to(to), number, end);
         }
     }
 
@@ -138,7 +243,7 @@ impl Member {
             match rng.index(20) {
                 0 => self.broadcast(number, &bytes, timeout),
                 1 | 2 => self.send_confirmed(to, number, bytes, timeout),
-                _ => self.send(to, number, bytes, timeout),
+                _ => drop(self.send(to, number, bytes, timeout)),
             }
         }
     }
@@ -148,13 +253,14 @@ impl Member {
         let listed = delivery.ok.len() + delivery.failed.len();
         assert_eq!(listed, super::NODES - 1, "{delivery:?}");
 
-        let from = self.node.id();
         for to in &delivery.ok {
-            self.books.message_sent(from, to, number, Sent::Accepted);
+            self.books
+                .message_sent(self.flow_to(to), number, Sent::Accepted);
         }
         for (to, error) in &delivery.failed {
             self.books.call_failed(timeout, error);
-            self.books.message_sent(from, to, number, Sent::Refused);
+            self.books
+                .message_sent(self.flow_to(to), number, Sent::Refused);
         }
     }
 
@@ -166,18 +272,29 @@ impl Member {
                 Sent::Unknown
             }
         };
-        self.books.message_sent(self.node.id(), to, number, sent);
+        self.books.message_sent(self.flow_to(to), number, sent);
     }
 
-    fn send(&self, to: &NodeId, number: u64, bytes: Vec<u8>, timeout: Duration) {
-        let sent = match self.app.send(to, bytes, timeout) {
+    fn send(
+        &self,
+        to: &NodeId,
+        number: u64,
+        bytes: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<(), SendErrorKind> {
+        let outcome = self
+            .app
+            .send(to, bytes, timeout)
+            .map_err(|error| error.kind);
+        let sent = match &outcome {
             Ok(()) => Sent::Accepted,
             Err(error) => {
-                self.books.call_failed(timeout, &error.kind);
+                self.books.call_failed(timeout, error);
                 Sent::Refused
             }
         };
-        self.books.message_sent(self.node.id(), to, number, sent);
+        self.books.message_sent(self.flow_to(to), number, sent);
+        outcome
     }
 
     fn request(&self, to: &NodeId, rng: &mut Rng) {
@@ -219,30 +336,27 @@ impl Member {
             thread::sleep(rng.between(Duration::ZERO, Duration::from_millis(8)));
             stream.reset(number);
             WriteEnd::Aborted
-        } else {
+        } else if rng.index(2) == 0 {
             stream.finish();
             WriteEnd::Finished
+        } else {
+            match stream.finish_confirmed(draw_timeout(rng)) {
+                Ok(()) => WriteEnd::Confirmed,
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => WriteEnd::Finished,
+                Err(_) => WriteEnd::Failed,
+            }
         };
-        self.books.stream_written(number, end);
-    }
-
-    pub(super) fn shut_down(self) {
-        let report = self.node.shutdown(TIMEOUT);
-        assert!(report.threads_stuck.is_empty(), "{report:?}");
-        self.acceptor.join().unwrap();
+        self.books.stream_written(self.flow_to(to), number, end);
     }
 }
 
-fn handle_message(message: &Message, here: &NodeId, books: &Books) {
+fn handle_message(message: &Message, flow: Flow, books: &Books) {
     let number = number_of(&message.payload);
     if !is_intact(&message.payload) {
-        books.violation(format!(
-            "message {number} from {} to {here} is damaged",
-            message.from
-        ));
+        books.violation(format!("{flow:?}: message {number} is damaged"));
     }
 
-    books.message_arrived(&message.from, here, number);
+    books.message_arrived(flow, number);
     dawdle(number, 400);
 }
 
@@ -258,7 +372,6 @@ fn handle_request(request: &Request, books: &Books) -> Vec<u8> {
 }
 
 fn read_stream(mut stream: Stream, books: &Books) {
-    let reading = books.begin_reading();
     stream.set_read_timeout(Some(TIMEOUT / 2));
 
     let mut bytes = vec![0; HEAD_BYTES];
@@ -273,7 +386,9 @@ fn read_stream(mut stream: Stream, books: &Books) {
     let number = number_of(&bytes);
     dawdle(number, 100);
     let end = if number.is_multiple_of(7) {
-        ReadEnd::Dropped
+        ReadEnd::Dropped {
+            has_all: is_intact(&bytes),
+        }
     } else {
         match stream.read_to_end(&mut bytes) {
             Ok(_) if is_intact(&bytes) => ReadEnd::Complete,
@@ -283,7 +398,6 @@ fn read_stream(mut stream: Stream, books: &Books) {
         }
     };
     books.stream_read(number, end);
-    drop(reading);
 }
 
 fn is_abort(error: &io::Error) -> bool {

@@ -1,7 +1,7 @@
 //! Records the calls and arrivals of each round, and judges them.
 //!
 //! In a round in which no connection breaks, nothing may be lost, and a call with a long timeout may not fail. In the
-//! other rounds, a lost message must be reported at both ends. Order, duplicates and damage are checked in all rounds.
+//! other rounds, a lost message must be reported at both ends, and a lost stream to its sender. Order, duplicates and damage are checked in all rounds.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,11 @@ use kit::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriteEnd {
     Finished,
+    /// The peer has said that it has read everything.
+    Confirmed,
     Aborted,
+    /// A call has returned an error, so the writer knows that the stream may be incomplete.
+    Failed,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,12 +38,30 @@ pub(super) enum ReadEnd {
     Complete,
     Failed,
     /// The reader has not read the stream to its end.
-    Dropped,
+    Dropped {
+        has_all: bool,
+    },
     Wrong(String),
 }
 
 /// A sender and a receiver.
 type Pair = (NodeId, NodeId);
+
+/// What one application sends from one node to another.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Flow {
+    pair: Pair,
+    app: String,
+}
+
+impl Flow {
+    pub(super) fn new(from: &NodeId, to: &NodeId, app: &str) -> Self {
+        Self {
+            pair: (from.clone(), to.clone()),
+            app: app.to_owned(),
+        }
+    }
+}
 
 /// How often each thing has happened in all rounds.
 #[derive(Debug, Default, Clone, Copy)]
@@ -49,7 +71,12 @@ pub(super) struct Totals {
     requests: usize,
     requests_failed: usize,
     streams_finished: usize,
+    streams_confirmed: usize,
     streams_aborted: usize,
+    streams_lost: usize,
+    /// How often a flood has had to wait for its stalled reader.
+    pub(super) full_of_messages: usize,
+    pub(super) full_of_streams: usize,
 }
 
 impl Totals {
@@ -60,7 +87,10 @@ impl Totals {
             self.requests,
             self.requests_failed,
             self.streams_finished,
+            self.streams_confirmed,
             self.streams_aborted,
+            self.full_of_messages,
+            self.full_of_streams,
         ];
         assert!(counts.iter().all(|count| *count > 0), "{self:?}");
     }
@@ -69,16 +99,18 @@ impl Totals {
 /// The entries of one round.
 #[derive(Default)]
 struct Round {
-    messages: Ledger<Pair>,
+    messages: Ledger<Flow>,
     /// Requests may overtake each other, so they are all in one flow whose order does not matter.
     requests: Ledger<()>,
     request_outcomes: BTreeMap<u64, Result<(), RequestError>>,
-    written: BTreeMap<u64, WriteEnd>,
+    written: BTreeMap<u64, (Flow, WriteEnd)>,
     read: BTreeMap<u64, ReadEnd>,
     /// The errors of calls that had plenty of time.
     failed_calls: Vec<String>,
     /// For each pair, how many messages the sender has reported as unacknowledged.
     unacknowledged: BTreeMap<Pair, u64>,
+    /// For each flow, how many streams the sender has reported as lost.
+    streams_lost: BTreeMap<Flow, u64>,
     /// The pairs whose receiver has reported that messages may be missing, with the last reason.
     gaps: BTreeMap<Pair, String>,
     violations: Vec<String>,
@@ -112,16 +144,22 @@ impl Books {
         }
     }
 
-    pub(super) fn message_sent(&self, from: &NodeId, to: &NodeId, number: u64, sent: Sent) {
-        let pair = (from.clone(), to.clone());
-        self.round.lock().messages.record_sent(pair, number, sent);
+    pub(super) fn queue_was_full(&self, count_of: impl FnOnce(&mut Totals) -> &mut usize) {
+        *count_of(&mut self.totals.lock()) += 1;
     }
 
-    pub(super) fn message_arrived(&self, from: &NodeId, to: &NodeId, number: u64) {
-        let pair = (from.clone(), to.clone());
-        let arrival = self.round.lock().messages.record_arrival(pair, number);
+    pub(super) fn message_sent(&self, flow: Flow, number: u64, sent: Sent) {
+        self.round.lock().messages.record_sent(flow, number, sent);
+    }
+
+    pub(super) fn message_arrived(&self, flow: Flow, number: u64) {
+        let arrival = self
+            .round
+            .lock()
+            .messages
+            .record_arrival(flow.clone(), number);
         if arrival != Arrival::InOrder {
-            self.violation(format!("message {number} from {from} to {to}: {arrival:?}"));
+            self.violation(format!("{flow:?}: message {number}: {arrival:?}"));
         }
     }
 
@@ -144,8 +182,8 @@ impl Books {
         round.request_outcomes.insert(number, outcome);
     }
 
-    pub(super) fn stream_written(&self, number: u64, end: WriteEnd) {
-        self.round.lock().written.insert(number, end);
+    pub(super) fn stream_written(&self, flow: Flow, number: u64, end: WriteEnd) {
+        self.round.lock().written.insert(number, (flow, end));
     }
 
     /// Returns a value that the reader of a stream keeps until it is done. The round does not close before that.
@@ -185,7 +223,9 @@ impl Books {
 
     /// Returns whether no stream is being read and all inboxes are empty.
     fn is_quiet(&self, members: &[Member]) -> bool {
-        Arc::strong_count(&self.readers) == 1 && members.iter().all(|it| it.app.inbox_bytes() == 0)
+        let mut apps = members.iter().flat_map(|it| &it.programs).map(|it| &it.app);
+        apps.all(|it| it.inbox_bytes() == 0 && it.streams().is_empty())
+            && Arc::strong_count(&self.readers) == 1
     }
 }
 
@@ -213,6 +253,14 @@ impl Round {
                 EventKind::MessagesMissed { node, reason } => {
                     self.gaps.insert((node, here.clone()), reason);
                 }
+                EventKind::StreamsLost {
+                    node, app, streams, ..
+                } => {
+                    *self
+                        .streams_lost
+                        .entry(Flow::new(here, &node, &app))
+                        .or_default() += streams;
+                }
                 EventKind::Lagged { .. } => self.violations.push("events were dropped".to_owned()),
                 _ => {}
             }
@@ -224,7 +272,7 @@ impl Round {
         let mut missing = Vec::new();
         let mut losses: BTreeMap<&Pair, u64> = BTreeMap::new();
         for lost in self.messages.missing() {
-            *losses.entry(&lost.flow).or_default() += 1;
+            *losses.entry(&lost.flow.pair).or_default() += 1;
             if !has_broken || lost.sent == Sent::Acknowledged {
                 missing.push(format!(
                     "{:?}: message {} ({:?}) is lost",
@@ -247,12 +295,28 @@ impl Round {
             }
         }
 
-        for (number, end) in &self.written {
-            if *end == WriteEnd::Finished && !has_broken && !self.read.contains_key(number) {
-                missing.push(format!("stream {number} was not read"));
+        for (flow, count) in self.unread_streams() {
+            if !has_broken {
+                missing.push(format!("{flow:?}: {count} streams were not read"));
+            } else if self.streams_lost.get(flow).copied().unwrap_or(0) < count {
+                missing.push(format!(
+                    "{flow:?}: the sender does not know of {count} lost streams"
+                ));
             }
         }
         missing
+    }
+
+    /// Returns how many streams of each flow were finished without an error, but did not arrive whole.
+    fn unread_streams(&self) -> BTreeMap<&Flow, u64> {
+        let mut counts = BTreeMap::new();
+        for (number, (flow, end)) in &self.written {
+            let is_unread = matches!(self.read.get(number), None | Some(ReadEnd::Failed));
+            if *end == WriteEnd::Finished && is_unread {
+                *counts.entry(flow).or_default() += 1;
+            }
+        }
+        counts
     }
 
     /// Returns what has happened although it must not.
@@ -264,6 +328,11 @@ impl Round {
                 self.gaps
                     .iter()
                     .map(|(pair, reason)| format!("{pair:?}: a gap is reported: {reason}")),
+            );
+            wrong.extend(
+                self.streams_lost
+                    .iter()
+                    .map(|(flow, count)| format!("{flow:?}: {count} streams are reported as lost")),
             );
         }
 
@@ -284,12 +353,25 @@ impl Round {
             wrong.push(format!("request {number} has run, in spite of {outcome:?}"));
         }
 
+        for (number, (_, end)) in &self.written {
+            let read = self.read.get(number);
+            let has_all = matches!(
+                read,
+                Some(ReadEnd::Complete | ReadEnd::Dropped { has_all: true })
+            );
+            if *end == WriteEnd::Confirmed && !has_all {
+                wrong.push(format!(
+                    "stream {number} is confirmed, but read as {read:?}"
+                ));
+            }
+        }
+
         for (number, read) in &self.read {
-            let written = self.written.get(number);
+            let written = self.written.get(number).map(|(_, end)| end);
             let is_right = match read {
                 ReadEnd::Complete => written != Some(&WriteEnd::Aborted),
                 ReadEnd::Failed => written != Some(&WriteEnd::Finished) || has_broken,
-                ReadEnd::Dropped => true,
+                ReadEnd::Dropped { .. } => true,
                 ReadEnd::Wrong(_) => false,
             };
             if !is_right {
@@ -311,10 +393,12 @@ impl Round {
             .filter(|it| it.is_err())
             .count();
 
-        for end in self.written.values() {
+        totals.streams_lost += self.unread_streams().values().sum::<u64>() as usize;
+        for (_, end) in self.written.values() {
             match end {
                 WriteEnd::Finished => totals.streams_finished += 1,
-                WriteEnd::Aborted => totals.streams_aborted += 1,
+                WriteEnd::Confirmed => totals.streams_confirmed += 1,
+                WriteEnd::Aborted | WriteEnd::Failed => totals.streams_aborted += 1,
             }
         }
     }

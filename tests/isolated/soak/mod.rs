@@ -1,8 +1,8 @@
 //! Mixes everything that can go wrong on real connections, and checks the guarantees of `docs/PROGRAMS.md`.
 //!
 //! Seven nodes with three connections each talk through paths that delay and lose datagrams, and whose MTU shrinks.
-//! Connections are evicted and replaced all the time. Readers pause, callers give up, and writers abort. In some rounds,
-//! connections break. After each round, the test compares what the senders were told with what arrived, and measures
+//! Connections are evicted and replaced all the time. Readers pause, callers give up, and writers abort. In each round, one
+//! of a node's three applications stalls until a peer has filled every queue to it. In some rounds, connections break. After each round, the test compares what the senders were told with what arrived, and measures
 //! the heap.
 //!
 //! `NODOSUM_SEED` chooses the faults and the calls, though not the timing of the threads. `NODOSUM_SOAK_SECONDS` sets
@@ -109,6 +109,9 @@ fn play_round(members: &[Member], paths: &[Path], breaks: bool, rng: &mut Rng) {
         for member in members {
             member.begin_round(scope, members, until, rng);
         }
+        let sender = rng.index(NODES);
+        let receiver = (sender + 1 + rng.index(NODES - 1)) % NODES;
+        scope.spawn(move || members[sender].flood(&members[receiver], until));
 
         thread::sleep(rng.between(ROUND / 4, ROUND * 3 / 4));
         paths[rng.index(NODES)].set_max_bytes(1_300);
