@@ -83,7 +83,7 @@ groups:
           severity: info
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.app }} lost messages ({{ $labels.reason }})"
-          description: "inbox_full: nobody takes datagrams in time. unacknowledged: a connection closed with messages in flight. no_application: peers send to a name that is not registered here."
+          description: "inbox_full: nobody takes datagrams in time. unacknowledged: a connection closed with messages or streams in flight. no_application: the receiver has not registered this name. timeout: a peer reads too slowly, and calls have failed."
 
       - alert: NodosumRequestsFail
         expr: |
