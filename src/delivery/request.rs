@@ -247,7 +247,7 @@ impl fmt::Debug for Responder {
 }
 
 impl Responder {
-    /// Sends the reply. With an `Err`, the requester gets [`RequestError::Remote`](crate::RequestError::Remote).
+    /// Sends the reply. With an `Err`, the requester gets [`RequestError::Remote`].
     ///
     /// This call blocks only while 64 MiB of replies wait for this requester, or the send queues of the process are full.
     /// If no room comes within 15 s, the requester gets an error instead. If the requester has given up, this call does

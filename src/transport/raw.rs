@@ -218,15 +218,13 @@ impl Pipe for RawPipe {
     }
 
     fn confirm(&self, deadline: Instant) -> io::Result<()> {
-        let confirmed =
-            self.await_outbox(
-                deadline,
-                Outbox::await_confirmation,
-                |session| match session.outbox.confirmation_of(self.id) {
-                    Some(outcome) => outcome.map(Some),
-                    None => self.check(session).map(|()| None),
-                },
-            );
+        let confirmed = self.await_outbox(deadline, Outbox::await_confirmation, |session| {
+            if let Some(outcome) = session.outbox.confirmation_of(self.id) {
+                return outcome.map(Some);
+            }
+            self.check(session)?;
+            Ok(None)
+        });
         confirmed.map(drop)
     }
 
