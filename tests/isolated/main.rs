@@ -10,6 +10,7 @@ mod forwarding;
 mod garbage;
 mod heap;
 mod soak;
+mod stalled;
 
 use std::alloc::System;
 

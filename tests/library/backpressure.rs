@@ -6,7 +6,7 @@
 )]
 
 use std::{
-    io::{ErrorKind, Read as _, Write as _},
+    io::{Read as _, Write as _},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::Duration,
@@ -15,7 +15,7 @@ use std::{
 use kit::nodes::{await_event, id};
 use nodosum::{
     App, DropReason, EventKind, Node, NodeId, ProblemKind, Profile, QueryFilter, SendErrorKind,
-    Stream, StreamError,
+    Stream,
     testing::{Cluster, TIMEOUT, eventually},
     transport::Config,
 };
@@ -146,30 +146,6 @@ fn a_thousand_stalled_streams_hold_little_memory_and_stop_nobody() {
 }
 
 #[test]
-fn streams_that_nobody_reads_leave_the_memory_for_sending_to_others() {
-    let cluster = two_nodes();
-    let [backup, _stalled] = register(&cluster, "backup");
-    let mut written = 0;
-    let mut streams = Vec::new();
-    for _ in 0..300 {
-        let mut stream = backup.open_stream(&id("n2"), TIMEOUT).unwrap();
-        stream.set_nonblocking(true);
-        let before = written;
-        while let Ok(count) = stream.write(&[7; 1 << 16]) {
-            written += count;
-        }
-        assert!(written > before, "each stream has some room");
-        streams.push(stream);
-    }
-
-    // The peer holds less than 100 MiB of this. With a whole queue for each stream, the process would be at its limit.
-    assert!(written < 150 << 20, "{written}");
-    for stream in streams {
-        stream.reset(0);
-    }
-}
-
-#[test]
 fn a_sender_that_has_dropped_its_streams_learns_that_they_were_refused_or_not_read() {
     let mut cluster = two_nodes();
     let events = cluster.node("n1").events();
@@ -239,55 +215,6 @@ fn a_shutdown_ends_in_time_beside_a_reader_that_never_reads_and_counts_what_it_c
     assert_eq!((report.streams_lost, report.threads_stuck), (1, Vec::new()));
     assert_eq!(download(&receiver), 7);
     assert!(accept(&receiver).read_to_end(&mut Vec::new()).is_err());
-}
-
-#[test]
-fn an_application_that_leaves_the_streams_of_many_connections_waiting_refuses_more_until_it_reads()
-{
-    let mut cluster = two_nodes();
-    let receiver = cluster.node("n2").register("files").unwrap();
-    let file = vec![7; 500_000];
-
-    let mut rounds = 0;
-    let sender = loop {
-        let sender = cluster.node("n1").register("files").unwrap();
-        let mut probe = sender.open_stream(&id("n2"), TIMEOUT).unwrap();
-        probe.set_read_timeout(Some(FULL_AFTER));
-        let error = probe.read(&mut [0]).unwrap_err();
-        if error.kind() != ErrorKind::TimedOut {
-            let app = "files".to_owned();
-            assert_eq!(
-                StreamError::of(&error),
-                Some(&StreamError::Overloaded { app })
-            );
-            break sender;
-        }
-
-        rounds += 1;
-        assert!(rounds < 10, "the memory has no limit");
-        for _ in 0..60 {
-            sender
-                .open_stream(&id("n2"), TIMEOUT)
-                .unwrap()
-                .write_all(&file)
-                .unwrap();
-        }
-        // Other tests of this process can make the windows narrow, so the files need not arrive whole.
-        cluster.node("n1").shutdown(2 * SECOND);
-        cluster.crash("n1");
-        cluster.restart("n1");
-        cluster.wait_converged();
-    };
-    assert_eq!(
-        dropped(cluster.node("n2"), "files", DropReason::InboxFull),
-        1
-    );
-
-    receiver.streams().try_iter().for_each(drop);
-    for number in 0..2 {
-        upload(&sender, &id("n2"), number, TIMEOUT).unwrap();
-    }
-    assert_eq!(download(&receiver) + download(&receiver), 1);
 }
 
 #[test]
