@@ -435,8 +435,8 @@ pub enum StreamError {
     /// The peer has aborted its direction of the stream.
     #[error("the peer reset the stream{}", code.map(|it| format!(" with code {it}")).unwrap_or_default())]
     Reset {
-        /// What the peer has passed to [`reset`](crate::Stream::reset). It is 3 after a panic. A peer before version 0.1.3
-        /// also sends 1 if it refuses the stream, and the code of an old peer can get lost.
+        /// What the peer has passed to [`reset`](crate::Stream::reset). It is 3 after a panic. A peer of version 0.1.2
+        /// or older also sends 1 if it refuses the stream, and the code of an old peer can get lost.
         code: Option<u64>,
     },
     /// The peer has stopped reading, or has dropped the stream.
@@ -450,7 +450,7 @@ pub enum StreamError {
         /// The reason why the connection ended.
         reason: CloseReason,
     },
-    /// The peer is older than version 0.1.3, and does not say what it has read. The stream is finished, and may still arrive.
+    /// The peer has version 0.1.2 or older, and does not say what it has read. The stream is finished, and may still arrive.
     #[error("the peer is too old to confirm a stream")]
     Unconfirmable,
     /// The node is shut down. Only a stream from a node to itself fails like this.

@@ -32,8 +32,11 @@ pub struct ShutdownReport {
     /// threads ends when it has finished its current work.
     pub threads_stuck: Vec<String>,
     /// The number of streams that the node has reported as [lost](crate::EventKind::StreamsLost) since its start. It
-    /// includes the finished ones that had not reached their peer by the end of the shutdown. It does not include those
-    /// that have arrived, but that the peer's application has yet to read.
+    /// includes the finished ones that had not reached their peer by the end of the shutdown.
+    ///
+    /// So 0 does not prove that every stream was read. The number leaves out the streams that the program had not
+    /// finished, those that wait at their peer for a reader, those to this node itself, and those that a peer of version
+    /// 0.1.2 or older has reset.
     pub streams_lost: u64,
 }
 
