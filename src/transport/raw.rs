@@ -212,7 +212,10 @@ impl Pipe for RawPipe {
                 return Err(refusal.of_write());
             }
             self.check(session)?;
-            Ok(session.outbox.is_written(self.id).then_some(()))
+            if session.outbox.is_written(self.id) {
+                return Ok(Some(()));
+            }
+            Ok(None)
         });
         flushed.map(drop)
     }

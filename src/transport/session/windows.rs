@@ -188,14 +188,17 @@ impl Session {
         if incoming.is(StreamKind::Raw)
             && let Some(narrowing) = self.windows.narrowed.get(incoming.app())
         {
-            return incoming
-                .progress
-                .is_begun
-                .then_some((narrowing.untouched, narrowing.begun));
+            if !incoming.progress.is_begun {
+                return None;
+            }
+            return Some((narrowing.untouched, narrowing.begun));
         }
 
+        if !self.windows.is_throttling {
+            return None;
+        }
         let window = self.config.stream_window;
-        self.windows.is_throttling.then_some((window, window))
+        Some((window, window))
     }
 
     /// Handles the peer's frame `Throttle`.

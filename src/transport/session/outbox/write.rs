@@ -157,7 +157,10 @@ impl Outbox {
     fn serve(&mut self, quic: &mut Quic, claim: Claim, written: &mut Written) -> Option<Claim> {
         let step = self.write_frame(quic, claim.stream, written);
         if !takes_turns(claim.stream) {
-            return (step == Step::More).then_some(claim);
+            if step == Step::More {
+                return Some(claim);
+            }
+            return None;
         }
         if step == Step::Full {
             return None;
