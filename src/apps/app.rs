@@ -166,18 +166,20 @@ impl App {
     /// never announces them. If a listed peer does not have the application, a request to it returns
     /// [`RequestError::NoHandler`].
     pub fn members(&self) -> Vec<NodeId> {
-        self.context()
-            .snapshot
-            .members()
-            .into_iter()
-            .filter(|member| member.is_self || member.connected || member.on_demand)
-            .filter(|member| {
-                member
-                    .apps()
-                    .is_none_or(|apps| apps.iter().any(|app| app == self.name()))
-            })
-            .map(|member| member.node)
-            .collect()
+        let members = self.context().snapshot.view();
+        let name = self.name();
+
+        let mut nodes = Vec::with_capacity(members.len());
+        for member in members.iter() {
+            let is_reachable = member.is_self || member.connected || member.on_demand;
+            let may_have_app = member
+                .apps()
+                .is_none_or(|apps| apps.iter().any(|app| app == name));
+            if is_reachable && may_have_app {
+                nodes.push(member.node.clone());
+            }
+        }
+        nodes
     }
 
     /// Sends a message to the application with the same name on the node `to`, which can also be this node itself. If

@@ -491,6 +491,8 @@ pub(crate) struct Registry {
     /// The version of the list of applications. It increases whenever an application is registered
     /// or ends. Each connection then sends the new list to its peer.
     version: AtomicU64,
+    /// Increases whenever a peer names its applications.
+    version_of_peers: AtomicU64,
 }
 
 impl Registry {
@@ -607,6 +609,15 @@ impl Registry {
     /// Returns a number that increases whenever the list of applications changes. It is never 0.
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Relaxed) + 1
+    }
+
+    /// Returns a number that increases whenever the applications of a peer change.
+    pub(crate) fn version_of_peers(&self) -> u64 {
+        self.version_of_peers.load(Relaxed)
+    }
+
+    pub(crate) fn note_apps_of_peer(&self) {
+        self.version_of_peers.fetch_add(1, Relaxed);
     }
 
     /// Returns the inbox of an application that is a part of this library. Registers the

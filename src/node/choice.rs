@@ -80,7 +80,7 @@ impl Node {
     ///
     /// Let `may_own` depend only on what all nodes see in the same way, for example on the tags or the name of the
     /// member. Do not use the fields `connected` and [`apps`](MemberInfo::apps), because nodes can see different values
-    /// there.
+    /// there. The same holds for `rtt`, which can also be 100 ms old here.
     ///
     /// **Method** (rendezvous hashing): the value of a member is the SHA-256 hash of the key, a zero byte and the name
     /// of the member. The members with the highest values are responsible. All versions of nodosum use this method.
@@ -90,11 +90,11 @@ impl Node {
         count: usize,
         may_own: impl Fn(&MemberInfo) -> bool,
     ) -> Vec<NodeId> {
-        let candidates = self
-            .members()
-            .into_iter()
+        let members = self.handle.shared.snapshot.view();
+        let candidates = members
+            .iter()
             .filter(|member| member.status.is_here() && may_own(member))
-            .map(|member| member.node);
+            .map(|member| &member.node);
         rank(key.as_ref(), count, candidates)
     }
 
@@ -138,19 +138,29 @@ impl Node {
 }
 
 /// Ranks the nodes for `key` by rendezvous hashing, and returns the first `count`. The highest hash comes first.
-fn rank(key: &[u8], count: usize, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+fn rank<'a>(key: &[u8], count: usize, nodes: impl Iterator<Item = &'a NodeId>) -> Vec<NodeId> {
     let mut prefix = digest::Context::new(&digest::SHA256);
     prefix.update(key);
     prefix.update(&[0]);
 
-    let mut nodes: Vec<NodeId> = nodes.collect();
-    nodes.sort_by_cached_key(|node| {
+    let mut ranked = Vec::with_capacity(nodes.size_hint().1.unwrap_or(0));
+    for node in nodes {
         let mut hash = prefix.clone();
         hash.update(node.as_str().as_bytes());
-        Reverse(hash.finish().as_ref().to_vec())
-    });
-    nodes.truncate(count);
-    nodes
+        let value: [u8; 32] = hash
+            .finish()
+            .as_ref()
+            .try_into()
+            .expect("SHA-256 has 32 bytes");
+        ranked.push((Reverse(value), node));
+    }
+
+    if count < ranked.len() {
+        ranked.select_nth_unstable(count);
+        ranked.truncate(count);
+    }
+    ranked.sort_unstable();
+    ranked.into_iter().map(|(_, node)| node.clone()).collect()
 }
 
 #[cfg(test)]
@@ -159,15 +169,17 @@ mod tests {
 
     use super::*;
 
-    fn nodes(count: usize) -> impl Iterator<Item = NodeId> {
-        (1..=count).map(|i| NodeId::new(&format!("n{i}")).unwrap())
+    fn nodes(count: usize) -> Vec<NodeId> {
+        (1..=count)
+            .map(|i| NodeId::new(&format!("n{i}")).unwrap())
+            .collect()
     }
 
     /// Another program has computed these results. They must never change, because nodes of all versions must agree.
     #[test]
     fn the_owners_of_a_key_are_the_same_for_ever() {
         let names = |key: &str| {
-            let owners = rank(key.as_bytes(), 3, nodes(5));
+            let owners = rank(key.as_bytes(), 3, nodes(5).iter());
             owners.iter().map(NodeId::to_string).collect::<Vec<_>>()
         };
         assert_eq!(names("nightly"), ["n1", "n4", "n3"]);
@@ -180,8 +192,8 @@ mod tests {
         let mut owned = BTreeMap::new();
         for key in 0..10_000_u32 {
             let key = key.to_be_bytes();
-            let before = rank(&key, 2, nodes(10));
-            let after = rank(&key, 1, nodes(9));
+            let before = rank(&key, 2, nodes(10).iter());
+            let after = rank(&key, 1, nodes(9).iter());
             let lost = NodeId::new("n10").unwrap();
             let heir = if before[0] == lost {
                 &before[1]

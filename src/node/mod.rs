@@ -176,6 +176,9 @@ impl Node {
     }
 
     /// Returns all members that this node knows, including this node, ordered by name.
+    ///
+    /// This call copies all data of each member. To choose a node for each request, use [`App::members`](crate::App::members)
+    /// or [`owners`](Self::owners).
     pub fn members(&self) -> Vec<MemberInfo> {
         self.handle.shared.members()
     }

@@ -32,15 +32,17 @@ impl Snapshot {
     }
 
     pub(crate) fn set_peer(&self, node: &NodeId, connection: Option<Arc<Connection>>) {
-        match connection {
-            Some(connection) => {
-                self.evicted.lock().remove(node);
-                self.peers.write().insert(node.clone(), connection);
-            }
-            None => {
-                self.peers.write().remove(node);
-            }
+        if connection.is_some() {
+            self.evicted.lock().remove(node);
         }
+
+        let mut peers = self.peers.write();
+        match connection {
+            Some(connection) => peers.insert(node.clone(), connection),
+            None => peers.remove(node),
+        };
+        self.invalidate_view();
+        drop(peers);
         self.wake();
     }
 

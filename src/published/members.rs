@@ -79,7 +79,10 @@ impl MemberTable {
 impl Snapshot {
     /// Replaces the row of a node. Removes the row if the node is neither a member nor a peer.
     pub(crate) fn show(&self, node: &NodeId, row: Row) {
-        self.members.write().replace(node, row);
+        let mut members = self.members.write();
+        members.replace(node, row);
+        self.invalidate_view();
+        drop(members);
         self.wake();
     }
 

@@ -12,6 +12,7 @@ mod ready;
 mod routing;
 pub(crate) mod state;
 mod traffic;
+mod view;
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +30,7 @@ pub use self::ready::Ready;
 pub(crate) use self::ready::seeds_in_words;
 use self::{
     closed::ClosedLog, contact::PublishedStanding, members::MemberTable, state::StateStore,
-    traffic::Totals,
+    traffic::Totals, view::View,
 };
 pub(crate) use self::{connections::add_dials, members::Row, routing::ConnectionLimits};
 use crate::{
@@ -75,6 +76,9 @@ pub(crate) struct Snapshot {
     /// number with the value that it saw earlier.
     changes: AtomicU64,
     members: RwLock<MemberTable>,
+    view: RwLock<Option<View>>,
+    /// Rises with each change of `members` or `peers`.
+    view_version: AtomicU64,
     standing: Mutex<PublishedStanding>,
     seeds: Mutex<Vec<SeedInfo>>,
     links: RwLock<BTreeMap<ConnectionId, Arc<Connection>>>,

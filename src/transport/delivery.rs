@@ -271,7 +271,9 @@ impl Host for NodeHost<'_> {
     }
 
     fn take_apps(&mut self, names: Vec<String>) {
-        *self.connection.apps.lock() = Some(names.into());
+        let mut apps = self.connection.apps.lock();
+        *apps = Some(names.into());
+        self.connection.context.registry.note_apps_of_peer();
     }
 
     fn open_messages(&mut self, app: &str) -> Option<StreamOrder> {
