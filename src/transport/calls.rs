@@ -290,7 +290,8 @@ impl Connection {
         deadline: Instant,
     ) -> Sent<Option<Confirmation>> {
         let slot = Arc::new(Slot::default());
-        let state = self.put(app, unit, deadline, &Reservation::default(), Some(&slot))?;
+        let mut state = self.put(app, unit, deadline, &Reservation::default(), Some(&slot))?;
+        state.session.await_confirmations(clock());
         if must_not_wait() {
             self.send_queued(state);
         } else {
@@ -323,6 +324,8 @@ impl Connection {
         reported: u64,
         deadline: Instant,
     ) -> Result<(), SendErrorKind> {
+        self.ask_for_confirmations();
+
         let losses = self.losses();
         let mut awaited = None;
         let outcome = self.await_session(deadline, |session| {
@@ -360,6 +363,19 @@ impl Connection {
         match outcome {
             Some((outcome, _)) => outcome,
             None => Err(self.late()),
+        }
+    }
+
+    /// Makes the peer confirm messages without delay. This thread also sends what a burst has left to the worker.
+    fn ask_for_confirmations(&self) {
+        let Some(mut state) = State::enter(&self.state).filter(|state| !state.is_over()) else {
+            return;
+        };
+
+        let now = clock();
+        state.session.await_confirmations(now);
+        if state.session.outbox.has_work() {
+            self.send_now(state, now);
         }
     }
 

@@ -349,7 +349,7 @@ impl Connection {
         let urgent = state.reading.deadline(now).or(retry);
         let precision = if session.pace.paused_until.is_some() {
             Precision::Paced
-        } else if urgent.is_none() && session.is_idle(now) {
+        } else if urgent.is_none() && session.is_idle(now) && !session.owes_confirmations() {
             Precision::Idle
         } else {
             Precision::Normal

@@ -297,6 +297,10 @@ pub enum Control {
     /// The peer was silent for so long that the sender has given up all on this connection except its raw streams.
     #[prost(bool, tag = "54")]
     Parked(bool),
+    /// If true, the peer may delay its `MessageAck` frames by a few milliseconds, because nobody waits for them. False
+    /// ends this. Older nodes skip this frame.
+    #[prost(bool, tag = "55")]
+    DelayAcks(bool),
     /// Offers, fetches and answers of shared state; see [`Hello::shares_state`].
     #[prost(message, boxed, tag = "60")]
     State(Box<StateFrame>),
@@ -385,7 +389,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 60, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 55, 60, 70, 71"
     )]
     body: Option<Control>,
 }

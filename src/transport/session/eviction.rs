@@ -45,6 +45,9 @@ impl Session {
     /// Begins to evict the connection, if it is idle. The reactor gets the outcome as [`Notice::Eviction`].
     #[cold]
     pub(super) fn propose_eviction(&mut self, now: Instant) {
+        // The peer would decline while its messages are unconfirmed.
+        self.confirm();
+
         if !self.may_be_evicted(now) {
             self.conclude_eviction(false);
         } else if self.eviction.is_negotiated {

@@ -24,7 +24,7 @@ use crate::{
     },
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, Hello, MAX_CONTROL_BYTES, MAX_HELLO_BYTES, MessageAck, SyncFrame},
+        control::{Control, Hello, MAX_CONTROL_BYTES, MAX_HELLO_BYTES, SyncFrame},
         framing::{self, Decoder, FramingError, Preamble, RequestHead, StreamKind},
     },
 };
@@ -53,10 +53,8 @@ pub(super) struct Incoming {
     pub(super) leftover: Vec<u8>,
     /// A complete message or request that waits for room in the application's inbox.
     blocked: Option<Vec<u8>>,
-    /// `delivered` is the number of messages that have reached the application's inbox. `acknowledged` is the
-    /// number that this node has last reported to the peer.
-    delivered: u64,
-    acknowledged: u64,
+    /// The number of messages that have reached the application's inbox.
+    pub(super) delivered: u64,
     /// Set for a stream of messages that an application takes.
     order: Option<StreamOrder>,
     /// True if no application on this node wants the data of this stream. This node then drops everything
@@ -223,6 +221,9 @@ impl Session {
         }
 
         let readable = self.quic.readable();
+        if readable.len() > 0 {
+            self.acks.note_data();
+        }
         if readable.len() > MAX_UNREAD_LISTED && self.may_deliver(turn.host) {
             // quiche lists a stream again when it was read empty and gets new bytes.
             while self.quic.stream_readable_next().is_some() {}
@@ -486,6 +487,10 @@ impl Session {
             && let Some(unit) = incoming.decoder.unit(&mut input).map_err(protocol)?
         {
             incoming.frames += 1;
+            if input.is_empty() {
+                self.acks.note_unit(unit.len());
+            }
+
             let kind = incoming.preamble.as_ref().map(|preamble| preamble.kind);
             if incoming.frames > 1 && kind.is_some_and(StreamKind::is_single) {
                 return Err(protocol(FramingError::TooLarge));
@@ -672,6 +677,7 @@ impl Session {
         let mut count = 0;
         while let Ok(datagram) = self.quic.dgram_recv_buf() {
             count += 1;
+            self.acks.note_data();
             host.take_datagram(datagram);
         }
 
@@ -721,10 +727,8 @@ impl Session {
                 }
                 let taken = turn.host.take_message(&preamble.app, unit);
                 if let Taken::Yes = taken {
-                    if incoming.delivered == incoming.acknowledged {
-                        self.unacknowledged.push(id);
-                    }
                     incoming.delivered += 1;
+                    self.confirmations.note_delivered(id, turn.now);
                 }
                 return Ok(taken);
             }
@@ -799,7 +803,8 @@ impl Session {
             }
             (_, Some(Control::Ping(ping))) => self.on_ping(turn, ping.id),
             (_, Some(Control::Pong(pong))) => self.on_pong(turn.now, &pong),
-            (_, Some(Control::MessageAck(ack))) => self.outbox.acknowledge(ack.stream, ack.count),
+            (_, Some(Control::MessageAck(ack))) => self.on_confirmation(&ack, turn.now),
+            (_, Some(Control::DelayAcks(may_delay))) => self.confirmations.may_delay = may_delay,
             (_, Some(Control::Refused(stream))) => self.on_refused(turn.host, stream),
             (_, Some(Control::Done(done))) => self.on_done(done),
             (_, Some(Control::Aborted(aborted))) => self.on_aborted(&aborted)?,
@@ -852,18 +857,6 @@ impl Session {
             }
         }
         false
-    }
-
-    /// Tells the peer how many of its messages have reached the applications' inboxes.
-    pub(super) fn acknowledge(&mut self) {
-        for stream in self.unacknowledged.drain(..) {
-            if let Some(Some(incoming)) = self.streams.get_mut(&stream) {
-                incoming.acknowledged = incoming.delivered;
-                let count = incoming.delivered;
-                self.outbox
-                    .push_control(Control::MessageAck(MessageAck { stream, count }));
-            }
-        }
     }
 }
 

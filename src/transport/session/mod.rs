@@ -8,8 +8,10 @@
 //! and the *acceptor* is the other one.
 
 mod abort;
+mod acks;
 mod bbr;
 mod black_hole;
+mod confirmations;
 mod drain;
 mod enrollment;
 mod eviction;
@@ -38,11 +40,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(super) use self::pace::{LITTLE_BYTES, MIN_ROOM_BYTES};
+pub(super) use self::acks::LITTLE_BYTES;
+pub(super) use self::pace::MIN_ROOM_BYTES;
 pub(super) use self::probe::Probe;
 pub(super) use self::raw_read::RawRead;
 use self::{
+    acks::Acks,
     black_hole::BlackHole,
+    confirmations::Confirmations,
     drain::Drain,
     enrollment::Enrollment,
     eviction::Eviction,
@@ -234,8 +239,8 @@ pub(super) struct Session {
     /// The streams that this node has paused reading, for example because an application's inbox is
     /// full.
     stalled: BTreeSet<u64>,
-    /// Streams with messages that have arrived, but that this node has not acknowledged yet.
-    unacknowledged: Vec<u64>,
+    acks: Acks,
+    confirmations: Confirmations,
     /// When the reactor was last told of streams that the peer has refused.
     refusals_reported_at: Option<Instant>,
     early_withdrawals: Early,
@@ -301,7 +306,8 @@ impl Session {
             health: Health::new(now),
             streams: BTreeMap::new(),
             stalled: BTreeSet::new(),
-            unacknowledged: Vec::new(),
+            acks: Acks::default(),
+            confirmations: Confirmations::default(),
             refusals_reported_at: None,
             early_withdrawals: Early::default(),
             advertised_apps: None,
@@ -347,7 +353,7 @@ impl Session {
             return self.take_probe_answer(bytes, now);
         }
 
-        self.pace.note_received(bytes.len(), segment);
+        self.acks.note_packets(bytes.len());
         for datagram in bytes.chunks_mut(segment) {
             let is_ours = self.is_ours(datagram);
             if is_from_peer && (is_ours || self.side == Side::Dialed) {
@@ -522,7 +528,6 @@ impl Session {
 
         self.read_streams(turn);
         self.read_datagrams(turn.host);
-        self.acknowledge();
         self.watch_excess(stats.recv_bytes);
         self.limit_enrollment(stats.recv_bytes);
 
@@ -545,7 +550,9 @@ impl Session {
     pub(super) fn on_time(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now;
         self.drop_quic_events();
-        self.pace.on_time(now);
+        if self.acks.expire(now) {
+            self.pace.must_send = true;
+        }
         if self.up_at.is_none() && self.is_late(now) && self.closing.is_none() {
             let after = self.config.dial_timeout;
             self.close_for(CloseCode::Overloaded, CloseReason::HandshakeTimeout(after));
@@ -608,8 +615,7 @@ impl Session {
             return;
         }
         self.quic.on_timeout();
-        // QUIC may need several packets to retransmit all lost data.
-        self.pace.expect_more(now);
+        self.pace.expect_repairs(now);
         self.pace.must_send = true;
         self.note_silence();
         // The timeout may mean that the path MTU has shrunk (a black hole). This call makes QUIC probe the path MTU
@@ -622,7 +628,8 @@ impl Session {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         [
             self.quic.timeout_instant(),
-            self.pace.ack_due,
+            self.acks.due_at,
+            self.confirmations.due_at,
             self.pace.paused_until,
             self.deadline,
             self.probe.as_ref().and_then(|probe| probe.deadline),

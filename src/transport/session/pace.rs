@@ -1,13 +1,7 @@
 //! Decides when a connection lets QUIC build outgoing packets, and how large they are.
 //!
-//! **Acknowledgements.** QUIC can send an acknowledgement and data in the same packet. So if only a few bytes have
-//! arrived ([`LITTLE_BYTES`]), the session delays the acknowledgement for up to [`ACK_AFTER`]. This node probably sends
-//! a reply or its next request within this time, and the acknowledgement is piggybacked on it. In two cases, the
-//! session does not delay the acknowledgement:
-//!
-//! - The connection is idle.
-//! - The previous acknowledgement could not share a packet with data, because this node had no data to send
-//!   within [`ACK_AFTER`]. Another delay would probably be useless, too.
+//! The session asks QUIC for packets if it has new data, if QUIC may still hold some back, or if an
+//! [acknowledgement](super::acks) must leave.
 //!
 //! **Pacing.** BBR names a time for each packet, so that bursts do not overflow the queue of a router. No timer is
 //! precise enough for single packets. So the session sends what is due within [`SEND_AHEAD`], and then pauses until a
@@ -17,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     Phase, Refusal, Session,
+    acks::Arrival,
     bbr::{self, Rests},
 };
 use crate::{
@@ -24,22 +19,13 @@ use crate::{
     transport::{MIN_DATAGRAM_BYTES, quic::Quic, token::ID_BYTES},
 };
 
-/// The longest time for which this node delays an acknowledgement. The peer expects an acknowledgement within 25 ms
-/// (`max_ack_delay`, RFC 9000 §18.2). This node's delay is much shorter, because its timer may fire late.
-const ACK_AFTER: Duration = Duration::from_millis(8);
-
-/// If more bytes than this have arrived, this node acknowledges them immediately. The bytes are probably a
-/// part of a large transfer, in which each acknowledgement allows the peer to send more.
-pub(crate) const LITTLE_BYTES: usize = 4 * 1_024;
-
 /// How early a paced packet may leave. The lead absorbs a late wake-up, because quiche never makes up for lost time. It
 /// is also the longest burst, which the queue of the bottleneck must hold.
 pub(super) const SEND_AHEAD: Duration = Duration::from_millis(1);
 
-/// After a write of more than `MUCH_BYTES`, QUIC may hold data back until acknowledgements arrive.
-/// So for the next `AFTER_MUCH`, every turn asks QUIC for packets to send.
-const MUCH_BYTES: usize = 8 * 1_024;
-const AFTER_MUCH: Duration = Duration::from_millis(100);
+/// After a loss, QUIC may hold its retransmissions back until acknowledgements arrive. So for this long, every turn
+/// asks QUIC for packets to send.
+const REPAIR_TIME: Duration = Duration::from_millis(100);
 
 /// How many streams with nothing to send a turn skips when there was no loss lately. To try once for each of a thousand
 /// open streams would cost more than the rest of the turn. If more are left, the next turn goes on.
@@ -71,26 +57,16 @@ const DATAGRAM_OVERHEAD: usize = 1 + ID_BYTES + 4 + 16 + 3;
 /// The size of the largest application datagram that fits into one packet on every network path.
 pub(crate) const MIN_ROOM_BYTES: usize = MIN_DATAGRAM_BYTES - DATAGRAM_OVERHEAD;
 
-/// Decides when the session asks QUIC for outgoing packets. For this purpose, it tracks delayed
-/// acknowledgements, recent writes and packet losses.
+/// Decides when the session asks QUIC for outgoing packets. For this purpose, it tracks recent writes and packet
+/// losses.
 #[derive(Default)]
 pub(crate) struct Pace {
     /// True if QUIC may have packets to send, even if there is no new data.
     pub(crate) must_send: bool,
-    /// True if datagrams have arrived since the last call of `write`. The peer may then expect an acknowledgement.
-    pub(super) has_received: bool,
-    /// The bytes that have arrived since this node last asked QUIC for packets.
-    received_bytes: usize,
     /// Until this time, pacing allows no packets.
     pub(crate) paused_until: Option<Instant>,
-    /// When this node must send a delayed acknowledgement. `None` if no acknowledgement is delayed.
-    pub(super) ack_due: Option<Instant>,
-    /// When this node last sent an ACK-only packet.
-    lone_ack_at: Option<Instant>,
-    /// True if delaying the previous ACK was useless: for [`ACK_AFTER`], this node had no data to send
-    /// in the same packet. That would probably happen again, so this node sends the next ACK at once.
-    acks_at_once: bool,
-    wrote_much_at: Option<Instant>,
+    /// When QUIC last had a reason to retransmit.
+    repairing_since: Option<Instant>,
     /// When this node last sent application data.
     pub(super) app_sent_at: Option<Instant>,
     /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
@@ -99,7 +75,7 @@ pub(crate) struct Pace {
     /// `send` can stop at a stream that has no data, although other streams have data. This happens at
     /// most once per stream, and once per repair. So this is 0 before the first loss.
     idle_streams: usize,
-    /// The repairs since the last pause of [`AFTER_MUCH`] without any.
+    /// The repairs since the last pause of [`REPAIR_TIME`] without any.
     recent_repairs: usize,
     repaired_at: Option<Instant>,
     /// The size of QUIC's unsent data, if that data is a single datagram or stream chunk. If the next
@@ -112,28 +88,9 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// Notes that `bytes` have arrived together, in datagrams of `segment` bytes.
-    pub(super) fn note_received(&mut self, bytes: usize, segment: usize) {
-        self.has_received = true;
-        self.received_bytes += bytes;
-        if self.received_bytes > LITTLE_BYTES || bytes > 2 * segment {
-            self.must_send = true;
-        }
-    }
-
-    /// This node delays an ACK for up to `ACK_AFTER`, so that it can share a packet with data. If that
-    /// time is over, this function makes the current turn send the ACK, even without data.
-    pub(crate) fn on_time(&mut self, now: Instant) {
-        if self.ack_due.is_some_and(|due| now >= due) {
-            self.acks_at_once = true;
-            self.must_send = true;
-        }
-    }
-
-    /// Notes that QUIC may need several packets for its unsent data. During the next [`AFTER_MUCH`],
-    /// every turn asks QUIC for packets to send.
-    pub(crate) fn expect_more(&mut self, now: Instant) {
-        self.wrote_much_at = Some(now);
+    /// Notes that QUIC may need several turns to retransmit what was lost.
+    pub(crate) fn expect_repairs(&mut self, now: Instant) {
+        self.repairing_since = Some(now);
     }
 
     /// Notes QUIC's counts of lost and retransmitted packets. `streams` is the number of incoming and
@@ -143,7 +100,7 @@ impl Pace {
         let repairs = stats.lost + stats.retrans;
         if self
             .repaired_at
-            .take_if(|at| now >= *at + AFTER_MUCH)
+            .take_if(|at| now >= *at + REPAIR_TIME)
             .is_some()
         {
             self.recent_repairs = 0;
@@ -152,21 +109,25 @@ impl Pace {
             self.recent_repairs += repairs - self.repairs;
             self.repairs = repairs;
             self.repaired_at = Some(now);
-            // QUIC may need several packets to retransmit all lost data.
-            self.expect_more(now);
+            self.expect_repairs(now);
         }
         if repairs > 0 {
             self.idle_streams = streams.min(LATE_IDLE_STREAMS + self.recent_repairs);
         }
         self.has_lost = stats.lost > 0;
     }
-
-    fn is_after_much(&self, now: Instant) -> bool {
-        self.wrote_much_at.is_some_and(|at| now < at + AFTER_MUCH)
-    }
 }
 
 impl Session {
+    /// Returns true if QUIC may have data for which its congestion window had no room.
+    fn may_hold_back(&self, now: Instant) -> bool {
+        let is_repairing = self
+            .pace
+            .repairing_since
+            .is_some_and(|at| now < at + REPAIR_TIME);
+        is_repairing || !self.outbox.send_buffer.is_empty() || self.quic.dgram_send_queue_len() > 0
+    }
+
     /// Returns true if the connection is idle. The timers of an idle connection may fire a little late, so that the
     /// timer thread can handle several connections in one wake-up. An idle connection meets these conditions:
     ///
@@ -179,8 +140,18 @@ impl Session {
             .pace
             .app_sent_at
             .is_none_or(|at| now >= at + IDLE_AFTER);
-        let is_calm = !self.pace.is_after_much(now) && !self.health.is_in_doubt();
-        self.phase == Phase::InUse && is_slow && is_silent && is_calm && self.closing.is_none()
+        if !is_slow || !is_silent || self.phase != Phase::InUse {
+            return false;
+        }
+
+        let is_calm = !self.may_hold_back(now) && !self.health.is_in_doubt();
+        is_calm && self.closing.is_none()
+    }
+
+    /// Returns true if something will probably leave soon, on which an acknowledgement can ride.
+    fn expects_ride(&self, now: Instant) -> bool {
+        let expects_data = !self.acks.is_delay_useless() && !self.is_idle(now);
+        expects_data || (self.owes_confirmations() && self.acks.is_tiny())
     }
 
     /// Returns true if this node has just sent application data, and nothing has arrived from the peer since then.
@@ -192,8 +163,14 @@ impl Session {
 
     /// Gives QUIC the data that waits to be sent, and notes whether QUIC may now have packets to send.
     pub(crate) fn write(&mut self, now: Instant) {
-        let has_received = std::mem::take(&mut self.pace.has_received);
-        if self.pace.paused_until.is_some() && !self.end_pause(has_received, now) {
+        let arrival = std::mem::take(&mut self.acks.arrival);
+        if self.acks.is_urgent() {
+            self.pace.must_send = true;
+        }
+        if self.closing.is_none() {
+            self.confirm_if_due(now);
+        }
+        if self.pace.paused_until.is_some() && !self.end_pause(arrival, now) {
             return;
         }
         if self.outbox.has_stalled() {
@@ -201,28 +178,20 @@ impl Session {
         }
 
         let is_used = matches!(self.phase, Phase::InUse | Phase::Draining);
-        let is_quiet = is_used && !self.pace.is_after_much(now);
+        let is_quiet = is_used && !self.may_hold_back(now);
         if self.outbox.has_work() {
-            // An acknowledgement leaves with this data, or could have if it had waited. So waiting pays again.
-            let could_have_waited = self
-                .pace
-                .lone_ack_at
-                .take()
-                .is_some_and(|at| now < at + ACK_AFTER);
-            if has_received || self.pace.ack_due.is_some() || could_have_waited {
-                self.pace.acks_at_once = false;
+            self.acks.note_own_data(arrival, now);
+        } else if !self.is_closing() {
+            let may_wait = is_quiet && !self.pace.must_send;
+            match arrival {
+                Arrival::Nothing if may_wait => return,
+                Arrival::Data if may_wait && self.expects_ride(now) => return self.acks.delay(now),
+                Arrival::Data => {
+                    self.acks.note_lone(now);
+                    self.confirm();
+                }
+                Arrival::Nothing | Arrival::Packets => {}
             }
-        } else if is_quiet && !self.pace.must_send && !self.is_closing() {
-            if !has_received {
-                return;
-            }
-
-            if !self.pace.acks_at_once && !self.is_idle(now) {
-                self.pace.ack_due.get_or_insert(now + ACK_AFTER);
-                return;
-            }
-
-            self.pace.lone_ack_at = Some(now);
         }
 
         if self.is_on_lan {
@@ -245,20 +214,17 @@ impl Session {
 
         self.pace.must_send = true;
         self.read_bytes = 0;
-        if written.bytes > MUCH_BYTES {
-            self.pace.expect_more(now);
-        }
     }
 
     /// Ends the pause of pacing if its time is over. Returns false if the pause goes on.
     ///
     /// At a low rate, a pause can be longer than an acknowledgement may wait. It then ends early, for one packet.
-    fn end_pause(&mut self, has_received: bool, now: Instant) -> bool {
-        if has_received {
-            self.pace.ack_due.get_or_insert(now + ACK_AFTER);
+    fn end_pause(&mut self, arrival: Arrival, now: Instant) -> bool {
+        if arrival != Arrival::Nothing {
+            self.acks.delay(now);
         }
 
-        let is_due = [self.pace.paused_until, self.pace.ack_due]
+        let is_due = [self.pace.paused_until, self.acks.due_at]
             .into_iter()
             .flatten()
             .any(|at| at <= now);
@@ -279,8 +245,7 @@ impl Session {
         }
 
         self.pace.must_send = false;
-        self.pace.ack_due = None;
-        self.pace.received_bytes = 0;
+        self.acks.note_sent();
         true
     }
 
@@ -295,6 +260,12 @@ impl Session {
         if let Some(Refusal { code, .. }) = self.closing
             && self.quic.local_error().is_none()
         {
+            if let Some(bytes) = self.fill_last_confirmations(buffer) {
+                return Batch {
+                    is_last: false,
+                    ..Batch::last(bytes)
+                };
+            }
             self.close_quic(code);
         }
 
@@ -363,9 +334,6 @@ impl Session {
         }
 
         self.black_hole.note_sent(batch.bytes, batch.segment);
-        if batch.bytes > MUCH_BYTES {
-            self.pace.expect_more(now);
-        }
         batch
     }
 

@@ -173,7 +173,7 @@ mod of_two {
 
         /// Moves outgoing data to QUIC. Pretends that an acknowledgement is owed, as after a received datagram.
         fn write(&mut self, now: Instant) {
-            self.session.pace.has_received = true;
+            self.session.acks.note_packets(0);
             self.session.write(now);
         }
 

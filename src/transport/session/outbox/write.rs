@@ -237,7 +237,8 @@ impl Outbox {
 
         let bytes = piece.len();
         let fin = stream.fin && stream.is_empty();
-        if is_bulk {
+        // Many small pieces together can exceed the congestion window too, and the session must know that.
+        if is_bulk || written.bytes > MAX_SMALL_BYTES {
             piece = self.send_buffer.count(piece);
         }
 
