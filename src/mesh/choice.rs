@@ -150,6 +150,22 @@ impl Mesh {
         self.start_dials(now);
     }
 
+    /// Dials the peer once, because a new connection would be faster than `connection`. If that dial fails, `connection`
+    /// stays.
+    pub fn try_replace(&mut self, connection: ConnectionId) {
+        let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
+            return;
+        };
+
+        let peer = &self.peers[&node];
+        let is_only_link = peer.contact().links == [connection];
+        let has_other_dial = peer.contact().dialling.is_some() || peer.due.is_some();
+        let may_dial = peer.kind == PeerKind::Alive && peer.addr.is_some() && !self.stopped;
+        if may_dial && is_only_link && !has_other_dial {
+            self.dial_peer(&node);
+        }
+    }
+
     /// Returns why this node does not accept the new `connection` to `node`, or `None` if it does. A node gets a new
     /// boot id when its process restarts, so `boot` shows which process is at the other end.
     pub(super) fn refusal(

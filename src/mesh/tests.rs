@@ -472,6 +472,24 @@ fn a_worn_connection_is_replaced_by_a_dial_and_stays_until_one_succeeds() {
 }
 
 #[test]
+fn a_slow_connection_gets_one_dial_and_stays_if_that_fails() {
+    let mut story = Story::new();
+    let slow = story.connect("z");
+    story.pass(4 * SECOND);
+    story.mesh.try_replace(slow);
+    story.mesh.try_replace(slow);
+    let [(dial, _)] = story.dials()[..] else {
+        panic!("not dialled once");
+    };
+
+    story.down(dial, CloseReason::Refused);
+    story.pass(600 * SECOND);
+    assert_eq!(story.dials(), []);
+    assert_eq!(story.mesh.current(&id("z")), Some(slow));
+    assert_eq!(story.events(), []);
+}
+
+#[test]
 fn a_worn_connection_is_replaced_although_there_is_no_room_for_another_peer() {
     let mut story = Story::with(Config {
         max_connections: 1,

@@ -108,6 +108,10 @@ impl Reactor {
                 self.on_streams_lost(now, connection, &app, streams, &cause);
             }
             Notice::Worn => self.cluster.mesh.replace(now, connection),
+            Notice::OnLan => {
+                self.endpoint.handle_on_lan(connection);
+                self.cluster.mesh.try_replace(connection);
+            }
             Notice::Eviction { is_agreed } => self.on_eviction(now, connection, is_agreed),
             Notice::Pinged(pong) => self.tell(connection, vec![Control::Pong(pong)]),
             Notice::Enroll { request } => self.handle_enrollment(connection, request),

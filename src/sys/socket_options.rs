@@ -75,6 +75,33 @@ pub fn forbid_fragments(socket: &UdpSocket) -> io::Result<()> {
     dont_fragment::V4.apply(socket)
 }
 
+/// Returns the largest UDP payload that the route of this connected socket carries, if the system tells it. A later hop
+/// can carry less.
+#[cfg(target_os = "linux")]
+pub(crate) fn route_payload_bytes(socket: &UdpSocket) -> Option<usize> {
+    use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
+
+    const UDP_HEADER_BYTES: usize = 8;
+
+    let peer = socket.peer_addr().ok()?.ip();
+    let mtu = if peer.is_ipv6() {
+        ipv6_mtu(socket)
+    } else {
+        ip_mtu(socket)
+    };
+    let ip_header_bytes = if peer.to_canonical().is_ipv6() {
+        40
+    } else {
+        20
+    };
+    (mtu.ok()? as usize).checked_sub(ip_header_bytes + UDP_HEADER_BYTES)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn route_payload_bytes(_: &UdpSocket) -> Option<usize> {
+    None
+}
+
 impl Setting {
     fn apply(&self, socket: &UdpSocket) -> io::Result<()> {
         set_int(socket, self.level, self.option, self.value)

@@ -17,6 +17,7 @@ pub(crate) use super::backend::udp::{
     accept, gather, is_gso_error, receive, send, set_gso_segment, wake_readers,
 };
 pub use super::socket_options::forbid_fragments;
+pub(crate) use super::socket_options::route_payload_bytes;
 use super::{address::any_like, backend::udp as backend, is_without};
 
 /// The size that this module requests for the buffers of a socket. The system may provide

@@ -14,6 +14,15 @@ use crate::{
 /// Every network path that supports QUIC carries datagrams of this size (RFC 9000 §14).
 pub(super) const MIN_DATAGRAM_BYTES: usize = 1_200;
 
+/// quiche makes no larger datagram.
+pub(super) const MAX_DATAGRAM_BYTES: usize = 16_383;
+
+/// Four datagrams of this size fit into one system call.
+const DEFAULT_MAX_DATAGRAM_BYTES: usize = udp::MAX_BATCH_BYTES / 4;
+
+/// Ethernet without jumbo frames carries this much over IPv6, and 20 bytes more over IPv4.
+pub(super) const ETHERNET_DATAGRAM_BYTES: usize = 1_452;
+
 /// Settings of the QUIC transport.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -49,9 +58,12 @@ pub struct Config {
     /// peer has received the earlier messages on the older connection. A new request waits until
     /// the earlier requests have been sent on the older connection.
     pub drain_timeout: Duration,
-    /// The maximum size of a UDP payload that this node sends. Default: 1,452 bytes, the largest size that Ethernet
-    /// carries over IPv6. Values from 1,200 to 65,507 are allowed. But whatever the value, the QUIC library quiche
-    /// never makes a datagram larger than 16,383 bytes.
+    /// The maximum size of a UDP payload that this node sends. Default: 16,376 bytes. Values from 1,200 to 65,507 are
+    /// allowed. But whatever the value, the QUIC library quiche never makes a datagram larger than 16,383 bytes.
+    ///
+    /// With the default, only connections within one host, or on a LAN with jumbo frames, exceed 1,452 bytes, which
+    /// Ethernet carries over IPv6. That needs Linux, which reports the MTU of a route. Any other value also applies to
+    /// distant peers, and to the datagrams of applications.
     ///
     /// A connection begins with 1,200 bytes, because every network path carries this size (RFC 9000 §14). Then path MTU
     /// discovery finds the largest size that the path carries. If the path MTU later shrinks, the connection switches
@@ -152,7 +164,7 @@ impl Default for Config {
             keep_streams_for: None,
             ping_interval: Duration::from_secs(1),
             drain_timeout: Duration::from_secs(10),
-            max_datagram_bytes: 1_452,
+            max_datagram_bytes: DEFAULT_MAX_DATAGRAM_BYTES,
             stream_window: 512 << 10,
             connection_window: 400 << 20,
             max_bidi_streams: ((MAX_APPS + 1) * MAX_STREAMS) as u64,
@@ -171,9 +183,17 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns `max_datagram_bytes`, but at most 16,383, because quiche never makes a larger datagram.
+    /// Returns the size of the largest datagram that this node sends to any peer.
     pub(super) fn max_packet_bytes(&self) -> usize {
-        self.max_datagram_bytes.min(16_383)
+        self.max_datagram_bytes.min(MAX_DATAGRAM_BYTES)
+    }
+
+    /// Returns the size of the largest datagram on a path that is not known to carry more.
+    pub(super) fn usual_packet_bytes(&self) -> usize {
+        if self.max_datagram_bytes == DEFAULT_MAX_DATAGRAM_BYTES {
+            return ETHERNET_DATAGRAM_BYTES;
+        }
+        self.max_packet_bytes()
     }
 
     /// Returns the part of `connection_window` that initial windows can fill. It includes four streams for replies and

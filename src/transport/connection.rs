@@ -23,6 +23,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{
     Command, Context, MIN_DATAGRAM_BYTES,
+    burst::Calls,
     delivery::Delivery,
     due::Due,
     history::History,
@@ -105,6 +106,8 @@ pub(crate) struct Connection {
     pub(super) next_request: AtomicU64,
     /// The number of threads that wait for the peer, for example for a reply.
     pub(super) waiting: AtomicUsize,
+    /// True if a caller has woken the worker for a [burst](super::burst).
+    pub(super) has_burst: AtomicBool,
     /// The statistics for the public API. They have their own lock, because the reactor reads them and must not wait
     /// for the lock of `state`.
     info: Mutex<Arc<ConnectionInfo>>,
@@ -133,6 +136,9 @@ pub(super) struct State {
     pub(super) session: Session,
     pub(super) delivery: Delivery,
     pub(super) reading: Reading,
+    pub(super) calls: Calls,
+    /// True while the worker is in [`Connection::attend`], where nothing can wake it.
+    pub(super) is_attended: bool,
     /// A thread takes the sender out while it sends, and leaves `None`. So only one thread sends at a
     /// time, and the packets stay in order.
     pub(super) sender: Option<Sender>,
@@ -184,7 +190,7 @@ pub(super) fn new(
     commands: Vec<Command>,
 ) -> io::Result<Arc<Connection>> {
     let now = clock();
-    let max = context.config.max_datagram_bytes;
+    let max = context.config.usual_packet_bytes();
     let gso = context.offload.gso && path.cut_to(max);
     if let Some(socket) = path.own() {
         if max > MIN_DATAGRAM_BYTES {
@@ -211,6 +217,8 @@ pub(super) fn new(
         session: Session::new(start, &context.config, &context.counters, now),
         delivery: Delivery::default(),
         reading: Reading::default(),
+        calls: Calls::default(),
+        is_attended: false,
         sender: Some(Sender::new(gso, max)),
         has_more: false,
         poller,
@@ -234,6 +242,7 @@ pub(super) fn new(
         changed: Condvar::new(),
         next_request: AtomicU64::new(1),
         waiting: AtomicUsize::new(0),
+        has_burst: AtomicBool::new(false),
         info: Mutex::new(Arc::new(info)),
         wants_info: AtomicBool::new(false),
         counted: Mutex::default(),

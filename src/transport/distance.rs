@@ -1,4 +1,4 @@
-//! Chooses the congestion control of a connection by the distance of its peer.
+//! Chooses the congestion control and the largest packet of a connection by the distance of its peer.
 //!
 //! No controller of quiche suits all paths. BBR fills long paths, also under random loss. But its window follows the
 //! shortest round trip, which on a LAN is less than the time for which the two ends hold a batch of packets. It then
@@ -7,12 +7,21 @@
 //! quiche cannot change the controller of a connection, and the first connection to a seed comes before any other
 //! traffic. So the dialler measures the round trip before its handshake, with a [`probe`] that every QUIC server
 //! answers. It marks its connection id if the peer is on its LAN, and the acceptor follows that mark.
+//!
+//! A probe can be lost or late. If the connection then shows that the peer is on the LAN, the dialler replaces it. That
+//! dial needs no probe, so it cannot go wrong in the same way.
+//!
+//! The CPU time of a transfer follows the number of its packets. So packets to a near peer are as large as the route
+//! allows, and QUIC finds out whether the path really carries them. A long path hardly ever does.
 
 use std::{net::SocketAddr, time::Duration};
 
 use quiche::CongestionControlAlgorithm;
 
-use super::{MIN_DATAGRAM_BYTES, token::ID_BYTES};
+use super::{
+    Config, MIN_DATAGRAM_BYTES, config::ETHERNET_DATAGRAM_BYTES, quic::INITIAL_WINDOW_PACKETS,
+    token::ID_BYTES,
+};
 use crate::sys::is_without;
 
 /// A peer is on the LAN if it answers a probe within this time. That leaves room for two threads to wake up, and Reno
@@ -68,6 +77,42 @@ impl Distance {
         id
     }
 
+    /// Changes the settings for the next connection. `route_bytes` is the largest payload that the route to the peer
+    /// carries, if the system has told it.
+    pub(super) fn adapt(
+        self,
+        quic: &mut quiche::Config,
+        config: &Config,
+        route_bytes: Option<usize>,
+    ) {
+        let packet_bytes = self.packet_bytes(config, route_bytes);
+        quic.set_cc_algorithm(self.controller());
+        quic.set_max_send_udp_payload_size(packet_bytes);
+
+        // quiche counts the first window in packets, however large they turn out to be. Half as many are a compromise
+        // between a long burst of large packets, and a small window on a path that drops them.
+        let mut window_packets = INITIAL_WINDOW_PACKETS;
+        if packet_bytes > 2 * config.usual_packet_bytes() {
+            window_packets /= 2;
+        }
+        quic.set_initial_congestion_window_packets(window_packets);
+    }
+
+    fn packet_bytes(self, config: &Config, route_bytes: Option<usize>) -> usize {
+        let usual = config.usual_packet_bytes();
+        let Some(route_bytes) = route_bytes else {
+            return usual;
+        };
+
+        // The 20 bytes that IPv4 saves are not worth a search behind a tunnel.
+        let has_jumbo_frames = route_bytes > ETHERNET_DATAGRAM_BYTES + 20;
+        let mut max = usual;
+        if has_jumbo_frames && self != Self::Far {
+            max = config.max_packet_bytes();
+        }
+        route_bytes.clamp(MIN_DATAGRAM_BYTES, max)
+    }
+
     /// Returns the congestion controller for this distance.
     ///
     /// quiche's CUBIC undoes a reduction of its window unless a fifth of the window was lost. That is the fastest way
@@ -120,6 +165,34 @@ mod tests {
         assert!(is_answer(&answer[..length], &id));
         assert!(!is_answer(&answer[..length], &[8; ID_BYTES]));
         assert!(!is_answer(&probe, &id));
+    }
+
+    #[test]
+    fn packets_are_large_only_to_a_near_peer_whose_route_carries_them() {
+        let default = Config::default();
+        let bytes = |distance: Distance, route| distance.packet_bytes(&default, route);
+        assert_eq!(bytes(Distance::SameHost, Some(65_507)), 16_376);
+        assert_eq!(bytes(Distance::Lan, Some(8_972)), 8_972);
+        assert_eq!(bytes(Distance::Far, Some(8_972)), 1_452);
+        assert_eq!(bytes(Distance::Lan, Some(1_472)), 1_452);
+        assert_eq!(bytes(Distance::Lan, Some(1_392)), 1_392);
+        assert_eq!(bytes(Distance::Lan, Some(548)), 1_200);
+        assert_eq!(bytes(Distance::Lan, None), 1_452);
+    }
+
+    #[test]
+    fn a_configured_size_holds_for_every_peer() {
+        for max_datagram_bytes in [1_300, 1_452, 4_000] {
+            let config = Config {
+                max_datagram_bytes,
+                ..Config::default()
+            };
+            for distance in [Distance::SameHost, Distance::Lan, Distance::Far] {
+                for route in [Some(8_972), None] {
+                    assert_eq!(distance.packet_bytes(&config, route), max_datagram_bytes);
+                }
+            }
+        }
     }
 
     #[test]

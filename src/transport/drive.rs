@@ -5,9 +5,9 @@
 //! leaves its data in the outbox, and the first thread sends that data after its system call. So the data of many
 //! threads can share a packet, and no thread waits for another thread's system call.
 //!
-//! If sends follow each other within microseconds (a *burst*), the thread only queues its data and wakes the worker.
-//! This saves a system call for each small message. Even in a burst, the thread sends the data itself if inline
-//! handlers are running, if a caller is reading the socket, or if `Config::workers` is not 0.
+//! In a [burst](super::burst), the thread only queues its data and wakes the worker. It still sends the data itself if
+//! the worker may be slow to come: while that runs inline handlers or blocks in a receive, or if it serves other
+//! connections too.
 //!
 //! **Receiving.** The socket is read by the worker, by a thread that waits for a reply, or by a thread that writes much
 //! data to a stream. The module [`reader`](super::reader) chooses the thread.
@@ -18,6 +18,7 @@ use std::{
     io,
     net::UdpSocket,
     sync::atomic::Ordering::{Relaxed, SeqCst},
+    thread,
     time::{Duration, Instant},
 };
 
@@ -25,6 +26,7 @@ use crossbeam_channel::TrySendError;
 
 use super::{
     Change, Command, Connection, Notice, buffers,
+    burst::{self, Situation},
     connection::{Guard, State, clock},
     delivery::NodeHost,
     reader::Reader,
@@ -136,18 +138,29 @@ impl Connection {
         // Another thread is sending or about to, and takes this data along.
         let is_taken_along = state.has_more || state.sender.is_none();
         state.has_more = true;
+
+        let now = clock();
+        let situation = Situation {
+            heard_at: state.session.heard_at(),
+            is_taken_along,
+        };
+        let is_in_burst = state.calls.begin(now, situation);
         if is_taken_along {
             return;
         }
 
-        let now = clock();
-        let is_busy =
-            state.delivery.is_running || matches!(state.reading.by, Reader::Caller { .. });
-        if state.session.is_in_burst(now) && !is_busy && self.context.config.workers == 0 {
+        if is_in_burst && self.is_worker_free(&state) {
             drop(state);
-            return self.waker.wake();
+            self.has_burst.store(true, Relaxed);
+            self.waker.wake();
+        } else {
+            self.send_now(state, now);
         }
-        self.send_now(state, now);
+        burst::end_call(clock());
+    }
+
+    fn is_worker_free(&self, state: &State) -> bool {
+        !state.delivery.is_running && !state.is_attended && self.context.config.workers == 0
     }
 
     /// Sends the data that the caller has just written to a stream. `bytes` is its length.
@@ -436,22 +449,35 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
+    /// Does the same as [`send_and_wait`](Self::send_and_wait) for a request while other threads wait for the peer too.
+    /// Their replies often come together, so that their next requests make a burst.
+    pub(super) fn send_among_others<T>(&self, state: Guard<'_>, slot: &Slot<T>, deadline: Instant) {
+        self.waiting.fetch_add(1, SeqCst);
+        self.send_queued(state);
+        slot.wait(deadline);
+        self.waiting.fetch_sub(1, SeqCst);
+    }
+
     /// Keeps the worker blocked in a receive call while the peer sends one request after another. This
     /// saves one system call per request, because the worker does not wait for a socket event first.
     ///
     /// No thread can wake the worker from a receive call, so other work may wait for up to [`RECEIVE_TIMEOUT`]. Each
     /// receive is followed by a turn, which does that work. For a command or a paused stream, this function returns.
-    /// It also returns if a handler thread wants to read the requests itself.
+    /// It also returns if a handler thread wants to read the requests itself, or if applications send bursts.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
         let never = deadline_after(clock(), Duration::MAX);
-        self.send_and_read(self.state.lock(), is_alone, never, |state, now| {
+        let mut state = self.state.lock();
+        state.is_attended = true;
+        self.send_and_read(state, is_alone, never, |state, now| {
             let is_asked = state.delivery.is_asked(RECEIVE_TIMEOUT, now);
             !is_asked
+                || state.calls.expects_bursts(now)
                 || state.reading.is_offered(RECEIVE_TIMEOUT, now)
                 || state.session.is_stalled()
                 || !self.commands.lock().is_empty()
         });
+        self.state.lock().is_attended = false;
         self.waiting.fetch_sub(1, SeqCst);
     }
 
@@ -662,6 +688,12 @@ impl Connection {
     }
 
     fn work(&self, woken: Woken, on_idle_thread: bool) -> AfterTurn {
+        // Without an idle CPU, the kernel lets the worker preempt the threads that make a burst, and it would find only
+        // one call each time. So it lets them finish. With an idle CPU, this returns at once.
+        if woken.by_waker && self.has_burst.swap(false, Relaxed) {
+            thread::yield_now();
+        }
+
         let now = clock();
         let mut state = self.state.lock();
         if state.is_over() {
@@ -707,7 +739,7 @@ impl Connection {
             return AfterTurn::Ended;
         }
 
-        if was_asked && state.delivery.asked_at == Some(now) {
+        if was_asked && state.delivery.asked_at == Some(now) && !state.calls.expects_bursts(now) {
             return AfterTurn::ExpectsRequests;
         }
         AfterTurn::Sleeps

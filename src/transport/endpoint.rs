@@ -154,6 +154,8 @@ struct Link {
     half_open: Option<HalfOpen>,
     /// The fingerprint of the peer's certificate. `None` until the handshake is complete.
     certificate: Option<Fingerprint>,
+    /// Set if the connection has shown another distance than its probe.
+    measured_distance: Option<Distance>,
 }
 
 /// The listener and all connections of a node.
@@ -266,17 +268,15 @@ impl Endpoint {
         let name = node.map(|node| full_name(node, &self.context.cluster));
         let name = name.as_deref();
 
-        let known = Distance::known(local, addr);
-        let quic = self.connect(name, local, addr, known.unwrap_or(Distance::Far))?;
-        let probe = match known {
-            Some(_) => None,
-            None => Some(Probe::new(self.connect(
-                name,
-                local,
-                addr,
-                Distance::Lan,
-            )?)),
-        };
+        let route_bytes = udp::route_payload_bytes(&socket);
+        let known = Distance::known(local, addr).or_else(|| self.measured_distance(addr));
+        let distance = known.unwrap_or(Distance::Far);
+        let quic = self.connect(name, local, addr, distance, route_bytes)?;
+        let mut probe = None;
+        if known.is_none() {
+            let lan = self.connect(name, local, addr, Distance::Lan, route_bytes)?;
+            probe = Some(Probe::new(lan));
+        }
 
         let start = Start {
             id,
@@ -292,6 +292,20 @@ impl Endpoint {
             .map_err(refused)
     }
 
+    /// Notes that the peer of this connection is on the LAN, although its probe did not show that.
+    pub(crate) fn handle_on_lan(&mut self, id: ConnectionId) {
+        if let Some(link) = self.links.get_mut(&id) {
+            link.measured_distance = Some(Distance::Lan);
+        }
+    }
+
+    fn measured_distance(&self, addr: SocketAddr) -> Option<Distance> {
+        self.links
+            .values()
+            .filter(|link| link.connection.addr == addr)
+            .find_map(|link| link.measured_distance)
+    }
+
     /// Creates the QUIC connection for a dial of the node with the full name `name`. It sends nothing yet.
     fn connect(
         &self,
@@ -299,12 +313,13 @@ impl Endpoint {
         local: SocketAddr,
         addr: SocketAddr,
         distance: Distance,
+        route_bytes: Option<usize>,
     ) -> Result<Quic, String> {
         let scid = distance.mark(random_bytes().map_err(|error| error.to_string())?);
         let scid = quiche::ConnectionId::from_ref(&scid);
 
         let mut config = self.context.quic.lock();
-        config.set_cc_algorithm(distance.controller());
+        distance.adapt(&mut config, &self.context.config, route_bytes);
         quiche::connect_with_buffer_factory(name, &scid, local, addr, &mut config)
             .map_err(|error| error.to_string())
     }
@@ -334,6 +349,7 @@ impl Endpoint {
             ids,
             half_open,
             certificate: None,
+            measured_distance: None,
         };
 
         self.links.insert(id, link);
@@ -491,9 +507,10 @@ impl Endpoint {
 
         let distance =
             Distance::known(local, addr).unwrap_or_else(|| Distance::marked_in(&header.scid));
+        let route_bytes = path.own().and_then(udp::route_payload_bytes);
         let quic = {
             let mut config = self.context.quic.lock();
-            config.set_cc_algorithm(distance.controller());
+            distance.adapt(&mut config, &self.context.config, route_bytes);
             config.set_stateless_reset_token(Some(self.reset.token(&scid)));
             let odcid = odcid.map(quiche::ConnectionId::from_ref);
             let scid = quiche::ConnectionId::from_ref(&scid);

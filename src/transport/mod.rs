@@ -33,6 +33,7 @@
 //! address to dial. The transport tells the reactor which node has answered.
 
 mod buffers;
+mod burst;
 mod calls;
 mod config;
 pub(crate) mod connection;
@@ -255,6 +256,8 @@ pub(crate) enum Notice {
     /// The connection's key has encrypted many packets. The reactor must replace the connection before their number
     /// reaches [`Config::max_packets`].
     Worn,
+    /// The connection was made for a distant peer, but the peer is on the LAN. A new one would be faster.
+    OnLan,
     /// The outcome of [`Command::Evict`]. If both ends are idle and have agreed, the reactor must drain the connection.
     Eviction { is_agreed: bool },
     /// The peer has sent a control frame that the reactor must handle.

@@ -62,7 +62,7 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
     let keep_streams_for = config.keep_streams_for.unwrap_or_default();
     quic.set_max_idle_timeout(millis(config.idle_timeout.max(keep_streams_for)));
     quic.set_max_recv_udp_payload_size(MAX_RECEIVED_DATAGRAM_BYTES);
-    quic.set_max_send_udp_payload_size(config.max_packet_bytes());
+    quic.set_max_send_udp_payload_size(config.usual_packet_bytes());
     quic.discover_pmtu(true);
     quic.set_initial_max_data(config.connection_window);
     quic.set_initial_max_stream_data_bidi_local(config.stream_window);

@@ -182,7 +182,11 @@ impl Connection {
         }
         let slot = Arc::new(Slot::default());
         let (id, state) = self.submit(payload, options, || Waiter::Slot(Arc::clone(&slot)))?;
-        self.send_and_wait(state, &slot, options.deadline, |_| ());
+        if self.waiting.load(Relaxed) == 0 {
+            self.send_and_wait(state, &slot, options.deadline, |_| ());
+        } else {
+            self.send_among_others(state, &slot, options.deadline);
+        }
         Ok(slot.take().unwrap_or_else(|| {
             self.give_up(id);
             Err(options.late(self.peer_name()))

@@ -106,6 +106,7 @@ impl Sender {
             self.segment = Some(segment);
         }
 
+        let had_gso = self.gso;
         let mut rest = batch;
         let mut was_refused = false;
         while !rest.is_empty() {
@@ -118,6 +119,7 @@ impl Sender {
 
             let piece = &rest[..length];
             let error = path.send(piece).err();
+            let is_refused_here = error.as_ref().is_some_and(udp::is_gso_error);
             match error.as_ref().map(io::Error::kind) {
                 Some(io::ErrorKind::Interrupted) => continue,
                 Some(io::ErrorKind::WouldBlock) => {
@@ -131,10 +133,11 @@ impl Sender {
                     was_refused = true;
                     let _ = path.send(piece);
                 }
-                _ if error.is_some_and(|error| udp::is_gso_error(&error))
-                    && self.avoid_batches(path, length <= segment) =>
-                {
-                    continue;
+                _ if is_refused_here && self.avoid_batches(path, length <= segment) => continue,
+                // A single datagram fails too, so the MTU of the interface has shrunk. Batches of smaller ones will work.
+                _ if is_refused_here && had_gso && !self.gso => {
+                    self.gso = true;
+                    return was_refused;
                 }
                 // After any other error, the datagram counts as lost, and QUIC sends the data again. If the datagram
                 // was too large for the network device, QUIC then uses smaller datagrams.
@@ -148,8 +151,7 @@ impl Sender {
 
     /// Turns GSO off on the socket after a failed send. Returns `true` if the caller must send again.
     ///
-    /// If the send had several datagrams, GSO stays off for good. The network device may lack checksum
-    /// offload, or the datagrams may exceed the path MTU.
+    /// If the send had several datagrams, GSO stays off, because the network device may lack checksum offload.
     ///
     /// If it had one datagram (`is_single`), the next batch of several datagrams turns GSO on again.
     /// Some systems refuse a single datagram while GSO is on.

@@ -6,7 +6,8 @@
 //!
 //! quiche tells only how many packets and bytes were lost in total. So this module compares those totals with the
 //! number of large packets that were sent meanwhile. Congestion and noise take a small share of them, a black hole
-//! takes all.
+//! takes all. A packet counts as large if it has about the size of those that were lost last. Smaller ones may well
+//! get through, for example where jumbo frames have ended and ordinary ones still pass.
 
 use crate::transport::MIN_DATAGRAM_BYTES;
 
@@ -16,7 +17,6 @@ const ROUNDS: u32 = 2;
 /// The totals of a connection.
 #[derive(Debug, Default, Clone, Copy)]
 struct Totals {
-    /// The packets that were larger than every path must carry.
     large_sent: usize,
     lost: usize,
     lost_bytes: u64,
@@ -30,12 +30,14 @@ pub(super) struct BlackHole {
     /// The value of `large_sent` when the last round was counted.
     sent_at_round: usize,
     rounds: u32,
+    /// The average size of the last large packets that were lost.
+    lost_size: usize,
 }
 
 impl BlackHole {
     /// Notes that `bytes` were sent in datagrams of `segment` bytes.
     pub(super) fn note_sent(&mut self, bytes: usize, segment: usize) {
-        if segment > MIN_DATAGRAM_BYTES {
+        if segment > MIN_DATAGRAM_BYTES.max(self.lost_size * 7 / 8) {
             self.now.large_sent += bytes / segment;
         }
     }
@@ -43,12 +45,16 @@ impl BlackHole {
     /// Takes quiche's totals of lost packets and bytes. Returns true if the path seems to drop large packets.
     pub(super) fn note_losses(&mut self, lost: usize, lost_bytes: u64) -> bool {
         let newly_lost_bytes = lost_bytes.saturating_sub(self.now.lost_bytes);
+        let newly_lost = lost.saturating_sub(self.now.lost);
         self.now.lost = lost;
         self.now.lost_bytes = lost_bytes;
+        if newly_lost_bytes <= MIN_DATAGRAM_BYTES as u64 {
+            return false;
+        }
+        self.lost_size = newly_lost_bytes as usize / newly_lost.max(1);
 
         // A round ends with the loss of a large packet. The losses of one burst count as one round.
-        let has_sent_since = self.now.large_sent > self.sent_at_round;
-        if newly_lost_bytes <= MIN_DATAGRAM_BYTES as u64 || !has_sent_since {
+        if self.now.large_sent == self.sent_at_round {
             return false;
         }
 
@@ -87,6 +93,17 @@ mod tests {
     #[test]
     fn a_path_that_loses_every_large_packet_is_a_black_hole() {
         assert_eq!(alarms(1, LARGE).first(), Some(&4));
+    }
+
+    #[test]
+    fn ordinary_packets_that_pass_do_not_hide_a_black_hole_for_jumbo_frames() {
+        let mut detector = BlackHole::default();
+        let is_noticed = (1..=6).any(|round| {
+            detector.note_sent(8_972, 8_972);
+            detector.note_sent(3 * 1_400, 1_400);
+            detector.note_losses(round, round as u64 * 8_972)
+        });
+        assert!(is_noticed);
     }
 
     #[test]

@@ -150,6 +150,11 @@ impl Health {
 }
 
 impl Session {
+    /// Returns when the last packet of the peer has arrived.
+    pub(crate) fn heard_at(&self) -> Instant {
+        self.health.heard_at
+    }
+
     /// Returns true if this node must find out quickly whether the peer is gone. There are two cases:
     ///
     /// - The cluster considers the peer dead.
@@ -293,6 +298,8 @@ impl Session {
 
     #[cold]
     pub(super) fn on_ping(&mut self, turn: &Turn<'_>, id: u64) {
+        self.check_distance(turn.now);
+
         let age = turn.host.reactor_age();
         let interval = turn.host.ping_interval();
         let mut pong = Pong {
@@ -319,6 +326,7 @@ impl Session {
             self.peer_clock.note_reading(sent_at, now, clock_ms);
         }
         self.note_round_trip();
+        self.check_distance(now);
 
         let took = now.saturating_duration_since(sent_at);
         self.health.last_ping = Some(took);

@@ -9,6 +9,7 @@
 
 mod abort;
 mod acks;
+mod batch;
 mod bbr;
 mod black_hole;
 mod confirmations;
@@ -232,6 +233,8 @@ pub(super) struct Session {
     pub(super) clock_started_at: Option<Instant>,
     peer_clock: PeerClock,
     is_on_lan: bool,
+    /// True if the peer counts as far only because it has not answered the probe in time.
+    is_distance_in_doubt: bool,
     health: Health,
     /// The streams on which the peer sends data, by id. A value is `None` only while `visit` has taken it out to read
     /// the stream.
@@ -303,6 +306,7 @@ impl Session {
             clock_started_at: None,
             peer_clock: PeerClock::new(now),
             is_on_lan: false,
+            is_distance_in_doubt: false,
             health: Health::new(now),
             streams: BTreeMap::new(),
             stalled: BTreeSet::new(),

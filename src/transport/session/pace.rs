@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use super::{
     Phase, Refusal, Session,
     acks::Arrival,
+    batch::{Batch, Sizes, gather},
     bbr::{self, Rests},
 };
-use crate::{
-    sys::udp::{MAX_BATCH_BYTES, MAX_SEGMENTS},
-    transport::{MIN_DATAGRAM_BYTES, quic::Quic, token::ID_BYTES},
+use crate::transport::{
+    MIN_DATAGRAM_BYTES, config::MAX_DATAGRAM_BYTES, quic::Quic, token::ID_BYTES,
 };
 
 /// How early a paced packet may leave. The lead absorbs a late wake-up, because quiche never makes up for lost time. It
@@ -45,11 +45,6 @@ const MIN_OVERHEAD: usize = 1 + ID_BYTES + 1 + 16 + 4;
 /// How long this node must go without sending application data before a connection can count as idle.
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 
-/// A send that follows the previous one within this time is part of a *burst*: more data will probably follow. The
-/// application's thread can then wake the worker, and leave the sending to it. The value is about the time that waking
-/// the worker takes.
-const BURST: Duration = Duration::from_micros(30);
-
 /// The number of bytes that a packet adds to an application datagram: the first byte, the peer's connection id, the
 /// longest packet number, the AEAD tag (RFC 9000 §17.3), and the type and the length of the frame (RFC 9221 §4).
 const DATAGRAM_OVERHEAD: usize = 1 + ID_BYTES + 4 + 16 + 3;
@@ -63,6 +58,8 @@ pub(crate) const MIN_ROOM_BYTES: usize = MIN_DATAGRAM_BYTES - DATAGRAM_OVERHEAD;
 pub(crate) struct Pace {
     /// True if QUIC may have packets to send, even if there is no new data.
     pub(crate) must_send: bool,
+    /// True until the first call of `fill` after `must_send`.
+    is_first_batch: bool,
     /// Until this time, pacing allows no packets.
     pub(crate) paused_until: Option<Instant>,
     /// When QUIC last had a reason to retransmit.
@@ -154,13 +151,6 @@ impl Session {
         expects_data || (self.owes_confirmations() && self.acks.is_tiny())
     }
 
-    /// Returns true if this node has just sent application data, and nothing has arrived from the peer since then.
-    pub(crate) fn is_in_burst(&self, now: Instant) -> bool {
-        self.pace
-            .app_sent_at
-            .is_some_and(|at| at > self.health.heard_at && now < at + BURST)
-    }
-
     /// Gives QUIC the data that waits to be sent, and notes whether QUIC may now have packets to send.
     pub(crate) fn write(&mut self, now: Instant) {
         let arrival = std::mem::take(&mut self.acks.arrival);
@@ -245,6 +235,7 @@ impl Session {
         }
 
         self.pace.must_send = false;
+        self.pace.is_first_batch = true;
         self.acks.note_sent();
         true
     }
@@ -269,19 +260,12 @@ impl Session {
             self.close_quic(code);
         }
 
-        // `size` is the size of a full datagram, normally the path MTU. While the path MTU is unknown:
-        //
-        // - Until this node sends application data, `size` is the minimum. This prevents MTU probes,
-        //   which are not needed yet.
-        // - After that, `size` is `None`, and QUIC probes the MTU. The datagrams then differ in size, so
-        //   each needs its own system call.
-        let size = match self.quic.pmtu() {
-            None if self.pace.app_sent_at.is_none() => Some(MIN_DATAGRAM_BYTES),
-            size => size,
-        };
-
-        let max = size.unwrap_or_else(|| self.config.max_packet_bytes());
-        let together = together && size.is_some();
+        let sizes = self.packet_sizes();
+        let is_searching = sizes.probe > sizes.full;
+        // QUIC probes only in a packet without an acknowledgement, and a probe must begin its batch. So the first packet
+        // of a turn leaves alone.
+        let is_first = std::mem::take(&mut self.pace.is_first_batch);
+        let together = together && !(is_searching && is_first);
         let is_paced = self.quic.gcongestion_enabled() == Some(true)
             && matches!(self.phase, Phase::InUse | Phase::Draining)
             && !self.is_closing();
@@ -305,7 +289,7 @@ impl Session {
 
             Some(bytes)
         };
-        let mut batch = gather(buffer, max, together, make);
+        let mut batch = gather(buffer, sizes, together, make);
         if is_paced && batch.bytes == 0 {
             return self.end_sending(buffer);
         }
@@ -313,7 +297,7 @@ impl Session {
             let rest = self
                 .pace
                 .rests
-                .note_sent(&self.quic, self.config.max_packet_bytes(), now);
+                .note_sent(&self.quic, self.config.usual_packet_bytes(), now);
             paused_until = paused_until.max(rest);
         }
         if paused_until.is_some() {
@@ -326,15 +310,31 @@ impl Session {
         // long enough to contain the chunk, but is not full. BBR needs the last call.
         if let Some(lone) = self.pace.lone_bytes.take()
             && !is_paced
-            && size.is_some()
+            && !is_searching
             && batch.bytes >= lone + MIN_OVERHEAD
-            && batch.bytes + ROOM_FOR_A_FRAME < max
+            && batch.bytes + ROOM_FOR_A_FRAME < sizes.full
         {
             batch.is_last = true;
         }
 
         self.black_hole.note_sent(batch.bytes, batch.segment);
         batch
+    }
+
+    fn packet_sizes(&self) -> Sizes {
+        if let Some(bytes) = self.quic.pmtu() {
+            return Sizes::without_probe(bytes);
+        }
+        // A connection that no application uses needs no large packets, so it does not search for the path MTU.
+        if self.pace.app_sent_at.is_none() {
+            return Sizes::without_probe(MIN_DATAGRAM_BYTES);
+        }
+
+        let path = self.quic.path_stats().next();
+        Sizes {
+            full: path.map_or(MIN_DATAGRAM_BYTES, |path| path.pmtu),
+            probe: MAX_DATAGRAM_BYTES,
+        }
     }
 
     /// Handles that BBR has no further packet, although pacing would allow one.
@@ -353,7 +353,9 @@ impl Session {
             return;
         };
 
-        let max = size.max(MIN_DATAGRAM_BYTES) - DATAGRAM_OVERHEAD;
+        // A program that works within one host must not find its datagrams too large between two.
+        let size = size.clamp(MIN_DATAGRAM_BYTES, self.config.usual_packet_bytes());
+        let max = size - DATAGRAM_OVERHEAD;
         if max == self.outbox.max_datagram {
             return;
         }
@@ -374,61 +376,4 @@ impl Session {
 fn next_pause(quic: &Quic, now: Instant) -> Option<Instant> {
     let release = quic.get_next_release_time()?.time(now + SEND_AHEAD)?;
     Some(release - SEND_AHEAD * 3 / 4)
-}
-
-/// The datagrams that one system call sends. Each datagram has `segment` bytes, but the last one may be
-/// shorter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Batch {
-    pub(crate) bytes: usize,
-    pub(crate) segment: usize,
-    /// True if QUIC has nothing more to send, or pacing allows no more now.
-    pub(crate) is_last: bool,
-}
-
-impl Batch {
-    /// Returns a batch of at most one datagram, after which nothing follows.
-    fn last(bytes: usize) -> Self {
-        Self {
-            bytes,
-            segment: bytes,
-            is_last: true,
-        }
-    }
-}
-
-/// Fills `buffer` with a batch of datagrams. Each call of `make` writes one datagram into a slice
-/// of `max` bytes. The kernel later splits the buffer after every `max` bytes (GSO), so a shorter
-/// datagram ends the batch.
-///
-/// The batch is empty if `make` has nothing to write. If `together` is false, the batch has at most
-/// one datagram.
-pub(crate) fn gather(
-    buffer: &mut [u8],
-    max: usize,
-    together: bool,
-    mut make: impl FnMut(&mut [u8]) -> Option<usize>,
-) -> Batch {
-    let mut bytes = 0;
-    for _ in 0..MAX_SEGMENTS {
-        if bytes + max > buffer.len().min(MAX_BATCH_BYTES) {
-            break;
-        }
-
-        let Some(made @ 1..) = make(&mut buffer[bytes..bytes + max]) else {
-            break;
-        };
-
-        bytes += made;
-        if made < max || !together {
-            break;
-        }
-    }
-
-    let segment = max.min(bytes);
-    Batch {
-        bytes,
-        segment,
-        is_last: bytes == 0,
-    }
 }

@@ -1,12 +1,18 @@
-//! Holds back the handshake of a dial until the [distance](crate::transport::distance) of the peer is known.
+//! Holds back the handshake of a dial until the [distance](crate::transport::distance) of the peer is known, and notices
+//! later if that measurement was wrong.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::Session;
+use super::{Phase, Session};
 use crate::transport::{
+    Notice,
     distance::{self, LAN_ROUND_TRIP},
     quic::Quic,
 };
+
+/// A connection is not replaced before this age. Within the mesh's grace of 3 s, the new one would count as a crossed
+/// dial, and lose.
+const REPLACE_AFTER: Duration = Duration::from_secs(4);
 
 /// The measurement at the start of a dial. Until it ends, the session has the QUIC connection for a far peer.
 pub(in crate::transport) struct Probe {
@@ -33,6 +39,7 @@ impl Session {
         let probe = self.probe.as_mut()?;
         if self.closing.is_some() || probe.deadline.is_some_and(|at| at <= now) {
             self.probe = None;
+            self.is_distance_in_doubt = true;
             return None;
         }
         if probe.deadline.is_some() {
@@ -54,6 +61,21 @@ impl Session {
         });
         if let Some(probe) = answered {
             self.quic = probe.lan;
+        }
+    }
+
+    /// Tells the reactor once if the probe got no answer in time, although the peer is clearly on the LAN.
+    #[cold]
+    pub(super) fn check_distance(&mut self, now: Instant) {
+        let is_old_enough = self.up_at.is_some_and(|at| now >= at + REPLACE_AFTER);
+        if !self.is_distance_in_doubt || !is_old_enough || self.phase != Phase::InUse {
+            return;
+        }
+
+        let round_trip = self.quic.path_stats().next().and_then(|path| path.min_rtt);
+        if round_trip.is_some_and(|it| it < LAN_ROUND_TRIP / 2) {
+            self.is_distance_in_doubt = false;
+            self.notices.push_back(Notice::OnLan);
         }
     }
 }

@@ -1,4 +1,7 @@
-use super::{pace::gather, *};
+use super::{
+    batch::{Sizes, gather},
+    *,
+};
 use crate::sys::udp::{self, MAX_BATCH_BYTES};
 
 /// Gathers datagrams of the given sizes into batches, and splits each batch again as the kernel
@@ -8,7 +11,7 @@ fn cut(sizes: &[usize], max: usize, together: bool) -> Vec<Vec<usize>> {
     let mut buffer = vec![0; udp::RECEIVE_BYTES];
     let mut batches = Vec::new();
     loop {
-        let batch = gather(&mut buffer, max, together, |room| {
+        let batch = gather(&mut buffer, Sizes::without_probe(max), together, |room| {
             let size = sizes.next()?;
             assert!(size <= room.len(), "{size} do not fit {}", room.len());
             Some(size)
@@ -35,6 +38,21 @@ fn a_batch_has_datagrams_of_one_size_and_only_the_last_is_shorter() {
         cut(&[1_200, 1_200], 1_200, false),
         [vec![1_200], vec![1_200]]
     );
+}
+
+#[test]
+fn data_leaves_in_batches_while_probes_search_for_the_path_mtu() {
+    let sizes = Sizes {
+        full: 1_200,
+        probe: 9_000,
+    };
+    let mut buffer = vec![0; udp::RECEIVE_BYTES];
+
+    let probe = gather(&mut buffer, sizes, true, |room| Some(room.len()));
+    assert_eq!((probe.bytes, probe.segment), (9_000, 9_000));
+
+    let data = gather(&mut buffer, sizes, true, |_| Some(1_200));
+    assert_eq!((data.bytes, data.segment), (54 * 1_200, 1_200));
 }
 
 #[test]
