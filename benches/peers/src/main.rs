@@ -4,8 +4,9 @@
 //! - [`loopback`] is `./run bench peers`, and [`cost`] counts the instructions and system calls of its requests.
 //! - [`load`] is `./run bench load`, which offers a service more requests than it can answer.
 //! - [`paths`] is `./run bench paths`, between two network namespaces.
+//! - [`raft`] is `./run bench raft`, a replicated store in four network namespaces.
 //!
-//! For each run, this program starts itself twice: as the server and as the client of one candidate. The candidates
+//! For each run, this program starts itself again: as each server and as the client of one candidate. The candidates
 //! take turns, so a change on the machine affects all of them.
 
 mod certificates;
@@ -18,6 +19,7 @@ mod outcome;
 mod paths;
 mod process;
 mod progress;
+mod raft;
 mod sockets;
 mod threads;
 mod tls;
@@ -33,6 +35,7 @@ fn main() -> ExitCode {
         Some((command, [])) if command == "cost" => options::exit_code(cost::check()),
         Some((command, rest)) if command == "load" => load::main(rest),
         Some((command, rest)) if command == "paths" => paths::main(rest),
+        Some((command, rest)) if command == "raft" => raft::main(rest),
         _ => loopback::main(&words),
     }
 }

@@ -1,4 +1,4 @@
-//! What the command lines of `peers`, `load` and `paths` have in common.
+//! What the command lines of `peers`, `load`, `paths` and `raft` have in common.
 
 use std::{
     fmt::Display, ops::RangeInclusive, path::PathBuf, process::ExitCode, str::FromStr,

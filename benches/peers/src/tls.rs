@@ -58,7 +58,7 @@ impl Rustls {
         })
     }
 
-    fn server(self) -> Result<ServerConfig> {
+    pub(crate) fn server(self) -> Result<ServerConfig> {
         let verifier =
             WebPkiClientVerifier::builder_with_provider(self.roots, Arc::clone(&self.provider))
                 .build()?;

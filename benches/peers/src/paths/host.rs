@@ -7,14 +7,14 @@ use nix::sched::{CloneFlags, unshare};
 use crate::{Result, process::Process, threads::on_own_thread};
 
 /// The namespace has no name, so it disappears with this value.
-pub(super) struct Host<D> {
-    pub(super) process: Process,
+pub(crate) struct Host<D> {
+    pub(crate) process: Process,
     pub(super) device: D,
 }
 
 impl<D: Send> Host<D> {
     /// `connect` runs in the new namespace, and gives it a device.
-    pub(super) fn start(
+    pub(crate) fn start(
         mut command: Command,
         connect: impl FnOnce() -> Result<D> + Send,
     ) -> Result<Self> {

@@ -5,12 +5,12 @@
 //! - `workloads` has what these two do, and each `with_*` does it with one candidate.
 
 mod byte_streams;
-mod host;
+pub(crate) mod host;
 mod line;
 mod plan;
 mod results;
 mod run;
-mod switch;
+pub(crate) mod switch;
 mod with_nodosum;
 mod with_quinn;
 mod with_tcp;

@@ -44,7 +44,7 @@ pub(super) struct Line {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Bottleneck {
+pub(crate) struct Bottleneck {
     /// The rate in Mbit/s, headers included.
     pub(super) mbit: u32,
     /// The size of the drop-tail queue in front of it.

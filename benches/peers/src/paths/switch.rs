@@ -13,14 +13,14 @@ use crate::{Result, threads::on_own_thread};
 /// What a port may send at once. It must hold the largest batch of a sender, which has 64 KiB.
 const BURST_BYTES: u32 = 128 << 10;
 
-pub(super) struct Switch {
+pub(crate) struct Switch {
     /// The bridge is in a namespace of its own, which lives as long as this file is open.
     namespace: File,
     port: Option<Bottleneck>,
 }
 
 impl Switch {
-    pub(super) fn new(port: Option<Bottleneck>) -> Result<Self> {
+    pub(crate) fn new(port: Option<Bottleneck>) -> Result<Self> {
         let namespace = in_new_namespace(|| {
             run("ip link add switch up type bridge")?;
             Ok(File::open("/proc/thread-self/ns/net")?)
@@ -29,7 +29,7 @@ impl Switch {
     }
 
     /// Gives the calling thread's namespace a cable to this switch.
-    pub(super) fn plug_in(&self, ip: Ipv4Addr) -> Result<()> {
+    pub(crate) fn plug_in(&self, ip: Ipv4Addr) -> Result<()> {
         let port = format!("port{}", ip.octets()[3]);
         let namespace = format!(
             "/proc/{}/fd/{}",
