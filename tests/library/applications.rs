@@ -168,6 +168,54 @@ fn all_nodes_agree_on_the_owners_of_a_key_and_one_side_has_the_majority() {
 }
 
 #[test]
+fn the_members_of_an_application_and_the_owners_follow_each_change_at_once() {
+    let nodes = Lab::new("fresh").start_as(&["n1", "n2"]);
+    let (node, peer) = (&nodes[0], &nodes[1]);
+    let app = node.register("a").unwrap();
+    let own_apps = || node.owners("key", 9, |it| it.is_self && has_app(it, "b"));
+
+    // Each wait ends with a call that keeps the old state, just before the change is seen elsewhere.
+    let await_peer = |holds: &dyn Fn(&MemberInfo) -> bool| {
+        eventually("the change has arrived", || {
+            app.members();
+            node.members().iter().any(|it| !it.is_self && holds(it))
+        });
+    };
+
+    for round in 0..5 {
+        assert_eq!(own_apps(), []);
+        let other = node.register("b").unwrap();
+        assert_eq!(own_apps(), [id("n1")]);
+        drop(other);
+
+        let app_of_peer = peer.register("a").unwrap();
+        await_peer(&|it| has_app(it, "a"));
+        assert_eq!(app.members(), ids(&nodes));
+        drop(app_of_peer);
+        await_peer(&|it| !has_app(it, "a"));
+        assert_eq!(app.members(), [id("n1")]);
+
+        let value = round.to_string();
+        let is_tagged = |it: &MemberInfo| it.tags.get("round") == Some(&value);
+        peer.set_tags([("round".to_owned(), value.clone())].into())
+            .unwrap();
+        await_peer(&is_tagged);
+        assert_eq!(node.owners("key", 9, is_tagged), [id("n2")]);
+    }
+
+    peer.abort();
+    await_peer(&|it| !it.connected);
+    assert_eq!(node.owners("key", 9, |it| it.connected), []);
+    shut_down(&nodes[..1]);
+}
+
+fn has_app(member: &MemberInfo, name: &str) -> bool {
+    member
+        .apps()
+        .is_some_and(|apps| apps.iter().any(|app| app == name))
+}
+
+#[test]
 fn a_node_that_restarts_alone_remembers_that_it_is_no_majority() {
     let lab = Lab::new("alone");
     let dir = std::env::temp_dir().join(format!("nodosum-alone-{}", std::process::id()));

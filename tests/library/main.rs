@@ -19,6 +19,7 @@ mod load;
 mod nonblocking;
 #[cfg(unix)]
 mod outages;
+mod packets;
 #[cfg(unix)]
 mod path_size;
 #[cfg(feature = "node")]

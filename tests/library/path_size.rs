@@ -229,3 +229,35 @@ fn loopback_carries_the_largest_datagrams() {
     assert_eq!(wide.path.oversized(), 0);
     wide.shut_down();
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn by_default_packets_follow_the_route_and_the_datagrams_of_applications_do_not() {
+    if std::env::var("NODOSUM_WITHOUT").is_ok_and(|it| it.contains("cubic")) {
+        return kit::skip("without CUBIC, every peer counts as distant");
+    }
+    let default = Config::default().max_datagram_bytes;
+    let wide = Narrow::new("default", default, false);
+    wide.transfer(1 << 20);
+    assert_eq!(wide.path.take_largest(), default);
+
+    let to = wide.nodes[1].id();
+    assert!(wide.apps[0].max_datagram_bytes(to).unwrap() < 1_452);
+    wide.shut_down();
+}
+
+#[test]
+fn a_path_that_drops_what_the_route_allows_loses_only_the_probes_of_one_search() {
+    let narrow = Narrow::new("tunnel", Config::default().max_datagram_bytes, true);
+    let to = narrow.nodes[1].id();
+    eventually("the search has ended", || {
+        narrow.transfer(100_000);
+        narrow.apps[0].max_datagram_bytes(to).unwrap() > HOLE - 50
+    });
+    narrow.transfer(2 << 20);
+
+    // Each end halves the range at most 14 times, and gives up on a size after three probes.
+    let lost = narrow.path.oversized();
+    assert!((1..=2 * 15 * 3).contains(&lost), "{lost}");
+    narrow.shut_down();
+}

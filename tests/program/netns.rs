@@ -408,6 +408,50 @@ fn the_doctor_tells_a_narrow_path_from_a_closed_port() {
     assert!(closed.contains("does not answer over UDP"), "{closed}");
 }
 
+#[test]
+fn a_connection_whose_probe_was_lost_is_replaced_once_and_nobody_notices() {
+    let Some(network) = Network::new("probe", 2) else {
+        return;
+    };
+    let site = Site::new(crate::PROGRAM, "netns-probe");
+    // Drops the packets with the reserved version of a probe, which follows the UDP header and one byte.
+    let rules = "add table inet probe; \
+         add chain inet probe in { type filter hook input priority 0; }; \
+         add rule inet probe in meta l4proto udp @th,72,32 0x0a0a0a0a drop";
+    ip(&["netns", "exec", &network.namespace("n1"), "nft", rules]);
+
+    let mut nodes = [
+        network.node(&site, 1, &[]),
+        network.node(&site, 2, &["--seed", &quic(1)]),
+    ];
+    for node in &mut nodes {
+        node.start();
+    }
+    meshed(&nodes, TIMEOUT);
+
+    // Each dial comes from another port.
+    let sources = || -> Vec<Value> {
+        let conns = nodes[0].conns();
+        conns.iter().map(|it| it["addr"].clone()).collect()
+    };
+    let mut seen = Vec::new();
+    eventually("a connection has outlived the time of replacement", || {
+        for source in sources() {
+            if !seen.contains(&source) {
+                seen.push(source);
+            }
+        }
+        nodes[0].conns()[0]["up_seconds"].as_f64() > Some(9.0)
+    });
+
+    assert_eq!(seen.len(), 2, "{seen:?}");
+    for (node, peer) in [(&nodes[0], "n2"), (&nodes[1], "n1")] {
+        assert_eq!(node.events_about("disconnected", peer), [] as [Value; 0]);
+        assert_eq!(node.events_about("messages_missed", peer), [] as [Value; 0]);
+    }
+    nothing_alarming(&nodes);
+}
+
 fn address(number: u8) -> String {
     format!("10.77.0.{number}")
 }

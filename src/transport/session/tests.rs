@@ -1220,6 +1220,156 @@ mod of_two {
         }
     }
 
+    /// Queues a message at the first end, and returns its packets.
+    fn message_packets(ends: &mut [End; 2], bytes: usize, now: Instant) -> Vec<Vec<u8>> {
+        let payload = vec![7; bytes];
+        let unit = Unit::new(&[], &payload);
+        let outbox = &mut ends[0].session.outbox;
+        assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None));
+        packets_of(&mut ends[0], now)
+    }
+
+    /// Ends a turn, and returns the packets that it sends.
+    fn packets_of(end: &mut End, now: Instant) -> Vec<Vec<u8>> {
+        end.session.write(now);
+        let mut packets = Vec::new();
+        if end.session.must_send() {
+            while let Some((packet, _)) = end.next_batch(false, now) {
+                packets.push(packet);
+            }
+        }
+        packets
+    }
+
+    /// Lets an end receive packets in one turn, and returns what it answers at once.
+    fn answers_to(end: &mut End, packets: Vec<Vec<u8>>, now: Instant) -> Vec<Vec<u8>> {
+        for mut packet in packets {
+            let End { session, node } = &mut *end;
+            let length = packet.len();
+            session.receive(&mut packet, length, session.addr, node, now);
+        }
+        end.turn(now, |session, turn| session.proceed(turn));
+        packets_of(end, now)
+    }
+
+    /// Returns two ends of which the first has allowed the second to delay its confirmations.
+    fn with_delayed_confirmations(now: Instant) -> [End; 2] {
+        let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
+        let first = message_packets(&mut ends, 64, now);
+        let answers = answers_to(&mut ends[1], first, now);
+        let offer = answers_to(&mut ends[0], answers, now);
+        assert_eq!(
+            ends[0].session.outbox.unacknowledged(),
+            0,
+            "the first is confirmed at once"
+        );
+
+        let answers = answers_to(&mut ends[1], offer, now);
+        answers_to(&mut ends[0], answers, now);
+        settle(&mut ends, now);
+        ends
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn messages_that_nobody_waits_for_share_one_confirmation() {
+        let now = Instant::now();
+        let mut ends = with_delayed_confirmations(now);
+        for _ in 0..5 {
+            let message = message_packets(&mut ends, 64, now);
+            assert!(answers_to(&mut ends[1], message, now).is_empty());
+        }
+
+        let due_at = now + acks::ACK_AFTER;
+        assert!(ends[1].session.next_deadline().unwrap() <= due_at);
+        let answers = answers_to(&mut ends[1], Vec::new(), due_at);
+        assert_eq!(answers.len(), 1);
+        answers_to(&mut ends[0], answers, due_at);
+        assert_eq!(ends[0].session.outbox.unacknowledged(), 0);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_sender_that_waits_gets_its_confirmations_at_once_until_it_has_stopped_waiting() {
+        let now = Instant::now();
+        let mut ends = with_delayed_confirmations(now);
+        let mut packets = message_packets(&mut ends, 64, now);
+        ends[0].session.await_confirmations(now);
+        packets.extend(packets_of(&mut ends[0], now));
+
+        for _ in 0..3 {
+            let answers = answers_to(&mut ends[1], packets, now);
+            packets = answers_to(&mut ends[0], answers, now);
+            assert_eq!(ends[0].session.outbox.unacknowledged(), 0);
+            packets.extend(message_packets(&mut ends, 64, now));
+        }
+        assert!(!ends[1].session.confirmations.may_delay);
+
+        let later = now + Duration::from_secs(1);
+        let answers = answers_to(&mut ends[1], packets, later);
+        let offer = answers_to(&mut ends[0], answers, later);
+        answers_to(&mut ends[1], offer, later);
+        assert!(ends[1].session.confirmations.may_delay);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn delayed_confirmations_leave_before_the_close() {
+        let now = Instant::now();
+        let mut ends = with_delayed_confirmations(now);
+        let message = message_packets(&mut ends, 64, now);
+        assert!(answers_to(&mut ends[1], message, now).is_empty());
+
+        ends[1].session.close(CloseCode::Shutdown);
+        let last = packets_of(&mut ends[1], now);
+        answers_to(&mut ends[0], last, now);
+        assert!(ends[0].session.quic.peer_error().is_some());
+        assert_eq!(ends[0].session.outbox.unacknowledged(), 0);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_packet_after_a_lost_one_is_acknowledged_at_once() {
+        let now = Instant::now();
+        let mut ends = with_delayed_confirmations(now);
+        let first = message_packets(&mut ends, 64, now);
+        assert!(answers_to(&mut ends[1], first, now).is_empty());
+
+        let _lost = message_packets(&mut ends, 64, now);
+        let third = message_packets(&mut ends, 64, now);
+        assert_eq!(answers_to(&mut ends[1], third, now).len(), 1);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn the_acknowledgement_of_a_medium_message_waits_only_if_it_is_complete() {
+        for lost in [None, Some(0), Some(5), Some(11)] {
+            let now = Instant::now();
+            let mut ends = with_delayed_confirmations(now);
+            // The receiver has data of its own, on which an acknowledgement could ride.
+            ends[1].session.pace.app_sent_at = Some(now);
+
+            let mut packets = message_packets(&mut ends, 16_000, now);
+            assert_eq!(packets.len(), 12);
+            if let Some(index) = lost {
+                packets.remove(index);
+            }
+            let answers = answers_to(&mut ends[1], packets, now);
+            assert_eq!(answers.is_empty(), lost.is_none(), "{lost:?}");
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn messages_that_could_fill_the_smallest_congestion_window_are_acknowledged_at_once() {
+        let now = Instant::now();
+        let mut ends = with_delayed_confirmations(now);
+        let first = message_packets(&mut ends, 1_100, now);
+        assert!(answers_to(&mut ends[1], first, now).is_empty());
+        let second = message_packets(&mut ends, 1_100, now);
+        assert_eq!(answers_to(&mut ends[1], second, now).len(), 1);
+    }
+
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn small_messages_to_a_slow_reader_share_packets_and_all_arrive_when_it_reads() {
