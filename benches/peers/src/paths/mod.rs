@@ -1,4 +1,4 @@
-//! Compares nodosum with TCP and quinn on a switch, and on paths with delay and loss: `./run bench paths`.
+//! Compares nodosum with TLS over TCP, plain TCP and quinn on a switch, and on paths with delay and loss: `./run bench paths`.
 //!
 //! - `plan` lists the paths, workloads and candidates, and `results` shows what they achieve.
 //! - `run` starts a server and a client, each as a `host` in its own namespace. A `switch` or a `line` joins them.
@@ -14,6 +14,7 @@ pub(crate) mod switch;
 mod with_nodosum;
 mod with_quinn;
 mod with_tcp;
+mod with_tls;
 mod workloads;
 
 use std::{fs, process::ExitCode, time::Duration};
@@ -45,7 +46,7 @@ usage: ./run bench paths [OPTIONS]
   -o FORMAT         table, json (one object a line) or markdown (default: table)
   --svg FILE        draw the rates of the workload `stream`
 
-It needs root, /dev/net/tun, `ip` and `tc`. With the defaults, it takes half an hour.
+It needs root, /dev/net/tun, `ip` and `tc`. With the defaults, it takes about 40 minutes.
 
 example: ./run bench paths --path lossy --workload stream --runs 1
 ";

@@ -20,6 +20,10 @@ pub(super) const WARM_UP: Duration = Duration::from_secs(1);
 /// If a single call takes longer than this, the run has failed.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The largest IP packet on a usual Ethernet, and on one with jumbo frames.
+pub(super) const ETHERNET_MTU_BYTES: u32 = 1_500;
+const JUMBO_MTU_BYTES: u32 = 9_000;
+
 /// A network path. Both directions have the same properties.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Path {
@@ -29,8 +33,11 @@ pub(super) struct Path {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Link {
-    /// A switch, with the limits of its ports if they have any.
-    Switch(Option<Bottleneck>),
+    Switch {
+        /// The limits of each port, if it has any.
+        port: Option<Bottleneck>,
+        mtu_bytes: u32,
+    },
     Line(Line),
 }
 
@@ -54,7 +61,7 @@ pub(crate) struct Bottleneck {
 impl Path {
     pub(super) fn bottleneck(&self) -> Option<Bottleneck> {
         match &self.link {
-            Link::Switch(port) => *port,
+            Link::Switch { port, .. } => *port,
             Link::Line(line) => Some(line.bottleneck),
         }
     }
@@ -70,7 +77,11 @@ impl Choice for Path {
 
     fn about(self) -> String {
         let mut text = match &self.link {
-            Link::Switch(_) => "a switch".to_owned(),
+            Link::Switch {
+                mtu_bytes: ETHERNET_MTU_BYTES,
+                ..
+            } => "a switch".to_owned(),
+            Link::Switch { mtu_bytes, .. } => format!("a switch, MTU {mtu_bytes}"),
             Link::Line(line) => format!("{} ms", line.round_trip.as_millis()),
         };
         if let Some(Bottleneck { mbit, queue_bytes }) = self.bottleneck() {
@@ -91,14 +102,27 @@ impl Choice for Path {
 const PATHS: &[Path] = &[
     Path {
         name: "switch",
-        link: Link::Switch(None),
+        link: Link::Switch {
+            port: None,
+            mtu_bytes: ETHERNET_MTU_BYTES,
+        },
+    },
+    Path {
+        name: "jumbo",
+        link: Link::Switch {
+            port: None,
+            mtu_bytes: JUMBO_MTU_BYTES,
+        },
     },
     Path {
         name: "gigabit",
-        link: Link::Switch(Some(Bottleneck {
-            mbit: 1_000,
-            queue_bytes: 1_000_000,
-        })),
+        link: Link::Switch {
+            port: Some(Bottleneck {
+                mbit: 1_000,
+                queue_bytes: 1_000_000,
+            }),
+            mtu_bytes: ETHERNET_MTU_BYTES,
+        },
     },
     Path {
         name: "zones",
@@ -245,17 +269,19 @@ impl Workload {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Candidate {
     Nodosum,
+    Tls,
     Tcp,
     Quinn,
 }
 
 impl Choice for Candidate {
     const KIND: &'static str = "candidate";
-    const ALL: &'static [Self] = &[Self::Nodosum, Self::Tcp, Self::Quinn];
+    const ALL: &'static [Self] = &[Self::Nodosum, Self::Tls, Self::Tcp, Self::Quinn];
 
     fn name(self) -> &'static str {
         match self {
             Self::Nodosum => "nodosum",
+            Self::Tls => "tls",
             Self::Tcp => "tcp",
             Self::Quinn => "quinn",
         }
@@ -264,6 +290,7 @@ impl Choice for Candidate {
     fn about(self) -> String {
         let text = match self {
             Self::Nodosum => "this library with its default settings",
+            Self::Tls => "mutual TLS 1.3 over TCP: rustls with aws-lc",
             Self::Tcp => "plain TCP with the defaults of this kernel, without TLS",
             Self::Quinn => "quinn with its default settings",
         };

@@ -26,25 +26,34 @@ impl Row {
         lines
     }
 
-    fn tcp(&self) -> Option<&Runs> {
-        self.candidates.iter().find(|runs| is_tcp(runs))
+    fn runs_of(&self, candidate: Candidate) -> Option<&Runs> {
+        self.candidates.iter().find(|runs| is_of(runs, candidate))
     }
 
-    fn ratio_to_tcp(&self, runs: &Runs, metric: &Metric) -> Option<Spread> {
-        runs.ratio_to(self.tcp()?, metric.key)
+    fn ratio(&self, runs: &Runs, base: Candidate, metric: &Metric) -> Option<Spread> {
+        runs.ratio_to(self.runs_of(base)?, metric.key)
     }
 
-    fn shows_ratio(&self, runs: &Runs, metric: &Metric) -> bool {
+    /// Returns the candidates by whose figures a table divides those of `runs`.
+    fn bases(&self, runs: &Runs, metric: &Metric) -> Vec<Candidate> {
+        let mut bases = Vec::new();
+        if is_of(runs, Candidate::Nodosum) {
+            bases.push(Candidate::Tls);
+        }
         // A share is already a comparison with TCP.
-        self.tcp().is_some() && !is_tcp(runs) && metric.key != SHARE.key
+        if !is_of(runs, Candidate::Tcp) && metric.key != SHARE.key {
+            bases.push(Candidate::Tcp);
+        }
+        bases.retain(|base| self.runs_of(*base).is_some());
+        bases
     }
 
     fn header(&self, metric: &Metric) -> Vec<String> {
         let mut cells = vec!["path".to_owned()];
         for runs in &self.candidates {
             cells.push(runs.candidate().to_owned());
-            if self.shows_ratio(runs, metric) {
-                cells.push(format!("{} / tcp", runs.candidate()));
+            for base in self.bases(runs, metric) {
+                cells.push(format!("{} / {}", runs.candidate(), base.name()));
             }
         }
         cells
@@ -57,8 +66,8 @@ impl Row {
                 Some(spread) => spread.to_string(),
                 None => "failed".to_owned(),
             });
-            if self.shows_ratio(runs, metric) {
-                cells.push(match self.ratio_to_tcp(runs, metric) {
+            for base in self.bases(runs, metric) {
+                cells.push(match self.ratio(runs, base, metric) {
                     Some(spread) => spread.show_as_ratio(),
                     None => "-".to_owned(),
                 });
@@ -77,13 +86,36 @@ impl Row {
             "runs": runs.values(metric.key).len(),
             "failures": runs.failures().len(),
             "value": runs.spread(metric.key).map(Spread::json),
-            "ratio_to_tcp": self.ratio_to_tcp(runs, metric).map(Spread::json),
+            "ratio_to_tls": self.ratio(runs, Candidate::Tls, metric).map(Spread::json),
+            "ratio_to_tcp": self.ratio(runs, Candidate::Tcp, metric).map(Spread::json),
         })
     }
 
-    /// Returns `None` if the path has no bottleneck.
+    /// Returns the rate that fills a bar: that of the bottleneck, or without one, that of the fastest run.
+    fn full_mbit(&self) -> Option<f64> {
+        if let Some(bottleneck) = self.path.bottleneck() {
+            return Some(bottleneck.mbit.into());
+        }
+        self.candidates
+            .iter()
+            .flat_map(|runs| runs.values(STREAM_RATE.key))
+            .reduce(f64::max)
+    }
+
+    fn heading(&self) -> String {
+        let name = self.path.name;
+        let ratio = self
+            .runs_of(Candidate::Nodosum)
+            .and_then(|runs| self.ratio(runs, Candidate::Tls, &STREAM_RATE));
+        match ratio {
+            Some(ratio) => format!("{name}: nodosum / tls = {:.2}", ratio.median),
+            None => name.to_owned(),
+        }
+    }
+
+    /// Returns `None` if the path has neither a bottleneck nor a run that has succeeded.
     fn utilization(&self) -> Option<Group> {
-        let percent_per_mbit = 100.0 / f64::from(self.path.bottleneck()?.mbit);
+        let percent_per_mbit = 100.0 / self.full_mbit()?;
         let mut bars = Vec::new();
         for runs in &self.candidates {
             let reading = match runs.spread(STREAM_RATE.key) {
@@ -99,15 +131,15 @@ impl Row {
         }
 
         Some(Group {
-            name: self.path.name.to_owned(),
+            name: self.heading(),
             note: Some(self.path.about()),
             bars,
         })
     }
 }
 
-fn is_tcp(runs: &Runs) -> bool {
-    runs.candidate() == Candidate::Tcp.name()
+fn is_of(runs: &Runs, candidate: Candidate) -> bool {
+    runs.candidate() == candidate.name()
 }
 
 /// There must be at least one row.
@@ -142,9 +174,10 @@ fn table(rows: &[Row], metric: &Metric) -> Table {
 /// `rows` are the results of the workload `stream`.
 pub(super) fn utilization_chart(rows: &[Row], conditions: String) -> BarChart {
     let legend = "Default settings. Bars are medians of the payload rate, dark lines their range.";
+    let scale = "100 % is the bottleneck. Where a path has none, the CPU is the limit, and 100 % is the fastest run.";
     BarChart {
-        title: "How much of the bottleneck one stream uses".to_owned(),
-        subtitle: vec![legend.to_owned(), conditions],
+        title: "How much of a path one stream uses".to_owned(),
+        subtitle: vec![legend.to_owned(), scale.to_owned(), conditions],
         scale: BarScale::Percent,
         groups: rows.iter().filter_map(Row::utilization).collect(),
     }

@@ -25,7 +25,9 @@ use crate::{
 pub(super) fn run(path: Path, job: &Job) -> Result<Result<Outcome>> {
     let deadline = Instant::now() + RUN_TIMEOUT + job.duration;
     match path.link {
-        Link::Switch(port) => run_on_switch(&Switch::new(port)?, job, deadline),
+        Link::Switch { port, mtu_bytes } => {
+            run_on_switch(&Switch::new(port)?.with_mtu(mtu_bytes), job, deadline)
+        }
         Link::Line(line) => run_on_line(&line, job, deadline),
     }
 }

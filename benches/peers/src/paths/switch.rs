@@ -6,7 +6,7 @@ use nix::sched::{CloneFlags, setns};
 
 use super::{
     host::{in_new_namespace, run},
-    plan::Bottleneck,
+    plan::{Bottleneck, ETHERNET_MTU_BYTES},
 };
 use crate::{Result, threads::on_own_thread};
 
@@ -17,6 +17,7 @@ pub(crate) struct Switch {
     /// The bridge is in a namespace of its own, which lives as long as this file is open.
     namespace: File,
     port: Option<Bottleneck>,
+    mtu_bytes: u32,
 }
 
 impl Switch {
@@ -25,7 +26,16 @@ impl Switch {
             run("ip link add switch up type bridge")?;
             Ok(File::open("/proc/thread-self/ns/net")?)
         })?;
-        Ok(Self { namespace, port })
+        Ok(Self {
+            namespace,
+            port,
+            mtu_bytes: ETHERNET_MTU_BYTES,
+        })
+    }
+
+    /// Sets the MTU at both ends of the cables that are plugged in later. The bridge adopts the MTU of its ports.
+    pub(super) fn with_mtu(self, mtu_bytes: u32) -> Self {
+        Self { mtu_bytes, ..self }
     }
 
     /// Gives the calling thread's namespace a cable to this switch.
@@ -36,8 +46,9 @@ impl Switch {
             std::process::id(),
             self.namespace.as_raw_fd()
         );
+        let mtu = self.mtu_bytes;
         run(&format!(
-            "ip link add eth0 type veth peer name {port} netns {namespace}"
+            "ip link add eth0 mtu {mtu} type veth peer name {port} mtu {mtu} netns {namespace}"
         ))?;
         run(&format!("ip address add {ip}/24 dev eth0"))?;
         run("ip link set eth0 up")?;

@@ -14,24 +14,37 @@ use crate::Result;
 const PORT: u16 = 7_000;
 
 pub(super) fn serve() -> Result<()> {
-    let listener = TcpListener::bind((SERVER_IP, PORT))?;
+    listen(PORT, byte_streams::serve)
+}
+
+pub(super) fn open() -> Result<Box<dyn Duplex>> {
+    Ok(Box::new(dial(PORT)?))
+}
+
+/// Accepts connections in the background, and calls `serve` for each on a thread of its own.
+pub(super) fn listen(
+    port: u16,
+    serve: impl Fn(TcpStream) -> Result<()> + Clone + Send + 'static,
+) -> Result<()> {
+    let listener = TcpListener::bind((SERVER_IP, port))?;
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
+            let serve = serve.clone();
             // Nobody reads the thread's result, because the client reports errors.
             thread::spawn(move || {
                 stream.set_nodelay(true)?;
-                byte_streams::serve(stream)
+                serve(stream)
             });
         }
     });
     Ok(())
 }
 
-pub(super) fn open() -> Result<Box<dyn Duplex>> {
-    let stream = TcpStream::connect((SERVER_IP, PORT))?;
+pub(super) fn dial(port: u16) -> Result<TcpStream> {
+    let stream = TcpStream::connect((SERVER_IP, port))?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    Ok(Box::new(stream))
+    Ok(stream)
 }
 
 /// Returns the name of the kernel's congestion control, on which TCP's results depend most.

@@ -15,7 +15,7 @@ use super::{
         LONE_REQUEST_TIME, MESSAGE_RATE, SHARE, SMALL_REQUEST_BYTES, SMALL_REQUEST_TIME,
         STREAM_RATE, WARM_UP, Workload,
     },
-    with_nodosum, with_quinn, with_tcp,
+    with_nodosum, with_quinn, with_tcp, with_tls,
 };
 use crate::{Result, outcome::Outcome, threads::join};
 
@@ -41,6 +41,7 @@ pub(super) fn server_main(words: &[String]) -> Result<()> {
     with_tcp::serve()?;
     match job.candidate {
         Candidate::Nodosum => with_nodosum::serve(&job.dir)?,
+        Candidate::Tls => with_tls::serve(&job.dir)?,
         Candidate::Quinn => with_quinn::serve(&job.dir)?,
         Candidate::Tcp => {}
     }
@@ -73,6 +74,7 @@ pub(super) fn client_main(words: &[String]) -> Result<()> {
 fn connect(candidate: Candidate, job: &Job) -> Result<Box<dyn Client>> {
     let mut client = match candidate {
         Candidate::Nodosum => with_nodosum::connect(&job.dir)?,
+        Candidate::Tls => byte_streams::client(with_tls::connect(&job.dir)?)?,
         Candidate::Tcp => byte_streams::client(Box::new(with_tcp::open))?,
         Candidate::Quinn => byte_streams::client(with_quinn::connect(&job.dir)?)?,
     };
