@@ -16,7 +16,7 @@
 use std::{
     fs,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicU8, Ordering::Relaxed},
     },
     thread::{self, JoinHandle},
@@ -104,7 +104,7 @@ pub(crate) fn measure(load: Load, announce: impl Fn(&str)) -> Result<Results, St
     let phase = Arc::new(AtomicU8::new(WARMING));
     let gate = Arc::new(Mutex::new(()));
     let closed = gate.lock();
-    let begun_at = Instant::now();
+    let begun_at = Arc::new(OnceLock::new());
     let mut threads = Vec::new();
     for (number, (from, to)) in pairs(count, load.peers).into_iter().enumerate() {
         let client = Client {
@@ -112,14 +112,24 @@ pub(crate) fn measure(load: Load, announce: impl Fn(&str)) -> Result<Results, St
             to: nodes[to].id().clone(),
             payload: vec![0x5a; load.payload_bytes],
             phase: Arc::clone(&phase),
+            begun_at: Arc::clone(&begun_at),
             gate: Arc::clone(&gate),
             schedule: load.rate.map(|rate| Schedule {
-                due_at: begun_at + Duration::from_secs_f64(number as f64 / rate),
+                due_after: Duration::from_secs_f64(number as f64 / rate),
                 interval: Duration::from_secs_f64(load.peers as f64 / rate),
             }),
         };
+        // A connection gets its threads when it is first used. Under full load, that would last
+        // beyond the warm-up.
+        client.request()?;
         threads.push(spawn(move || client.run())?);
     }
+    await_threads()?;
+
+    // Context switches count from here, and so include the warm-up. It takes a file for each thread
+    // to read them, which can last a minute while a thousand threads compete for the CPU.
+    let switches_before = context_switches()?;
+    begun_at.get_or_init(Instant::now);
 
     let warm_up = (load.measured / 5).clamp(Duration::from_millis(100), Duration::from_secs(2));
     announce("warming up");
@@ -128,22 +138,25 @@ pub(crate) fn measure(load: Load, announce: impl Fn(&str)) -> Result<Results, St
     announce("measuring");
     phase.store(COUNTING, Relaxed);
     let from = Instant::now();
-    // The measured time has just begun, and the CPU time must count from the same moment. So
-    // `Used::now` reads the CPU time first. Only then does it read the counters of all
-    // threads, because that takes longer.
     let begin = Used::now()?;
     thread::sleep(load.measured);
     phase.store(OVER, Relaxed);
     let seconds = from.elapsed().as_secs_f64();
     let end = Used::now()?;
+    let switches = context_switches()? - switches_before;
 
     drop(closed);
     let mut took = Histogram::new();
+    let mut requests = 0;
     for thread in threads {
-        let result = thread.join().map_err(|_| "a thread panicked".to_owned())?;
-        took.add(&result?);
+        let tally = thread
+            .join()
+            .map_err(|_| "a thread panicked".to_owned())??;
+        took.add(&tally.took);
+        requests += tally.requests;
     }
-    let results = results(load, &took, seconds, &begin, &end, before)?;
+    let mut results = results(load, &took, seconds, &begin, &end, before)?;
+    results.push(("context_switches_per_request", switches / requests as f64));
 
     announce("shutting down");
     drop(apps);
@@ -173,10 +186,6 @@ fn results(
         (
             "cpu_per_request",
             (end.cpu_seconds - begin.cpu_seconds) / requests,
-        ),
-        (
-            "context_switches_per_request",
-            (end.context_switches - begin.context_switches) / requests,
         ),
         ("rss", end.rss_bytes),
         (
@@ -214,6 +223,23 @@ fn start(count: usize, workers: usize) -> Result<Vec<Node>, String> {
     Ok(nodes)
 }
 
+/// How long the number of threads must stay the same, and how often it may change until then.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_SETTLE_INTERVALS: usize = 20;
+
+/// Waits until the nodes no longer start threads. The caller's end of a connection gets its thread
+/// only when a worker next serves that connection.
+fn await_threads() -> Result<(), String> {
+    for _ in 0..MAX_SETTLE_INTERVALS {
+        let threads = Used::now()?.threads;
+        thread::sleep(SETTLE_INTERVAL);
+        if Used::now()?.threads <= threads {
+            break;
+        }
+    }
+    Ok(())
+}
+
 fn register(node: &Node) -> Result<App, String> {
     let app = node.register(APP).map_err(to_text)?;
     app.on_inline_request(|request| Ok(request.payload.clone()))
@@ -239,7 +265,8 @@ fn shut_down(nodes: Vec<Node>) -> Result<(), String> {
 /// The times at which one thread should send its requests. A late reply delays the next request.
 /// The duration of that request still counts from the time at which it was due.
 struct Schedule {
-    due_at: Instant,
+    /// When the next request is due, counted from the beginning of the warm-up.
+    due_after: Duration,
     interval: Duration,
 }
 
@@ -248,41 +275,60 @@ struct Client {
     to: NodeId,
     payload: Vec<u8>,
     phase: Arc<AtomicU8>,
+    /// Set when all threads exist, and each waits for that. Otherwise the first ones would take the
+    /// CPU from the thread that starts the others, and the warm-up would last many times as long.
+    begun_at: Arc<OnceLock<Instant>>,
     /// Locked until `measure` has read the counters of all threads. Each thread waits for this lock
     /// before it ends, because the system deletes the counters of a thread that has exited.
     gate: Arc<Mutex<()>>,
     schedule: Option<Schedule>,
 }
 
+/// What one thread has done.
+struct Tally {
+    /// The times of the requests that count.
+    took: Histogram,
+    /// All requests, including those of the warm-up.
+    requests: u64,
+}
+
 impl Client {
-    fn run(mut self) -> Result<Histogram, String> {
+    fn run(mut self) -> Result<Tally, String> {
         let mut took = Histogram::new();
+        let mut requests = 0;
+        let begun_at = *self.begun_at.wait();
         while self.phase.load(Relaxed) != OVER {
-            let from = self.next_due();
-            let reply = self
-                .app
-                .request(&self.to, &self.payload, REQUEST_TIMEOUT)
-                .map_err(to_text)?;
-            if reply != self.payload {
-                return Err(format!(
-                    "{} sent a reply that differs from the request",
-                    self.to
-                ));
-            }
+            let from = self.next_due(begun_at);
+            self.request()?;
+            requests += 1;
             if self.phase.load(Relaxed) == COUNTING {
                 took.record(from.elapsed());
             }
         }
         drop(self.gate.lock());
-        Ok(took)
+        Ok(Tally { took, requests })
     }
 
-    fn next_due(&mut self) -> Instant {
+    fn request(&self) -> Result<(), String> {
+        let reply = self
+            .app
+            .request(&self.to, &self.payload, REQUEST_TIMEOUT)
+            .map_err(to_text)?;
+        if reply != self.payload {
+            return Err(format!(
+                "{} sent a reply that differs from the request",
+                self.to
+            ));
+        }
+        Ok(())
+    }
+
+    fn next_due(&mut self, begun_at: Instant) -> Instant {
         let Some(schedule) = &mut self.schedule else {
             return Instant::now();
         };
-        let due_at = schedule.due_at;
-        schedule.due_at += schedule.interval;
+        let due_at = begun_at + schedule.due_after;
+        schedule.due_after += schedule.interval;
         thread::sleep(due_at.saturating_duration_since(Instant::now()));
         due_at
     }
@@ -325,7 +371,6 @@ pub(crate) fn raise_descriptor_limit() {
 
 struct Used {
     cpu_seconds: f64,
-    context_switches: f64,
     rss_bytes: f64,
     threads: f64,
 }
@@ -335,7 +380,6 @@ impl Used {
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         Ok(Self {
             cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9,
-            context_switches: context_switches()?,
             rss_bytes: rss_bytes()?,
             threads: field(&status("/proc/self/status")?, "Threads:")?,
         })
