@@ -8,6 +8,8 @@ use crate::report::Spread;
 pub enum Scale {
     Linear,
     Log,
+    /// Logarithmic, with a tick at each power of two.
+    Log2,
 }
 
 impl Scale {
@@ -61,6 +63,7 @@ impl Axis {
         match (Spread::of(values), scale) {
             (Some(spread), Scale::Linear) => Self::linear(spread.min, spread.max, pixels),
             (Some(spread), Scale::Log) => Self::decades(spread.min, spread.max, pixels),
+            (Some(spread), Scale::Log2) => Self::doublings(spread.min, spread.max, pixels),
             (None, _) => Self::linear(0.0, 1.0, pixels),
         }
     }
@@ -108,6 +111,19 @@ impl Axis {
         }
     }
 
+    fn doublings(min: f64, max: f64, pixels: Range<f64>) -> Self {
+        let first = min.log2().floor() as i32;
+        let last = (max.log2().ceil() as i32).max(first + 1);
+        Self {
+            scale: Scale::Log2,
+            values: 2_f64.powi(first)..2_f64.powi(last),
+            pixels,
+            ticks: (first..=last)
+                .map(|exponent| Tick::number(2_f64.powi(exponent)))
+                .collect(),
+        }
+    }
+
     /// Returns a logarithmic axis around 1, with about a dozen ticks at most, all at powers of two.
     pub(super) fn ratios(values: &[f64], pixels: Range<f64>) -> Self {
         let min = values.iter().copied().fold(0.5, f64::min);
@@ -145,7 +161,7 @@ impl Axis {
         let Range { start, end } = self.values;
         let fraction = match self.scale {
             Scale::Linear => (value - start) / (end - start),
-            Scale::Log => (value / start).log10() / (end / start).log10(),
+            Scale::Log | Scale::Log2 => (value / start).log10() / (end / start).log10(),
         };
         self.pixels.start + fraction * (self.pixels.end - self.pixels.start)
     }

@@ -129,6 +129,11 @@ impl Canvas {
         }
     }
 
+    /// Places a finished picture at the left edge.
+    pub(super) fn picture(&mut self, top: f64, svg: &str) {
+        self.add(&format!("<g transform=\"translate(0 {top})\">\n{svg}</g>"));
+    }
+
     fn add(&mut self, element: &str) {
         self.svg.push_str(element);
         self.svg.push('\n');

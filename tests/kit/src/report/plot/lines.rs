@@ -74,6 +74,25 @@ impl Plot {
     }
 }
 
+/// The height of a line of notes.
+const NOTE_HEIGHT: f64 = 16.0;
+
+/// Draws the plots below each other in one picture, and below them a line for each note.
+pub fn stack(plots: &[Plot], notes: &[String]) -> String {
+    let notes_top = plots.len() as f64 * HEIGHT;
+    let height = notes_top + (notes.len() + 1) as f64 * NOTE_HEIGHT;
+    let mut canvas = Canvas::new(WIDTH, height, 11);
+    for (index, plot) in plots.iter().enumerate() {
+        canvas.picture(index as f64 * HEIGHT, &plot.svg());
+    }
+
+    for (index, note) in notes.iter().enumerate() {
+        let y = notes_top + (index + 1) as f64 * NOTE_HEIGHT;
+        canvas.text(at(LEFT, y), Anchor::Start, Font::Faint, note);
+    }
+    canvas.finish()
+}
+
 fn draw_y_axis(canvas: &mut Canvas, axis: &Axis, name: &str) {
     for tick in &axis.ticks {
         let y = axis.pixel(tick.value);

@@ -8,5 +8,5 @@ mod lines;
 pub use self::{
     axis::Scale,
     bars::{Bar, BarChart, BarScale, Group, Reading},
-    lines::{Plot, Series},
+    lines::{Plot, Series, stack},
 };
