@@ -5,9 +5,10 @@
 //! - [`load`] is `./run bench load`, which offers a service more requests than it can answer.
 //! - [`paths`] is `./run bench paths`, between two network namespaces.
 //! - [`raft`] is `./run bench raft`, a replicated store in four network namespaces.
+//! - [`scale`] is `./run bench scale`, which sets `nodosum bench` beside bare quiche.
 //!
-//! For each run, this program starts itself again: as each server and as the client of one candidate. The candidates
-//! take turns, so a change on the machine affects all of them.
+//! For each run, this program starts itself again: as each server and as the client of one candidate. Only `scale` has
+//! both ends in one process. The candidates take turns, so a change on the machine affects all of them.
 
 mod certificates;
 mod cost;
@@ -20,6 +21,7 @@ mod paths;
 mod process;
 mod progress;
 mod raft;
+mod scale;
 mod sockets;
 mod threads;
 mod tls;
@@ -36,6 +38,7 @@ fn main() -> ExitCode {
         Some((command, rest)) if command == "load" => load::main(rest),
         Some((command, rest)) if command == "paths" => paths::main(rest),
         Some((command, rest)) if command == "raft" => raft::main(rest),
+        Some((command, rest)) if command == "scale" => scale::main(rest),
         _ => loopback::main(&words),
     }
 }

@@ -3,10 +3,12 @@
 //! - `workloads` and `candidates` list what can run, and `run` starts the two processes of one run.
 //! - `measure` has what all candidates use to count time, work and resources.
 //! - Each `with_*` does the work with one library. `frames` has what several of them share.
+//! - `one_process` runs both ends of bare quiche together, for `./run bench scale`.
 
 mod candidates;
 mod frames;
 mod measure;
+mod one_process;
 mod run;
 mod with_nats;
 mod with_nodosum;
@@ -21,9 +23,10 @@ use kit::report::{Comparison, Machine, Runs, ratio_chart};
 use self::workloads::Workload;
 pub(crate) use self::{
     candidates::Candidate,
+    one_process::measure_quiche,
     run::{Job, Side, run_observed},
     with_nodosum::{APP, HANDLER_THREADS, wait_beside_a_loop},
-    workloads::{CHUNK_BYTES, PING_PONG},
+    workloads::{CHUNK_BYTES, PING_PONG, SMALL_BYTES},
 };
 use crate::{
     Result,
@@ -48,6 +51,7 @@ usage: ./run bench peers [OPTIONS]
 ./run bench cost counts what a blocking request takes, in instructions and system calls.
 ./run bench load offers a service more requests than it can answer.
 ./run bench paths measures on paths with delay, a bottleneck and loss.
+./run bench scale sets nodosum beside bare quiche on 1 to 1,024 connections.
 
 example: ./run bench peers --workload bulk_1350 --workload pingpong_64 --svg peers.svg
 ";

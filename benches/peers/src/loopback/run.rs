@@ -179,7 +179,7 @@ pub(super) fn client_main(words: &[String]) -> Result<()> {
     Ok(())
 }
 
-fn raise_file_limit() -> Result<()> {
+pub(super) fn raise_file_limit() -> Result<()> {
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     Ok(setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)?)
 }

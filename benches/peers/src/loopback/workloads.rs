@@ -20,7 +20,7 @@ pub(super) const CONNECTION_WINDOW_BYTES: u32 = 3 << 20;
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// The size of a request, a reply or a message, unless the workload has another.
-pub(super) const SMALL_BYTES: usize = 64;
+pub(crate) const SMALL_BYTES: usize = 64;
 
 /// In the `pipelined_*` workloads, how many requests are in flight.
 const PIPELINE_DEPTH: usize = 64;

@@ -17,4 +17,5 @@ pub(super) use self::{
     requests::{Lanes, Meter},
     tally::Tally,
     transfers::{Transfer, measure_messages},
+    usage::Usage,
 };

@@ -3,14 +3,14 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU8, Ordering::Relaxed},
     },
     thread::{self, JoinHandle},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
-use super::{Control, Tally, usage::Window};
+use super::{Control, Tally, Usage, usage::Window};
 use crate::{
     Result,
     loopback::Job,
@@ -95,6 +95,9 @@ impl Meter {
 /// Lanes that are threads.
 pub(crate) struct Lanes {
     meter: Meter,
+    /// The lanes wait until this is set. Otherwise the first ones would take the CPU from the thread that starts the
+    /// others, whose connections could time out meanwhile.
+    start: Arc<OnceLock<()>>,
     threads: Vec<JoinHandle<Result<Tally>>>,
     count: usize,
 }
@@ -103,6 +106,7 @@ impl Lanes {
     pub(crate) fn new(count: usize) -> Self {
         Self {
             meter: Meter::new(),
+            start: Arc::default(),
             threads: Vec::new(),
             count,
         }
@@ -113,9 +117,11 @@ impl Lanes {
         lane: impl FnOnce(&Meter, &mut Tally) -> Result<()> + Send + 'static,
     ) -> Result<()> {
         let meter = self.meter.clone();
+        let start = Arc::clone(&self.start);
         let count = self.count;
         self.threads.push(spawn_small(move || {
             let mut tally = Tally::new(count);
+            start.wait();
             lane(&meter, &mut tally)?;
             Ok(tally)
         })?);
@@ -124,11 +130,60 @@ impl Lanes {
 
     /// Warms up, measures, and waits for all threads. Fails if one of them has failed.
     pub(crate) fn measure(self, job: &Job, control: &Control) -> Result<Outcome> {
+        self.release();
         let timer = self.meter.start(job, control)?;
+        self.join()?.outcome(job, &join(timer)?)
+    }
+
+    /// Measures lanes whose server runs in this process too. The warm-up and the figures are those of `nodosum bench`.
+    /// `at_start` is what the process had used before it had connections.
+    pub(crate) fn measure_in_one_process(
+        self,
+        duration: Duration,
+        at_start: Usage,
+    ) -> Result<Outcome> {
+        self.release();
+        show_phase("warming up");
+        thread::sleep((duration / 5).clamp(Duration::from_millis(100), Duration::from_secs(2)));
+
+        show_phase("measuring");
+        let begin = Usage::of_this_process()?;
+        self.meter.enter(Phase::Counting);
+        let counted_from = Instant::now();
+        thread::sleep(duration);
+        // Reads the usage first, because the threads free their memory as soon as the run is over.
+        let end = Usage::of_this_process()?;
+        self.meter.enter(Phase::Over);
+        let seconds = counted_from.elapsed().as_secs_f64();
+
+        let connections = self.count as f64;
+        let total = self.join()?;
+        let requests = total.counted as f64;
+        let cpu_seconds = end.cpu_time.saturating_sub(begin.cpu_time).as_secs_f64();
+        let switches = end.context_switches.saturating_sub(begin.context_switches) as f64;
+        let added_bytes = end.rss_bytes.saturating_sub(at_start.rss_bytes) as f64;
+
+        Ok(Outcome::default()
+            .with("throughput", requests / seconds)
+            .with("p50", total.quantile(0.5)?.as_secs_f64())
+            .with("p99", total.quantile(0.99)?.as_secs_f64())
+            .with("p999", total.quantile(0.999)?.as_secs_f64())
+            .with("cpu_per_request", cpu_seconds / requests)
+            .with("context_switches_per_request", switches / requests)
+            .with("rss", end.rss_bytes as f64)
+            .with("rss_per_connection", added_bytes / connections)
+            .with("threads", begin.threads as f64))
+    }
+
+    fn release(&self) {
+        self.start.set(()).expect("lanes are measured once");
+    }
+
+    fn join(self) -> Result<Tally> {
         let mut total = Tally::new(self.count);
         for thread in self.threads {
             total.merge(&join(thread)?);
         }
-        total.outcome(job, &join(timer)?)
+        Ok(total)
     }
 }

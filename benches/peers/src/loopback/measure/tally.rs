@@ -18,7 +18,7 @@ const MAX_LATENCY: Duration = Duration::from_secs(60);
 pub(crate) struct Tally {
     /// All completed requests, including those outside the measurement.
     done: u64,
-    counted: u64,
+    pub(super) counted: u64,
     stalls: u64,
     nanoseconds: Histogram<u32>,
 }

@@ -15,15 +15,15 @@ use crate::{Result, loopback::Side, outcome::Outcome};
 
 /// CPU time and context switches since the process started, and its current memory and threads.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Usage {
-    cpu_time: Duration,
-    context_switches: u64,
+pub(crate) struct Usage {
+    pub(super) cpu_time: Duration,
+    pub(super) context_switches: u64,
     pub(super) rss_bytes: u64,
-    threads: u64,
+    pub(super) threads: u64,
 }
 
 impl Usage {
-    pub(super) fn of_this_process() -> Result<Self> {
+    pub(crate) fn of_this_process() -> Result<Self> {
         let usage = getrusage(UsageWho::RUSAGE_SELF)?;
         let cpu_time = usage.user_time() + usage.system_time();
         let switches = usage.voluntary_context_switches() + usage.involuntary_context_switches();

@@ -38,7 +38,7 @@ pub(crate) fn run_client(job: &Job, control: &mut Control) -> Result<Outcome> {
     let outcome = match job.work() {
         Work::Bulk => bulk(job, control, addrs[0]),
         Work::PingPong { .. } | Work::FanOut { .. } | Work::Pipelined { .. } => {
-            requests(job, control, &addrs)
+            start_requests(job, &addrs)?.measure(job, control)
         }
         Work::Idle { .. } => idle(job, control, &addrs),
         Work::Handshakes { .. } => handshakes(job, control, addrs),
@@ -93,7 +93,8 @@ fn bulk(job: &Job, control: &mut Control, addr: SocketAddr) -> Result<Outcome> {
     Ok(outcome)
 }
 
-fn requests(job: &Job, control: &Control, addrs: &[SocketAddr]) -> Result<Outcome> {
+/// Connects to each address, and starts a thread that sends requests on that connection.
+pub(crate) fn start_requests(job: &Job, addrs: &[SocketAddr]) -> Result<Lanes> {
     let work = job.work();
     let mut lanes = Lanes::new(addrs.len());
     for mut link in dial_all(job, addrs)? {
@@ -107,7 +108,7 @@ fn requests(job: &Job, control: &Control, addrs: &[SocketAddr]) -> Result<Outcom
             Ok(link.close()?)
         })?;
     }
-    lanes.measure(job, control)
+    Ok(lanes)
 }
 
 fn idle(job: &Job, control: &mut Control, addrs: &[SocketAddr]) -> Result<Outcome> {

@@ -15,7 +15,10 @@ use std::{
 
 use boring::ssl::{SslContextBuilder, SslFiletype, SslMethod, SslOptions, SslVerifyMode};
 
-pub(super) use self::{client::run_client, server::start_server};
+pub(super) use self::{
+    client::{run_client, start_requests},
+    server::start_server,
+};
 use super::{
     Job,
     workloads::{CONNECTION_WINDOW_BYTES, DATAGRAM_BYTES, STREAM_WINDOW_BYTES, TIMEOUT, Work},

@@ -76,9 +76,12 @@ fn serve(socket: &UdpSocket, settings: &Settings) -> Result<()> {
             Work::Bulk => count_bytes(&mut link),
             _ => echo(&mut link),
         };
-        // `UnexpectedEof` only means that the client has closed the connection.
+        // These two only mean that the client has closed its connection or its socket.
         if let Err(error) = served
-            && error.kind() != io::ErrorKind::UnexpectedEof
+            && !matches!(
+                error.kind(),
+                io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionRefused
+            )
         {
             eprintln!("a connection failed: {error}");
         }
