@@ -46,7 +46,7 @@ usage: ./run bench paths [OPTIONS]
   -o FORMAT         table, json (one object a line) or markdown (default: table)
   --svg FILE        draw the rates of the workload `stream`
 
-It needs root, /dev/net/tun, `ip` and `tc`. With the defaults, it takes about 40 minutes.
+It needs root, /dev/net/tun, `ip` and `tc`. With the defaults, it takes about 45 minutes.
 
 example: ./run bench paths --path lossy --workload stream --runs 1
 ";
