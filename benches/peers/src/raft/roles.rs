@@ -11,7 +11,7 @@ use hdrhistogram::Histogram;
 use nodosum_raft::{Caller, Client, Network, Replica, ReplicaId, Settings};
 
 use super::{
-    plan::{COMMIT_RATE, CPU_TIME, Candidate, Job, LATENCY, PACKETS, REPLICAS},
+    plan::{COMMIT_RATE, CPU_TIME, Candidate, DROPPED, Job, LATENCY, PACKETS, REPLICAS},
     usage::Usage,
     with_nodosum, with_tls,
 };
@@ -83,6 +83,9 @@ fn measure<C: Caller + Send + 'static>(
         clients.push(client);
     }
 
+    let mut observer = Client::new(new_caller()?, REPLICAS);
+    let dropped_before = dropped_total(&mut observer)?;
+
     let begin_at = Instant::now() + WARM_UP;
     let end_at = begin_at + job.duration;
     let mut threads = Vec::new();
@@ -108,11 +111,19 @@ fn measure<C: Caller + Send + 'static>(
     let latency = Duration::from_nanos(nanoseconds.value_at_quantile(0.5));
     let packets = after.packets - before.packets;
     let cpu_time = after.cpu_time - before.cpu_time;
+    let dropped = dropped_total(&mut observer)? - dropped_before;
     Ok(Outcome::default()
+        .with(DROPPED.key, dropped as f64)
         .with(COMMIT_RATE.key, commits / job.duration.as_secs_f64())
         .with(LATENCY.key, latency.as_secs_f64() * 1e6)
         .with(PACKETS.key, packets as f64 / commits)
         .with(CPU_TIME.key, cpu_time.as_secs_f64() * 1e6 / commits))
+}
+
+fn dropped_total(client: &mut Client<impl Caller>) -> Result<u64> {
+    (1..=REPLICAS)
+        .map(|id| Ok(client.status(id)?.dropped_total))
+        .sum()
 }
 
 /// Writes in a closed loop. Returns the nanoseconds of the writes that were committed between the two instants.
