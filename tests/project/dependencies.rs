@@ -162,11 +162,19 @@ fn no_requirement_takes_any_version() {
     }
 }
 
-/// `benches/peers` is a package of its own, with its own lock file. If that file lacks a crate that nodosum needs,
-/// `./run bench peers` does not build.
 #[test]
 fn the_lock_file_of_the_comparison_benchmark_has_what_nodosum_needs() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/peers/Cargo.lock");
+    assert_lock_file_has_what_nodosum_needs("benches/peers");
+}
+
+#[test]
+fn the_lock_file_of_the_raft_example_has_what_nodosum_needs() {
+    assert_lock_file_has_what_nodosum_needs("examples/raft");
+}
+
+/// The package in `dir` has its own lock file. If that file lacks a crate that nodosum needs, `./run` cannot build it.
+fn assert_lock_file_has_what_nodosum_needs(dir: &str) {
+    let path = format!("{}/{dir}/Cargo.lock", env!("CARGO_MANIFEST_DIR"));
     let lock = std::fs::read_to_string(path).unwrap();
     let mut locked = lock.split("[[package]]");
     let locked = locked.find(|it| it.contains("\nname = \"nodosum\"\n"));
