@@ -370,9 +370,13 @@ impl Connection {
 
         let latest = urgent.unwrap_or(now + IDLE_CHECK_INTERVAL);
         let due = match state.reading.by {
-            // No thread reads the socket now, so `latest` is at most a few milliseconds away. The turn at that
-            // time also checks the session's deadlines, so the timer can ignore them.
-            Reader::Vacant(_) if precision != Precision::Paced => latest,
+            // The timer must soon check who reads the socket, so `latest` is less than a millisecond away. The turn at
+            // that time also checks the session's deadlines, so the timer can ignore them.
+            Reader::Vacant(_) | Reader::Caller { in_loop: true }
+                if precision != Precision::Paced =>
+            {
+                latest
+            }
             _ => session.next_deadline().map_or(latest, |it| it.min(latest)),
         };
         self.context.timer.set(self, due.max(now), precision);
