@@ -165,3 +165,24 @@ impl Sender {
         has_changed || !is_single
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gso_is_given_up_only_if_the_same_datagrams_pass_without_it() {
+        let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
+        for (segment, keeps_gso) in [(40_000, false), (udp::MAX_BATCH_BYTES + 1, true)] {
+            let path = Path::Own(udp::dial(peer.local_addr().unwrap()).unwrap());
+            if !path.cut_to(1_200) {
+                return kit::skip("this system has no GSO");
+            }
+
+            // The kernel refuses a batch of this size as a whole.
+            let mut sender = Sender::new(true, 1_200);
+            sender.send(&path, &vec![0; 2 * segment], segment);
+            assert_eq!(sender.gso, keeps_gso);
+        }
+    }
+}
