@@ -184,8 +184,10 @@ fn assert_lock_file_has_what_nodosum_needs(dir: &str) {
     let needed = needed.filter(|it| it["kind"].is_null() && it["optional"] == false);
     let mut count = 0;
     for name in needed.map(|it| it["name"].as_str().unwrap()) {
+        // A crate that the file has in several versions is listed with its version.
+        let entries = [format!("\n \"{name}\""), format!("\n \"{name} ")];
         assert!(
-            locked.unwrap().contains(&format!("\n \"{name}\"")),
+            entries.iter().any(|it| locked.unwrap().contains(it)),
             "{name}"
         );
         count += 1;
