@@ -21,7 +21,7 @@ use crate::{
     },
     error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
     names::NodeId,
-    observe::counts::DropReason,
+    observe::{counts::DropReason, rows::MemberStatus},
     sys::waker::{deadline_after, now},
     transport::{self, Callback, Connection, Rejected, RequestOptions, must_not_wait},
     wire::framing::is_app_name,
@@ -171,7 +171,9 @@ impl App {
 
         let mut nodes = Vec::with_capacity(members.len());
         for member in members.iter() {
-            let is_reachable = member.is_self || member.connected || member.on_demand;
+            // A member that has left takes no new work, although its connection stays for a moment.
+            let is_connected = member.connected && member.status != MemberStatus::Left;
+            let is_reachable = member.is_self || is_connected || member.on_demand;
             let may_have_app = member
                 .apps()
                 .is_none_or(|apps| apps.iter().any(|app| app == name));

@@ -23,7 +23,7 @@ use nodosum::{
 };
 
 use kit::{
-    nodes::{Lab, bystanders, id},
+    nodes::{Lab, await_event, bystanders, id},
     wait::{TIMEOUT, eventually},
 };
 
@@ -203,7 +203,17 @@ fn the_members_of_an_application_and_the_owners_follow_each_change_at_once() {
         assert_eq!(node.owners("key", 9, is_tagged), [id("n2")]);
     }
 
-    peer.abort();
+    let _app_of_peer = peer.register("a").unwrap();
+    await_peer(&|it| has_app(it, "a"));
+    let events = node.events();
+    thread::scope(|scope| {
+        scope.spawn(|| peer.shutdown(TIMEOUT));
+        await_event(&events, "the leave", |kind| {
+            matches!(kind, EventKind::MemberLeft { .. })
+        });
+        assert_eq!(app.members(), [id("n1")]);
+    });
+
     await_peer(&|it| !it.connected);
     assert_eq!(node.owners("key", 9, |it| it.connected), []);
     shut_down(&nodes[..1]);
