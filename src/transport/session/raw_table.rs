@@ -251,6 +251,15 @@ impl RawTable {
         self.streams.values().any(RawStream::is_ending)
     }
 
+    /// Returns true if the peer has yet to say that it has read some finished stream.
+    pub(super) fn awaits_done(&self) -> bool {
+        self.peer_sends_done
+            && self.streams.values().any(|it| {
+                let is_finished = matches!(it.writing, Writing::Finished(_));
+                is_finished && it.written_bytes > 0 && it.peer_done.is_none()
+            })
+    }
+
     /// Returns the number of streams of each application whose written bytes may never be read if the connection ends now.
     ///
     /// A node that shuts down knows of the streams that it has left unfinished, and has no reason to doubt that its peer

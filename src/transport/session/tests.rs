@@ -774,8 +774,42 @@ mod of_two {
             assert!(matches!(count, RawRead::Done(Ok(count)) if count == expected));
         }
         assert!(!pass(&mut ends));
-        let reason = ends[1].session.close_reason(&ends[1].node.hello.node);
+        let reason = ends[0].session.close_reason(&ends[0].node.hello.node);
         assert_eq!(reason, CloseReason::Peer(CloseCode::Duplicate));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_stream_that_crosses_the_drain_of_its_reader_is_not_reported_as_lost() {
+        let now = Instant::now();
+        let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
+        let drain = |end: &mut End| {
+            end.turn(now, |session, turn| {
+                session.handle_command(turn, Command::Drain)
+            });
+        };
+        drain(&mut ends[1]);
+        settle(&mut ends, now);
+
+        let id = open_stream(&mut ends[0]);
+        let bytes = Given::Borrowed(b"the last words");
+        ends[0].session.outbox.write_raw(id, bytes).unwrap();
+        ends[0].session.outbox.finish_raw(id);
+        drain(&mut ends[0]);
+        settle(&mut ends, now);
+        ends[1].session.outbox.finish_raw(id);
+        ends[0].session.stop_raw(id, None);
+        for _ in 0..3 {
+            settle(&mut ends, now);
+            ends.iter_mut()
+                .for_each(|end| end.session.pace.must_send = true);
+        }
+
+        assert!(matches!(read_on(&mut ends[1], id), Some(Ok(()))));
+        ends[1].on_time(now);
+        settle(&mut ends, now);
+        assert!(ends.iter().all(|end| end.session.is_over()));
+        assert!(ends[0].session.outbox.raws.incomplete(false).is_empty());
     }
 
     /// If two nodes dial each other at once, they get two connections. The second one can come up when

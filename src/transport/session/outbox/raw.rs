@@ -141,9 +141,11 @@ impl Outbox {
     }
 
     /// Returns true if this node can still send on a raw stream. Also returns true if a finished raw stream still has
-    /// unacknowledged data.
+    /// unacknowledged data, or would be reported as lost if the connection ended now.
     pub(crate) fn has_raws(&self) -> bool {
-        self.is_ending() || self.streams.iter().any(|it| it.kind == StreamKind::Raw)
+        self.is_ending()
+            || self.raws.awaits_done()
+            || self.streams.iter().any(|it| it.kind == StreamKind::Raw)
     }
 
     /// Returns why the peer has refused a stream, if it has.
