@@ -22,7 +22,7 @@ use kit::{
     nodes::{Lab, full_mesh},
     path::Path,
     ports::free_addr,
-    wait::{TIMEOUT, eventually},
+    wait::{TIMEOUT, eventually, retry},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -65,10 +65,20 @@ impl Pair {
         (opened, accepted)
     }
 
+    /// Opens a stream, and drops those in the peer's inbox, which keep their places there. A test can open streams faster than
+    /// they arrive, so it must not wait for a place without doing that.
+    fn open_behind_dropped(&self) -> Stream {
+        let opened = retry(TIMEOUT, || {
+            while self.there.streams().try_recv().is_ok() {}
+            self.here.open_stream(self.to(), Duration::ZERO)
+        });
+        opened.unwrap()
+    }
+
     /// Opens a stream after a test has opened and dropped many other streams, of which some may still wait to be
     /// accepted.
     fn open_after_others(&self) -> (Stream, Stream) {
-        let mut opened = self.here.open_stream(self.to(), 10 * SECOND).unwrap();
+        let mut opened = self.open_behind_dropped();
         opened.set_read_timeout(Some(TIMEOUT));
         opened.write_all(b"hello").unwrap();
         loop {
@@ -365,7 +375,7 @@ fn streams_that_are_given_up_at_once_cost_nothing_for_good() {
     // An application can have 1,024 streams, so this loop works only if the earlier streams end. Many of
     // them are reset before the peer knows which application they are for.
     for round in 0..1_200_u64 {
-        let mut stream = pair.here.open_stream(pair.to(), 10 * SECOND).unwrap();
+        let mut stream = pair.open_behind_dropped();
         match round % 3 {
             0 => stream.reset(round),
             1 => {
@@ -375,8 +385,6 @@ fn streams_that_are_given_up_at_once_cost_nothing_for_good() {
             }
             _ => {}
         }
-        drop(stream);
-        while pair.there.streams().try_recv().is_ok() {}
     }
     let (opened, accepted) = pair.open_after_others();
     (&accepted).write_all(b"yes").unwrap();
