@@ -146,6 +146,7 @@ impl Network for NodosumNetwork {
     }
 
     fn reply(&self, responder: Responder, payload: Vec<u8>) {
+        // This waits only if the send queues are full, and no longer than the client does.
         responder.reply(Ok(payload));
     }
 }
