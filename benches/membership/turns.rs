@@ -185,6 +185,7 @@ fn sync_entry(identity: &Identity, ip: Ipv4Addr) -> SyncFrame {
     SyncFrame::Entry(Entry {
         record: signed.signed.clone(),
         status: MemberStatus::Alive,
+        gone_for: Duration::ZERO,
         certificate: identity.certificate_der().to_vec(),
         forced: None,
     })

@@ -11,6 +11,7 @@ usage: ./run bench sim [OPTIONS]
   --state         play shared state instead of membership
   --credentials   play years of certificates instead of membership
   --load          play overloaded services, links and replicas instead of membership
+  --aftermath     play membership with and without churn, and compare what remains
   --seeds N       seeds to play (default 2000)
   --from SEED     the first of them (default 1)
   --nodes A..B    membership: only clusters of A to B nodes
@@ -38,6 +39,7 @@ pub(crate) enum WorldName {
     State,
     Credentials,
     Load,
+    Aftermath,
 }
 
 #[derive(Debug, Default)]
@@ -67,6 +69,7 @@ impl Arguments {
                 "--leases" => arguments.choose(WorldName::Leases)?,
                 "--state" => arguments.choose(WorldName::State)?,
                 "--load" => arguments.choose(WorldName::Load)?,
+                "--aftermath" => arguments.choose(WorldName::Aftermath)?,
                 "--credentials" => arguments.choose(WorldName::Credentials)?,
                 "--seeds" => arguments.seeds = Some(number(&value()?)?),
                 "--from" => arguments.from = Some(number(&value()?)?),
@@ -92,7 +95,9 @@ impl Arguments {
 
     fn choose(&mut self, world: WorldName) -> Result<(), String> {
         if self.world != WorldName::Cluster {
-            return Err("choose one of --leases, --state, --credentials and --load".into());
+            return Err(
+                "choose one of --leases, --state, --credentials, --load and --aftermath".into(),
+            );
         }
         self.world = world;
         Ok(())
@@ -129,6 +134,7 @@ impl Arguments {
             (WorldName::Leases, _) => " --leases".into(),
             (WorldName::State, _) => " --state".into(),
             (WorldName::Load, _) => " --load".into(),
+            (WorldName::Aftermath, _) => " --aftermath".into(),
             (WorldName::Credentials, _) => " --credentials".into(),
         };
         format!("./run bench sim{world} --seed {seed}")

@@ -22,7 +22,10 @@ use arguments::{Arguments, USAGE, WorldName};
 use kit::{
     sim::{self, World, campaign, shrink::shrink},
     worlds::{
-        cluster::ClusterWorld, credentials::CredentialsWorld, leases::LeasesWorld, load::LoadWorld,
+        cluster::{AftermathWorld, ClusterWorld},
+        credentials::CredentialsWorld,
+        leases::LeasesWorld,
+        load::LoadWorld,
         state::StateWorld,
     },
 };
@@ -63,6 +66,7 @@ fn run(arguments: &Arguments) -> Result<ExitCode, String> {
         WorldName::Leases => drive(&LeasesWorld, arguments),
         WorldName::State => drive(&StateWorld, arguments),
         WorldName::Load => drive(&LoadWorld, arguments),
+        WorldName::Aftermath => drive(&AftermathWorld, arguments),
         WorldName::Credentials => drive(&CredentialsWorld, arguments),
     }
 }

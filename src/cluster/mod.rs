@@ -35,9 +35,9 @@
 //! **Leaving.** A leaving node marks its own record as left, and sends this record to every
 //! connected peer. The node has left when every peer has confirmed or disconnected.
 //!
-//! **Roster.** The [`Roster`] remembers dead members for a week by default. `Mesh` continues to
-//! dial them in this time. If the node has a state directory, the roster also survives a restart of
-//! the node.
+//! **Members that are gone.** This node forgets a member when it has been gone for `remember_for`, unless `contact` still
+//! misses it. `Mesh` dials it until then. `Swim` lists it for a day at most, and the [`Roster`] keeps the address of a dead
+//! member for the rest of the time. If the node has a state directory, the roster also survives a restart of the node.
 //!
 //! **Doubts.** If a connection breaks or is silent, the peer may be dead. `Swim` then checks the
 //! peer immediately.
@@ -65,7 +65,7 @@ use crate::{
     names::{BootId, ConnectionId, NodeId},
     observe::rows::{MemberStatus, Side},
     pure,
-    roster::{self, Image, Roster},
+    roster::{self, Image, Retention, Roster},
     wire::{
         close::{CloseCode, CloseReason},
         control::Control,
@@ -211,7 +211,13 @@ impl Cluster {
         seed: u64,
         now: Instant,
     ) -> Self {
-        let roster = Roster::new(mesh.remember_for, now);
+        let swim = swim.remembering(mesh.remember_for);
+        let retention = Retention {
+            dead: mesh.remember_for,
+            left: swim.tombstone,
+        };
+        let roster = Roster::new(retention, now);
+
         let own = &me.record;
         let mesh_seed = seed.rotate_left(32);
         let mesh = Mesh::new(
@@ -417,6 +423,8 @@ impl Cluster {
                 let reason = CloseReason::Peer(CloseCode::EVICTED);
                 self.mesh.evict_link(now, connection, reason);
             }
+            Control::Missing(missing) => self.on_missing(connection, missing),
+            Control::Gone(gone) => self.on_gone(now, &gone),
             Control::Drained(_) => self.mesh.handle_drained(now, connection),
             Control::EventClock(clock) => self.swim.handle_event_clock(&peer, &clock),
             _ => {}
@@ -505,6 +513,7 @@ impl Cluster {
             self.mesh.member_gone(now, node, has_left);
             if entry.status.is_here() {
                 self.contact.losses.remember(node, entry.status);
+                self.share_missed(node);
             }
         }
     }
@@ -648,12 +657,11 @@ impl Cluster {
             .members()
             .filter(|member| member.status.is_here() && member.record.record.node != me.node)
             .map(|member| (&**member.record, member.status));
-        let may_be_alive = |node: &NodeId| self.contact.losses.counts(node);
         Image {
             cluster: me.cluster.clone(),
             node: me.node.clone(),
             incarnation: me.incarnation,
-            entries: self.roster.entries(now, here, certificate, may_be_alive),
+            entries: self.roster.entries(now, here, certificate),
         }
     }
 
@@ -790,7 +798,7 @@ impl Cluster {
     fn note_who_left(&mut self, now: Instant) {
         let left: Vec<NodeId> = self
             .roster
-            .missed()
+            .dead()
             .filter(|node| self.status(node) == Some(MemberStatus::Left))
             .cloned()
             .collect();
@@ -845,7 +853,7 @@ impl Cluster {
         // If another node may still send the member list, `Event::Started` waits for the first
         // sync. The list can come from a seed that has answered. It can also come from a member
         // that the roster lists as dead, because that member may be running again.
-        let is_awaited = reached > 0 || self.roster.missed().next().is_some();
+        let is_awaited = reached > 0 || self.roster.dead().next().is_some();
         if is_awaited && !self.has_synced {
             let until = now + JOIN_SYNC_TIMEOUT;
             self.start = Start::Syncing { until };

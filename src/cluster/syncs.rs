@@ -96,7 +96,7 @@ impl Cluster {
 
         // A peer that has just started knows only itself.
         let is_new = known.marks.len() == 1;
-        let (mut entries, is_behind) = self.swim.missing_entries(Some(&peer), known.marks);
+        let (mut entries, is_behind) = self.swim.missing_entries(now, Some(&peer), known.marks);
         let mut omitted = Vec::new();
         if is_new && self.swim.is_large() && self.swim.strain().is_high() {
             omitted = self.abridge(&peer, &mut entries);
@@ -183,7 +183,7 @@ impl Cluster {
         };
 
         let (marks, entries) = if self.mesh.is_old(peer) {
-            (Vec::new(), self.swim.sync_entries(Some(peer)))
+            (Vec::new(), self.swim.sync_entries(now, Some(peer)))
         } else {
             (self.swim.marks(), Vec::new())
         };
@@ -191,6 +191,7 @@ impl Cluster {
         if !is_asked_back {
             self.queue_recent_events(now, connection);
         }
+        self.ask_about_missing(connection);
 
         let kind = SyncKind::Request(Known {
             marks,

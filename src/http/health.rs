@@ -364,6 +364,7 @@ mod tests {
             ["Good: This node is alone and well: no other member is known."]
         );
         let refused = |seed: &str| SeedInfo {
+            from_command: false,
             seed: seed.to_owned(),
             node: None,
             connected: false,

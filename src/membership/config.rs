@@ -39,15 +39,14 @@ pub struct Config {
     /// How long this node still sends gossip to a dead member. If the member is in fact alive, the gossip tells it that
     /// others consider it dead. The member can then prove that it is alive.
     pub gossip_to_dead: Duration,
-    /// How long a member stays in the table after it has died or left. During this time, an old message about the
-    /// member cannot bring the member back. So this time must be longer than the longest delay of a message.
+    /// How long a member stays in the table after it has died or left; see also [`remembering`](Self::remembering).
     pub tombstone: Duration,
     /// The limit for this node's *health score* (Lifeguard's local health multiplier). The score rises when this node
     /// itself seems to be slow, and is always lower than this limit. With a higher score, this node waits longer for
     /// answers.
     pub awareness_max: u32,
-    /// The maximum number of members in the table, including this node and the dead members. If the table is full, this
-    /// node refuses new members.
+    /// The maximum number of members in the table, including this node and the dead members. If the table is full of
+    /// living members, this node refuses new ones.
     pub max_members: usize,
     /// The maximum size of a datagram's content in bytes, before encryption.
     pub max_payload_bytes: usize,
@@ -104,6 +103,16 @@ impl Config {
             sync_interval: Duration::from_secs(15),
             gossip_to_dead: Duration::from_secs(15),
             ..Self::lan()
+        }
+    }
+
+    /// Returns these settings with tombstones that last no longer than `remember_for`. They do last for a few probe
+    /// intervals, in which gossip tells all members of the death or the leave.
+    pub fn remembering(self, remember_for: Duration) -> Self {
+        let limit = remember_for.max(self.probe_interval * 5);
+        Self {
+            tombstone: self.tombstone.min(limit),
+            ..self
         }
     }
 

@@ -13,7 +13,10 @@ use std::{
 use crate::{
     names::{BootId, NodeId},
     observe::rows::MemberStatus,
-    wire::{control::encode_status, record::VerifiedRecord},
+    wire::{
+        control::encode_status,
+        record::{SignedRecord, VerifiedRecord},
+    },
 };
 
 use super::{Accusation, Doubt, Evidence, ForcedLeave, MemberView, suspicion::Suspicion};
@@ -132,6 +135,8 @@ pub(super) struct Member {
     /// pass on the tombstone of such a member. Otherwise, nodes that have removed the tombstone would
     /// get it back from each other forever.
     pub(super) hearsay: bool,
+    /// True while this node may be cut off from the member, although it lists the member as dead.
+    pub(super) is_missed: bool,
     /// True if this node has had a TLS handshake with the process whose boot id is in `record`.
     pub(super) is_proven: bool,
 }
@@ -142,7 +147,7 @@ impl Member {
         let has_left = record.record.left;
         let belief = if has_left { Belief::Left } else { belief };
         Self {
-            signature_end: signature_end(&record),
+            signature_end: signature_end(&record.signed),
             record,
             belief,
             since,
@@ -150,6 +155,7 @@ impl Member {
             rare: None,
             past: None,
             hearsay: false,
+            is_missed: false,
             is_proven: false,
         }
     }
@@ -189,7 +195,7 @@ impl Member {
     /// marks to find the members about which they disagree. `signature_end` serves as the hash of the
     /// record: it holds the last bytes of the record's ECDSA signature, which are as good as random.
     pub(super) fn mark(&self) -> u64 {
-        self.signature_end ^ (u64::from(encode_status(self.status())) << 56)
+        with_status(self.signature_end, self.status())
     }
 
     pub(super) fn view(&self) -> MemberView<'_> {
@@ -297,7 +303,7 @@ impl Member {
             past.refused = None;
             past.superseded.take_if(|boot| *boot == new);
         }
-        self.signature_end = signature_end(&record);
+        self.signature_end = signature_end(&record.signed);
         self.record = record;
     }
 
@@ -427,9 +433,17 @@ impl Member {
     }
 }
 
-fn signature_end(record: &VerifiedRecord) -> u64 {
+/// Returns the [mark](Member::mark) that a member with this record and status has.
+pub(super) fn mark_of(record: &SignedRecord, status: MemberStatus) -> u64 {
+    with_status(signature_end(record), status)
+}
+
+fn with_status(signature_end: u64, status: MemberStatus) -> u64 {
+    signature_end ^ (u64::from(encode_status(status)) << 56)
+}
+
+fn signature_end(record: &SignedRecord) -> u64 {
     record
-        .signed
         .signature
         .last_chunk()
         .copied()

@@ -49,8 +49,8 @@
 //! From time to time, this node asks a connected member for all records that this node does not know. This is called a
 //! *sync*. A sync delivers the news that gossip has lost.
 //!
-//! **Forgetting.** A member that died or left stays in the table for a while. Its entry is then called a *tombstone*.
-//! The tombstone stays for longer than any message needs to arrive. So an old message cannot bring the member back.
+//! **Forgetting** (`forgetting`). A member that died or left stays in the table for a while. Its entry is then called a
+//! *tombstone*.
 //!
 //! Some members have already died or left when this node first hears of them. This node stores tombstones for these
 //! members too, but does not pass them on. Otherwise the nodes would send such tombstones to each other forever.
@@ -66,6 +66,7 @@
 mod config;
 mod event_format;
 mod explain;
+mod forgetting;
 mod member;
 mod members;
 mod message;
@@ -80,7 +81,7 @@ mod user_events;
 mod verdict;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -88,7 +89,7 @@ use std::{
 
 use crate::{
     error::CommandError,
-    names::{BootId, NodeId},
+    names::NodeId,
     observe::rows::MemberStatus,
     pure::{self, Rng},
     strain::Strain,
@@ -97,11 +98,12 @@ use crate::{
 
 use self::{
     explain::Cases,
+    forgetting::Retired,
     member::{Belief, Member},
     members::Members,
     probing::Probes,
     records::{Rival, Source},
-    spreading::{Kind, NewsQueue},
+    spreading::NewsQueue,
     suspicion::Suspicion,
     timer::{Timer, Timers},
     user_events::UserEvents,
@@ -148,17 +150,6 @@ const MAX_TIMERS: usize = 128;
 /// If the caller cannot sign this node's record, this node waits for this time and then requests the signature again.
 const SIGN_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long this node remembers the last incarnation (record version) of a removed member, so that old records cannot
-/// bring the member back.
-const RETIRED_FOR: Duration = Duration::from_secs(60 * 60);
-
-/// The last record of a member that this node has removed from its table.
-#[derive(Debug, Clone, Copy)]
-struct Retired {
-    incarnation: u64,
-    boot: BootId,
-}
-
 /// The membership state machine of one node. The module documentation describes the algorithm.
 ///
 /// Pass input through the `handle_*` methods and through commands such as [`leave`](Self::leave). After each input,
@@ -198,9 +189,10 @@ pub struct Swim {
     synced_with: Option<NodeId>,
     rival: Option<Rival>,
     members: Members,
-    /// The last incarnation and boot id of each member that this node recently removed from the table. Has at most
-    /// `max_members` entries.
-    retired: BTreeMap<NodeId, Retired>,
+    retired: Retired,
+    /// The marks of the tombstones that peers have sent, and that this node has not stored. Together with the members,
+    /// these are at most `max_members`.
+    declined: BTreeSet<u64>,
     probes: Probes,
     cases: Cases,
     /// The time when this node last received anything from another member, by datagram or over a connection.
@@ -247,7 +239,8 @@ impl Swim {
             sync_pause: config.probe_interval,
             rival: None,
             members,
-            retired: BTreeMap::new(),
+            retired: Retired::default(),
+            declined: BTreeSet::new(),
             probes: Probes::new(first_seq),
             cases: Cases::default(),
             heard_at: None,
@@ -327,13 +320,28 @@ impl Swim {
         self.on_record(now, record, Source::Member(from));
     }
 
+    /// Handles the last record of a member that had left `gone_for` before this node's restart.
+    pub fn handle_saved_farewell(
+        &mut self,
+        now: Instant,
+        record: Arc<VerifiedRecord>,
+        gone_for: Duration,
+    ) {
+        if self.members.get(&record.record.node).is_none() {
+            self.add_tombstone(now, record, gone_for);
+        } else {
+            let me = self.id.clone();
+            self.handle_heard(now, &me, record);
+        }
+    }
+
     /// Handles the entries that the member `from` has sent in a sync. Each entry describes one member: it contains the
     /// member's record, and the member's status as `from` sees it. The effect of an entry depends on this status:
     ///
     /// - Alive: this node handles the record in the same way as a record from gossip.
     /// - Suspect: if this node counts the member as alive, it begins a suspicion, unless it has just heard from the
     ///   member.
-    /// - Dead: as for suspect, but the member gets less time to refute. For an unknown member, this node only stores a
+    /// - Dead: as for suspect, but the member gets less time to refute. For an unknown member, this node at most stores a
     ///   tombstone.
     /// - Left: this node believes the status only if the member's own record confirms it. If not, this node takes the
     ///   status to be "dead".
@@ -341,7 +349,10 @@ impl Swim {
         let known = self.members.live();
         for entry in entries {
             let record = &entry.record.record;
-            if entry.status == MemberStatus::Alive || record.left {
+            let is_gone = record.left || !entry.status.is_here();
+            if is_gone && self.members.get(&record.node).is_none() {
+                self.on_gone_stranger(now, &entry);
+            } else if entry.status == MemberStatus::Alive || record.left {
                 self.on_record(now, entry.record, Source::Sync(from));
             } else if record.node == self.id {
                 let incarnation = record.incarnation;
@@ -698,8 +709,7 @@ impl Swim {
             return false;
         };
         let was_missed = member.status() != MemberStatus::Left && !member.hearsay;
-        self.timers.cancel(&Timer::Reap(node.clone()));
-        self.on_reap(now, node.clone());
+        self.forget(now, node);
         was_missed
     }
 
@@ -861,10 +871,13 @@ impl Swim {
             Timer::Sign => self.actions.push_back(Action::Sign(self.desired.clone())),
             Timer::Gossip => self.on_gossip_turn(now),
             Timer::Sync => self.on_sync_turn(now),
-            Timer::Reap(node) => self.on_reap(now, node),
-            Timer::Unretire(node) => {
-                self.retired.remove(&node);
+            Timer::Expire(node) => self.on_expired(now, &node),
+            Timer::ForgetEvents(node) => {
+                if self.members.get(&node).is_none() {
+                    self.user_events.forget(&node);
+                }
             }
+            Timer::ForgetDeclined => self.declined.clear(),
         }
     }
 
@@ -897,30 +910,6 @@ impl Swim {
                 self.plan_verdict(now, &node);
             }
         }
-    }
-
-    /// Removes a member from the table. For a while, `retired` remembers the member's last incarnation and boot id.
-    fn on_reap(&mut self, now: Instant, node: NodeId) {
-        let Some(member) = self.members.get(&node) else {
-            return;
-        };
-
-        let last = Retired {
-            incarnation: member.incarnation(),
-            boot: member.record.record.boot,
-        };
-        self.forget_doubts(&node);
-        self.news.remove(&node, Kind::Record);
-        self.abandon_probe_of(&node);
-        self.members.remove(&node);
-        self.cases.forget(&node);
-        self.user_events.forget(&node);
-        if self.retired.len() < self.config.max_members {
-            self.retired.insert(node.clone(), last);
-            let end = now + RETIRED_FOR;
-            self.timers.set(Timer::Unretire(node.clone()), end);
-        }
-        self.events.push_back(Event::Forgotten { node });
     }
 }
 

@@ -185,7 +185,7 @@ impl Swim {
     ///
     /// An earlier process may have signed it under a certificate that has expired since. The others keep such a record
     /// until this node signs a newer one. Without a signature it counts only as much as an accusation.
-    pub fn handle_unverified_own(&mut self, now: Instant, from: &NodeId, claim: &Record) {
+    pub(super) fn on_unverified_own(&mut self, now: Instant, from: &NodeId, claim: &Record) {
         let own = &self.own.record;
         if claim.incarnation <= own.incarnation.saturating_add(MAX_STATEMENT_STEP) && !own.left {
             self.on_record_about_us(now, claim, Source::Sync(from));
@@ -256,42 +256,34 @@ impl Swim {
             .get(&record.record.node)
             .map(Member::incarnation)
         {
-            None => self.on_stranger(now, record, source, Belief::Alive),
+            None => self.on_stranger(now, record, source),
             Some(stored) if incarnation > stored => self.on_newer(now, record, source),
             Some(_) => self.on_known(now, &record, source),
         }
     }
 
     /// Handles the record of a node that is not in the member table, and normally adds the node.
-    /// `belief` is the node's status according to the sender of the record.
-    fn on_stranger(
-        &mut self,
-        now: Instant,
-        record: Arc<VerifiedRecord>,
-        source: Source<'_>,
-        belief: Belief,
-    ) {
+    fn on_stranger(&mut self, now: Instant, record: Arc<VerifiedRecord>, source: Source<'_>) {
         let claim = &record.record;
-        let node = claim.node.clone();
-        if source != Source::Connection
-            && let Some(last) = self.retired.get(&node)
-            && claim.incarnation <= last.incarnation
-        {
+        if claim.left {
+            self.add_tombstone(now, record, Duration::ZERO);
+            return;
+        }
+
+        if source != Source::Connection && self.retired.may_supersede(claim) {
             self.counters.stale += 1;
-            // This node removed the member from its table at the record `last`. The member may
-            // still be running, unless this is an older record of the same process. If the sender
-            // reports it as alive, this node adds it as dead and probes it. An answer revives it.
-            let may_be_there = claim.incarnation == last.incarnation || claim.boot != last.boot;
-            let has_room = self.members.len() < self.config.max_members;
-            if may_be_there && !claim.left && has_room && matches!(belief, Belief::Alive) {
-                self.retired.remove(&node);
-                self.on_stranger(now, Arc::clone(&record), source, Belief::Dead);
+
+            // The process may still be running, unless it has signed a newer record. An answer to a probe revives it.
+            let last = self.retired.last_incarnation(claim);
+            if last.is_none_or(|last| last <= claim.incarnation) && self.make_room(now) {
+                self.insert_hearsay(now, Arc::clone(&record), Duration::ZERO);
                 self.on_known(now, &record, source);
             }
             return;
         }
 
-        if self.members.len() >= self.config.max_members {
+        let node = claim.node.clone();
+        if !self.make_room(now) {
             if self.counters.table_full == 0 {
                 log::warn!(target: "swim", node:% = node, max_members = self.config.max_members;
                     "member table is full; new members are refused");
@@ -300,24 +292,57 @@ impl Swim {
             return;
         }
 
-        self.retired.remove(&node);
-        self.timers.cancel(&Timer::Unretire(node.clone()));
-        let mut member = Member::new(Arc::clone(&record), belief, now);
-        let is_live = member.is_live();
-        member.hearsay = !is_live;
+        let mut member = Member::new(Arc::clone(&record), Belief::Alive, now);
         member.is_proven = source == Source::Connection;
         self.members.insert(member, &mut self.rng);
 
-        if is_live {
-            if !self.is_left_to_syncs(source) {
-                self.introduce(now, &record);
-            }
-            self.on_address_taken(now, &node, claim.gossip_addr);
-            self.report_up(now, node);
-        } else {
-            let end = now + self.config.tombstone;
-            self.timers.set(Timer::Reap(node), end);
+        if !self.is_left_to_syncs(source) {
+            self.introduce(now, &record);
         }
+        self.on_address_taken(now, &node, claim.gossip_addr);
+        self.report_up(now, node);
+    }
+
+    /// Handles a sync entry about a node that is not in the member table, and that has died or left.
+    pub(super) fn on_gone_stranger(&mut self, now: Instant, entry: &SyncEntry) {
+        if !self.add_tombstone(now, Arc::clone(&entry.record), entry.gone_for) {
+            self.decline(now, &entry.record.signed, entry.status);
+        }
+    }
+
+    /// Adds a node that has been gone for `gone_for`, and is not in the member table. Returns false if this node has no
+    /// use or no room for the tombstone.
+    pub(super) fn add_tombstone(
+        &mut self,
+        now: Instant,
+        record: Arc<VerifiedRecord>,
+        gone_for: Duration,
+    ) -> bool {
+        let claim = &record.record;
+        if claim.incarnation > MAX_INCARNATION {
+            self.counters.implausible += 1;
+            return false;
+        }
+
+        let last = self.retired.last_incarnation(claim);
+        if last.is_some_and(|last| claim.incarnation <= last) {
+            self.counters.stale += 1;
+            return false;
+        }
+        if gone_for >= self.config.tombstone || !self.has_room_for_tombstone() {
+            return false;
+        }
+
+        self.insert_hearsay(now, record, gone_for);
+        true
+    }
+
+    fn insert_hearsay(&mut self, now: Instant, record: Arc<VerifiedRecord>, gone_for: Duration) {
+        let node = record.record.node.clone();
+        let mut member = Member::new(record, Belief::Dead, now);
+        member.hearsay = true;
+        self.members.insert(member, &mut self.rng);
+        self.plan_expiry(now, &node, gone_for);
     }
 
     /// Returns true if the record came in a sync and the cluster is large. This node does not gossip such a record,
@@ -493,7 +518,7 @@ impl Swim {
         }
 
         self.close_case(now, node, Ending::Refuted);
-        self.timers.cancel(&Timer::Reap(node.clone()));
+        self.timers.cancel(&Timer::Expire(node.clone()));
         if before != MemberStatus::Alive {
             self.members.set_belief(node, Belief::Alive, now);
         }
@@ -602,7 +627,7 @@ impl Swim {
         member.drop_forced();
         let record = Arc::clone(&member.record);
         self.forget_doubts(node);
-        self.timers.cancel(&Timer::Reap(node.clone()));
+        self.timers.cancel(&Timer::Expire(node.clone()));
         self.members.set_belief(node, Belief::Alive, now);
         self.spread_record(now, &record);
         self.report_up(now, node.clone());
@@ -622,23 +647,25 @@ impl Swim {
         let node = record.record.node.clone();
         let incarnation = record.record.incarnation;
         let is_gone = status != MemberStatus::Suspect;
-        match self.members.get(&node) {
-            None if is_gone && incarnation <= MAX_INCARNATION => {
-                self.on_stranger(now, record, Source::Sync(from), Belief::Dead);
-                return;
+        if is_gone
+            && let Some(member) = self.members.get(&node)
+            && !member.is_live()
+        {
+            let is_newer = incarnation > member.incarnation();
+
+            // The statement that has forced the member out is useless if this node does not know who has signed it.
+            if status == MemberStatus::Left && member.status() == MemberStatus::Dead {
+                self.decline(now, &record.signed, status);
             }
-            Some(member) if is_gone && !member.is_live() => {
-                // Stores the newer record but keeps the status, because this node and the sender agree that the member
-                // is gone.
-                if incarnation > member.incarnation()
-                    && self.is_acceptable(now, &record, Source::Sync(from))
-                    && let Some(member) = self.members.replace_record(&node, record)
-                {
-                    member.drop_forced();
-                }
-                return;
+
+            // Stores the newer record but keeps the status, because this node and the sender agree that the member is gone.
+            if is_newer
+                && self.is_acceptable(now, &record, Source::Sync(from))
+                && let Some(member) = self.members.replace_record(&node, record)
+            {
+                member.drop_forced();
             }
-            None | Some(_) => {}
+            return;
         }
 
         self.on_record(now, record, Source::Sync(from));

@@ -534,15 +534,17 @@ impl Swim {
     /// Returns one *mark* for each member: a short fingerprint of the member's record and status. This node sends the
     /// marks in a sync, and the peer answers only with the entries whose marks are not in this list.
     ///
-    /// The list also covers members that have died or left. Otherwise, peers would send their entries again.
+    /// The list also covers members that have died or left, and the tombstones that this node has declined. Otherwise,
+    /// peers would send those entries again.
     pub fn marks(&self) -> Vec<u64> {
-        self.members.iter().map(Member::mark).collect()
+        let stored = self.members.iter().map(Member::mark);
+        stored.chain(self.declined.iter().copied()).collect()
     }
 
     /// Returns all entries that this node would send in a sync to the member `with`, if that member
     /// had no entries yet.
-    pub fn sync_entries(&self, with: Option<&NodeId>) -> Vec<SyncEntry> {
-        self.missing_entries(with, Vec::new()).0
+    pub fn sync_entries(&self, now: Instant, with: Option<&NodeId>) -> Vec<SyncEntry> {
+        self.missing_entries(now, with, Vec::new()).0
     }
 
     /// Compares this node's member table with that of the peer `with`. `marks` has a fingerprint of
@@ -553,29 +555,42 @@ impl Swim {
     /// entry is an exception: after a restart, the peer needs its last record to sign a newer one.
     pub fn missing_entries(
         &self,
+        now: Instant,
         with: Option<&NodeId>,
         mut marks: Vec<u64>,
     ) -> (Vec<SyncEntry>, bool) {
         marks.sort_unstable();
         marks.dedup();
 
-        let mut shared = 0;
+        let mut is_known: Vec<bool> = marks
+            .iter()
+            .map(|mark| self.declined.contains(mark))
+            .collect();
         let mut entries = Vec::new();
         for member in self.members.iter() {
-            if marks.binary_search(&member.mark()).is_ok() {
-                shared += 1;
+            if let Ok(place) = marks.binary_search(&member.mark()) {
+                is_known[place] = true;
             } else if !member.hearsay || with == Some(member.node()) {
-                entries.push(SyncEntry {
-                    record: Arc::clone(&member.record),
-                    status: member.status(),
-                    forced: match member.belief {
-                        Belief::Left => member.forced().cloned().map(Box::new),
-                        Belief::Alive | Belief::Suspect(_) | Belief::Dead => None,
-                    },
-                });
+                entries.push(self.sync_entry(now, member));
             }
         }
-        (entries, shared < marks.len())
+        (entries, is_known.contains(&false))
+    }
+
+    fn sync_entry(&self, now: Instant, member: &Member) -> SyncEntry {
+        SyncEntry {
+            record: Arc::clone(&member.record),
+            status: member.status(),
+            gone_for: if member.is_live() || *member.node() == self.id {
+                Duration::ZERO
+            } else {
+                self.gone_for(now, member.node())
+            },
+            forced: match member.belief {
+                Belief::Left => member.forced().cloned().map(Box::new),
+                Belief::Alive | Belief::Suspect(_) | Belief::Dead => None,
+            },
+        }
     }
 }
 

@@ -592,6 +592,7 @@ fn an_equal_incarnation_with_other_content_is_refuted() {
     let entry = |record: Record| SyncEntry {
         record: signed(record),
         status: MemberStatus::Alive,
+        gone_for: Duration::ZERO,
         forced: None,
     };
     // This node does not refute a record that is identical to its own.
@@ -615,6 +616,7 @@ fn a_trace_of_an_earlier_life_is_outbid_and_the_teller_told() {
     let entry = SyncEntry {
         record: signed(record("me", 41, 9)),
         status: MemberStatus::Dead,
+        gone_for: Duration::ZERO,
         forced: None,
     };
     bench.core.handle_sync(bench.now, &id("a"), vec![entry]);
@@ -636,6 +638,7 @@ fn a_rival_with_our_name_is_told_of_and_does_not_start_a_flood() {
         let entry = SyncEntry {
             record: signed(record("me", above, 9)),
             status: MemberStatus::Alive,
+            gone_for: Duration::ZERO,
             forced: None,
         };
         bench.core.handle_sync(bench.now, &id("a"), vec![entry]);
@@ -663,6 +666,7 @@ fn an_earlier_life_returns_by_its_own_word_or_after_the_later_one() {
             let entry = SyncEntry {
                 record: signed(record),
                 status: MemberStatus::Alive,
+                gone_for: Duration::ZERO,
                 forced: None,
             };
             bench.core.handle_sync(bench.now, &id("b"), vec![entry]);
@@ -705,6 +709,7 @@ fn a_refused_record_is_accepted_once_nobody_outbids_it() {
         let entry = SyncEntry {
             record: signed(record("a", incarnation, boot)),
             status: MemberStatus::Alive,
+            gone_for: Duration::ZERO,
             forced: None,
         };
         bench.core.handle_sync(bench.now, &id("b"), vec![entry]);
@@ -753,6 +758,7 @@ fn what_others_tell_of_an_earlier_life_does_not_end_the_one_that_was_met() {
         let entry = |incarnation, boot| SyncEntry {
             record: signed(record("a", incarnation, boot)),
             status: MemberStatus::Alive,
+            gone_for: Duration::ZERO,
             forced: None,
         };
         bench
@@ -788,6 +794,7 @@ fn a_handshake_weighs_more_than_a_later_life_by_hearsay() {
         let entry = SyncEntry {
             record: signed(record("a", incarnation, boot)),
             status: MemberStatus::Alive,
+            gone_for: Duration::ZERO,
             forced: None,
         };
         bench.core.handle_sync(bench.now, &id("b"), vec![entry]);
@@ -807,11 +814,12 @@ fn a_tombstone_by_hearsay_is_told_to_the_dead_alone() {
     let entry = SyncEntry {
         record: signed(record("a", 5, 1)),
         status: MemberStatus::Dead,
+        gone_for: Duration::ZERO,
         forced: None,
     };
     bench.core.handle_sync(bench.now, &id("b"), vec![entry]);
     let is_told = |with: Option<&NodeId>| {
-        let entries = bench.core.sync_entries(with);
+        let entries = bench.core.sync_entries(bench.now, with);
         entries.iter().any(|e| e.record.record.node == id("a"))
     };
     assert!(is_told(Some(&id("a"))));
@@ -1346,6 +1354,7 @@ fn told_of_a_stranger_forced_out() -> Bench {
     let entry = SyncEntry {
         record: signed(record("x", 1, 1)),
         status: MemberStatus::Left,
+        gone_for: Duration::ZERO,
         forced: None,
     };
     bench.core.handle_sync(bench.now, &id("b"), vec![entry]);
@@ -1414,6 +1423,7 @@ fn a_forgotten_member_that_others_see_alive_is_back_when_it_answers() {
         let entry = SyncEntry {
             record: signed(record("x", incarnation, boot)),
             status: MemberStatus::Alive,
+            gone_for: Duration::ZERO,
             forced: None,
         };
         bench.events();
@@ -1449,7 +1459,7 @@ fn a_sync_carries_what_forced_a_member_out() {
         signature: vec![1],
     };
     bench.core.handle_forced_leave(bench.now, forced.clone());
-    let entries = bench.core.sync_entries(None);
+    let entries = bench.core.sync_entries(bench.now, None);
     let carried: Vec<_> = entries.iter().filter_map(|e| e.forced.as_deref()).collect();
     assert_eq!(carried, [&forced]);
 }
@@ -1516,6 +1526,7 @@ fn the_last_words_of_an_earlier_life_do_not_lock_out_the_present_one() {
         let entry = |record: Record| SyncEntry {
             record: signed(record),
             status: MemberStatus::Alive,
+            gone_for: Duration::ZERO,
             forced: None,
         };
         bench.core.handle_record(now, signed(record("a", 1, 1)));
@@ -1615,6 +1626,7 @@ fn a_record_of_another_life_makes_this_node_ask_the_life_that_it_met() {
     let entry = SyncEntry {
         record: signed(record("a", 9, 2)),
         status: MemberStatus::Alive,
+        gone_for: Duration::ZERO,
         forced: None,
     };
     bench.core.handle_sync(now, &b, vec![entry]);
@@ -1842,6 +1854,7 @@ fn what_a_sync_tells_blames_nobody() {
         let entry = SyncEntry {
             record: signed(record("a", incarnation, 1)),
             status: MemberStatus::Suspect,
+            gone_for: Duration::ZERO,
             forced: None,
         };
         bench.core.handle_sync(bench.now, &id("b"), vec![entry]);
@@ -1981,6 +1994,7 @@ fn in_a_large_cluster_syncs_tell_of_members_that_join_together() {
             let entry = SyncEntry {
                 record,
                 status: MemberStatus::Alive,
+                gone_for: Duration::ZERO,
                 forced: None,
             };
             bench.core.handle_sync(bench.now, &from, vec![entry]);
@@ -2070,6 +2084,7 @@ fn an_explanation_tells_whether_the_first_accuser_called_the_member_dead() {
             let entry = SyncEntry {
                 record: signed(record("a", 1, 1)),
                 status,
+                gone_for: Duration::ZERO,
                 forced: None,
             };
             bench.core.handle_sync(bench.now, &id("b"), vec![entry]);
@@ -2148,4 +2163,175 @@ fn a_node_that_has_become_busy_still_pings_a_suspect_over_the_connection() {
     }
     let is_ping = |action: &Action| matches!(action, Action::PingOverConnection { .. });
     assert!(bench.actions().iter().any(is_ping));
+}
+
+// ---- forgetting
+
+const REMEMBER_FOR: Duration = Duration::from_secs(60);
+
+fn farewell(name: &str) -> Record {
+    Record {
+        left: true,
+        ..record(name, 2, 1)
+    }
+}
+
+/// Returns a sync entry whose mark differs from those of the other helpers, which all sign alike.
+fn gone_entry(record: Record, status: MemberStatus, gone_for: Duration) -> SyncEntry {
+    let mut verified = VerifiedRecord::clone(&signed(record));
+    verified.signed.signature = vec![9; 72];
+    SyncEntry {
+        record: Arc::new(verified),
+        status,
+        gone_for,
+        forced: None,
+    }
+}
+
+impl Bench {
+    fn forgetful(members: &[&str]) -> Self {
+        Self::new(Config::lan().remembering(REMEMBER_FOR), members)
+    }
+
+    fn pass(&mut self, time: Duration) {
+        let end = self.now + time;
+        while self.core.poll_timeout().is_some_and(|at| at <= end) {
+            self.tick();
+        }
+        self.now = end;
+    }
+
+    fn sync(&mut self, entry: SyncEntry) {
+        self.core.handle_sync(self.now, &id("b"), vec![entry]);
+    }
+
+    fn status_of(&self, name: &str) -> Option<MemberStatus> {
+        self.core.member(&id(name)).map(|member| member.status)
+    }
+}
+
+#[test]
+fn a_joiner_forgets_a_member_when_the_others_do() {
+    let mut member = Bench::forgetful(&["a"]);
+    member.core.handle_record(member.now, signed(farewell("a")));
+    member.pass(REMEMBER_FOR * 3 / 4);
+
+    let mut joiner = Bench::forgetful(&[]);
+    joiner.sync(member.core.sync_entries(member.now, None).remove(0));
+    joiner.pass(REMEMBER_FOR / 5);
+    assert_eq!(joiner.status_of("a"), Some(MemberStatus::Left));
+
+    joiner.pass(REMEMBER_FOR / 20);
+    assert_eq!(joiner.status_of("a"), None);
+}
+
+#[test]
+fn stale_gossip_does_not_revive_a_forgotten_member_but_a_new_process_joins_at_once() {
+    let mut bench = Bench::forgetful(&["a"]);
+    bench.core.handle_record(bench.now, signed(farewell("a")));
+    bench.pass(REMEMBER_FOR * 600);
+    bench.events();
+
+    let relay = id("b");
+    for stale in [record("a", 1, 1), farewell("a")] {
+        bench.core.handle_heard(bench.now, &relay, signed(stale));
+        assert_eq!(bench.status_of("a"), None);
+    }
+    assert_eq!(bench.events(), []);
+
+    let next_process = signed(record("a", 1, 2));
+    bench.core.handle_heard(bench.now, &relay, next_process);
+    assert_eq!(bench.events(), [Event::Up { node: id("a") }]);
+}
+
+#[test]
+fn a_declined_tombstone_is_not_sent_again_for_a_while() {
+    let too_old = gone_entry(farewell("a"), MemberStatus::Left, REMEMBER_FOR);
+    let mark = member::mark_of(&too_old.record.signed, too_old.status);
+
+    for is_verified in [true, false] {
+        let mut bench = Bench::forgetful(&[]);
+        if is_verified {
+            bench.sync(too_old.clone());
+        } else {
+            let (signed, status) = (&too_old.record.signed, too_old.status);
+            bench
+                .core
+                .handle_unverified(bench.now, &id("b"), signed, status);
+        }
+        assert_eq!(bench.status_of("a"), None);
+        assert!(bench.core.marks().contains(&mark));
+
+        let (_, asks_back) = bench.core.missing_entries(bench.now, None, vec![mark]);
+        assert!(!asks_back);
+
+        bench.pass(Duration::from_secs(600));
+        assert!(!bench.core.marks().contains(&mark));
+    }
+}
+
+#[test]
+fn the_unverified_record_of_a_living_member_is_asked_for_again() {
+    let mut bench = Bench::forgetful(&["a"]);
+    let marks = bench.core.marks();
+
+    for (name, status) in [("a", MemberStatus::Dead), ("c", MemberStatus::Alive)] {
+        let entry = gone_entry(record(name, 2, 1), status, Duration::ZERO);
+        bench
+            .core
+            .handle_unverified(bench.now, &id("b"), &entry.record.signed, status);
+    }
+    assert_eq!(bench.core.marks(), marks);
+}
+
+#[test]
+fn a_full_table_evicts_its_oldest_tombstone_for_a_living_member_only() {
+    let config = Config {
+        max_members: 4,
+        ..Config::lan()
+    };
+    let mut bench = Bench::new(config, &["a", "b", "c"]);
+    for name in ["c", "a"] {
+        bench.now += Duration::from_millis(1);
+        bench.core.handle_record(bench.now, signed(farewell(name)));
+    }
+
+    bench.sync(gone_entry(
+        farewell("d"),
+        MemberStatus::Left,
+        Duration::ZERO,
+    ));
+    assert_eq!(bench.status_of("d"), None);
+
+    bench
+        .core
+        .handle_record(bench.now, signed(record("e", 1, 1)));
+    assert_eq!(bench.status_of("e"), Some(MemberStatus::Alive));
+    assert_eq!(bench.status_of("c"), None);
+    assert_eq!(bench.status_of("a"), Some(MemberStatus::Left));
+    assert_eq!(bench.core.counters().table_full, 0);
+}
+
+#[test]
+fn hearsay_of_a_death_makes_no_witness() {
+    let mut bench = Bench::forgetful(&[]);
+    let boot = BootId([1; 16]);
+    bench.sync(gone_entry(
+        record("a", 1, 1),
+        MemberStatus::Dead,
+        Duration::ZERO,
+    ));
+    bench.sync(gone_entry(
+        farewell("c"),
+        MemberStatus::Left,
+        Duration::ZERO,
+    ));
+
+    for _ in 0..2 {
+        assert!(!bench.core.knows_gone(&id("a"), boot));
+        assert!(bench.core.knows_gone(&id("c"), boot));
+        assert!(!bench.core.knows_gone(&id("c"), BootId([2; 16])));
+        bench.pass(REMEMBER_FOR);
+    }
+    assert_eq!(bench.core.members().count(), 1);
 }

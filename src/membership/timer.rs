@@ -36,11 +36,12 @@ pub(super) enum Timer {
     Gossip,
     /// Start a sync: ask one member for what this node does not know.
     Sync,
-    /// Remove the table entry of this member, which is dead or has left.
-    Reap(NodeId),
-    /// Forget the last incarnation of a member that was removed from the table. Until this timer fires,
-    /// this node keeps that number to reject the member's outdated records.
-    Unretire(NodeId),
+    /// Remove the tombstone of this member, which is dead or has left.
+    Expire(NodeId),
+    /// Forget which events of this member were delivered, unless it has returned to the table.
+    ForgetEvents(NodeId),
+    /// Stop listing the marks of the tombstones that this node has declined.
+    ForgetDeclined,
 }
 
 /// All running timers. Their number is limited, because each member and each probe has at most a few timers.

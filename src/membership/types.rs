@@ -1,6 +1,6 @@
 //! The inputs and outputs of membership: datagrams, events, actions, sync entries and counters.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::{
     names::{BootId, NodeId},
@@ -65,7 +65,7 @@ pub enum Event {
         /// True if the member has restarted.
         boot_changed: bool,
     },
-    /// This node has removed a member from its table. This happens long after the member died or left, or when the
+    /// This node has removed a member from its table. This happens when its tombstone expires, or when the
     /// caller [expels](super::Swim::expel) the member.
     Forgotten {
         /// The removed member.
@@ -127,6 +127,8 @@ pub struct SyncEntry {
     pub record: Arc<VerifiedRecord>,
     /// The member's status in the sender's table.
     pub status: MemberStatus,
+    /// How long ago the member died or left. Zero if it is alive or suspect, or if the sender does not tell.
+    pub gone_for: Duration,
     /// The signed statement that forced the member out. `None` if nobody forced the member out.
     ///
     /// [`Swim::handle_sync`] ignores this field. Its caller must verify the signature, and then pass the statement to

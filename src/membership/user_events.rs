@@ -1152,6 +1152,7 @@ mod tests {
         let past = SyncEntry {
             record: own_record(id("n1"), 8, 3),
             status: MemberStatus::Alive,
+            gone_for: Duration::ZERO,
             forced: None,
         };
         core.handle_sync(now, &id("n2"), vec![past]);

@@ -629,13 +629,12 @@ impl Swim {
         self.spread_statement(now, node, &Statement::ForcedLeave(forced));
     }
 
-    /// Marks a member as dead or left. The member stays in the table until the timer `Reap` removes it.
+    /// Marks a member as dead or left. The member stays in the table until its tombstone expires.
     pub(super) fn bury(&mut self, now: Instant, node: &NodeId, belief: Belief) {
         self.forget_doubts(node);
         self.abandon_probe_of(node);
         self.members.set_belief(node, belief, now);
-        let end = now + self.config.tombstone;
-        self.timers.set(Timer::Reap(node.clone()), end);
+        self.plan_expiry(now, node, Duration::ZERO);
     }
 
     /// Cancels the timers of a suspicion of `node`. Also stops gossiping that `node` is suspect, dead or forced out.

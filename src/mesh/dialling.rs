@@ -12,7 +12,9 @@
 //!
 //! **Slots.** The setting `max_dials` limits the number of dials at the same time. Half of these
 //! slots are reserved for members that are alive and have at most one failed dial. So thousands of
-//! dead members cannot delay the dials of healthy members.
+//! dead members cannot delay the dials of healthy members. Of the other half, the members that are
+//! gone for all that this node knows get only half. So they cannot delay the dials of the members
+//! that it still misses, which heal a partition.
 //!
 //! **Dead but connected.** The member table can list a connected peer as dead, for example because
 //! its host was too busy to answer. This node does not dial the peer, but continues to ping it.
@@ -100,6 +102,7 @@ pub(super) struct Dial {
 pub(super) enum DialClass {
     Fresh,
     Failing,
+    Missed,
     Gone,
     Asked,
     Seed,
@@ -107,7 +110,13 @@ pub(super) enum DialClass {
 
 impl DialClass {
     /// The classes whose dials wait in `Mesh::due`, in the order in which they get a free slot.
-    const PLANNED: [Self; 4] = [Self::Fresh, Self::Failing, Self::Gone, Self::Asked];
+    const PLANNED: [Self; 5] = [
+        Self::Fresh,
+        Self::Failing,
+        Self::Missed,
+        Self::Gone,
+        Self::Asked,
+    ];
 }
 
 /// How soon this node dials a peer again.
@@ -143,7 +152,9 @@ impl Pace {
 
 impl Peer {
     fn dial_class(&self) -> DialClass {
-        if self.kind == PeerKind::Gone {
+        if self.kind == PeerKind::Gone && self.is_missed {
+            DialClass::Missed
+        } else if self.kind == PeerKind::Gone {
             DialClass::Gone
         } else if self.contact().asked_until.is_some() {
             DialClass::Asked
@@ -195,6 +206,16 @@ impl Peer {
                 .clamp(GONE_PAUSE, max),
             None => max,
         }
+    }
+
+    /// Returns how long the dial of a peer that is gone has waited for a slot, as a share of the time since it went.
+    fn urgency(&self, now: Instant) -> f64 {
+        let (Some(due), Some(gone_at)) = (self.due, self.gone_at) else {
+            return 0.0;
+        };
+        let gone_for = now.saturating_duration_since(gone_at).max(GONE_PAUSE);
+        now.saturating_duration_since(due)
+            .div_duration_f64(gone_for)
     }
 }
 
@@ -295,13 +316,31 @@ impl Mesh {
         }
     }
 
-    /// Returns the earliest planned dial of each `DialClass`, except `Seed`. Skips a class that may not
-    /// start another dial now.
-    pub(super) fn next_dials(&self) -> impl Iterator<Item = &(Instant, NodeId)> {
+    /// Returns the time of the earliest planned dial of each `DialClass` that may start another dial now.
+    pub(super) fn next_dials(&self) -> impl Iterator<Item = (DialClass, Instant)> {
         DialClass::PLANNED
             .into_iter()
-            .filter(|class| !self.due[*class as usize].is_empty() && self.may_start_dial(*class))
-            .filter_map(|class| self.due[class as usize].first())
+            .filter_map(|class| Some((class, self.due[class as usize].first()?.0)))
+            .filter(|(class, _)| self.may_start_dial(*class))
+    }
+
+    /// Returns the peer that gets the next slot, if a dial is due.
+    fn next_to_dial(&self, now: Instant) -> Option<&NodeId> {
+        let (class, _) = self.next_dials().find(|(_, at)| *at <= now)?;
+        let mut overdue = self.due[class as usize]
+            .iter()
+            .take_while(|(at, _)| *at <= now)
+            .map(|(_, node)| node);
+        if class != DialClass::Gone {
+            return overdue.next();
+        }
+
+        // A dozen silent hosts keep the slots busy. Those that went last are most likely to be back, and the others get
+        // their turns at intervals that grow with their age.
+        overdue
+            .map(|node| (self.peers[node].urgency(now), node))
+            .min_by(|(one, _), (other, _)| other.total_cmp(one))
+            .map(|(_, node)| node)
     }
 
     fn may_start_dial(&self, class: DialClass) -> bool {
@@ -313,13 +352,15 @@ impl Mesh {
         // could block all other dials.
         let max = self.strain.fewer(self.config.max_dials).max(2);
         let gone = self.dials_in_flight(DialClass::Gone);
-        let doubtful = self.dials_in_flight(DialClass::Failing) + gone;
+        let missed = self.dials_in_flight(DialClass::Missed);
+        let doubtful = self.dials_in_flight(DialClass::Failing) + missed + gone;
         let has_slot = self.dials_in_flight(DialClass::Fresh) + doubtful < max;
         let has_doubtful_slot = has_slot && doubtful < max.div_ceil(2);
 
         match class {
             DialClass::Fresh => has_slot,
             DialClass::Failing => has_doubtful_slot,
+            DialClass::Missed => has_doubtful_slot && missed < max.div_ceil(4),
             DialClass::Gone => has_doubtful_slot && gone < max.div_ceil(4),
             DialClass::Asked => {
                 // The dial of a silent member keeps its slot for seconds, so even a low `max_connections` needs many
@@ -361,8 +402,7 @@ impl Mesh {
     /// Starts the dials that are due, while there are free dial slots.
     pub(super) fn start_dials(&mut self, now: Instant) {
         loop {
-            let next = self.next_dials().find(|(at, _)| *at <= now);
-            let Some(node) = next.map(|(_, node)| node.clone()) else {
+            let Some(node) = self.next_to_dial(now).cloned() else {
                 return;
             };
 

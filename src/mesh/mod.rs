@@ -70,8 +70,8 @@ pub struct Config {
     /// The maximum number of peers that this node dials at the same time. Further peers wait until
     /// a dial ends. Dials of seeds do not count.
     pub max_dials: usize,
-    /// How long this node continues to dial a dead member. The default is a week, which is longer
-    /// than most outages. The time counts only while this node runs.
+    /// How long this node remembers a member that is gone, and a seed from a command that does not answer. The default is
+    /// a week, which is longer than most outages. The time counts only while this node runs.
     pub remember_for: Duration,
     /// How long a node without a majority misses a member while some other member answers. `None` means for ever.
     pub give_up_after: Option<Duration>,
@@ -304,9 +304,9 @@ pub struct Mesh {
     seeds: Seeds,
     /// The planned dials, ordered by time. There is one set for each [`DialClass`] except `Seed`,
     /// because the seeds store their own times.
-    due: [BTreeSet<(Instant, NodeId)>; 4],
+    due: [BTreeSet<(Instant, NodeId)>; 5],
     /// The number of dials in progress in each [`DialClass`].
-    dialling: [usize; 5],
+    dialling: [usize; 6],
     stopped: bool,
     strain: Strain,
     /// The peers whose [`PeerView`] may have changed since the caller last asked.
@@ -343,7 +343,7 @@ impl Mesh {
             evictions_due: None,
             seeds: Seeds::new(now),
             due: Default::default(),
-            dialling: [0; 5],
+            dialling: [0; 6],
             stopped: false,
             strain: Strain::new(now),
             changed: BTreeSet::new(),
@@ -494,7 +494,7 @@ impl Mesh {
     /// ends, so they need no timer.
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.next_dials()
-            .map(|(at, _)| *at)
+            .map(|(_, at)| at)
             .chain(self.next_seed())
             .chain(self.evictions_due)
             .min()
@@ -589,7 +589,11 @@ impl Mesh {
     /// node may use that member's address by now.
     pub fn is_long_shot(&self, connection: ConnectionId) -> bool {
         self.dial(connection).is_some_and(|dial| {
-            dial.node.is_some() && matches!(dial.class, DialClass::Gone | DialClass::Seed)
+            dial.node.is_some()
+                && matches!(
+                    dial.class,
+                    DialClass::Missed | DialClass::Gone | DialClass::Seed
+                )
         })
     }
 

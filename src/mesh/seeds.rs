@@ -14,6 +14,9 @@
 //! The larger the cluster, the longer each node pauses between two attempts. So all nodes together try a seed about
 //! once in each [`SEED_INTERVAL`]. A node without peers follows another rule: its pause starts short, and grows with
 //! every failure up to 10 s. While the host name has no address, such a node pauses for at most 2 s.
+//!
+//! **Seeds from a command** are in no setting from which an operator could remove them. So this node forgets such a seed
+//! when it has failed for `remember_for`, unless this node is alone and may need it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -93,6 +96,10 @@ enum SeedState {
 
 #[derive(Debug, Default)]
 struct Seed {
+    /// True if only a command has named the seed, and no setting.
+    is_from_command: bool,
+    /// When the first attempt failed after the last one that did not.
+    failing_since: Option<Instant>,
     state: SeedState,
     /// When `state` began, or the latest dial.
     since: Option<Instant>,
@@ -195,9 +202,18 @@ impl Seeds {
 }
 
 impl Mesh {
-    /// Adds `seeds` and tries them immediately. Returns the id of this attempt to join. An
+    /// Adds `seeds` from the settings, and tries them immediately. Returns the id of this attempt to join. An
     /// [`Event::JoinRoundOver`] with the same id later reports the result.
     pub fn join(&mut self, now: Instant, seeds: Vec<String>) -> u64 {
+        self.begin_round(now, seeds, false)
+    }
+
+    /// Does the same as [`join`](Self::join) with seeds from a command.
+    pub fn join_by_command(&mut self, now: Instant, seeds: Vec<String>) -> u64 {
+        self.begin_round(now, seeds, true)
+    }
+
+    fn begin_round(&mut self, now: Instant, seeds: Vec<String>, is_from_command: bool) -> u64 {
         self.seeds.last_round += 1;
         let id = self.seeds.last_round;
         let mut round = Round {
@@ -222,7 +238,15 @@ impl Mesh {
                 continue;
             }
 
-            if self.seeds.table.entry(seed).or_default().state == SeedState::Waiting {
+            let seed = self.seeds.table.entry(seed).or_insert_with(|| Seed {
+                is_from_command,
+                ..Seed::default()
+            });
+            if !is_from_command {
+                seed.is_from_command = false;
+            }
+            seed.failing_since = None;
+            if seed.state == SeedState::Waiting {
                 self.try_seed(now, name);
             }
         }
@@ -316,6 +340,7 @@ impl Mesh {
                 },
                 node: connected.or_else(|| seed.node.clone()),
                 last_error: seed.last_error.clone(),
+                from_command: seed.is_from_command,
             }
         })
     }
@@ -487,6 +512,7 @@ impl Mesh {
     fn seed_reached(&mut self, name: &str, node: &NodeId) {
         let seed = self.seeds.seed_mut(name);
         seed.is_reached = true;
+        seed.failing_since = None;
         seed.last_error = None;
         seed.node = Some(node.clone());
         self.events.push_back(Event::SeedReached {
@@ -632,6 +658,11 @@ impl Mesh {
 
         seed.failures = seed.failures.saturating_add(1);
         seed.last_error = Some(reason.clone());
+        let failing_for = now.saturating_duration_since(*seed.failing_since.get_or_insert(now));
+        if seed.is_from_command && failing_for >= self.config.remember_for && self.up > 0 {
+            self.seeds.table.remove(name);
+        }
+
         for round in &mut self.seeds.rounds {
             if reason == ITSELF {
                 round.waiting.remove(name);

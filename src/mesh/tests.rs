@@ -2181,3 +2181,92 @@ fn a_cluster_that_shrinks_is_fully_connected_again() {
         "{new:?}"
     );
 }
+
+// ---- many members that are gone
+
+/// Returns a mesh whose slots for members that are gone are taken by these dials, while 58 more are overdue.
+fn with_many_gone() -> (Story, Vec<ConnectionId>) {
+    let mut story = Story::new();
+    for number in 0..60 {
+        story.remember(&format!("job{number}"), addr(1_000 + number), 600 * SECOND);
+    }
+    story.pass(DEAD_RETRY);
+    let dials = story.dials().into_iter().map(|(dial, _)| dial).collect();
+    (story, dials)
+}
+
+#[test]
+fn a_missed_member_is_dialled_while_others_that_are_gone_wait_for_a_slot() {
+    let (mut story, busy) = with_many_gone();
+    assert_eq!(busy.len(), 2);
+    story.remember("z", home("z"), 600 * SECOND);
+    story.mesh.set_missed(&id("z"), true);
+
+    let dial = story.dial_within(DEAD_RETRY);
+    assert_eq!(story.mesh.dial_target(dial), Some(&id("z")));
+}
+
+#[test]
+fn the_member_that_went_last_is_dialled_first_and_none_waits_for_ever() {
+    let (mut story, busy) = with_many_gone();
+    story.remember("z", home("z"), Duration::ZERO);
+    for number in 0..20 {
+        story.remember(&format!("new{number}"), addr(2_000 + number), 60 * SECOND);
+    }
+
+    let mut running = busy;
+    let mut dialled = Vec::new();
+    for _ in 0..200 {
+        story.pass(5 * SECOND);
+        for dial in running.drain(..) {
+            story.down(dial, CloseReason::Idle);
+        }
+        for (dial, addr) in story.dials() {
+            running.push(dial);
+            dialled.push(addr);
+        }
+    }
+
+    assert_eq!(dialled[0], home("z"));
+    let distinct: BTreeSet<_> = dialled.into_iter().collect();
+    assert_eq!(distinct.len(), 81);
+}
+
+impl Story {
+    /// Lets each lookup fail for `duration`.
+    fn fail_lookups_for(&mut self, duration: Duration) {
+        let end = self.now + duration;
+        while self.now < end {
+            for action in self.actions() {
+                if let Action::Resolve { seed } = action {
+                    let unknown = Err("no such name".to_owned());
+                    self.mesh.handle_resolved(self.now, &seed, unknown);
+                }
+            }
+            self.pass(SECOND);
+        }
+    }
+
+    fn seed_names(&self) -> Vec<String> {
+        self.mesh.seeds().map(|seed| seed.seed).collect()
+    }
+}
+
+#[test]
+fn a_failing_seed_from_a_command_is_forgotten_unless_a_setting_names_it_or_the_node_is_alone() {
+    let remember_for = 60 * SECOND;
+    let mut story = Story::with(Config {
+        remember_for,
+        ..Config::default()
+    });
+    let names = ["both:1".to_owned(), "typo:1".to_owned()];
+    story.mesh.join(story.now, names[..1].to_vec());
+    story.mesh.join_by_command(story.now, names.to_vec());
+
+    story.fail_lookups_for(2 * remember_for);
+    assert_eq!(story.seed_names(), names);
+
+    story.connect_accepted("a");
+    story.fail_lookups_for(remember_for);
+    assert_eq!(story.seed_names(), names[..1]);
+}

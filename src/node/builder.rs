@@ -213,11 +213,14 @@ impl Builder {
         self
     }
 
-    /// Sets how long this node remembers a member that has disappeared without leaving the cluster. The node dials such
-    /// a member from time to time. So the two nodes find each other again after an outage.
+    /// Sets how long this node remembers a member that has died or left. Until then, the node dials the member from time to
+    /// time, so the two find each other again after an outage. For the first day of that time, it also lists the member, keeps
+    /// its traffic counters, and reports a dead one as a [problem](Node::problems). A member that has left is forgotten after
+    /// that day.
     ///
-    /// Choose a duration that is longer than any outage from which the cluster must recover without help. The time
-    /// while this node is stopped does not count. Default: a week.
+    /// Choose a few minutes if new names come and go all day. A partition still heals however long it lasts, because a node
+    /// without a majority forgets nobody whom it misses; see [`give_up_after`](Self::give_up_after). The time while this node is
+    /// stopped does not count. A member is remembered for at least five probe intervals. Default: a week.
     pub fn remember_for(mut self, duration: Duration) -> Self {
         self.mesh.remember_for = duration;
         self

@@ -94,6 +94,10 @@ impl Node {
     /// Adds seeds, which are addresses of other nodes, and dials them. Waits until one seed has answered, or until
     /// every seed has failed once.
     ///
+    /// The node goes on dialling these seeds. It forgets one that has not answered for
+    /// [`remember_for`](crate::Builder::remember_for), unless it has no peer. [`edit_seeds`](Self::edit_seeds) removes one at
+    /// once, and adds seeds for good.
+    ///
     /// # Errors
     ///
     /// - [`CommandError::JoinFailed`] if every seed has failed. The error contains the reason for each seed.
@@ -155,8 +159,8 @@ impl Node {
     }
 
     /// Declares that a dead member will not come back. All nodes then treat the member as if it had left the cluster,
-    /// and stop dialling it. If this node only remembers the member, from its state directory or from more than a day
-    /// ago, it forgets the member and tells nobody.
+    /// and stop dialling it. If this node only remembers the member, and no longer lists it, it
+    /// forgets the member and tells nobody.
     ///
     /// # Errors
     ///

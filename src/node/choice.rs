@@ -125,7 +125,8 @@ impl Node {
     ///
     /// - Until a node notices the partition, both sides can have a majority in their own view. It can also happen that no
     ///   side has one.
-    /// - The smaller side gains a majority if enough new members join it, or once it has forgotten the others.
+    /// - The smaller side gains a majority if enough new members join it, or once it has
+    ///   [given up](crate::Builder::give_up_after) on the others and forgotten them.
     /// - In a cluster that is larger than [`max_connections`](crate::Builder::max_connections), a node judges by the
     ///   connections that it has. If the cluster splits into two large parts, that sample can mislead it until the
     ///   members on the other side are declared dead.

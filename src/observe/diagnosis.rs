@@ -31,6 +31,9 @@ const MANY_STREAMS: usize = 800;
 /// The first version of the protocol whose nodes accept further names in a certificate.
 const FURTHER_NAMES_SINCE: u32 = 4;
 
+const MISTAKEN_JOIN: &str = "check that a node of this cluster runs there and that UDP gets through; if the address was \
+                             given to 'nodosum join' by mistake, 'nodosum reload' removes it";
+
 /// What a node knows without asking anybody.
 pub(crate) struct Facts<'a> {
     pub(crate) wall: SystemTime,
@@ -131,14 +134,18 @@ impl Facts<'_> {
         for seed in self.status.seeds.iter().filter(|seed| !seed.is_this_node()) {
             let Some(why) = seed.trouble() else { continue };
             let message = format!("seed {} is unreachable: {why}", seed.seed);
-            problems.push(if is_isolated {
-                Problem::new(
-                    Kind::Isolated,
-                    format!("this node has no connection, and {message}"),
-                )
-            } else {
-                Problem::new(Kind::SeedUnreachable, message)
-            });
+            if is_isolated {
+                let message = format!("this node has no connection, and {message}");
+                problems.push(Problem::new(Kind::Isolated, message));
+            } else if !seed.from_command {
+                problems.push(Problem::new(Kind::SeedUnreachable, message));
+            } else if seed.node.is_none() {
+                // An address that has led to a member has done its job, and that member's fate is reported by itself.
+                problems.push(Problem {
+                    remedy: MISTAKEN_JOIN.to_owned(),
+                    ..Problem::new(Kind::SeedUnreachable, message)
+                });
+            }
         }
         problems
     }

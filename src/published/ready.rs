@@ -245,6 +245,7 @@ mod tests {
         let wait = |ready| snapshot.wait(ready, Duration::ZERO);
         assert_eq!(wait(Ready::FullMesh), Ok(()), "it has no seeds");
         snapshot.publish_seeds(vec![SeedInfo {
+            from_command: false,
             seed: "a:1".to_owned(),
             node: None,
             connected: false,

@@ -9,8 +9,8 @@ use crate::{
     transport::{Connection, Counted},
 };
 
-/// The maximum number of peers with separate traffic counters. All other peers share one set of counters. So
-/// a request for metrics takes only milliseconds, even in a large cluster.
+/// The maximum number of peers with separate traffic counters. Living members go first, and all other peers share one set
+/// of counters. So a request for metrics takes only milliseconds, even in a large cluster.
 const MAX_PEERS_COUNTED: usize = 1_000;
 
 /// The traffic of connections that have ended.
@@ -21,12 +21,14 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    /// Chooses the traffic counters for a new connection to `peer`. The peer gets separate counters, or the
-    /// shared counters if there are already too many separate ones.
-    fn admit(&mut self, peer: &NodeId) -> Counted {
-        let has_room = self.named.len() < MAX_PEERS_COUNTED;
-        if !has_room && !self.named.contains_key(peer) {
-            return Counted::Others;
+    /// Chooses the traffic counters for a new connection to `peer`. If there are too many separate ones, it takes the place
+    /// of a peer that `is_gone`, and otherwise gets the shared counters.
+    fn admit(&mut self, peer: &NodeId, is_gone: impl Fn(&NodeId) -> bool) -> Counted {
+        if self.named.len() >= MAX_PEERS_COUNTED && !self.named.contains_key(peer) {
+            let Some(gone) = self.named.keys().find(|other| is_gone(other)).cloned() else {
+                return Counted::Others;
+            };
+            self.dismiss(&gone);
         }
         self.named.entry(peer.clone()).or_default();
         Counted::Peer
@@ -54,8 +56,13 @@ impl Totals {
 impl Snapshot {
     /// Starts to count the traffic of a new connection.
     pub(crate) fn count(&self, connection: &Connection, peer: &NodeId) {
+        let rows = self.rows();
+        let is_gone = |node: &NodeId| {
+            rows.get(node)
+                .is_some_and(|row| row.is_member(|member| !member.status.is_here()))
+        };
         let mut totals = self.totals.lock();
-        *connection.counted.lock() = totals.admit(peer);
+        *connection.counted.lock() = totals.admit(peer, is_gone);
     }
 
     /// Removes the traffic counters of a member that this node has forgotten, and adds their values to the shared
@@ -116,7 +123,7 @@ mod tests {
     fn peers_beyond_the_bound_are_counted_together_and_nothing_is_lost() {
         let mut totals = Totals::default();
         for i in 0..MAX_PEERS_COUNTED + 5 {
-            let counted = totals.admit(&id(i));
+            let counted = totals.admit(&id(i), |_| false);
             totals.add(counted, &carried(i, 10));
         }
         assert_eq!(totals.named.len(), MAX_PEERS_COUNTED);
@@ -132,7 +139,28 @@ mod tests {
         assert_eq!(totals.others.sent_bytes, 62);
         // `dismiss` has removed the counters of one peer. So one new peer gets separate counters, and the
         // next new peer gets the shared counters.
-        assert_eq!(totals.admit(&id(MAX_PEERS_COUNTED)), Counted::Peer);
-        assert_eq!(totals.admit(&id(MAX_PEERS_COUNTED + 1)), Counted::Others);
+        assert_eq!(
+            totals.admit(&id(MAX_PEERS_COUNTED), |_| false),
+            Counted::Peer
+        );
+        assert_eq!(
+            totals.admit(&id(MAX_PEERS_COUNTED + 1), |_| false),
+            Counted::Others
+        );
+    }
+
+    #[test]
+    fn a_living_joiner_takes_the_counters_of_a_member_that_is_gone() {
+        let mut totals = Totals::default();
+        for i in 0..MAX_PEERS_COUNTED {
+            let counted = totals.admit(&id(i), |_| false);
+            totals.add(counted, &carried(i, 10));
+        }
+
+        let joiner = id(MAX_PEERS_COUNTED);
+        assert_eq!(totals.admit(&joiner, |node| *node == id(7)), Counted::Peer);
+        assert_eq!(totals.named.len(), MAX_PEERS_COUNTED);
+        assert!(!totals.named.contains_key(&id(7)));
+        assert_eq!(totals.others.sent_bytes, 10);
     }
 }

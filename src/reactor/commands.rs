@@ -103,7 +103,7 @@ impl Reactor {
         seeds: Vec<String>,
         reply: Sender<Result<usize, CommandError>>,
     ) {
-        let round = self.cluster.mesh.join(now, seeds);
+        let round = self.cluster.mesh.join_by_command(now, seeds);
         self.joins.insert(round, reply);
     }
 

@@ -448,6 +448,9 @@ impl Reactor {
                 }
 
                 self.shared.snapshot.set_peer(&node, None);
+                if self.cluster.swim.member(&node).is_none() {
+                    self.shared.snapshot.dismiss(&node);
+                }
                 let unacknowledged = std::mem::take(unacknowledged);
                 let reason = reason.to_string();
                 self.emit(EventKind::Disconnected {

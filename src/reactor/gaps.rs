@@ -30,6 +30,10 @@ const FIRST_VERSION: u32 = 3;
 /// How long this node keeps dialling a member only to tell it of a gap. Any later connection brings the news too.
 const DIAL_FOR: Duration = Duration::from_secs(30);
 
+/// How many forgotten members this node would still tell of a gap. Most have been killed for good, and each takes about
+/// 150 bytes.
+const MAX_FORGOTTEN: usize = 1_024;
+
 /// The rate limit for the warning that streams are lost: once a minute for each peer.
 pub(super) const LOST_STREAM_LINES: Rate = Rate {
     max: 1_024,
@@ -51,11 +55,24 @@ impl Reactor {
         match event {
             membership::Event::Dead { node, .. } => self.note_giving_up(now, node),
             membership::Event::Up { node } => self.report_giving_up(now, node),
-            membership::Event::Forgotten { node } => {
-                self.given_up.remove(node);
-            }
+            membership::Event::Forgotten { node } => self.note_forgotten(node),
             _ => {}
         }
+    }
+
+    /// A forgotten member may still return, and must then learn that it has missed messages.
+    fn note_forgotten(&mut self, node: &NodeId) {
+        if !self.given_up.contains_key(node) {
+            return;
+        }
+
+        if self.given_up_and_forgotten.len() == MAX_FORGOTTEN
+            && let Some(oldest) = self.given_up_and_forgotten.pop_front()
+            && self.cluster.swim.member(&oldest).is_none()
+        {
+            self.given_up.remove(&oldest);
+        }
+        self.given_up_and_forgotten.push_back(node.clone());
     }
 
     fn note_giving_up(&mut self, now: Instant, node: &NodeId) {

@@ -46,7 +46,7 @@ mod sync;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Instant,
@@ -158,6 +158,8 @@ pub(crate) struct Reactor {
     pasts: BTreeMap<NodeId, History>,
     /// The members that this node has considered dead, and that have not acknowledged this news yet.
     given_up: BTreeMap<NodeId, gaps::GivenUp>,
+    /// The members that were in `given_up` when this node forgot them, the oldest first.
+    given_up_and_forgotten: VecDeque<NodeId>,
     parked: BTreeMap<ConnectionId, parked::Parked>,
     /// The members for which this node has already logged "disconnected", "dead" or "left" at level
     /// INFO. Further such lines, except "dead", have level DEBUG, until the member comes back.
@@ -250,6 +252,7 @@ impl Reactor {
             cluster_keys: ClusterKeys::Awaited,
             pasts: BTreeMap::new(),
             given_up: BTreeMap::new(),
+            given_up_and_forgotten: VecDeque::new(),
             parked: BTreeMap::new(),
             gone: BTreeSet::new(),
             moments: Moments::new(),

@@ -86,7 +86,7 @@ impl Reactor {
     /// Keeps the member's certificate, so that this node can immediately verify its gossip. If a valid record says that
     /// the member has left the cluster, this node remembers that.
     fn verify_entry(&mut self, now: Instant, entry: &Entry) {
-        let mut records = self.learn(now, &entry.certificate);
+        let records = self.learn(now, &entry.certificate);
 
         let fingerprint = trust::fingerprint(&entry.certificate);
         let is_stored = self.verifier.certificates.der(&fingerprint).is_some();
@@ -102,11 +102,12 @@ impl Reactor {
         }
 
         let record = self.verifier.verify(&entry.record).into_verified();
-        records.extend(record.filter(|record| record.record.left));
+        let swim = &mut self.cluster.swim;
+        if let Some(farewell) = record.filter(|record| record.record.left) {
+            swim.handle_saved_farewell(now, farewell, entry.gone_for);
+        }
         for record in records {
-            self.cluster
-                .swim
-                .handle_heard(now, &self.shared.node, record);
+            swim.handle_heard(now, &self.shared.node, record);
         }
         self.execute_all(now);
     }

@@ -1,7 +1,7 @@
 //! Sends and receives syncs. In a *sync*, a node asks a peer for the member records that the node lacks. The request
 //! and the answer are both called a *sync message* here.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::{
     cluster::SyncKind,
@@ -14,7 +14,7 @@ use crate::{
     wire::{
         close::CloseCode,
         control::{Entry, Known, SyncFrame},
-        record::{Record, VerifiedRecord},
+        record::VerifiedRecord,
     },
 };
 
@@ -139,11 +139,10 @@ impl Reactor {
 
         let verified = self.verify(now, std::slice::from_ref(&entry.record)).pop();
         if verified.is_none()
-            && let Ok(claim) = Record::decode(&entry.record.payload)
-            && claim.node == self.shared.node
             && let Some(peer) = self.cluster.peer_of(key.connection).cloned()
         {
-            self.cluster.swim.handle_unverified_own(now, &peer, &claim);
+            let swim = &mut self.cluster.swim;
+            swim.handle_unverified(now, &peer, &entry.record, entry.status);
         }
 
         // `released` holds the records that were waiting for this entry's certificate. Drops those that
@@ -169,16 +168,26 @@ impl Reactor {
             }
         }
 
-        let entries: Vec<_> = released
-            .into_iter()
-            .map(|record| (record, MemberStatus::Alive))
-            .chain(verified.map(|record| (record, entry.status)))
-            .map(|(record, status)| membership::SyncEntry {
+        // This node may decline a tombstone, and then has no use for its certificate.
+        if !entry.status.is_here() {
+            self.has_strangers = true;
+        }
+
+        let mut entries = Vec::new();
+        for record in released {
+            entries.push(membership::SyncEntry {
                 record,
-                status,
+                status: MemberStatus::Alive,
+                gone_for: Duration::ZERO,
                 forced: None,
-            })
-            .collect();
+            });
+        }
+        entries.extend(verified.map(|record| membership::SyncEntry {
+            record,
+            status: entry.status,
+            gone_for: entry.gone_for,
+            forced: None,
+        }));
         sync.members += entries.len();
         self.cluster.handle_entries(now, key.connection, entries);
     }
@@ -265,6 +274,7 @@ pub(super) fn member_frames(known: &Known, entries: Vec<membership::SyncEntry>) 
         let entry = Entry {
             record: member.record.signed.clone(),
             status: member.status,
+            gone_for: member.gone_for,
             certificate: member.record.certificate.to_vec(),
             forced: forced.map(|forced| (forced.issuer, forced.signature)),
         };

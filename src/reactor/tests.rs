@@ -314,7 +314,10 @@ fn a_forced_leave_is_taken_from_a_sync_that_names_its_signer_later() {
         forced.signature = z.sign_statement(&forced.signed_bytes()).unwrap();
         reactor.cluster.swim.handle_forced_leave(now, forced);
         assert_eq!(status(reactor, m.node()), Some(MemberStatus::Left));
-        member_frames(&Known::default(), reactor.cluster.swim.sync_entries(None))
+        member_frames(
+            &Known::default(),
+            reactor.cluster.swim.sync_entries(Instant::now(), None),
+        )
     });
     let (peer, boot, addr) = (member.id().clone(), member.boot_id(), member.quic_addr());
     on_reactor(&joiner, move |reactor, mut now| {

@@ -2,7 +2,7 @@
 //! the list survives a restart.
 //!
 //! A member is *gone* if it is dead or has left. The module `membership` forgets a dead member
-//! after a day, and forgets all members when the process ends. The roster has a longer memory.
+//! after a day at most, and forgets all members when the process ends. The roster has a longer memory.
 //! It stores which members are gone, and since when. A saved roster also contains all alive and suspect
 //! members, and the last version number of this node's own record. The roster helps in three ways:
 //!
@@ -20,10 +20,9 @@
 //! gives the record to `membership`, which then refuses older records. Otherwise, an older record
 //! could make the member look alive.
 //!
-//! **Retention.** The roster forgets a dead member after a time that the configuration sets. The
-//! default is a week. This time counts only while this node runs, because a stopped node learns
-//! nothing about the other members. A change of the system clock does not affect the count. A
-//! member that has left stays in the roster only until `membership` forgets it.
+//! **Retention.** The roster forgets a member when it has been gone for its [`Retention`], unless
+//! this node still misses it. This time counts only while this node runs, because a stopped node
+//! learns nothing about the other members. A change of the system clock does not affect the count.
 //!
 //! **Saving.** The node saves the roster soon after a change, but waits at least `SAVE_INTERVAL`
 //! between two saves. While a member is gone, the node also saves the roster every
@@ -44,7 +43,7 @@ use std::{
 };
 
 use crate::{
-    names::NodeId,
+    names::{BootId, NodeId},
     observe::rows::MemberStatus,
     wire::record::{Record, SignedRecord, VerifiedRecord},
 };
@@ -58,6 +57,21 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(3);
 /// stores how long each member has been gone, so after a crash that duration is too short by at
 /// most this interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
+/// How long the roster remembers a member that is gone.
+#[derive(Debug, Clone, Copy)]
+pub struct Retention {
+    /// For a member that has died.
+    pub dead: Duration,
+    /// For a member that has left.
+    pub left: Duration,
+}
+
+impl Retention {
+    fn of(self, has_left: bool) -> Duration {
+        if has_left { self.left } else { self.dead }
+    }
+}
 
 /// The last record of a member that is gone.
 #[derive(Debug)]
@@ -96,6 +110,8 @@ impl Last {
 struct Gone {
     last: Last,
     left: bool,
+    /// True while this node may be cut off from the member. The entry does not expire then.
+    is_missed: bool,
     /// How long the member had already been gone at the time `since`, when this entry was created.
     before: Duration,
     since: Instant,
@@ -106,6 +122,15 @@ impl Gone {
         let since = now.saturating_duration_since(self.since);
         self.before.saturating_add(since)
     }
+
+    /// Returns `None` for never.
+    fn expires_at(&self, retention: Retention) -> Option<Instant> {
+        if self.is_missed {
+            return None;
+        }
+        let remaining = retention.of(self.left).saturating_sub(self.before);
+        self.since.checked_add(remaining)
+    }
 }
 
 /// Remembers the members that are dead or have left, and decides when the roster file must be
@@ -113,14 +138,13 @@ impl Gone {
 /// calls [`entries`](Self::entries) and saves the result.
 #[derive(Debug)]
 pub struct Roster {
-    retention: Duration,
-    /// The members that are gone, at most [`MAX_ENTRIES`]. If the map is full, the roster drops the
-    /// member that has been gone longest.
+    retention: Retention,
+    /// The members that are gone. Beyond [`MAX_ENTRIES`], the least important ones expire at once.
     gone: BTreeMap<NodeId, Gone>,
     changed: bool,
     /// The earliest time for the next save.
     save_after: Instant,
-    /// The time of the next search for members that have been gone longer than `retention`.
+    /// Not later than the expiry of any entry. It stays when a member comes back, so the search may find nothing.
     expire_at: Option<Instant>,
     dropped: u64,
 }
@@ -129,7 +153,7 @@ impl Roster {
     /// Creates an empty roster that remembers members for `retention`. The first save is due
     /// immediately: this node signs a record with a new incarnation at each start, and the file
     /// must contain that incarnation.
-    pub fn new(retention: Duration, now: Instant) -> Self {
+    pub fn new(retention: Retention, now: Instant) -> Self {
         Self {
             retention,
             gone: BTreeMap::new(),
@@ -141,10 +165,10 @@ impl Roster {
     }
 
     /// Adds an entry from a roster file. `record` is the decoded record of the entry, whose signature nobody has
-    /// verified yet. Returns `false` if the roster does not remember the member, because the member has been gone for
-    /// too long or the roster is full.
+    /// verified yet. Returns `false` if the member has been gone for too long.
     pub fn restore(&mut self, now: Instant, record: &Record, entry: &Entry) -> bool {
-        if entry.gone_for >= self.retention {
+        let left = entry.status == MemberStatus::Left;
+        if !entry.status.is_here() && entry.gone_for >= self.retention.of(left) {
             return false;
         }
 
@@ -152,8 +176,8 @@ impl Roster {
             record: record.clone(),
             signed: entry.record.clone(),
         }));
-        let left = entry.status == MemberStatus::Left;
-        self.insert(now, last, left, entry.gone_for)
+        self.insert(now, last, left, entry.gone_for);
+        true
     }
 
     /// Adds a member that died or left.
@@ -161,6 +185,18 @@ impl Roster {
         let known = self.gone.get(&record.record.node);
         let before = known.map_or(Duration::ZERO, |known| known.gone_for(now));
         self.insert(now, Last::Heard(Arc::clone(record)), left, before);
+    }
+
+    /// Says whether this node still misses a member that is gone.
+    pub fn set_missed(&mut self, node: &NodeId, is_missed: bool) {
+        if let Some(gone) = self.gone.get_mut(node)
+            && gone.is_missed != is_missed
+        {
+            gone.is_missed = is_missed;
+            let expires_at = gone.expires_at(self.retention);
+            self.expire_by(expires_at);
+            self.changed = true;
+        }
     }
 
     /// Notes that a member is alive again: removes it from the members that are gone.
@@ -196,7 +232,7 @@ impl Roster {
     }
 
     /// Returns the dead members, in the order of their names. Members that left are not included.
-    pub fn missed(&self) -> impl Iterator<Item = &NodeId> {
+    pub fn dead(&self) -> impl Iterator<Item = &NodeId> {
         self.gone
             .iter()
             .filter(|(_, gone)| !gone.left)
@@ -213,6 +249,11 @@ impl Roster {
     /// Returns true if the roster remembers `node` as dead.
     pub fn is_dead(&self, node: &NodeId) -> bool {
         self.gone.get(node).is_some_and(|gone| !gone.left)
+    }
+
+    /// Returns the process that a member had when it died or left.
+    pub fn last_process(&self, node: &NodeId) -> Option<BootId> {
+        Some(self.gone.get(node)?.last.record().boot)
     }
 
     /// Forgets a member that is gone.
@@ -252,19 +293,49 @@ impl Roster {
         Some(self.save_after + (REFRESH_INTERVAL - SAVE_INTERVAL))
     }
 
-    /// Forgets the members that have been gone longer than `retention`, and returns them.
+    /// Forgets the members whose entries have expired or have no room, and returns them.
     pub fn take_expired(&mut self, now: Instant) -> Vec<NodeId> {
         if self.expire_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
 
         let retention = self.retention;
-        let expired = self.remove_where(|gone| gone.gone_for(now) >= retention);
+        let mut expired =
+            self.remove_where(|gone| gone.expires_at(retention).is_some_and(|at| at <= now));
+        expired.extend(self.remove_surplus(now));
 
-        let longest = self.gone.values().map(|gone| gone.gone_for(now)).max();
-        self.expire_at =
-            longest.and_then(|longest| now.checked_add(retention.saturating_sub(longest)));
+        self.expire_at = self
+            .gone
+            .values()
+            .filter_map(|gone| gone.expires_at(retention))
+            .min();
         expired
+    }
+
+    /// Keeps the members that are most likely to come back: the missed ones, and then those that have gone last.
+    fn remove_surplus(&mut self, now: Instant) -> Vec<NodeId> {
+        if self.gone.len() <= MAX_ENTRIES {
+            return Vec::new();
+        }
+
+        let mut entries: Vec<_> = self.gone.iter().collect();
+        entries.select_nth_unstable_by_key(MAX_ENTRIES, |(_, gone)| {
+            (!gone.is_missed, gone.gone_for(now))
+        });
+        let surplus: Vec<NodeId> = entries[MAX_ENTRIES..]
+            .iter()
+            .map(|(node, _)| NodeId::clone(node))
+            .collect();
+
+        for node in &surplus {
+            self.forget(node);
+            self.dropped += 1;
+        }
+        surplus
+    }
+
+    fn expire_by(&mut self, at: Option<Instant>) {
+        self.expire_at = self.expire_at.into_iter().chain(at).min();
     }
 
     fn remove_where(&mut self, matches: impl Fn(&Gone) -> bool) -> Vec<NodeId> {
@@ -285,14 +356,13 @@ impl Roster {
     /// or have left. `here` must contain all members that are alive or suspect, except this node.
     /// `certificate` must return the certificate with the given fingerprint.
     ///
-    /// A dead member for which `may_be_alive` returns true is saved as suspect, so that a restart does not make a node
-    /// forget that it is cut off.
+    /// A dead member that this node still misses is saved as suspect, so that a restart does not make a node forget that
+    /// it is cut off.
     pub fn entries<'a>(
         &mut self,
         now: Instant,
         here: impl Iterator<Item = (&'a VerifiedRecord, MemberStatus)>,
         certificate: impl Fn(&[u8; 32]) -> Arc<[u8]>,
-        may_be_alive: impl Fn(&NodeId) -> bool,
     ) -> Vec<Entry> {
         self.handle_saved(now);
 
@@ -302,12 +372,12 @@ impl Roster {
             status,
             gone_for: Duration::ZERO,
         });
-        let gone = self.gone.iter().map(|(node, gone)| Entry {
+        let gone = self.gone.values().map(|gone| Entry {
             record: gone.last.signed().clone(),
             certificate: certificate(&gone.last.record().certificate),
             status: if gone.left {
                 MemberStatus::Left
-            } else if may_be_alive(node) {
+            } else if gone.is_missed {
                 MemberStatus::Suspect
             } else {
                 MemberStatus::Dead
@@ -318,7 +388,7 @@ impl Roster {
         let mut entries: Vec<Entry> = here.chain(gone).collect();
         if entries.len() > MAX_ENTRIES {
             self.dropped += (entries.len() - MAX_ENTRIES) as u64;
-            entries.sort_by_key(|entry| entry.gone_for);
+            entries.sort_by_key(|entry| (!entry.status.is_here(), entry.gone_for));
             entries.truncate(MAX_ENTRIES);
         }
         entries
@@ -331,52 +401,37 @@ impl Roster {
         self.save_after = now + SAVE_INTERVAL;
     }
 
-    /// Adds a member that is dead or has left. `before` is how long it has already been gone. If the
-    /// roster is full, removes the member that has been gone longest. If none has been gone longer than
-    /// the new member, adds nothing and returns `false`.
-    fn insert(&mut self, now: Instant, last: Last, left: bool, before: Duration) -> bool {
+    /// Adds a member that is dead or has left. `before` is how long it has already been gone.
+    fn insert(&mut self, now: Instant, last: Last, left: bool, before: Duration) {
         let node = last.record().node.clone();
-        if !self.gone.contains_key(&node) && self.gone.len() >= MAX_ENTRIES {
-            self.dropped += 1;
-            // Drops the member that has been gone for the longest time. A member that this node
-            // lost recently is more likely to come back.
-            let longest = self
-                .gone
-                .iter()
-                .max_by_key(|(_, gone)| gone.gone_for(now))
-                .filter(|(_, gone)| gone.gone_for(now) > before)
-                .map(|(node, _)| node.clone());
-            let Some(longest) = longest else {
-                return false;
-            };
-            self.gone.remove(&longest);
-        }
-
-        if let Some(expires) = now.checked_add(self.retention.saturating_sub(before)) {
-            // `expire_at` is the earliest time at which an entry of `gone` expires. It is not updated when a
-            // member comes back. The timer may then fire and find nothing to remove.
-            self.expire_at = Some(self.expire_at.map_or(expires, |at| at.min(expires)));
-        }
-
-        self.changed = true;
         let gone = Gone {
             last,
             left,
+            is_missed: false,
             before,
             since: now,
         };
+
+        self.expire_by(gone.expires_at(self.retention));
         self.gone.insert(node, gone);
-        true
+        if self.gone.len() > MAX_ENTRIES {
+            self.expire_by(Some(now));
+        }
+        self.changed = true;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::BootId;
 
     const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
     const HOUR: Duration = Duration::from_secs(60 * 60);
+    const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+    const RETENTION: Retention = Retention {
+        dead: WEEK,
+        left: DAY,
+    };
 
     #[expect(clippy::disallowed_methods, reason = "only differences matter")]
     fn start() -> Instant {
@@ -422,27 +477,27 @@ mod tests {
 
     fn saved(roster: &mut Roster, now: Instant) -> Vec<Entry> {
         let none = std::iter::empty();
-        roster.entries(now, none, |_| Arc::from([5; 500]), |_| false)
+        roster.entries(now, none, |_| Arc::from([5; 500]))
     }
 
     #[test]
     fn who_is_gone_is_remembered_for_the_retention_across_restarts() {
         let now = start();
-        let mut roster = Roster::new(WEEK, now);
+        let mut roster = Roster::new(RETENTION, now);
         let lost = record("n2");
         roster.handle_gone(now, &lost, false);
         let later = now + WEEK / 2;
         assert_eq!(saved(&mut roster, later)[0].gone_for, WEEK / 2);
 
         let entry = saved(&mut roster, later).remove(0);
-        let mut next = Roster::new(WEEK, now);
+        let mut next = Roster::new(RETENTION, now);
         assert!(next.restore(now, &lost.record, &entry));
         assert_eq!(
             next.handle_forgotten(now, &lost.record.node),
             Some((lost.record.quic_addr, WEEK / 2))
         );
         assert_eq!(next.take_expired(now + WEEK / 2 - HOUR), []);
-        assert_eq!(next.missed().count(), 1);
+        assert_eq!(next.dead().count(), 1);
         let over = now + WEEK / 2;
         assert!(next.poll_timeout().is_some_and(|at| at <= over));
         assert_eq!(
@@ -459,15 +514,15 @@ mod tests {
     #[test]
     fn who_left_is_saved_but_not_missed_until_its_tombstone_ends() {
         let now = start();
-        let mut roster = Roster::new(WEEK, now);
+        let mut roster = Roster::new(RETENTION, now);
         let leaver = record("n2");
         roster.handle_gone(now, &leaver, true);
-        assert_eq!(roster.missed().count(), 0);
+        assert_eq!(roster.dead().count(), 0);
         let entry = saved(&mut roster, now).remove(0);
         assert_eq!(entry.status, MemberStatus::Left);
-        let mut roster = Roster::new(WEEK, now);
+        let mut roster = Roster::new(RETENTION, now);
         assert!(roster.restore(now, &leaver.record, &entry));
-        assert_eq!((roster.gone.len(), roster.missed().count()), (1, 0));
+        assert_eq!((roster.gone.len(), roster.dead().count()), (1, 0));
         assert_eq!(roster.handle_forgotten(now, &leaver.record.node), None);
         assert!(
             roster.gone.is_empty(),
@@ -478,13 +533,13 @@ mod tests {
     #[test]
     fn who_died_before_it_left_is_not_missed_and_who_is_back_is_not_gone() {
         let now = start();
-        let mut roster = Roster::new(WEEK, now);
+        let mut roster = Roster::new(RETENTION, now);
         let (n2, n3) = (record("n2"), record("n3"));
         roster.handle_gone(now, &n2, false);
         roster.handle_gone(now, &n3, false);
         roster.handle_gone(now + HOUR, &n2, true);
         roster.handle_up(&n3.record.node);
-        assert_eq!(roster.missed().count(), 0);
+        assert_eq!(roster.dead().count(), 0);
         let entries = saved(&mut roster, now + HOUR);
         assert_eq!(entries.len(), 1);
         assert_eq!(entries[0].gone_for, HOUR, "since its death");
@@ -493,7 +548,7 @@ mod tests {
     #[test]
     fn it_is_saved_at_once_then_after_changes_with_a_pause_and_rarely_while_somebody_is_gone() {
         let now = start();
-        let mut roster = Roster::new(WEEK, now);
+        let mut roster = Roster::new(RETENTION, now);
         assert!(roster.is_due(now));
         saved(&mut roster, now);
         assert!(!roster.is_due(now + WEEK) && roster.poll_timeout().is_none());
@@ -509,17 +564,52 @@ mod tests {
     }
 
     #[test]
-    fn when_it_is_full_the_longest_gone_makes_room() {
+    fn a_restored_member_that_had_left_expires_without_a_tombstone() {
         let now = start();
-        let mut roster = Roster::new(WEEK, now);
-        roster.handle_gone(now, &record("first"), false);
-        for i in 0..MAX_ENTRIES {
-            let lost = record(&format!("n{i}"));
-            roster.handle_gone(now + HOUR, &lost, false);
+        let mut roster = Roster::new(RETENTION, now);
+        let leaver = &record("n2").record;
+        assert!(!roster.restore(now, leaver, &entry("n2", MemberStatus::Left, DAY)));
+        assert!(roster.restore(now, leaver, &entry("n2", MemberStatus::Left, HOUR)));
+
+        assert_eq!(roster.take_expired(now + DAY - 2 * HOUR), []);
+        assert_eq!(roster.take_expired(now + DAY - HOUR).len(), 1);
+    }
+
+    #[test]
+    fn a_missed_member_outlasts_the_retention_and_a_restart() {
+        let now = start();
+        let mut roster = Roster::new(RETENTION, now);
+        let lost = record("n2");
+        let node = &lost.record.node;
+        roster.handle_gone(now, &lost, false);
+        roster.set_missed(node, true);
+
+        let later = now + 2 * WEEK;
+        assert_eq!(roster.take_expired(later), []);
+        let entry = saved(&mut roster, later).remove(0);
+        assert!(Roster::new(RETENTION, later).restore(later, &lost.record, &entry));
+
+        roster.set_missed(node, false);
+        assert_eq!(roster.take_expired(later), std::slice::from_ref(node));
+    }
+
+    #[test]
+    fn when_it_is_full_the_longest_gone_makes_room_unless_it_is_missed() {
+        let now = start();
+        let mut roster = Roster::new(RETENTION, now);
+        let (missed, oldest) = (record("missed"), record("oldest"));
+        roster.handle_gone(now, &missed, false);
+        roster.set_missed(&missed.record.node, true);
+        roster.handle_gone(now + HOUR, &oldest, false);
+
+        let later = now + 2 * HOUR;
+        for i in 1..MAX_ENTRIES {
+            roster.handle_gone(later, &record(&format!("n{i}")), false);
         }
-        assert!(roster.missed().all(|node| node.as_str() != "first"));
-        let old = entry("old", MemberStatus::Dead, HOUR * 24);
-        assert!(!roster.restore(now + HOUR * 2, &record("old").record, &old));
-        assert_eq!((roster.gone.len(), roster.dropped()), (MAX_ENTRIES, 2));
+        assert_eq!(
+            roster.take_expired(later),
+            std::slice::from_ref(&oldest.record.node)
+        );
+        assert_eq!((roster.gone.len(), roster.dropped()), (MAX_ENTRIES, 1));
     }
 }

@@ -9,6 +9,8 @@
 //! asking node sends several [`SyncFrame`]s and ends its side of the stream with a FIN. The peer answers in the same
 //! way.
 
+use std::time::Duration;
+
 use prost::Message as _;
 
 use crate::{
@@ -176,6 +178,35 @@ pub struct Join {
     pub certificate: Vec<u8>,
 }
 
+/// Some processes of members, at most [`MAX_PROCESSES`].
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Processes {
+    /// The processes.
+    #[prost(message, repeated, tag = "1")]
+    pub list: Vec<Process>,
+}
+
+/// The maximum length of [`Processes::list`]. An item has at most 85 bytes, so the frame fits into [`MAX_CONTROL_BYTES`].
+pub const MAX_PROCESSES: usize = 64;
+
+/// One process of a member.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Process {
+    /// The name of the member.
+    #[prost(string, tag = "1")]
+    pub node: String,
+    /// The boot id of the process.
+    #[prost(bytes = "vec", tag = "2")]
+    pub boot: Vec<u8>,
+}
+
+impl Process {
+    /// Returns the name and the boot id, or `None` if one of them is invalid.
+    pub fn parse(&self) -> Option<(NodeId, BootId)> {
+        Some((self.node.parse().ok()?, BootId::from_slice(&self.boot)?))
+    }
+}
+
 /// The applications of a node.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Apps {
@@ -265,6 +296,12 @@ pub enum Control {
     /// The certificate of an intermediate CA that the sender has just learned, in DER.
     #[prost(bytes = "vec", tag = "23")]
     Intermediate(Vec<u8>),
+    /// The sender has no majority, and misses these processes. Older nodes skip this frame.
+    #[prost(message, tag = "24")]
+    Missing(Processes),
+    /// The answer to `Missing`: those of the processes that have left, or on which the sender has given up.
+    #[prost(message, tag = "25")]
+    Gone(Processes),
     /// The sender has aborted its direction of a raw stream; see [`Hello::aborts_in_band`].
     #[prost(message, tag = "30")]
     Aborted(Aborted),
@@ -342,6 +379,9 @@ pub struct Entry {
     pub record: SignedRecord,
     /// The status that the member has in the view of the sender.
     pub status: MemberStatus,
+    /// How long ago the member died or left, in whole seconds. Zero if it is alive or suspect. Nodes before protocol
+    /// version 5 leave it out, which reads as zero too.
+    pub gone_for: Duration,
     /// The certificate of the member, in DER. The record contains the hash of this certificate. Empty if
     /// the sender does not know the certificate.
     pub certificate: Vec<u8>,
@@ -389,7 +429,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 55, 60, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 55, 60, 70, 71"
     )]
     body: Option<Control>,
 }
@@ -406,6 +446,8 @@ struct EntryWire {
     forced_by: String,
     #[prost(bytes = "vec", tag = "5")]
     forced_signature: Vec<u8>,
+    #[prost(uint64, tag = "6")]
+    gone_seconds: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -582,6 +624,7 @@ impl SyncFrame {
                     certificate: entry.certificate,
                     forced_by,
                     forced_signature,
+                    gone_seconds: entry.gone_for.as_secs(),
                 })
             }
             Self::Known(known) => SyncBody::Known(known),
@@ -644,6 +687,7 @@ impl SyncFrame {
                 .ok_or_else(|| DecodeError::field("sync entry", "record"))?,
             status: decode_status(entry.status)
                 .ok_or_else(|| DecodeError::field("sync entry", "status"))?,
+            gone_for: Duration::from_secs(entry.gone_seconds),
             certificate: entry.certificate,
             forced,
         }))
@@ -692,6 +736,16 @@ mod tests {
         }
     }
 
+    fn most_processes() -> Processes {
+        let process = Process {
+            node: "n".repeat(63),
+            boot: vec![1; 16],
+        };
+        Processes {
+            list: vec![process; MAX_PROCESSES],
+        }
+    }
+
     #[test]
     fn every_control_frame_survives_the_wire() {
         for frame in [
@@ -726,6 +780,8 @@ mod tests {
                 number: 4,
             }),
             Control::UserEvent(record()),
+            Control::Missing(most_processes()),
+            Control::Gone(most_processes()),
         ] {
             assert_eq!(
                 Control::decode(&frame.clone().encode_to_vec()),
@@ -764,6 +820,7 @@ mod tests {
             let frame = SyncFrame::Entry(Entry {
                 record: record(),
                 status,
+                gone_for: Duration::from_secs(90),
                 certificate: vec![5; 600],
                 forced: (status == MemberStatus::Left)
                     .then(|| ("n2".parse().unwrap(), vec![6; 72])),
@@ -794,6 +851,7 @@ mod tests {
             SyncFrame::Entry(Entry {
                 record: record(),
                 status: MemberStatus::Left,
+                gone_for: Duration::from_secs(90),
                 certificate: Vec::new(),
                 forced: Some(("n2".parse().unwrap(), vec![6; bytes])),
             })

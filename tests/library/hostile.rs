@@ -1006,6 +1006,7 @@ fn an_insider_lies_about_others_in_vain() {
             frames.push(SyncFrame::Entry(Entry {
                 record,
                 status,
+                gone_for: Duration::ZERO,
                 certificate,
                 forced: None,
             }));
@@ -1021,6 +1022,7 @@ fn an_insider_lies_about_others_in_vain() {
             frames.push(SyncFrame::Entry(Entry {
                 record,
                 status,
+                gone_for: Duration::ZERO,
                 certificate,
                 // Claims that n9 forced the member out, with an invalid signature.
                 forced: Some((id("n9"), vec![7; 70])),
@@ -1189,6 +1191,7 @@ fn syncs_without_end_or_without_a_reader_are_cut_off() {
     let entry = SyncFrame::Entry(Entry {
         record,
         status: MemberStatus::Alive,
+        gone_for: Duration::ZERO,
         certificate,
         forced: None,
     });

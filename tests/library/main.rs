@@ -10,6 +10,7 @@ mod certificates;
 mod elections;
 #[cfg(target_os = "linux")]
 mod eviction;
+mod forgetting;
 mod hostile;
 mod isolation;
 mod keys;

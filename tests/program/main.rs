@@ -2,6 +2,7 @@
 
 mod actions;
 mod bench;
+mod churn;
 mod cli;
 mod commands;
 mod documents;

@@ -9,7 +9,7 @@ use kit::{
         planted, play,
     },
     worlds::{
-        cluster::{ClusterWorld, Script},
+        cluster::{AftermathWorld, ClusterWorld, Script},
         credentials::CredentialsWorld,
         leases::LeasesWorld,
         load::LoadWorld,
@@ -50,6 +50,11 @@ fn play_seed<W: World>(world: &W, seed: u64) -> Outcome {
 #[test]
 fn a_thousand_clusters_hold_every_invariant_and_agree_after_their_faults() {
     assert_campaign_passes(&CLUSTERS, 1_000, "");
+}
+
+#[test]
+fn a_hundred_clusters_are_the_same_after_churn_as_without_it() {
+    assert_campaign_passes(&AftermathWorld, 100, "--aftermath");
 }
 
 #[test]

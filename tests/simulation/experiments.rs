@@ -55,6 +55,11 @@ fn a_large_cluster_knows_every_joiner_within_a_second() {
 }
 
 #[test]
+fn two_thousand_short_lived_nodes_leave_no_more_behind_than_a_hundred() {
+    assert_eq!(play_with("E18", Some(2_000)).missed, [""; 0]);
+}
+
+#[test]
 fn every_experiment_still_plays() {
     for experiment in EXPERIMENTS {
         let name = experiment.name;

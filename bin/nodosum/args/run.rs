@@ -87,7 +87,7 @@ pub(crate) struct Run {
     /// Time until a lease expires [default: 10s; profile local: 2s]
     #[arg(long, value_name = "DURATION", value_parser = timeout)]
     pub(crate) lease_time: Option<Duration>,
-    /// How long to keep dialling a vanished member
+    /// How long to remember and dial a member that is gone
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity)]
     pub(crate) remember_for: Duration,
     /// Without a majority, stop missing a member after this time [default: never]

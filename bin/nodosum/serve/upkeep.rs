@@ -12,8 +12,8 @@
 //! parts nevertheless.
 //!
 //! The upkeep applies only the differences between the old settings and the new settings. Therefore a reload keeps the
-//! changes that the user has made with `nodosum tags` and `nodosum join`. If the seeds file contains invalid seeds, the
-//! node uses the valid seeds.
+//! changes that the user has made with `nodosum tags`, and the addresses from `nodosum join` that answer. If the seeds file
+//! contains invalid seeds, the node uses the valid seeds.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -371,6 +371,7 @@ impl Upkeep {
         self.settings = new;
         self.wrong_seeds = None;
         self.update_seeds(node);
+        remove_failing_joins(node);
 
         self.publish_problems(node);
 
@@ -381,6 +382,26 @@ impl Upkeep {
             refused,
             need_restart: restart,
         }
+    }
+}
+
+/// Removes the seeds from `nodosum join` that do not answer. A node without peers keeps them, because the reload may have
+/// mended what kept it out.
+fn remove_failing_joins(node: &Node) {
+    let status = node.status();
+    if status.connections.established == 0 {
+        return;
+    }
+
+    let failing: Vec<String> = status
+        .seeds
+        .into_iter()
+        .filter(|seed| seed.from_command && seed.trouble().is_some())
+        .map(|seed| seed.seed)
+        .collect();
+    let removed = failing.join(",");
+    if !failing.is_empty() && node.edit_seeds(Vec::new(), failing).is_ok() {
+        log::info!(target: "node", removed = removed.as_str(); "seeds changed");
     }
 }
 

@@ -8,6 +8,9 @@
 //! from before its restart, and those of which a joiner has only heard. This node gives up on such a member when it has
 //! missed it for [`RECOVERY`] with a majority, or for `give_up_after` while anybody answered. A node that hears nobody
 //! learns nothing, so that time does not count. Nothing begins a wait anew.
+//!
+//! This node does not forget a member that still counts, however short `remember_for` is. Otherwise, the smaller side of a
+//! partition would become a majority just by waiting, and would stop dialling the other side.
 
 use std::{
     collections::BTreeMap,
@@ -57,7 +60,7 @@ enum Cause {
     CutOff,
     /// It was alive before this node's restart.
     Remembered,
-    /// A peer or an outdated roster takes it for living.
+    /// A peer or an outdated roster takes it for living, or a peer has given up on it and it may yet return.
     Hearsay,
     /// This node lists it as left, while a peer lists another process of it as living.
     Succeeded,
@@ -113,12 +116,21 @@ impl Losses {
     }
 
     /// Returns true if `node` counts towards the majority although it has vanished.
-    pub(in crate::cluster) fn counts(&self, node: &NodeId) -> bool {
+    fn counts(&self, node: &NodeId) -> bool {
         self.cause(node).is_some_and(Cause::counts)
     }
 
     pub(super) fn counted(&self) -> usize {
         self.counted
+    }
+
+    /// Returns the members that count, unless a majority answers and this node will soon give up on them anyway.
+    pub(super) fn unresolved(&self) -> impl Iterator<Item = &NodeId> {
+        let has_majority = self.company == Company::Majority;
+        self.missing
+            .iter()
+            .filter(move |(_, loss)| !has_majority && loss.cause.counts())
+            .map(|(node, _)| node)
     }
 
     pub(super) fn unaccounted(&self) -> Option<SomeNodes> {
@@ -231,6 +243,15 @@ impl Cluster {
     pub(in crate::cluster) fn on_loss(&mut self, now: Instant, node: &NodeId) {
         self.contact.losses.add_death(node);
         self.check_all_paths(now);
+        self.share_missed(node);
+    }
+
+    /// Tells the parts that keep and dial a vanished member whether it still counts.
+    pub(in crate::cluster) fn share_missed(&mut self, node: &NodeId) {
+        let is_missed = self.contact.losses.counts(node);
+        self.swim.set_missed(node, is_missed);
+        self.roster.set_missed(node, is_missed);
+        self.mesh.set_missed(node, is_missed);
     }
 
     /// Notes the members that a sync lists as living, although this joining node has been told that they are dead, or
@@ -291,15 +312,30 @@ impl Cluster {
     /// Stops counting the remembered members that no peer knows, once all seeds have answered. The cluster has moved
     /// on while this node was stopped, and may have shrunk to less than half.
     pub(super) fn discount_outdated_memory(&mut self) {
-        let losses = &mut self.contact.losses;
-        if losses.missing.is_empty() || !self.mesh.has_reached_all_seeds() {
+        let missing = &self.contact.losses.missing;
+        if missing.is_empty() || !self.mesh.has_reached_all_seeds() {
             return;
         }
-        for (node, loss) in &mut losses.missing {
-            if loss.cause == Cause::Remembered && self.swim.member(node).is_none() {
-                loss.cause = Cause::Hearsay;
-                losses.counted -= 1;
-            }
+
+        let outdated: Vec<NodeId> = missing
+            .iter()
+            .filter(|(node, loss)| {
+                loss.cause == Cause::Remembered && self.swim.member(node).is_none()
+            })
+            .map(|(node, _)| node.clone())
+            .collect();
+        for node in outdated {
+            self.contact.losses.set_cause(&node, Cause::Hearsay);
+            self.share_missed(&node);
+        }
+    }
+
+    /// Stops counting a member that a peer knows to be gone. It keeps the time to return that a majority would give it.
+    pub(super) fn stop_counting(&mut self, now: Instant, node: &NodeId) {
+        if self.contact.losses.counts(node) {
+            self.contact.losses.set_cause(node, Cause::Hearsay);
+            self.share_missed(node);
+            self.swim.handle_given_up(now, node);
         }
     }
 
@@ -314,7 +350,7 @@ impl Cluster {
         // Each member that stops counting can turn the rest into a majority.
         self.review_company();
         while std::mem::take(&mut self.contact.losses.needs_review) {
-            self.give_up_on_overdue();
+            self.give_up_on_overdue(now);
             self.review_company();
         }
     }
@@ -343,16 +379,16 @@ impl Cluster {
         }
     }
 
-    fn give_up_on_overdue(&mut self) {
+    fn give_up_on_overdue(&mut self, now: Instant) {
         if self.contact.losses.company != Company::Majority {
             self.contact.losses.doubt_deaths();
         }
 
-        let now = self.contact.losses.reviewed_at;
+        let reviewed_at = self.contact.losses.reviewed_at;
         let (overdue, awaited): (Vec<_>, Vec<_>) = self
             .missing()
             .filter(|member| member.deadline.is_some())
-            .partition(|member| member.deadline <= now);
+            .partition(|member| member.deadline <= reviewed_at);
 
         let losses = &mut self.contact.losses;
         losses.deadline = awaited.iter().filter_map(|member| member.deadline).min();
@@ -360,8 +396,9 @@ impl Cluster {
         // The pings in flight may yet show that this node is cut off.
         if losses.is_confirmed {
             for member in overdue {
-                losses.remove(&member.node);
-                self.roster.handle_changed();
+                self.contact.losses.remove(&member.node);
+                self.share_missed(&member.node);
+                self.swim.handle_given_up(now, &member.node);
             }
         }
     }

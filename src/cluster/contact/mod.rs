@@ -6,7 +6,7 @@
 //!
 //! - It has *joined*: each seed has answered or failed, and those that answered have sent their members (`joining`).
 //! - More than half of the members answer on their connections (`hearing`). Members that have vanished without leaving
-//!   still count towards the total, until this node has given up on them (`losses`).
+//!   still count towards the total, until this node has given up on them (`losses`), or a peer has (`witnesses`).
 //!
 //! A node that knows no other member, and has no seed but itself, is a cluster of one, and is in contact.
 //!
@@ -17,6 +17,7 @@ mod joining;
 mod losses;
 #[cfg(test)]
 mod tests;
+mod witnesses;
 
 use std::time::Instant;
 
@@ -151,6 +152,7 @@ impl Cluster {
     pub(super) fn recount(&mut self, node: &NodeId) {
         self.classify(node);
         self.settle_loss(node);
+        self.share_missed(node);
     }
 
     pub(super) fn handle_contact_timeout(&mut self, now: Instant) {

@@ -17,6 +17,7 @@ use crate::{
     roster,
     wire::{
         close::{CloseCode, CloseReason},
+        control::{Control, Process, Processes},
         record::VerifiedRecord,
     },
 };
@@ -136,6 +137,7 @@ impl Transcript {
         let entries = members.iter().map(|&(number, status)| SyncEntry {
             record: record(number, 1, number),
             status,
+            gone_for: Duration::ZERO,
             forced: None,
         });
         self.cluster
@@ -469,4 +471,62 @@ fn members_that_have_left_for_good_cost_a_start_only_a_few_dials() {
             .handle_down(node.now, dial, &CloseReason::Refused);
     }
     assert_eq!(node.standing().incomplete(), None);
+}
+
+const REMEMBER_FOR: Duration = Duration::from_secs(20);
+
+/// Returns a node of five with a short memory. It has been cut off from `n3` to `n5` for much longer than that.
+fn forgetful_minority(give_up_after: Option<Duration>) -> (Transcript, ConnectionId) {
+    let config = mesh::Config {
+        remember_for: REMEMBER_FOR,
+        give_up_after,
+        ..mesh::Config::default()
+    };
+    let mut node = Transcript::configured(config, &[], MemberStatus::Alive, &[]);
+    let links: Vec<_> = (2..=5).map(|number| node.connect(number, 1)).collect();
+    node.sync(links[0], &[]);
+
+    for link in &links[1..] {
+        node.silence(*link);
+    }
+    node.await_deaths_without_contact(3);
+    node.wait(REMEMBER_FOR * 5);
+    (node, links[0])
+}
+
+#[test]
+fn forgetting_makes_no_majority() {
+    let (mut node, _) = forgetful_minority(None);
+
+    let standing = node.standing();
+    assert_eq!(standing.contact, minority(2, 5));
+    assert!(!standing.has_majority);
+    assert_eq!(node.cluster.status(&name(5)), Some(MemberStatus::Dead));
+}
+
+#[test]
+fn a_minority_that_has_given_up_forgets() {
+    let (mut node, _) = forgetful_minority(Some(REMEMBER_FOR * 2));
+
+    assert_eq!(node.standing().incomplete(), None);
+    assert_eq!(node.cluster.swim.members().count(), 2);
+    assert_eq!(node.cluster.roster.dead().count(), 0);
+}
+
+#[test]
+fn a_minority_stops_counting_the_processes_that_a_peer_knows_to_be_gone() {
+    let (mut node, link) = forgetful_minority(None);
+    let mut hear_of = |processes: [(u8, u8); 2]| {
+        let list = processes.map(|(number, boot)| Process {
+            node: name(number).to_string(),
+            boot: vec![boot; 16],
+        });
+        let gone = Control::Gone(Processes { list: list.into() });
+        node.cluster.handle_frame(node.now, link, gone);
+        node.standing().contact
+    };
+
+    assert_eq!(hear_of([(3, 9), (4, 9)]), minority(2, 5));
+    assert_eq!(hear_of([(3, 3), (4, 4)]), Ok(()));
+    assert_eq!(node.wait(RECOVERY + TICK * 4).incomplete(), None);
 }

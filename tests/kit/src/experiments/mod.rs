@@ -5,6 +5,7 @@
 
 mod asymmetric;
 mod bootstrap;
+mod churn;
 mod context;
 mod crashes;
 mod findings;
@@ -50,4 +51,5 @@ pub const EXPERIMENTS: &[Experiment] = &[
     leave::E14,
     large_cluster::E16,
     joins::E17,
+    churn::E18,
 ];

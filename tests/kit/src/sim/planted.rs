@@ -55,6 +55,9 @@ impl Planted {
 
     /// Returns the flag of `./run bench sim` for the simulation that must find the bug. `None` means membership.
     pub fn simulation(&self) -> Option<&'static str> {
+        if self.name.starts_with("aftermath-") {
+            return Some("--aftermath");
+        }
         // Completeness and what a watch keeps depend on the real membership.
         if self.file.ends_with("completeness.rs") || self.file.ends_with("keeper.rs") {
             return None;

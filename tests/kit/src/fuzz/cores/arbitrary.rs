@@ -1,6 +1,6 @@
 //! Builds records, messages and events from the input. The fields of a struct are read in the order of the code.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use nodosum::{
     BootId, MemberStatus, NodeId,
@@ -144,8 +144,11 @@ pub(super) fn sync_entry(input: &mut Input<'_>) -> SyncEntry {
     let mut entry = SyncEntry {
         record: record(input),
         status: input.choose(&STATUSES),
+        gone_for: Duration::ZERO,
         forced: None,
     };
+    // The incarnation is a counter that reaches the extremes.
+    entry.gone_for = Duration::from_secs(entry.record.record.incarnation);
     if input.one_in(4) {
         entry.forced = Some(Box::new(forced_leave(input)));
     }

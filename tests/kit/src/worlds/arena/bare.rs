@@ -107,7 +107,8 @@ impl Arena {
     }
 
     fn sync_entries(&self, node: usize) -> Vec<SyncEntry> {
-        self.swim(node).expect("the node runs").sync_entries(None)
+        let swim = self.swim(node).expect("the node runs");
+        swim.sync_entries(self.clock.instant(), None)
     }
 
     fn merge_entries(&mut self, from: usize, to: usize, entries: Vec<SyncEntry>) {

@@ -21,12 +21,13 @@ mod ping;
 mod streams;
 mod time;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use nodosum::{
     MemberStatus,
     unversioned::{
         Rng,
+        cluster::Cluster,
         membership::{self, Swim},
         mesh,
     },
@@ -142,6 +143,21 @@ impl Arena {
     /// Returns the membership of a node, if it runs.
     pub(crate) fn swim(&self, node: usize) -> Option<&Swim> {
         self.nodes[node].swim()
+    }
+
+    /// Returns a node that runs and is whole. It has just reviewed whom it misses, which a real node does after each input.
+    pub(crate) fn reviewed_cluster(&mut self, node: usize) -> &Cluster {
+        let now = self.clock.instant();
+        self.running_cluster(node).standing(now);
+        self.settle(node);
+        self.running_cluster(node)
+    }
+
+    /// Returns how many members are in the roster that a node would save now.
+    pub(crate) fn roster_entries(&mut self, node: usize) -> usize {
+        let now = self.clock.instant();
+        let image = self.running_cluster(node).image(now, |_| Arc::default());
+        image.entries.len()
     }
 
     /// Returns the membership of each running node.

@@ -71,6 +71,7 @@ pub(super) fn alive(record: Arc<VerifiedRecord>) -> SyncEntry {
     SyncEntry {
         record,
         status: MemberStatus::Alive,
+        gone_for: Duration::ZERO,
         forced: None,
     }
 }

@@ -170,7 +170,12 @@ impl Simulation {
                 node: expected,
                 addr,
                 ..
-            } => self.dial(node, connection, expected, addr),
+            } => {
+                if expected.is_some() {
+                    self.tally.count("dials_of_members");
+                }
+                self.dial(node, connection, expected, addr);
+            }
             mesh::Action::Use { connection } => self.send_message(node, connection, Payload::Use),
             mesh::Action::Drain { connection } => {
                 self.tally.count("drains");

@@ -296,10 +296,11 @@ impl Simulation {
                 return;
             };
             let owner = self.node_named(&verified.record.node);
+            let is_expired = owner.is_some_and(|owner| self.refuses_certificate(node, owner));
             let process = self.process_mut(node).expect("it has just started");
 
             process.cluster.remember(now, &verified.record, entry);
-            if entry.certificate.is_empty() {
+            if entry.certificate.is_empty() || is_expired {
                 continue;
             }
             if let Some(owner) = owner {
@@ -309,7 +310,7 @@ impl Simulation {
                 process
                     .cluster
                     .swim
-                    .handle_heard(now, &name_of(node), verified);
+                    .handle_saved_farewell(now, verified, entry.gone_for);
             }
         }
         self.tally.count("rosters_restored");

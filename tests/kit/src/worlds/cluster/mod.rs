@@ -10,8 +10,10 @@
 //! - `acts` plays the steps of the script, with `lifecycle`, `freeze`, `overlap`, `conditions` and `hostile`.
 //! - `applications`, `sharing` and `watcher` use the nodes, for user events and for shared state.
 //! - `check` has the rules that hold while the faults last. `ending` has what must be true after the faults.
+//! - `aftermath` is a second world on the same simulation, which compares a run with and without a trigger.
 
 mod acts;
+mod aftermath;
 mod applications;
 mod check;
 mod conditions;
@@ -35,6 +37,7 @@ mod watcher;
 
 use std::ops::RangeInclusive;
 
+pub use aftermath::AftermathWorld;
 pub use script::Script;
 use simulation::Simulation;
 

@@ -56,6 +56,7 @@ impl Config {
             },
             mesh: mesh::Config {
                 max_connections,
+                remember_for: script.remember_for,
                 give_up_after: script.give_up_after(),
                 ..mesh::Config::default()
             },
@@ -263,6 +264,14 @@ impl Simulation {
     pub(super) fn is_running(&self, node: usize) -> bool {
         self.process(node)
             .is_some_and(|process| !process.is_stopping())
+    }
+
+    /// Returns whether `node` refuses the certificate of `owner` from a third party, because it has expired.
+    pub(super) fn refuses_certificate(&self, node: usize, owner: usize) -> bool {
+        let is_known = self
+            .process(node)
+            .is_some_and(|process| process.certificates.knows(owner));
+        self.script.certificates_expire && self.process(owner).is_none() && !is_known
     }
 
     /// Returns the index that belongs to a name, if the run has such a node.

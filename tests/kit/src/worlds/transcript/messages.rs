@@ -153,7 +153,7 @@ impl Simulation {
             Payload::Hello(record) => core.handle_record(now, record),
             Payload::SyncRequest(entries) => {
                 receive_sync(core, now, from, entries);
-                let reply = Payload::SyncReply(core.sync_entries(Some(from)));
+                let reply = Payload::SyncReply(core.sync_entries(now, Some(from)));
                 self.drive(name)?;
                 self.send_over_connection(name, from, reply);
             }

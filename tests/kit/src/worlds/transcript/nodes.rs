@@ -141,7 +141,8 @@ impl Simulation {
     }
 
     fn start_sync(&mut self, name: &NodeId, peer: &NodeId) {
-        let entries = self.core(name).sync_entries(Some(peer));
+        let now = self.clock.instant();
+        let entries = self.core(name).sync_entries(now, Some(peer));
         self.send_over_connection(name, peer, Payload::SyncRequest(entries));
     }
 

@@ -12,7 +12,10 @@ use nodosum::{
 };
 
 use super::{End, EndId, PTO, Phase, backoff};
-use crate::worlds::cluster::{event::Event, node::name_of, simulation::Simulation, trace::Step};
+use crate::{
+    sim::Group,
+    worlds::cluster::{event::Event, node::name_of, simulation::Simulation, trace::Step},
+};
 
 /// The time to send one member with its certificate: 900 bytes at 20 MB/s.
 const TIME_PER_ENTRY: Duration = Duration::from_micros(45);
@@ -91,6 +94,7 @@ impl Simulation {
         };
         let count = sync.entries.len();
         self.tally.count(counter);
+        self.tally.add(Group::Counts, "sync_entries", count as u64);
         self.log(|| format!("{} {verb} {}: {count} entries", name_of(from), name_of(to)));
 
         let delay = self.draw_arrival(from, to, PTO).after + TIME_PER_ENTRY * count as u32;
@@ -124,7 +128,8 @@ impl Simulation {
         let End { node, id, .. } = self.connections[end];
         self.merge_keys(node, sync.keys);
 
-        let mut entries = self.add_released_records(node, sync.entries);
+        let verified = self.refuse_expired(end, sync.entries);
+        let mut entries = self.add_released_records(node, verified);
         let forced_leaves = self.verify_forced_leaves(&mut entries);
         let now = self.local_now(node);
         let Some(process) = self.process_mut(node) else {
@@ -149,6 +154,31 @@ impl Simulation {
         self.settle(node);
     }
 
+    /// Returns the entries whose certificates the receiver accepts.
+    fn refuse_expired(&mut self, end: EndId, received: Vec<SyncEntry>) -> Vec<SyncEntry> {
+        let node = self.connections[end].node;
+        let sender = name_of(self.connections[end.other()].node);
+        let now = self.local_now(node);
+
+        let mut accepted = Vec::with_capacity(received.len());
+        for entry in received {
+            let owner = self.node_named(&entry.record.record.node);
+            if !owner.is_some_and(|owner| self.refuses_certificate(node, owner)) {
+                accepted.push(entry);
+                continue;
+            }
+
+            self.tally.fault("expired_certificate");
+            if let Some(cluster) = self.cluster_mut(node) {
+                let signed = &entry.record.signed;
+                cluster
+                    .swim
+                    .handle_unverified(now, &sender, signed, entry.status);
+            }
+        }
+        accepted
+    }
+
     /// A list contains the certificates of its members, for which other records may have waited. Adds those that are
     /// newer than the records in the list.
     fn add_released_records(&mut self, node: usize, received: Vec<SyncEntry>) -> Vec<SyncEntry> {
@@ -163,6 +193,7 @@ impl Simulation {
                         entries.push(SyncEntry {
                             record,
                             status: MemberStatus::Alive,
+                            gone_for: Duration::ZERO,
                             forced: None,
                         });
                     }

@@ -51,7 +51,7 @@ impl Simulation {
         Some(recovery)
     }
 
-    fn await_agreement(&mut self) -> Option<Recovery> {
+    pub(super) fn await_agreement(&mut self) -> Option<Recovery> {
         let limit = self.agreement_bound();
         let mut why = String::new();
         while !self.has_failed() {

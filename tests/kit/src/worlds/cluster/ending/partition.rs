@@ -37,19 +37,38 @@ impl Simulation {
 
         self.rng.shuffle(&mut core);
         let (left, right) = core.split_at(1 + self.rng.index(core.len() - 1));
-        let until = self.now() + POLL + below(&mut self.rng, MAX_PARTITION);
-        self.block(left, right, until);
-        self.block(right, left, until);
+        let length = POLL + below(&mut self.rng, MAX_PARTITION);
         // A seed joins the two sides within seconds, and would hide a fault in the dials of dead members.
         if self.rng.below(2) == 0 {
-            self.add_act(Kind::NoNames, until + HEALS_WITHIN);
+            self.heal_without_seeds(left, right, length);
+        } else {
+            self.heal(left, right, length);
         }
+    }
+
+    /// Like [`heal`](Self::heal), while no seed can be found.
+    pub(in crate::worlds::cluster) fn heal_without_seeds(
+        &mut self,
+        left: &[usize],
+        right: &[usize],
+        length: Duration,
+    ) -> Duration {
+        self.add_act(Kind::NoNames, self.now() + length + HEALS_WITHIN);
+        self.heal(left, right, length)
+    }
+
+    /// Separates two groups for `length`, and returns how long the nodes then take to agree.
+    fn heal(&mut self, left: &[usize], right: &[usize], length: Duration) -> Duration {
+        let until = self.now() + length;
+        self.block(left, right, until);
+        self.block(right, left, until);
         self.run_until(until);
 
         self.run_while(POLL, HEALS_WITHIN, |it| it.check_agreement().is_err());
         if let Err(why) = self.check_agreement() {
             self.fail(format!("{HEALS_WITHIN:?} after a partition: {why}"));
         }
+        self.now().saturating_sub(until)
     }
 
     fn block(&mut self, from: &[usize], to: &[usize], until: Duration) {

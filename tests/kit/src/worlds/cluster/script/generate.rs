@@ -7,7 +7,7 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use nodosum::unversioned::Rng;
 
-use super::{AFTER_LAST_ACT, Act, Kind, Profile, Script, faults::Draft, last_change};
+use super::{AFTER_LAST_ACT, Act, Kind, Profile, Script, WEEK, faults::Draft, last_change};
 use crate::{sim::network::Hosts, worlds::random::Draw as _};
 
 // The simulation and the three parts of a script have different random numbers, so they do not influence each other.
@@ -37,7 +37,7 @@ pub(crate) fn generate(seed: u64, sizes: Option<&RangeInclusive<usize>>) -> Scri
     let last = last_change(&acts);
     add_emissions(seed, nodes, last, &mut acts);
 
-    Script {
+    let mut script = Script {
         seed,
         nodes,
         skewed: draw_skewed(&mut rng, nodes),
@@ -47,9 +47,17 @@ pub(crate) fn generate(seed: u64, sizes: Option<&RangeInclusive<usize>>) -> Scri
         clocks_ppm: rng.pick(&[0, 200, 10_000]),
         icmp: !rng.one_in(4),
         tombstone: Duration::from_secs(rng.pick(&[60, 600, 86_400, 86_400])),
+        remember_for: WEEK,
+        certificates_expire: false,
         faults_end: last + AFTER_LAST_ACT,
         acts,
+    };
+
+    // With `give_up_after` too, both sides of a partition could forget each other, and only a seed would unite them.
+    if script.give_up_after().is_none() && seed % 5 != 2 {
+        script.remember_for = script.tombstone;
     }
+    script
 }
 
 /// Most clusters are small, because a few nodes are enough for most orders of events. Large ones test limits that

@@ -8,7 +8,9 @@
 //! nodes 4 lan                       n1 … n4; the profile of their timers
 //! network latency 300us jitter 500us clocks 10000ppm icmp yes
 //! skewed n3                         n3 pretends to be a newer version of the program
-//! tombstone 60s                     how long nodes remember dead members
+//! tombstone 60s                     how long nodes list members that are gone
+//! remember-for 600s                 the setting of that name
+//! certificates-expire no            whether a certificate expires as soon as its process has ended
 //! faults-end 60000ms                all faults have ended by then, except permanent ones
 //! 0ms start n1 via n1,n2
 //! 9000ms..21000ms block n1,n2 -> n3-n4
@@ -23,17 +25,22 @@ mod generate;
 mod parse;
 mod print;
 mod simplify;
+mod triggers;
 
 use std::{ops::Range, time::Duration};
 
 pub(super) use act::{Act, Hostility, Kind, LinkFault, Memory, Noise};
 pub(super) use generate::generate;
 pub(super) use simplify::simplify;
+pub(super) use triggers::generate_trigger;
 
 use crate::sim::{self, network::Hosts};
 
 /// In a generated script, the time from the last act to [`Script::faults_end`].
 const AFTER_LAST_ACT: Duration = Duration::from_secs(1);
+
+/// The default of `remember_for`, which is longer than any run.
+pub(super) const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// A complete description of a run. Its times are whole numbers of the unit that they have in the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +59,9 @@ pub struct Script {
     /// The nodes that pretend to be a newer version of the program.
     pub(super) skewed: Hosts,
     pub(super) tombstone: Duration,
+    pub(super) remember_for: Duration,
+    /// Whether a node cannot learn the certificate of a member that has no process.
+    pub(super) certificates_expire: bool,
     pub(super) faults_end: Duration,
     pub(super) acts: Vec<Act>,
 }

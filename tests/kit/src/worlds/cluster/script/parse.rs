@@ -2,7 +2,7 @@
 
 use std::{str::FromStr, time::Duration};
 
-use super::{Act, Hostility, Kind, LinkFault, Memory, Noise, Profile, Script};
+use super::{Act, Hostility, Kind, LinkFault, Memory, Noise, Profile, Script, WEEK};
 use crate::sim::network::Hosts;
 
 impl FromStr for Script {
@@ -19,6 +19,8 @@ impl FromStr for Script {
             icmp: true,
             skewed: Hosts::default(),
             tombstone: Duration::from_secs(3_600),
+            remember_for: WEEK,
+            certificates_expire: false,
             faults_end: Duration::ZERO,
             acts: Vec::new(),
         };
@@ -70,6 +72,8 @@ impl Script {
             }
             ["skewed", names] => self.skewed = nodes(names)?,
             ["tombstone", time] => self.tombstone = Duration::from_secs(number(time, "s")?),
+            ["remember-for", time] => self.remember_for = Duration::from_secs(number(time, "s")?),
+            ["certificates-expire", word] => self.certificates_expire = flag(word)?,
             ["faults-end", time] => self.faults_end = millis(time)?,
 
             [times, ref rest @ ..] => self.acts.push(act(times, rest)?),

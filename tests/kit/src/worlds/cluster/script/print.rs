@@ -23,6 +23,9 @@ impl Display for Script {
         )?;
         writeln!(f, "skewed {}", Names(&self.skewed))?;
         writeln!(f, "tombstone {}s", self.tombstone.as_secs())?;
+        writeln!(f, "remember-for {}s", self.remember_for.as_secs())?;
+        let expire = yes_or_no(self.certificates_expire);
+        writeln!(f, "certificates-expire {expire}")?;
         writeln!(f, "faults-end {}", Millis(self.faults_end))?;
 
         for act in &self.acts {
