@@ -587,8 +587,9 @@ pub enum RequestError {
     /// one was dropped to shorten it. The node did not send the request.
     #[error("too many requests to {0} are in flight")]
     Busy(NodeId),
-    /// The peer has refused the request, because it could not have answered in time, or because of its
-    /// [`limit_queue_time`](crate::App::limit_queue_time). Ask another node, or try again later.
+    /// The peer has refused the request, because it gets more than it can answer in time, or because of its
+    /// [`limit_queue_time`](crate::App::limit_queue_time). Or its handler has [refused](crate::Request::refuse) the request
+    /// without doing anything. Ask another node, or try again later.
     #[error("{0} is overloaded, and did not run the request")]
     Overloaded(NodeId),
     /// This node could not open a connection to the peer in time, because all its connections have work in flight, and
@@ -623,7 +624,7 @@ pub enum RequestError {
 
 impl RequestError {
     /// Returns true if the peer has possibly executed the request. If this function returns false, no handler
-    /// has seen the request, so you can safely send it to another node.
+    /// has seen the request, or one has [refused](crate::Request::refuse) it. So you can safely send it to another node.
     ///
     /// The result is also true for [`Remote`](Self::Remote), because the peer's handler may have done a part of its
     /// work before the error. The result is always true for [`WouldDeadlock`](Self::WouldDeadlock), because this

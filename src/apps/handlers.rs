@@ -17,6 +17,7 @@ use crate::{
         request::{Answer, Request, Responder},
     },
     error::RegisterError,
+    sys::waker::now,
 };
 
 /// The maximum number of threads that run one handler of an application.
@@ -52,15 +53,15 @@ impl App {
     /// Starts `workers` threads that call `handler` for each received request. So the application handles at most
     /// `workers` requests at the same time. The handler may block, for example to ask another node.
     ///
-    /// Callers take turns. If more requests come than the threads can answer, the node refuses those whose replies would
-    /// be late, with [`RequestError::Overloaded`].
+    /// Callers take turns. If more requests come than the threads can answer, the node refuses those that have waited
+    /// the longest, with [`RequestError::Overloaded`].
     ///
     /// Two or more threads answer faster than one, even for a single caller. While one of them is idle, another may read
     /// the next request from the connection itself, and replies may share a datagram.
     ///
     /// The handler returns the reply. If it returns an `Err` or panics, the requester gets [`RequestError::Remote`],
-    /// and must assume that the request may have been executed. So if your handler refuses a request before it does
-    /// anything, return an `Ok` reply that says so. The node logs and counts each panic.
+    /// and must assume that the request may have been executed. A handler that has done nothing, and wants another
+    /// replica to take the request, returns [`request.refuse()`](Request::refuse). The node logs and counts each panic.
     ///
     /// If the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
     /// [`close`](Self::close) when you no longer need the application.
@@ -79,9 +80,10 @@ impl App {
                 // `catch_panic` catches a panic of the handler and counts it. This happens before the reply, so the
                 // panic is already counted when the requester gets the error.
                 let outcome = catch_panic(inbox, || handler(&request));
+                let answer = request.answer_for(outcome);
                 // Frees the request's memory first, because the reply is copied.
                 drop(request);
-                unsent = Some(responder.queue_reply(reply_of(outcome)));
+                unsent = Some(responder.queue_answer(answer));
             }
         })
     }
@@ -250,10 +252,16 @@ impl App {
     ) -> Arc<InlineRequests> {
         let inbox = Arc::downgrade(self.inbox());
         Arc::new(move |request| {
-            let outcome = inbox
-                .upgrade()
-                .and_then(|inbox| catch_panic(&inbox, || handler(request)));
-            Answer::Reply(reply_of(outcome))
+            let Some(inbox) = inbox.upgrade() else {
+                return request.answer_for(None);
+            };
+
+            let answer = request.answer_for(catch_panic(&inbox, || handler(request)));
+            if let Answer::Refused(rejection) = answer {
+                inbox.requests.refusals.note(now(), rejection);
+                inbox.requests.refusals.warn_if_due();
+            }
+            answer
         })
     }
 
@@ -330,9 +338,4 @@ impl App {
         }
         Ok(())
     }
-}
-
-/// Converts the result of [`catch_panic`] to a reply. `None` means that the handler has panicked.
-fn reply_of(outcome: Option<Result<Vec<u8>, String>>) -> Result<Vec<u8>, String> {
-    outcome.unwrap_or_else(|| Err("the handler panicked".to_owned()))
 }

@@ -32,7 +32,7 @@ use crate::{
     delivery::request::Request,
     error::{RegisterError, RequestError},
     names::{BootId, NodeId},
-    schedule::{Rejection, Ticket, Timing},
+    schedule::{Rejection, RunEnd, Ticket, Timing},
     sys::{
         threads::catch,
         waker::{deadline_after, now},
@@ -102,7 +102,8 @@ pub(crate) struct Question {
 pub struct QueryResponder {
     queries: Arc<Queries>,
     question: Question,
-    has_answered: bool,
+    /// `None` until the handler has answered or refused.
+    end: Option<RunEnd>,
     /// The queue of the handler, and this question's place among the running ones. `None` only in `drop`.
     place: Option<(Arc<Questions<Question>>, Ticket)>,
 }
@@ -123,7 +124,10 @@ impl QueryResponder {
     }
 
     fn finish(mut self, outcome: Outcome) {
-        self.has_answered = true;
+        self.end = Some(match outcome {
+            Outcome::Refusal(_) => RunEnd::Error,
+            Outcome::Answer(_) => RunEnd::Reply,
+        });
         self.queries.answer(&self.question, outcome);
     }
 }
@@ -131,9 +135,9 @@ impl QueryResponder {
 impl Drop for QueryResponder {
     fn drop(&mut self) {
         if let Some((questions, ticket)) = self.place.take() {
-            questions.finish(ticket);
+            questions.finish(ticket, self.end.unwrap_or(RunEnd::Error));
         }
-        if self.has_answered {
+        if self.end.is_some() {
             return;
         }
 
@@ -504,7 +508,7 @@ impl Queries {
                 handle(QueryResponder {
                     queries: Arc::clone(self),
                     question,
-                    has_answered: false,
+                    end: None,
                     place: Some((Arc::clone(questions), ticket)),
                 });
             }

@@ -12,7 +12,7 @@ use crate::{
     delivery::refusals::{Refusals, Subject},
     names::NodeId,
     observe::counts::SharedAppStats,
-    schedule::{Queue, Rejection, Ticket, Timing},
+    schedule::{Queue, Rejection, RunEnd, Ticket, Timing},
     sys::waker::now,
 };
 
@@ -107,8 +107,8 @@ impl<T> Questions<T> {
     }
 
     /// Notes that the handler is done with a question.
-    pub(super) fn finish(&self, ticket: Ticket) {
-        self.state.lock().queue.finish(now(), ticket);
+    pub(super) fn finish(&self, ticket: Ticket, end: RunEnd) {
+        self.state.lock().queue.finish(now(), ticket, end);
         self.changed.notify_one();
     }
 

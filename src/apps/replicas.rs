@@ -12,8 +12,11 @@ use super::app::App;
 use crate::{
     error::RequestError,
     names::NodeId,
-    observe::{counts::RequestOutcome, rows::MemberStatus},
-    schedule::{Health, Replicas},
+    observe::{
+        counts::RequestOutcome,
+        rows::{MemberInfo, MemberStatus},
+    },
+    schedule::{Candidate, Health, Replicas},
     sys::waker::{deadline_after, now},
 };
 
@@ -36,7 +39,9 @@ impl App {
     ///
     /// The order follows the latency of this application's requests to each node, and how many are in flight. Nodes that
     /// have just refused or failed come after the others, then those that are suspect or silent, and the dead come last.
-    /// The application measures its requests from the first call on.
+    /// A node that was not asked lately is taken to need as long as the others, plus its round trip. One without a
+    /// connection comes first only if the connected ones are busy or slow. The application measures its requests from the
+    /// first call on.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -53,44 +58,82 @@ impl App {
             Arc::new(Mutex::new(Replicas::new(seed)))
         });
 
-        let mut judged = Vec::with_capacity(candidates.len());
+        // The lock of a connection comes before that of the replicas, so the connections are asked in between.
+        let mut unanswered = Vec::with_capacity(candidates.len());
+        let known = replicas.lock();
         for node in candidates {
-            let unanswered_at = replicas.lock().unanswered_at(node);
-            judged.push((node.clone(), self.health_of(node, unanswered_at)));
+            unanswered.push(known.unanswered_at(node));
         }
-        replicas.lock().order(now(), judged)
+        drop(known);
+
+        let members = self.context().snapshot.view();
+        let mut judged = Vec::with_capacity(candidates.len());
+        for (node, unanswered_at) in candidates.iter().zip(unanswered) {
+            let found = members.binary_search_by(|member| member.node.cmp(node));
+            let member = found.ok().map(|index| &members[index]);
+            judged.push(self.judge(node, member, unanswered_at));
+        }
+        replicas.lock().order(now(), &judged)
     }
 
-    fn health_of(&self, node: &NodeId, unanswered_at: Option<Instant>) -> Health {
-        let snapshot = &self.context().snapshot;
+    fn judge<'a>(
+        &self,
+        node: &'a NodeId,
+        member: Option<&MemberInfo>,
+        unanswered_at: Option<Instant>,
+    ) -> Candidate<'a> {
         if *node == self.context().node {
-            return match snapshot.registry.get(self.name()) {
-                Some(inbox) if inbox.takes_requests.load(Relaxed) => Health::Good,
-                Some(_) | None => Health::Gone,
+            return Candidate {
+                node,
+                health: self.own_health(),
+                round_trip: Some(Duration::ZERO),
             };
         }
 
-        match snapshot.status_of(node) {
-            Some(MemberStatus::Alive) => {}
-            Some(MemberStatus::Suspect) => return Health::Suspect,
-            Some(MemberStatus::Dead | MemberStatus::Left) | None => return Health::Gone,
+        Candidate {
+            node,
+            health: member.map_or(Health::Gone, |it| self.health_of(it, unanswered_at)),
+            round_trip: member
+                .filter(|it| it.connected)
+                .map(|it| it.min_rtt.unwrap_or_default()),
+        }
+    }
+
+    fn own_health(&self) -> Health {
+        match self.context().snapshot.registry.get(self.name()) {
+            Some(inbox) if inbox.takes_requests.load(Relaxed) => Health::Good,
+            Some(_) | None => Health::Gone,
+        }
+    }
+
+    fn health_of(&self, member: &MemberInfo, unanswered_at: Option<Instant>) -> Health {
+        match member.status {
+            MemberStatus::Alive => {}
+            MemberStatus::Suspect => return Health::Suspect,
+            MemberStatus::Dead | MemberStatus::Left => return Health::Gone,
         }
 
         // Gossip needs seconds to suspect a node. Until then, no request is spent on finding out whether it is back.
-        let is_silent = match snapshot.peer(node) {
-            Some(connection) => unanswered_at.is_some_and(|at| {
-                connection
-                    .info()
-                    .idle
-                    .is_some_and(|idle| idle > now() - at + MIN_SILENCE)
-            }),
-            None => !snapshot.is_on_demand(node),
+        let is_silent = if member.connected {
+            unanswered_at.is_some_and(|at| self.is_silent_since(&member.node, at))
+        } else {
+            !member.on_demand
         };
         if is_silent {
             Health::Suspect
         } else {
             Health::Good
         }
+    }
+
+    fn is_silent_since(&self, node: &NodeId, since: Instant) -> bool {
+        let Some(connection) = self.context().snapshot.peer(node) else {
+            return true;
+        };
+        connection
+            .info()
+            .idle
+            .is_some_and(|idle| idle > now() - since + MIN_SILENCE)
     }
 
     /// Sends a request to one of the `candidates`. Returns the reply and the node that sent it.
@@ -140,7 +183,8 @@ impl App {
     ///
     /// # Errors
     ///
-    /// The same errors as for [`request_any`](Self::request_any).
+    /// [`RequestError::NoCandidate`] if the list is empty. Otherwise, the error of the last candidate that
+    /// [may have run](RequestError::may_have_run) the request. If none may have, the error of the last candidate.
     pub fn request_any_idempotent(
         &self,
         candidates: &[NodeId],
@@ -190,6 +234,7 @@ impl App {
                 Err(error) if failover == Failover::IfNotRun && error.may_have_run() => {
                     return Err(error);
                 }
+                Err(error) if last_error.may_have_run() && !error.may_have_run() => {}
                 Err(error) => last_error = error,
             }
         }

@@ -1,12 +1,20 @@
 //! A request of another node, and the reply to it.
 
-use std::{fmt, sync::Arc, thread, time::Instant};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    thread,
+    time::Instant,
+};
 
 use crate::{
     delivery::request_queue::Place,
     error::RequestError,
     names::NodeId,
-    schedule::Rejection,
+    schedule::{Rejection, RunEnd},
     sys::waker::now,
     wire::framing::{self, ReplyStatus},
 };
@@ -23,6 +31,8 @@ pub struct Request {
     /// Where to send the reply. `None` if an inline handler gets the request straight from the connection, because the
     /// connection then sends the handler's return value itself.
     reply_path: Option<Arc<ReplyPath>>,
+    /// True after [`refuse`](Self::refuse). No text of an error can stand for that, because handlers pass on those of others.
+    is_refused: AtomicBool,
 }
 
 /// Everything that is needed to send an answer to the requester.
@@ -62,6 +72,7 @@ impl Request {
             payload,
             expires_at,
             reply_path: None,
+            is_refused: AtomicBool::new(false),
         }
     }
 
@@ -85,6 +96,50 @@ impl Request {
             None => false,
         }
     }
+
+    /// Refuses the request, if the handler returns the result of this call. The requester gets
+    /// [`RequestError::Overloaded`], so [`request_any`](crate::App::request_any) asks the next replica, and
+    /// [`by_load`](crate::App::by_load) avoids this one for a while.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use nodosum::{Node, RequestError, ca::CertificateAuthority};
+    /// # let hour = Duration::from_secs(3_600);
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
+    /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
+    /// # let has_database = || false;
+    /// let app = node.register("orders")?;
+    /// app.on_request(1, move |request| {
+    ///     if !has_database() {
+    ///         return request.refuse();
+    ///     }
+    ///     Ok(b"stored".to_vec())
+    /// })?;
+    /// let error = app.request(node.id(), "order", Duration::from_secs(5)).unwrap_err();
+    /// assert_eq!(error, RequestError::Overloaded(node.id().clone()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// **By refusing, the handler promises that the request has had no effect**, because the requester may send it again.
+    /// The node counts and reports the refusal as it does its own. A handler of
+    /// [`on_request_later`](crate::App::on_request_later) returns nothing, and calls [`Responder::refuse`] instead.
+    ///
+    /// # Errors
+    ///
+    /// Always. The error is a refusal only for this request, and only as the return value of its handler.
+    pub fn refuse(&self) -> Result<Vec<u8>, String> {
+        self.is_refused.store(true, Relaxed);
+        Err("the handler refused the request".to_owned())
+    }
+
+    /// Returns the answer for what a handler has returned. `None` means that it has panicked.
+    pub(crate) fn answer_for(&self, outcome: Option<Result<Vec<u8>, String>>) -> Answer {
+        match outcome {
+            Some(Err(_)) if self.is_refused.load(Relaxed) => Answer::Refused(Rejection::Overloaded),
+            Some(outcome) => Answer::Reply(outcome),
+            None => Answer::Reply(Err("the handler panicked".to_owned())),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -93,7 +148,7 @@ pub(crate) enum Answer {
     Reply(Result<Vec<u8>, String>),
     /// The application was closed before a handler could start.
     NoHandler,
-    /// The queue has decided that no handler starts.
+    /// The queue has decided that no handler starts, or the handler has done nothing.
     Refused(Rejection),
 }
 
@@ -256,19 +311,41 @@ impl Responder {
         self.answer(Answer::Reply(outcome));
     }
 
-    /// Does the same as [`reply`](Self::reply), but the reply may stay unsent until the result is flushed.
+    /// Refuses the request, so that the requester gets [`RequestError::Overloaded`]. **This promises that the request has
+    /// had no effect**, because the requester may send it again; see [`Request::refuse`].
+    pub fn refuse(mut self) {
+        self.answer(Answer::Refused(Rejection::Overloaded));
+    }
+
+    /// Does the same as [`reply`](Self::reply), but the answer may stay unsent until the result is flushed.
     #[must_use]
-    pub(crate) fn queue_reply(mut self, outcome: Result<Vec<u8>, String>) -> Arc<dyn Replier> {
-        self.place = None;
-        self.reply_path.queue_answer(Answer::Reply(outcome))
+    pub(crate) fn queue_answer(mut self, answer: Answer) -> Arc<dyn Replier> {
+        self.free_place(&answer);
+        self.reply_path.queue_answer(answer)
     }
 
     fn answer(&mut self, answer: Answer) {
-        if let Some(place) = self.place.take() {
-            // Frees the place first, so that another request can use it while this reply waits to be sent.
-            drop(place);
-            self.reply_path.answer(answer);
+        self.free_place(&answer);
+        self.reply_path.answer(answer);
+    }
+
+    /// This comes before the answer, so that another request can use the place while the answer waits to be sent.
+    fn free_place(&mut self, answer: &Answer) {
+        let place = self.place.take().expect("a request has one answer");
+        if let Answer::Refused(rejection) = answer {
+            place.note_refusal(*rejection);
         }
+
+        let path = &self.reply_path;
+        // Asking takes the lock of the connection, which a service without a queue need not pay for.
+        let end = if place.has_waited() && !path.replier.is_awaited(path.id) {
+            RunEnd::Withdrawn
+        } else if matches!(answer, Answer::Reply(Ok(_))) {
+            RunEnd::Reply
+        } else {
+            RunEnd::Error
+        };
+        place.finish(end);
     }
 }
 

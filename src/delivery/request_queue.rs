@@ -25,7 +25,7 @@ use crate::{
     },
     names::NodeId,
     observe::counts::{InboxStats, SharedAppStats},
-    schedule::{Limits, Queue, Rejection, Ticket, Timing},
+    schedule::{Limits, Queue, Rejection, RunEnd, Ticket, Timing},
     sys::waker::{Waker, deadline_after, now},
 };
 
@@ -232,7 +232,7 @@ impl RequestQueue {
 
     /// Waits for the next request. Returns `None` when the queue is closed.
     ///
-    /// `unsent` is the result of the caller's last `Responder::queue_reply`. The queue makes sure that the reply is sent.
+    /// `unsent` is the result of the caller's last `Responder::queue_answer`. The queue makes sure that the reply is sent.
     pub(crate) fn next(
         self: &Arc<Self>,
         unsent: Option<Arc<dyn Replier>>,
@@ -292,7 +292,7 @@ impl RequestQueue {
         let (pending, ticket) = started?;
         pending.begin(Place {
             queue: Arc::clone(self),
-            ticket: Some(ticket),
+            ticket,
         })
     }
 
@@ -392,33 +392,39 @@ fn flush_all(mut unsent: Vec<Arc<dyn Replier>>) {
     }
 }
 
-/// The place of a running request. Dropping it ends the request's time in the handler.
+/// The place of a running request. It must be freed with [`skip`](Self::skip) or [`finish`](Self::finish).
+#[must_use]
 pub(super) struct Place {
     queue: Arc<RequestQueue>,
-    ticket: Option<Ticket>,
+    ticket: Ticket,
 }
 
 impl Place {
-    /// Frees the place of a request that no handler has seen.
-    pub(super) fn skip(mut self) {
-        if let Some(ticket) = self.ticket.take() {
-            self.queue.unblock(|queue| queue.skip(ticket));
-        }
+    pub(super) fn has_waited(&self) -> bool {
+        self.ticket.has_waited()
     }
-}
 
-impl Drop for Place {
-    fn drop(&mut self) {
-        let Some(ticket) = self.ticket.take() else {
-            return;
-        };
+    /// Counts that the handler has refused the request.
+    pub(super) fn note_refusal(&self, rejection: Rejection) {
+        self.queue.refusals.note(now(), rejection);
+        self.queue.refusals.warn_if_due();
+    }
+
+    /// Frees the place of a request that no handler has seen.
+    pub(super) fn skip(self) {
+        self.queue.unblock(|queue| queue.skip(self.ticket));
+    }
+
+    /// Ends the request's time in the handler.
+    pub(super) fn finish(self, end: RunEnd) {
+        let Self { queue, ticket } = self;
 
         let now = now();
         let queued = ticket.started_at - ticket.arrived_at;
-        self.queue
+        queue
             .stats
             .note_answered(Some(queued), now - ticket.started_at);
-        self.queue.unblock(|queue| queue.finish(now, ticket));
+        queue.unblock(|queue| queue.finish(now, ticket, end));
     }
 }
 

@@ -243,6 +243,7 @@ mod tests {
             connected: false,
             on_demand: false,
             rtt: None,
+            min_rtt: None,
             apps: None,
         }
     }

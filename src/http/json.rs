@@ -688,6 +688,7 @@ mod tests {
             connected: true,
             on_demand: false,
             rtt: Some(Duration::from_micros(400)),
+            min_rtt: None,
             apps: Some(["echo".to_owned()].into()),
         };
         assert_eq!(

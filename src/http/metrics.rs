@@ -451,7 +451,7 @@ fn applications(out: &mut Encoder, stats: &Stats) {
 fn load(out: &mut Encoder, apps: &[(&str, &AppStats)]) {
     out.counter(
         "nodosum_requests_refused",
-        "Received requests that did not run, for lack of time",
+        "Received requests that did not run, for lack of time or because their handler refused them",
     )
     .each("app", apps, |app| app.requests_refused());
     out.gauge(

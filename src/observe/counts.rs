@@ -149,7 +149,7 @@ named! {
         Reply = "reply",
         /// The requester had stopped waiting before a handler could start.
         Expired = "expired",
-        /// This node refused a request or a query, because it had waited too long for a handler.
+        /// This node refused a request or a query, because it had waited too long for a handler. Or a handler refused it.
         Overloaded = "overloaded",
         /// This node refused a request, because it would have stopped before the reply.
         Stopping = "stopping",

@@ -123,6 +123,8 @@ pub struct MemberInfo {
     /// cluster with more members than [`max_connections`](crate::Builder::max_connections).
     pub on_demand: bool,
     pub(crate) apps: Option<Arc<[String]>>,
+    /// The lowest round-trip time. Unlike `rtt`, it does not include the delays of a busy host.
+    pub(crate) min_rtt: Option<Duration>,
 }
 
 impl MemberInfo {

@@ -90,10 +90,6 @@ impl Snapshot {
         self.members.read().rows.get(node).cloned()
     }
 
-    pub(crate) fn status_of(&self, node: &NodeId) -> Option<MemberStatus> {
-        Some(self.row(node)?.member.as_ref()?.status)
-    }
-
     pub(super) fn rows(&self) -> Arc<Rows> {
         Arc::clone(&self.members.read().rows)
     }
@@ -148,7 +144,9 @@ impl Snapshot {
 
             member.connected = connection.is_some();
             member.on_demand = row.is_on_demand();
-            member.rtt = connection.and_then(|connection| connection.info().rtt);
+            let info = connection.map(|connection| connection.info());
+            member.rtt = info.as_ref().and_then(|info| info.rtt);
+            member.min_rtt = info.and_then(|info| info.min_rtt);
             if member.is_self {
                 let (_, apps) = self.registry.names();
                 member.apps = Some(apps.into());

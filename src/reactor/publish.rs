@@ -105,6 +105,7 @@ impl Reactor {
                     is_self: node == self.shared.node,
                     connected: false,
                     rtt: None,
+                    min_rtt: None,
                     on_demand: false,
                     apps: record.apps.clone().map(Into::into),
                 }

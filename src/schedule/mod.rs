@@ -14,15 +14,17 @@ mod overload;
 mod queue;
 mod replicas;
 mod shares;
+mod timing;
 mod wait_list;
 
 pub(crate) use self::wait_list::{Reservation, WaitList};
 pub use self::{
     congestion::Congestion,
-    overload::Timing,
+    overload::RunEnd,
     queue::{Limits, Load, MAX_WAITING_BYTES, Queue, Rejection, Ticket},
-    replicas::{CallEnd, Health, Replicas},
+    replicas::{CallEnd, Candidate, Health, Replicas},
     shares::{Claim, Flow, Shares},
+    timing::Timing,
 };
 
 #[cfg(test)]

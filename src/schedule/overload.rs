@@ -1,205 +1,261 @@
-//! Notices that a service is overloaded, and tells which requests can then no longer make it.
+//! Notices that a service is overloaded, and tells which requests should make way for newer ones.
 //!
 //! Under steady overload, a queue grows until each request starts just before its deadline. All handlers are busy, and
-//! all replies are late. The cure is to refuse a request while it still has about twice the time that a handler needs.
+//! nobody gets an answer. The cure is one number: the *share* of its timeout for which a request may wait.
 //!
-//! That time is an estimate, and it is wrong for a quick request among slow ones. So it applies only on evidence:
-//! replies were late because their requests had waited, and either requests expire in the queue, or every reply is late.
-//! A long queue alone is no evidence. Requests with different timeouts are usually different work, so each *class* of
-//! timeouts has its own evidence and estimate. A caller whose requests are far quicker than the others is judged by its own.
-//! All this is forgotten when the backlog ends.
+//! - Only requests that have come to nothing lower the share. A long queue is no evidence, and neither is a refusal.
+//! - Time raises it, whatever else happens. It is forgotten as soon as the service is idle.
+//! - A request beyond it is refused only in favour of a newer one, so refusals leave no handler without work.
+//!
+//! Requests with different timeouts are usually different work, so each *class* of timeouts has its own share. It spares
+//! the callers that have contributed no evidence, because their requests may be far quicker.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
+use super::timing::{RECOVERY_TIMEOUTS, Timing};
 use crate::names::NodeId;
 
-/// A caller is judged by its own handler times if they are this many times shorter than those of its class. A smaller
-/// difference may be chance.
-const QUICKER_BY: u32 = 8;
+/// After a miss, requests may wait this part of what was too long.
+const DECREASE: f64 = 0.75;
 
-/// So many callers of a class get a first request through, to show how quick they are. With more, those first requests
-/// alone could keep the handlers busy.
-const MAX_TRIED_CALLERS: usize = 8;
+/// Fewer misses in a row may be chance, such as a few slow or invalid requests.
+const MISSES_IN_A_ROW: u32 = 8;
 
-/// The most callers whose handler times a class keeps. Further ones are judged by the class.
-const MAX_CALLERS: usize = 1_024;
+/// A request that has waited for less than this share of its timeout says nothing about the queue.
+const NO_WAIT: f64 = 0.02;
 
-/// This many late replies in a row prove an overload, even if the queue is just too short for requests to expire.
-const LATE_IN_A_ROW: u32 = 8;
+/// One very slow request must not take all the slack from the others, which need some to get here.
+const MIN_SLACK: f64 = 0.125;
 
-/// The time that a request has.
-#[derive(Debug, Clone, Copy)]
-pub struct Timing {
-    /// When the caller stops waiting.
-    pub deadline: Instant,
-    /// How long the caller waits in all.
-    pub timeout: Duration,
-    /// How long before `deadline` a reply must leave to arrive in time.
-    pub round_trip: Duration,
+/// Once so many callers have had misses, the share holds for all. If each of a crowd had to miss first, those misses alone
+/// would keep the handlers busy.
+const MAX_CALLERS: usize = 8;
+
+/// What has come of a request that a handler has run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RunEnd {
+    /// The handler has returned a reply.
+    Reply,
+    /// The handler has returned an error.
+    Error,
+    /// The caller has stopped waiting meanwhile.
+    Withdrawn,
 }
 
-impl Timing {
-    /// Returns how much of the timeout has passed, wherever the request has spent that time.
-    pub(super) fn waited(&self, now: Instant) -> Duration {
-        let remaining = self.deadline.saturating_duration_since(now);
-        self.timeout.saturating_sub(remaining)
-    }
-
-    /// Returns the delay that a healthy system may cause.
-    fn jitter(&self) -> Duration {
-        self.timeout / 10
-    }
-
-    pub(super) fn has_waited(&self, now: Instant) -> bool {
-        self.waited(now) > self.jitter()
-    }
-
-    /// Returns the same number for timeouts between two powers of two.
-    pub(super) fn class(&self) -> u32 {
-        self.timeout.as_millis().max(1).ilog2()
-    }
-}
-
-/// The classes whose requests have had to wait in the present backlog.
+/// The classes that have had misses.
 #[derive(Debug, Default)]
 pub(super) struct Overload(BTreeMap<u32, Class>);
 
 #[derive(Debug)]
 struct Class {
-    peak: Peak,
-    callers: BTreeMap<NodeId, Peak>,
-    has_expired: bool,
-    has_been_late: bool,
-    /// It stays at [`LATE_IN_A_ROW`] once it is there.
-    late_in_a_row: u32,
-    /// Only requests that run can correct an estimate. So one that refuses them all must expire.
-    valid_until: Instant,
-    /// Until this time, an empty queue does not end the backlog, because refusals may have emptied it.
-    refuses_until: Instant,
+    share: Share,
+    misses: Option<Misses>,
+    /// The callers that have had misses.
+    callers: BTreeSet<NodeId>,
+    /// When the newest request that the share applies to was made.
+    newest_call: Option<Instant>,
 }
 
-/// The longest recent handler time. It fades with each request, to a half after 22.
-#[derive(Debug, Default, Clone, Copy)]
-struct Peak(Duration);
+/// A series of requests that have come to nothing. Only a success after as long a wait ends it, because callers take turns,
+/// and the requests of one can wait far longer than those of another.
+#[derive(Debug)]
+struct Misses {
+    count: u32,
+    shortest_wait: f64,
+}
 
-impl Peak {
-    fn add(&mut self, took: Duration) {
-        self.0 = took.max(self.0 - self.0 / 32);
+/// The share of its timeout for which a request may wait. It rises steadily, and means nothing from 1 on.
+#[derive(Debug)]
+struct Share {
+    lowered_to: f64,
+    lowered_at: Instant,
+    /// The time in which it rises by 1.
+    recovery: Duration,
+}
+
+impl Share {
+    fn at(&self, now: Instant) -> f64 {
+        let elapsed = now.saturating_duration_since(self.lowered_at);
+        self.lowered_to + elapsed.div_duration_f64(self.recovery)
+    }
+
+    fn is_lowered(&self, now: Instant) -> bool {
+        self.at(now) < 1.0
+    }
+
+    fn lower(&mut self, now: Instant, too_long: f64) {
+        self.lowered_to = self.at(now).min(DECREASE * too_long);
+        self.lowered_at = now;
     }
 }
 
 impl Class {
-    fn new(now: Instant) -> Self {
+    fn new(now: Instant, timing: &Timing) -> Self {
         Self {
-            peak: Peak::default(),
-            callers: BTreeMap::new(),
-            has_expired: false,
-            has_been_late: false,
-            late_in_a_row: 0,
-            valid_until: now,
-            refuses_until: now,
+            share: Share {
+                lowered_to: 1.0,
+                lowered_at: now,
+                recovery: timing.nonzero_timeout().saturating_mul(RECOVERY_TIMEOUTS),
+            },
+            misses: None,
+            callers: BTreeSet::new(),
+            newest_call: None,
         }
     }
 
-    fn is_overloaded(&self, now: Instant) -> bool {
-        let is_proven =
-            (self.has_been_late && self.has_expired) || self.late_in_a_row == LATE_IN_A_ROW;
-        is_proven && now <= self.valid_until
-    }
-
-    fn estimate(&self, caller: &NodeId) -> Duration {
-        match self.callers.get(caller) {
-            Some(own) if own.0 < self.peak.0 / QUICKER_BY => own.0,
-            Some(own) => own.0.max(self.peak.0),
-            None if self.callers.len() < MAX_TRIED_CALLERS => Duration::ZERO,
-            None => self.peak.0,
-        }
+    fn applies_to(&self, caller: &NodeId) -> bool {
+        self.callers.len() == MAX_CALLERS || self.callers.contains(caller)
     }
 }
 
 impl Overload {
-    /// Notes that a request has finished during a backlog.
+    /// Notes that a request has entered the queue. `is_idle` is true if no other one waits or runs.
+    pub(super) fn note_arrival(
+        &mut self,
+        now: Instant,
+        caller: &NodeId,
+        timing: &Timing,
+        is_idle: bool,
+    ) {
+        // An empty queue alone proves nothing, because large requests do most of their waiting at the caller.
+        if is_idle && timing.waited_share(now) < NO_WAIT {
+            self.0.clear();
+        }
+
+        if let Some(class) = self.0.get_mut(&timing.class())
+            && class.applies_to(caller)
+        {
+            let called_at = now.checked_sub(timing.waited(now));
+            class.newest_call = class.newest_call.max(called_at);
+        }
+    }
+
+    /// Notes that a request has reached its deadline in the queue.
+    pub(super) fn note_expired(&mut self, now: Instant, caller: &NodeId, timing: &Timing) {
+        self.blame(now, caller, timing).share.lower(now, 1.0);
+    }
+
+    /// Notes that a handler is done with a request that it has begun at `started_at`.
     pub(super) fn note_finished(
         &mut self,
         now: Instant,
         caller: &NodeId,
         timing: &Timing,
-        took: Duration,
+        started_at: Instant,
+        end: RunEnd,
     ) {
-        // It would have been late without any queue.
-        if took + timing.round_trip >= timing.timeout {
+        let waited = timing.waited_share(started_at);
+        if waited < NO_WAIT && self.0.is_empty() {
             return;
         }
 
-        let class = self
-            .0
-            .entry(timing.class())
-            .or_insert_with(|| Class::new(now));
-        if now > class.valid_until {
-            *class = Class::new(now);
-        }
-        class.valid_until = now + 2 * timing.timeout;
-
-        class.peak.add(took);
-        if let Some(own) = class.callers.get_mut(caller) {
-            own.add(took);
-        } else if class.callers.len() < MAX_CALLERS {
-            class.callers.insert(caller.clone(), Peak(took));
+        let took = timing.share_of(now.saturating_duration_since(started_at));
+        // The longest wait after which its reply would have been in time.
+        let slack = 1.0 - took - timing.share_of(timing.round_trip);
+        if slack <= 0.0 {
+            return;
         }
 
-        if now + timing.round_trip > timing.deadline {
-            class.has_been_late = true;
-            class.late_in_a_row = LATE_IN_A_ROW.min(class.late_in_a_row + 1);
-        } else if class.late_in_a_row < LATE_IN_A_ROW {
-            class.late_in_a_row = 0;
+        // A narrow escape counts too, so that a lasting overload does not need late replies to keep the share down.
+        if waited + took / 4.0 > slack && self.is_lowered_for(now, timing) {
+            let class = self.blame(now, caller, timing);
+            class.share.lower(now, slack.max(MIN_SLACK));
+            return;
+        }
+        if waited < NO_WAIT {
+            return;
+        }
+
+        let is_miss = match end {
+            RunEnd::Reply => waited > slack,
+            // A handler that passes on its deadline less a margin fails instead of being late. Early errors have other causes.
+            RunEnd::Error => waited > slack || waited + took > 0.5,
+            RunEnd::Withdrawn => true,
+        };
+        if is_miss {
+            self.note_miss(now, caller, timing, waited.min(slack.max(MIN_SLACK)));
+        } else {
+            self.note_success(now, timing, waited);
         }
     }
 
-    /// Notes that a request did not run, because it has expired or was refused.
-    pub(super) fn note_refused(&mut self, now: Instant, timing: &Timing) {
+    fn note_miss(&mut self, now: Instant, caller: &NodeId, timing: &Timing, too_long: f64) {
+        let class = self.blame(now, caller, timing);
+        let misses = class.misses.get_or_insert(Misses {
+            count: 0,
+            shortest_wait: too_long,
+        });
+        misses.count += 1;
+        misses.shortest_wait = misses.shortest_wait.min(too_long);
+
+        if misses.count == MISSES_IN_A_ROW {
+            class.share.lower(now, misses.shortest_wait);
+            class.misses = None;
+        }
+    }
+
+    fn note_success(&mut self, now: Instant, timing: &Timing, waited: f64) {
         let Some(class) = self.0.get_mut(&timing.class()) else {
             return;
         };
 
-        class.refuses_until = now + timing.timeout;
-        if now >= timing.deadline {
-            class.has_expired = true;
+        class.misses.take_if(|it| waited >= it.shortest_wait);
+        if class.misses.is_none() && !class.share.is_lowered(now) {
+            self.0.remove(&timing.class());
         }
     }
 
-    /// Notes that a request has started without waiting, and that no other one waits.
-    pub(super) fn note_idle(&mut self, now: Instant) {
-        if self.has_backlog() {
-            self.0
-                .retain(|_, class| class.is_overloaded(now) && now < class.refuses_until);
+    /// Returns the class of a request, whose share applies to its caller from now on.
+    fn blame(&mut self, now: Instant, caller: &NodeId, timing: &Timing) -> &mut Class {
+        let class = self
+            .0
+            .entry(timing.class())
+            .or_insert_with(|| Class::new(now, timing));
+        if !class.applies_to(caller) {
+            class.callers.insert(caller.clone());
         }
+        class
     }
 
-    pub(super) fn is_proven(&self, now: Instant) -> bool {
-        self.0.values().any(|class| class.is_overloaded(now))
+    fn is_lowered_for(&self, now: Instant, timing: &Timing) -> bool {
+        self.0
+            .get(&timing.class())
+            .is_some_and(|class| class.share.is_lowered(now))
     }
 
-    pub(super) fn has_backlog(&self) -> bool {
-        !self.0.is_empty()
+    /// Returns true if the requests of any class may not wait for their whole timeout.
+    pub(super) fn is_active(&self, now: Instant) -> bool {
+        self.0.values().any(|class| class.share.is_lowered(now))
     }
 
-    /// Returns true if the service is overloaded, and the request would probably be late if it started now.
-    pub(super) fn is_too_late(&self, now: Instant, caller: &NodeId, timing: &Timing) -> bool {
+    /// Returns true if a request has waited for more than its share, and a newer one within the share has come.
+    /// `has_followers` is true if further requests probably wait at the caller, where their age is unknown.
+    pub(super) fn must_make_way(
+        &self,
+        now: Instant,
+        caller: &NodeId,
+        timing: &Timing,
+        has_followers: bool,
+    ) -> bool {
         let Some(class) = self.0.get(&timing.class()) else {
             return false;
         };
-        if !class.is_overloaded(now) {
+        let share = class.share.at(now);
+        if timing.waited_share(now) <= share || !class.applies_to(caller) {
             return false;
         }
 
-        let estimate = class.estimate(caller);
-        let usable = timing.timeout.saturating_sub(timing.round_trip);
-        let spare = usable.saturating_sub(estimate);
-        // A handler that needs most of the timeout cannot get twice its time. Some queue must remain, or threads idle.
-        let margin = estimate.max(timing.jitter()).min(spare / 2);
-        timing.has_waited(now) && timing.waited(now) > spare - margin
+        let has_newer = class
+            .newest_call
+            .is_some_and(|at| timing.share_of(now.saturating_duration_since(at)) <= share);
+        has_newer || has_followers
     }
+}
+
+/// Returns true if it matters whether the caller of a request that has started at `started_at` still waits.
+pub(super) fn has_waited(timing: &Timing, started_at: Instant) -> bool {
+    timing.waited_share(started_at) >= NO_WAIT
 }

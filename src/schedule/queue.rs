@@ -14,7 +14,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::overload::{Overload, Timing};
+use super::{
+    overload::{self, Overload, RunEnd},
+    timing::Timing,
+};
 use crate::{names::NodeId, pure::pop};
 
 /// The budget for waiting requests. It only has to keep the handlers busy, because further requests wait at their
@@ -33,7 +36,7 @@ const OVERHEAD_BYTES: usize = 256;
 /// A running request counts as at least this much, for the task that the program keeps for it. So 4,096 fit the budget.
 const MIN_RUNNING_BYTES: usize = 4 << 10;
 
-/// During a backlog, all lanes are checked this often. Among many callers, a lane's turn may come after its deadline.
+/// During an overload, all lanes are checked this often. Among many callers, a lane's turn may come after its deadline.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The most handler time that a series of quick requests gets in one turn. Other callers wait this much longer.
@@ -44,7 +47,7 @@ const MAX_TURN: Duration = Duration::from_millis(100);
 pub enum Rejection {
     /// Its deadline has passed.
     Expired,
-    /// Its reply would be late, or it has waited for [`Limits::max_queue_time`].
+    /// It has made way for a newer one, or has waited for [`Limits::max_queue_time`]. A handler can also give this reason.
     Overloaded,
     /// The node would stop before the reply.
     Stopping,
@@ -88,11 +91,17 @@ pub struct Ticket {
     caller: NodeId,
     bytes: usize,
     timing: Timing,
-    has_waited: bool,
     /// When the request entered the queue.
     pub arrived_at: Instant,
     /// When it left the queue.
     pub started_at: Instant,
+}
+
+impl Ticket {
+    /// Returns false if the request has hardly waited. The queue then need not learn of [`RunEnd::Withdrawn`].
+    pub fn has_waited(&self) -> bool {
+        overload::has_waited(&self.timing, self.started_at)
+    }
 }
 
 /// The requests of one application.
@@ -178,16 +187,16 @@ impl<T> Queue<T> {
 
     /// Tells whether a request that arrives now is refused at once, with or without room.
     pub fn judge_arrival(
-        &mut self,
+        &self,
         now: Instant,
         caller: &NodeId,
         timing: &Timing,
     ) -> Option<Rejection> {
-        if let Some(rejection) = self.judge(now, caller, timing) {
-            self.overload.note_refused(now, timing);
+        // A request that is old when it arrives comes out of a backlog at its caller.
+        if let Some(rejection) = self.judge(now, caller, timing, true) {
             return Some(rejection);
         }
-        if !self.overload.is_proven(now) {
+        if !self.overload.is_active(now) {
             return None;
         }
 
@@ -209,6 +218,9 @@ impl<T> Queue<T> {
         payload_bytes: usize,
         request: T,
     ) {
+        let is_idle = self.waiting.requests == 0 && self.running.requests == 0;
+        self.overload.note_arrival(now, &caller, &timing, is_idle);
+
         let bytes = payload_bytes + OVERHEAD_BYTES;
         self.waiting.add(bytes);
 
@@ -236,7 +248,7 @@ impl<T> Queue<T> {
         now: Instant,
         refused: &mut Vec<(T, Rejection)>,
     ) -> Option<(T, Ticket)> {
-        if self.overload.has_backlog() && self.sweep_at.is_none_or(|at| now >= at) {
+        if self.overload.is_active(now) && self.sweep_at.is_none_or(|at| now >= at) {
             self.sweep(now, refused);
         }
 
@@ -277,12 +289,11 @@ impl<T> Queue<T> {
     }
 
     /// Notes that a request has been answered.
-    pub fn finish(&mut self, now: Instant, ticket: Ticket) {
+    pub fn finish(&mut self, now: Instant, ticket: Ticket, end: RunEnd) {
+        self.overload
+            .note_finished(now, &ticket.caller, &ticket.timing, ticket.started_at, end);
+
         let took = now.saturating_duration_since(ticket.started_at);
-        if ticket.has_waited || self.overload.has_backlog() {
-            self.overload
-                .note_finished(now, &ticket.caller, &ticket.timing, took);
-        }
         if let Some(stopping) = &mut self.stopping {
             stopping.longest = stopping.longest.max(took);
         }
@@ -427,7 +438,13 @@ impl<T> Queue<T> {
         is_below_share && self.running.bytes < HARD_LIMIT_BYTES
     }
 
-    fn judge(&self, now: Instant, caller: &NodeId, timing: &Timing) -> Option<Rejection> {
+    fn judge(
+        &self,
+        now: Instant,
+        caller: &NodeId,
+        timing: &Timing,
+        has_followers: bool,
+    ) -> Option<Rejection> {
         if now >= timing.deadline {
             return Some(Rejection::Expired);
         }
@@ -438,7 +455,10 @@ impl<T> Queue<T> {
             return Some(Rejection::Stopping);
         }
 
-        if self.overload.is_too_late(now, caller, timing) {
+        if self
+            .overload
+            .must_make_way(now, caller, timing, has_followers)
+        {
             return Some(Rejection::Overloaded);
         }
         None
@@ -451,13 +471,16 @@ impl<T> Queue<T> {
         caller: &NodeId,
         refused: &mut Vec<(T, Rejection)>,
     ) -> bool {
+        let has_followers = !self.has_room_for(caller);
         while let Some(first) = self.first_of(caller) {
-            let Some(rejection) = self.judge(now, caller, &first.timing) else {
+            let Some(rejection) = self.judge(now, caller, &first.timing, has_followers) else {
                 return true;
             };
 
             let first = self.remove_first(caller);
-            self.overload.note_refused(now, &first.timing);
+            if rejection == Rejection::Expired {
+                self.overload.note_expired(now, caller, &first.timing);
+            }
             refused.push((first.request, rejection));
         }
         false
@@ -475,17 +498,10 @@ impl<T> Queue<T> {
         lane.running_bytes += bytes;
         self.running.add(bytes);
 
-        // An empty queue alone proves nothing, because large requests do most of their waiting at the caller.
-        let has_waited = first.timing.has_waited(now);
-        if self.turns.is_empty() && !has_waited {
-            self.overload.note_idle(now);
-        }
-
         let ticket = Ticket {
             caller,
             bytes,
             timing: first.timing,
-            has_waited,
             arrived_at: first.arrived_at,
             started_at: now,
         };

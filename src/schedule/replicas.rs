@@ -1,10 +1,12 @@
 //! Orders the replicas of a service by how soon they will probably answer, from what one caller has seen.
 //!
 //! The cost of a replica is its latency, times one more than the requests that it has in flight. The latency jumps to
-//! each peak and falls slowly (peak EWMA). It also fades while the replica is not asked, so that each gets another try.
+//! each peak and falls slowly (peak EWMA). A new replica is taken to need what the others need, plus its round trip. The
+//! latency of one that is not asked fades to the same value, so that each gets another try.
 //!
 //! A quick failure must not attract requests. So a replica that refuses or times out comes after the others during an
-//! exponential backoff, and then gets one request at a time until it has answered.
+//! exponential backoff, and then gets one request at a time until it has answered. An error of a handler may be the fault
+//! of the request, so it only doubles the cost.
 
 use std::{
     collections::BTreeMap,
@@ -13,17 +15,32 @@ use std::{
 
 use crate::{names::NodeId, pure::Rng};
 
-/// At this many replicas, those without a request in flight are forgotten.
+/// At this many replicas, the half that was not asked for the longest time is forgotten.
 const MAX_REPLICAS: usize = 4_096;
+
+/// A replica that was not asked for this long is forgotten. All that was known about it has faded by then.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 /// Differences below this latency are noise. The requests in flight decide then.
 const MIN_LATENCY: Duration = Duration::from_millis(1);
 
-/// Errors of a handler raise the latency at most to this, so that it fades within seconds after a repair.
-const MAX_PENALTY: Duration = Duration::from_secs(10);
+/// No handler is taken to be quicker. This is far below [`MIN_LATENCY`], so that a round trip on a LAN stays noise too.
+const MIN_WORK: Duration = Duration::from_micros(10);
 
-/// The latency of a replica that is not asked halves in this time.
+/// Chance raises each cost by up to this part. So replicas that are about equal share the requests of a quiet caller, and
+/// callers do not all choose the same one.
+const JITTER: f64 = 0.125;
+
+/// Errors double the cost at most this often. That outweighs any number of requests in flight at the other replicas, and
+/// fades within as many half-lives after a repair.
+const MAX_DOUBLINGS: f64 = 16.0;
+
+/// What is known about a replica that is not asked loses half its weight in this time.
 const HALF_LIFE: Duration = Duration::from_secs(1);
+
+/// A replica without a connection counts as if it had this many more requests in flight. So it is dialled only when the
+/// connected ones are busy or slow.
+const DIAL_COST: u32 = 2;
 
 /// The first backoff is short, because one refusal says little. The longest delays the return of a repaired replica.
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
@@ -55,19 +72,35 @@ pub enum Health {
     Gone,
 }
 
+/// A replica, and what the node knows about it without any request.
+#[derive(Debug, Clone, Copy)]
+pub struct Candidate<'a> {
+    /// Its name.
+    pub node: &'a NodeId,
+    /// What the membership and the connection say about it.
+    pub health: Health,
+    /// `None` if it has no connection.
+    pub round_trip: Option<Duration>,
+}
+
 /// What one application has seen of the nodes that it asks.
 #[derive(Debug)]
 pub struct Replicas {
     replicas: BTreeMap<NodeId, Replica>,
+    /// What the candidates of the last order need for a request, without the round trip.
+    typical: Duration,
+    forget_at: Option<Instant>,
     rng: Rng,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 struct Replica {
     in_flight: u32,
     latency: Duration,
-    /// True if the replica had not been asked for a while. The next reply then replaces its latency.
-    is_stale: bool,
+    /// How far `latency` can be believed, from 0 to 1.
+    weight: f64,
+    /// How often errors have doubled the cost.
+    doublings: f64,
     /// When a request last ended, or when the replica became busy.
     changed_at: Instant,
     backoff: Option<Backoff>,
@@ -86,18 +119,37 @@ impl Replicas {
     pub fn new(seed: u64) -> Self {
         Self {
             replicas: BTreeMap::new(),
+            typical: MIN_LATENCY,
+            forget_at: None,
             rng: Rng::new(seed),
         }
     }
 
-    /// Returns the candidates, the best first. Each comes with what the node knows about it otherwise.
-    pub fn order(&mut self, now: Instant, mut candidates: Vec<(NodeId, Health)>) -> Vec<NodeId> {
-        self.rng.shuffle(&mut candidates);
-        candidates.sort_by_cached_key(|(node, health)| match self.replicas.get(node) {
-            Some(replica) => (replica.health(now).max(*health), replica.cost(now)),
-            None => (*health, MIN_LATENCY),
-        });
-        candidates.into_iter().map(|(node, _)| node).collect()
+    /// Returns the candidates, the best first.
+    pub fn order(&mut self, now: Instant, candidates: &[Candidate<'_>]) -> Vec<NodeId> {
+        let mut replicas = Vec::with_capacity(candidates.len());
+        for candidate in candidates {
+            replicas.push(match self.replicas.get(candidate.node) {
+                Some(replica) => replica.faded(now),
+                None => Replica::new(now),
+            });
+        }
+        if let Some(typical) = typical_latency(candidates, &replicas) {
+            self.typical = typical;
+        }
+
+        let mut ranked = Vec::with_capacity(candidates.len());
+        for (candidate, replica) in candidates.iter().zip(&replicas) {
+            let chance = self.rng.u64() as f64 / u64::MAX as f64;
+            let cost = replica.cost(now, self.typical, candidate.round_trip);
+            ranked.push(Ranked {
+                health: replica.health(now).max(candidate.health),
+                cost: cost * (1.0 + JITTER * chance),
+                node: candidate.node,
+            });
+        }
+        ranked.sort_unstable_by(|a, b| a.health.cmp(&b.health).then(a.cost.total_cmp(&b.cost)));
+        ranked.iter().map(|it| it.node.clone()).collect()
     }
 
     /// Returns when the last request to a replica has ended, if it got no answer from a handler.
@@ -107,22 +159,21 @@ impl Replicas {
 
     /// Notes that a request begins.
     pub fn begin(&mut self, now: Instant, node: &NodeId) {
+        if self.forget_at.is_none_or(|at| now >= at) {
+            self.forget_at = Some(now + FORGET_AFTER);
+            self.forget(now, FORGET_AFTER);
+        }
         if self.replicas.len() >= MAX_REPLICAS && !self.replicas.contains_key(node) {
-            self.replicas.retain(|_, replica| replica.in_flight > 0);
+            let mut ages: Vec<Duration> = self.replicas.values().map(|it| it.age(now)).collect();
+            let (_, median, _) = ages.select_nth_unstable(MAX_REPLICAS / 2);
+            self.forget(now, *median);
         }
 
-        let replica = self.replicas.entry(node.clone()).or_insert(Replica {
-            in_flight: 0,
-            latency: MIN_LATENCY,
-            is_stale: false,
-            changed_at: now,
-            backoff: None,
-            unanswered_at: None,
-        });
-        if replica.in_flight == 0 {
-            replica.is_stale = now >= replica.changed_at + HALF_LIFE;
-            replica.changed_at = now;
-        }
+        let replica = self
+            .replicas
+            .entry(node.clone())
+            .or_insert_with(|| Replica::new(now));
+        *replica = replica.faded(now);
         replica.in_flight += 1;
     }
 
@@ -133,18 +184,22 @@ impl Replicas {
         replica.changed_at = now;
 
         let took = now.saturating_duration_since(started_at);
-        let is_stale = std::mem::take(&mut replica.is_stale);
-        replica.latency = took.max(match end {
-            CallEnd::Reply if is_stale => took,
-            CallEnd::Reply => (replica.latency + took) / 2,
-            CallEnd::HandlerError => (replica.latency * 2).clamp(MIN_LATENCY, MAX_PENALTY),
-            CallEnd::Failure | CallEnd::Abandoned => replica.latency,
-        });
+        if end == CallEnd::Reply {
+            replica.measure(took);
+        } else if took.as_secs_f64() > replica.expected_latency(self.typical) {
+            // A reply would have taken at least as long. A quick failure says nothing about that.
+            replica.latency = took;
+            replica.weight = 1.0;
+        }
 
         match end {
-            CallEnd::Reply | CallEnd::HandlerError => {
-                replica.backoff = None;
-                replica.unanswered_at = None;
+            CallEnd::Reply => {
+                replica.doublings /= 2.0;
+                replica.note_answered();
+            }
+            CallEnd::HandlerError => {
+                replica.doublings = MAX_DOUBLINGS.min(replica.doublings + 1.0);
+                replica.note_answered();
             }
             CallEnd::Failure => {
                 replica.back_off(now, started_at);
@@ -153,9 +208,82 @@ impl Replicas {
             CallEnd::Abandoned => replica.unanswered_at = Some(now),
         }
     }
+
+    /// Forgets the replicas that have been idle for `age`.
+    fn forget(&mut self, now: Instant, age: Duration) {
+        self.replicas
+            .retain(|_, replica| replica.in_flight > 0 || replica.age(now) < age);
+    }
+}
+
+struct Ranked<'a> {
+    health: Health,
+    cost: f64,
+    node: &'a NodeId,
+}
+
+/// Returns what the measured replicas need without their round trips. The mean is harmonic, so that one that hangs hardly
+/// counts.
+fn typical_latency(candidates: &[Candidate<'_>], replicas: &[Replica]) -> Option<Duration> {
+    let mut weights = 0.0;
+    let mut speeds = 0.0;
+    for (candidate, replica) in candidates.iter().zip(replicas) {
+        let round_trip = candidate.round_trip.unwrap_or_default();
+        let latency = replica.latency.saturating_sub(round_trip).max(MIN_WORK);
+        weights += replica.weight;
+        speeds += replica.weight / latency.as_secs_f64();
+    }
+    // Without any weight, the quotient is not a number.
+    Duration::try_from_secs_f64(weights / speeds).ok()
 }
 
 impl Replica {
+    fn new(now: Instant) -> Self {
+        Self {
+            in_flight: 0,
+            latency: Duration::ZERO,
+            weight: 0.0,
+            doublings: 0.0,
+            changed_at: now,
+            backoff: None,
+            unanswered_at: None,
+        }
+    }
+
+    fn age(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.changed_at)
+    }
+
+    /// Returns what is left of the knowledge about this replica. Only that about an idle one fades.
+    fn faded(&self, now: Instant) -> Self {
+        if self.in_flight > 0 {
+            return *self;
+        }
+
+        let halvings = self.age(now).div_duration_f64(HALF_LIFE);
+        Self {
+            weight: self.weight * (-halvings).exp2(),
+            doublings: (self.doublings - halvings).max(0.0),
+            changed_at: now,
+            ..*self
+        }
+    }
+
+    fn measure(&mut self, took: Duration) {
+        let is_stale = self.weight < 0.5;
+        self.latency = if is_stale {
+            took
+        } else {
+            took.max((self.latency + took) / 2)
+        };
+        self.weight = 1.0;
+    }
+
+    fn note_answered(&mut self) {
+        self.backoff = None;
+        self.unanswered_at = None;
+    }
+
     fn back_off(&mut self, now: Instant, started_at: Instant) {
         let length = match self.backoff {
             None => MIN_BACKOFF,
@@ -173,15 +301,20 @@ impl Replica {
         }
     }
 
-    fn cost(&self, now: Instant) -> Duration {
-        let unchanged = now.saturating_duration_since(self.changed_at);
-        let latency = if self.in_flight > 0 {
-            // A replica that has frozen becomes expensive long before its first request times out.
-            self.latency.max(unchanged)
-        } else {
-            let halvings = unchanged.div_duration_f64(HALF_LIFE);
-            self.latency.mul_f64((-halvings).exp2())
-        };
-        latency.max(MIN_LATENCY).saturating_mul(self.in_flight + 1)
+    /// Returns the latency in seconds. `assumed` stands in as far as the measurement has no weight.
+    fn expected_latency(&self, assumed: Duration) -> f64 {
+        self.weight * self.latency.as_secs_f64() + (1.0 - self.weight) * assumed.as_secs_f64()
+    }
+
+    fn cost(&self, now: Instant, typical: Duration, round_trip: Option<Duration>) -> f64 {
+        let expected = self.expected_latency(typical + round_trip.unwrap_or_default());
+        // A replica that has frozen becomes expensive long before its first request times out.
+        let latency = expected.max(self.age(now).max(MIN_LATENCY).as_secs_f64());
+
+        let mut requests = self.in_flight + 1;
+        if round_trip.is_none() {
+            requests += DIAL_COST;
+        }
+        latency * f64::from(requests) * self.doublings.exp2()
     }
 }

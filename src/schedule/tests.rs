@@ -22,63 +22,148 @@ fn waited(now: Instant, millis: u32) -> Timing {
     }
 }
 
-fn run(queue: &mut Queue<()>, now: &mut Instant, waited_ms: u32, work: Duration) {
-    queue.push(*now, id("n1"), waited(*now, waited_ms), 0, ());
-    let ((), ticket) = queue.start(*now, &mut Vec::new()).unwrap();
-    *now += work;
-    queue.finish(*now, ticket);
-}
-
-/// Returns a queue whose last replies were all late, although no request has expired.
-fn overloaded(now: &mut Instant, work: Duration) -> Queue<()> {
+/// Returns a queue that is never idle, because one request runs throughout.
+fn busy(now: Instant) -> Queue<u32> {
     let mut queue = Queue::default();
-    for _ in 0..8 {
-        run(&mut queue, now, 990, work);
-    }
+    queue.push(now, id("other"), waited(now, 0), 0, 0);
+    queue.start(now, &mut Vec::new()).unwrap();
     queue
 }
 
-fn refuses(queue: &mut Queue<()>, now: Instant, waited_ms: u32) -> bool {
+fn run(queue: &mut Queue<u32>, now: &mut Instant, waited_ms: u32, work: Duration, end: RunEnd) {
+    queue.push(*now, id("n1"), waited(*now, waited_ms), 0, waited_ms);
+    let (_, ticket) = queue.start(*now, &mut Vec::new()).unwrap();
+    *now += work;
+    queue.finish(*now, ticket, end);
+}
+
+/// Makes eight replies late, although no request expires.
+fn overload(queue: &mut Queue<u32>, now: &mut Instant, work: Duration) {
+    for _ in 0..8 {
+        run(queue, now, 990, work, RunEnd::Reply);
+    }
+}
+
+fn overloaded(now: &mut Instant, work: Duration) -> Queue<u32> {
+    let mut queue = busy(*now);
+    overload(&mut queue, now, work);
+    queue
+}
+
+fn refuses(queue: &Queue<u32>, now: Instant, waited_ms: u32) -> bool {
     queue
         .judge_arrival(now, &id("n1"), &waited(now, waited_ms))
         .is_some()
 }
 
-#[test]
-fn an_overload_ends_with_its_backlog() {
-    let mut now = Instant::now();
-    let mut queue = overloaded(&mut now, 50 * MS);
-    assert!(refuses(&mut queue, now, 900));
-
-    now += 1_000 * MS;
-    run(&mut queue, &mut now, 0, 50 * MS);
-    assert!(!refuses(&mut queue, now, 900));
+fn connected(node: &NodeId, health: Health) -> Candidate<'_> {
+    Candidate {
+        node,
+        health,
+        round_trip: Some(Duration::ZERO),
+    }
 }
 
 #[test]
-fn an_estimate_that_refuses_every_request_expires() {
+fn an_overload_ends_when_the_service_is_idle() {
+    let mut now = Instant::now();
+    let mut queue = Queue::default();
+    overload(&mut queue, &mut now, 50 * MS);
+    assert!(refuses(&queue, now, 900));
+
+    // This one comes out of a backlog at its caller.
+    run(&mut queue, &mut now, 500, 50 * MS, RunEnd::Reply);
+    assert!(refuses(&queue, now, 900));
+
+    run(&mut queue, &mut now, 0, 50 * MS, RunEnd::Reply);
+    assert!(!refuses(&queue, now, 900));
+}
+
+#[test]
+fn refusals_do_not_prolong_an_overload() {
     let mut now = Instant::now();
     let mut queue = overloaded(&mut now, 50 * MS);
 
-    assert!(refuses(&mut queue, now + 1_999 * MS, 900));
-    assert!(!refuses(&mut queue, now + 2_001 * MS, 900));
+    let mut refusals = Vec::new();
+    for _ in 0..8 {
+        let mut refused = Vec::new();
+        queue.push(now, id("n1"), waited(now, 900), 0, 900);
+        queue.push(now, id("n1"), waited(now, 0), 0, 0);
+        while let Some((_, ticket)) = queue.start(now, &mut refused) {
+            queue.finish(now, ticket, RunEnd::Reply);
+        }
+        refusals.push(refused.len());
+        now += 500 * MS;
+    }
+
+    assert_eq!(refusals, [1, 1, 1, 1, 1, 1, 1, 0]);
+}
+
+#[test]
+fn an_old_request_runs_unless_a_newer_one_waits() {
+    let mut now = Instant::now();
+    let mut queue = overloaded(&mut now, 50 * MS);
+    now += 500 * MS;
+    let mut refused = Vec::new();
+    queue.push(now, id("n1"), waited(now, 901), 0, 901);
+    queue.push(now, id("n1"), waited(now, 900), 0, 900);
+    assert_eq!(queue.start(now, &mut refused).unwrap().0, 901);
+
+    queue.push(now, id("n1"), waited(now, 0), 0, 0);
+    assert_eq!(queue.start(now, &mut refused).unwrap().0, 0);
+    assert_eq!(refused, [(900, Rejection::Overloaded)]);
+}
+
+#[test]
+fn eight_late_errors_or_withdrawals_in_a_row_are_evidence_and_seven_are_not() {
+    for end in [RunEnd::Error, RunEnd::Withdrawn] {
+        let mut now = Instant::now();
+        let mut queue = busy(now);
+        for _ in 0..2 {
+            run(&mut queue, &mut now, 600, MS, RunEnd::Reply);
+            for _ in 0..7 {
+                run(&mut queue, &mut now, 600, MS, end);
+            }
+        }
+        assert!(!refuses(&queue, now, 900));
+
+        // A success after a short wait says nothing about a long one.
+        run(&mut queue, &mut now, 100, MS, RunEnd::Reply);
+        run(&mut queue, &mut now, 600, MS, end);
+        assert!(refuses(&queue, now, 500));
+        assert!(!refuses(&queue, now, 400));
+    }
+}
+
+#[test]
+fn early_errors_and_withdrawals_without_a_wait_are_no_evidence() {
+    let mut now = Instant::now();
+    let mut queue = busy(now);
+    for _ in 0..20 {
+        run(&mut queue, &mut now, 300, MS, RunEnd::Error);
+    }
+    for _ in 0..20 {
+        run(&mut queue, &mut now, 0, 700 * MS, RunEnd::Withdrawn);
+    }
+
+    assert!(!refuses(&queue, now, 900));
 }
 
 #[test]
 fn a_handler_that_needs_most_of_the_timeout_keeps_a_short_queue() {
     let mut now = Instant::now();
-    let mut queue = overloaded(&mut now, 600 * MS);
+    let queue = overloaded(&mut now, 600 * MS);
 
-    assert!(!refuses(&mut queue, now, 150));
-    assert!(refuses(&mut queue, now, 400));
+    assert!(!refuses(&queue, now, 150));
+    assert!(refuses(&queue, now, 400));
 }
 
 #[test]
 fn handlers_that_are_slower_than_the_timeout_prove_no_overload() {
     let mut now = Instant::now();
-    let mut queue = overloaded(&mut now, 2_000 * MS);
+    let queue = overloaded(&mut now, 2_000 * MS);
 
-    assert!(!refuses(&mut queue, now, 900));
+    assert!(!refuses(&queue, now, 900));
 }
 
 #[test]
@@ -120,27 +205,77 @@ fn a_busy_replica_comes_before_a_failing_one_and_that_before_a_suspect() {
     replicas.begin(now, &id("failing"));
     replicas.end(now, &id("failing"), now, CallEnd::Failure);
 
-    let candidates = vec![
-        (id("dead"), Health::Gone),
-        (id("suspect"), Health::Suspect),
-        (id("failing"), Health::Good),
-        (id("busy"), Health::Good),
-        (id("idle"), Health::Good),
+    let nodes = ["idle", "busy", "failing", "suspect", "dead"].map(id);
+    let candidates = [
+        connected(&nodes[4], Health::Gone),
+        connected(&nodes[3], Health::Suspect),
+        connected(&nodes[2], Health::Good),
+        connected(&nodes[1], Health::Good),
+        connected(&nodes[0], Health::Good),
     ];
 
-    let expected = ["idle", "busy", "failing", "suspect", "dead"].map(id);
-    assert_eq!(replicas.order(now, candidates), expected);
+    assert_eq!(replicas.order(now, &candidates), nodes);
+}
+
+#[test]
+fn a_new_replica_of_a_very_quick_service_is_tried_although_it_has_a_round_trip() {
+    let now = Instant::now();
+    let mut replicas = Replicas::new(1);
+    let nodes = [id("used"), id("new")];
+    replicas.begin(now, &nodes[0]);
+    replicas.end(now + MS / 2, &nodes[0], now, CallEnd::Reply);
+
+    let candidates = nodes.each_ref().map(|node| Candidate {
+        round_trip: Some(MS / 3),
+        ..connected(node, Health::Good)
+    });
+    assert!((0..20).any(|_| replicas.order(now + MS, &candidates)[0] == nodes[1]));
+}
+
+fn fail(replicas: &mut Replicas, now: Instant, node: &NodeId) {
+    replicas.begin(now, node);
+    replicas.end(now, node, now, CallEnd::Failure);
+}
+
+#[test]
+fn a_replica_that_nobody_asks_is_forgotten_but_none_with_a_request_in_flight() {
+    let start = Instant::now();
+    let mut replicas = Replicas::new(1);
+    fail(&mut replicas, start, &id("gone"));
+    replicas.begin(start, &id("slow"));
+
+    let now = start + 60_000 * MS;
+    replicas.begin(now, &id("new"));
+
+    assert_eq!(replicas.unanswered_at(&id("gone")), None);
+    replicas.end(now, &id("slow"), start, CallEnd::Reply);
+}
+
+#[test]
+fn a_flood_of_names_displaces_no_replica_that_is_in_use() {
+    let mut now = Instant::now();
+    let mut replicas = Replicas::new(1);
+    let names: Vec<NodeId> = (0..20_000).map(|i| id(&format!("job-{i}"))).collect();
+    for chunk in names.chunks(1_000) {
+        fail(&mut replicas, now, &id("used"));
+        for name in chunk {
+            now += MS;
+            fail(&mut replicas, now, name);
+        }
+        assert!(replicas.unanswered_at(&id("used")).is_some());
+    }
+
+    let known = names.iter().filter_map(|it| replicas.unanswered_at(it));
+    assert!(known.count() <= 4_096);
 }
 
 #[test]
 fn a_request_with_less_time_than_its_lane_needs_is_refused_at_once_but_only_under_overload() {
     let mut now = Instant::now();
-    let queues = [
-        (overloaded(&mut now, 50 * MS), true),
-        (Queue::default(), false),
-    ];
+    let queues = [(overloaded(&mut now, 50 * MS), true), (busy(now), false)];
     for (mut queue, is_overloaded) in queues {
-        queue.push(now, id("n1"), waited(now, 0), 0, ());
+        queue.push(now, id("n1"), waited(now, 0), 0, 0);
+        queue.push(now, id("n1"), waited(now, 0), 0, 0);
         let now = now + 500 * MS;
         let hurried = Timing {
             timeout: 200 * MS,
@@ -152,7 +287,7 @@ fn a_request_with_less_time_than_its_lane_needs_is_refused_at_once_but_only_unde
             is_overloaded
         );
         assert_eq!(queue.judge_arrival(now, &id("n2"), &hurried), None);
-        assert!(!refuses(&mut queue, now, 0));
+        assert!(!refuses(&queue, now, 0));
     }
 }
 
@@ -167,7 +302,20 @@ fn a_congested_send_queue_drops_only_old_requests_with_a_similar_timeout() {
     assert!(!congestion.drops(now, &patient));
     assert!(!congestion.drops(now, &waited(now, 200)));
 
-    assert!(congestion.drops(now + 500 * MS, &waited(now, 0)));
-    assert!(!congestion.is_over(now + 1_499 * MS));
-    assert!(congestion.is_over(now + 1_500 * MS));
+    assert!(congestion.drops(now + 200 * MS, &waited(now, 200)));
+    assert!(!congestion.is_over(now + 449 * MS));
+    assert!(congestion.is_over(now + 450 * MS));
+}
+
+#[test]
+fn drops_do_not_keep_a_send_queue_congested_for_ever() {
+    let start = Instant::now();
+    let mut congestion = Congestion::new(start, &waited(start, 1_000));
+    for step in 1..160 {
+        let now = start + 100 * MS * step;
+        assert!(!congestion.is_over(now));
+        assert!(congestion.drops(now, &waited(now, 300)));
+    }
+
+    assert!(congestion.is_over(start + 16_000 * MS));
 }

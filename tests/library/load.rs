@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use kit::{nodes::id, wait::for_a_while};
 use nodosum::{
-    App, AppStats, InboxStats, Profile, Request, RequestError, Responder,
+    App, AppStats, InboxStats, Profile, ReplyFuture, Request, RequestError, Responder,
     testing::{Cluster, TIMEOUT, eventually},
 };
 
@@ -114,6 +114,116 @@ fn an_overloaded_service_refuses_some_requests_unseen_and_goes_on_answering() {
     assert!(stats.requests_refused() >= refused.len() as u64);
     assert!(stats.handler_times.sum() >= 3 * SECOND);
     assert!(stats.queue_times.sum() >= 3 * SECOND);
+}
+
+/// Lets a handler begin eight requests of `n2` after more than half of their timeout, and passes each to `end`. Returns the
+/// outcomes of two more requests: one that has waited as long, and a new one.
+fn after_eight_misses(end: impl Fn(ReplyFuture, &Request, Responder)) -> [Outcome; 2] {
+    const PATIENCE: Duration = Duration::from_secs(10);
+    let cluster = cluster(2);
+    let desk = Desk::one_at_a_time(cluster.program("n1"));
+    let caller = cluster.program("n2");
+    ask(caller, "blocks", TIMEOUT);
+    let blocker = desk.take();
+
+    let missed: Vec<_> = (0..8)
+        .map(|_| caller.try_request(&id("n1"), "", PATIENCE).unwrap())
+        .collect();
+    let old = ask(caller, "old", PATIENCE);
+    for_a_while(PATIENCE / 2);
+    drop(blocker);
+
+    let mut new = None;
+    for (number, future) in missed.into_iter().enumerate() {
+        let (request, responder) = desk.take();
+        if number == 7 {
+            new = Some(ask(caller, "new", PATIENCE));
+            eventually("both wait", || inbox(&cluster).requests == 2);
+        }
+        end(future, &request, responder);
+    }
+
+    while desk.answer().payload != b"new" {}
+    [old, new.unwrap()].map(|it| it.recv().unwrap())
+}
+
+#[test]
+fn errors_after_a_long_wait_make_old_requests_give_way() {
+    let outcomes = after_eight_misses(|_, _, responder| responder.reply(Err("no time".into())));
+
+    assert_eq!(
+        outcomes,
+        [Err(RequestError::Overloaded(id("n1"))), Ok(Vec::new())]
+    );
+}
+
+#[test]
+fn callers_that_give_up_early_make_old_requests_give_way() {
+    let outcomes = after_eight_misses(|future, request, responder| {
+        drop(future.withdraw_on_drop());
+        eventually("the withdrawal has arrived", || request.is_given_up());
+        responder.reply(Ok(Vec::new()));
+    });
+
+    assert_eq!(
+        outcomes,
+        [Err(RequestError::Overloaded(id("n1"))), Ok(Vec::new())]
+    );
+}
+
+#[test]
+fn every_kind_of_handler_can_refuse_and_the_caller_fails_over() {
+    let cluster = cluster(4);
+    let [threads, inline, later, willing] = ["n1", "n2", "n3", "n4"].map(|it| cluster.program(it));
+    threads.on_request(1, Request::refuse).unwrap();
+    inline.on_inline_request(Request::refuse).unwrap();
+    later.on_request_later(1, |_, it| it.refuse()).unwrap();
+    willing.on_request(1, |_| Ok(Vec::new())).unwrap();
+
+    for name in ["n1", "n2", "n3"] {
+        for caller in [willing, cluster.program(name)] {
+            let outcome = caller.request(&id(name), "", TIMEOUT);
+            assert_eq!(outcome, Err(RequestError::Overloaded(id(name))));
+        }
+        let stats = &cluster.node(name).stats().apps["work"];
+        assert_eq!(stats.requests_refused(), 2);
+    }
+
+    let all = ["n1", "n2", "n3", "n4"].map(id);
+    assert_eq!(willing.request_any(&all, "", TIMEOUT).unwrap().0, id("n4"));
+}
+
+#[test]
+fn a_handler_that_passes_on_a_refusal_has_run() {
+    let cluster = cluster(2);
+    let back = cluster.program("n2");
+    back.on_request(1, Request::refuse).unwrap();
+    let client = cluster.program("n1").clone();
+    let forward = move |_: &Request| {
+        client
+            .request(&id("n2"), "", TIMEOUT)
+            .map_err(|it| it.to_string())
+    };
+    cluster.program("n1").on_request(1, forward).unwrap();
+
+    let error = back.request(&id("n1"), "", TIMEOUT).unwrap_err();
+
+    assert!(matches!(error, RequestError::Remote { .. }), "{error}");
+}
+
+#[test]
+fn an_idempotent_request_that_may_have_run_says_so_whoever_is_asked_last() {
+    let cluster = cluster(2);
+    let fail = |_: &Request| Err("half done".to_owned());
+    cluster.program("n1").on_request(1, fail).unwrap();
+
+    for order in [["n1", "n2"], ["n2", "n1"]] {
+        let error = cluster
+            .program("n2")
+            .request_any_idempotent(&order.map(id), "", TIMEOUT)
+            .unwrap_err();
+        assert!(error.may_have_run(), "{error}");
+    }
 }
 
 #[test]
@@ -339,7 +449,7 @@ fn replicas_are_ordered_by_load_and_a_frozen_one_stays_behind_until_it_is_heard(
     assert_eq!(order()[2], id("n3"), "it has no handler");
 
     let open = ask(caller, "", TIMEOUT);
-    assert_eq!(order()[0], id("n2"));
+    eventually("the idle one is first", || order()[0] == id("n2"));
     desk.answer();
     open.recv().unwrap().unwrap();
 

@@ -1,9 +1,14 @@
 //! Offers the cores of `nodosum::schedule` more work than they can do: a service, a link, and a set of replicas.
 //!
 //! The service also meets batches, slow readers and a shutdown. The link is full, and some replicas are sick.
+//!
+//! Trouble must end with its cause. So a service, a send queue and a set of replicas each get the same requests twice, with
+//! and without a trigger. A stated time after the trigger, both runs must look the same.
 
 mod link;
+mod recovery;
 mod replicas;
+mod send_queue;
 mod service;
 mod workloads;
 
@@ -15,7 +20,7 @@ use crate::sim::{Coverage, Group, Outcome, Seeded, World};
 type Situation = fn(&mut Rng, &mut Outcome);
 
 /// The faults of this world. Each begins with cores of its own.
-const SITUATIONS: [(&str, Situation); 11] = [
+const SITUATIONS: [(&str, Situation); 20] = [
     ("steady overload", workloads::steady_overload),
     ("batch that fits", workloads::batch_that_fits),
     ("quick and slow", workloads::quick_and_slow),
@@ -27,6 +32,15 @@ const SITUATIONS: [(&str, Situation); 11] = [
     ("full link", link::full_link),
     ("slow replica", replicas::slow_replica),
     ("sick replica", replicas::sick_replica),
+    ("hidden overload", workloads::hidden_overload),
+    ("unrelated errors", workloads::unrelated_errors),
+    ("service recovers", recovery::service_recovers),
+    ("slow link", send_queue::slow_link),
+    ("link recovers", send_queue::link_recovers),
+    ("quick errors", replicas::quick_errors),
+    ("invalid requests", replicas::invalid_requests),
+    ("new replica", replicas::new_replica),
+    ("distant replicas", replicas::distant_replicas),
 ];
 
 pub struct LoadWorld;
@@ -42,12 +56,15 @@ impl World for LoadWorld {
             &[
                 "in time",
                 "late",
+                "failed",
                 "expired",
                 "overloaded",
                 "stopping",
                 "withdrawn",
                 "no room",
                 "quick ones checked",
+                "trigger cost requests",
+                "outage cost requests",
             ],
         )],
     };

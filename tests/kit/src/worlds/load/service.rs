@@ -7,10 +7,13 @@ use std::{
 
 use nodosum::{
     NodeId,
-    schedule::{Limits, MAX_WAITING_BYTES, Queue, Rejection, Ticket, Timing},
+    schedule::{Limits, MAX_WAITING_BYTES, Queue, Rejection, RunEnd, Ticket, Timing},
 };
 
-use crate::sim::{Clock, Outcome};
+use crate::{
+    nodes::id,
+    sim::{Clock, Outcome},
+};
 
 #[derive(Debug, Clone)]
 pub(super) struct Call {
@@ -19,13 +22,39 @@ pub(super) struct Call {
     pub(super) timeout: Duration,
     pub(super) work: Duration,
     pub(super) bytes: usize,
-    pub(super) is_withdrawn: bool,
+    /// The caller withdraws the request after this time.
+    pub(super) patience: Option<Duration>,
+    /// The handler gives up with an error this long before the deadline.
+    pub(super) margin: Option<Duration>,
+    /// The handler returns an error after its work.
+    pub(super) fails: bool,
+}
+
+impl Call {
+    /// Returns a small request with a timeout of a second.
+    pub(super) fn new(caller: &str, at: Duration, work: Duration) -> Self {
+        Self {
+            caller: id(caller),
+            at,
+            timeout: Duration::from_secs(1),
+            work,
+            bytes: 100,
+            patience: None,
+            margin: None,
+            fails: false,
+        }
+    }
+
+    fn is_withdrawn(&self, now: Duration) -> bool {
+        self.patience.is_some_and(|it| now >= self.at + it)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
     InTime,
     Late,
+    Failed,
     Refused(Rejection),
     Withdrawn,
 }
@@ -118,13 +147,18 @@ impl Service {
                 self.caller(&call.caller).unsent.push_back(call);
             }
             Event::Finish(call, ticket) => {
-                self.queue.finish(self.clock.instant(), ticket);
-                let is_late = self.clock.now() + self.round_trip > call.at + call.timeout;
-                self.end(
-                    call,
-                    if is_late { Fate::Late } else { Fate::InTime },
-                    outcome,
-                );
+                let now = self.clock.now();
+                let (end, fate) = if call.is_withdrawn(now) {
+                    (RunEnd::Withdrawn, Fate::Withdrawn)
+                } else if call.fails {
+                    (RunEnd::Error, Fate::Failed)
+                } else if now + self.round_trip > call.at + call.timeout {
+                    (RunEnd::Reply, Fate::Late)
+                } else {
+                    (RunEnd::Reply, Fate::InTime)
+                };
+                self.queue.finish(self.clock.instant(), ticket, end);
+                self.end(call, fate, outcome);
             }
             Event::Pause(caller) => {
                 self.queue.pause(&caller);
@@ -178,10 +212,10 @@ impl Service {
         let mut refused = Vec::new();
         let started = self.queue.start(self.clock.instant(), &mut refused);
         self.refuse(refused, outcome);
-        let Some((call, ticket)) = started else {
+        let Some((mut call, ticket)) = started else {
             return;
         };
-        if call.is_withdrawn {
+        if call.is_withdrawn(self.clock.now()) {
             self.queue.skip(ticket);
             return self.end(call, Fate::Withdrawn, outcome);
         }
@@ -198,6 +232,12 @@ impl Service {
         }
 
         caller.last_started = call.at;
+
+        if let Some(margin) = call.margin {
+            let left = (call.at + call.timeout).saturating_sub(self.clock.now() + margin);
+            call.fails |= left < call.work;
+            call.work = call.work.min(left);
+        }
         self.clock
             .schedule_after(call.work, Event::Finish(call, ticket));
     }
@@ -212,6 +252,7 @@ impl Service {
         outcome.tally.count(match fate {
             Fate::InTime => "in time",
             Fate::Late => "late",
+            Fate::Failed => "failed",
             Fate::Refused(Rejection::Expired) => "expired",
             Fate::Refused(Rejection::Overloaded) => "overloaded",
             Fate::Refused(Rejection::Stopping) => "stopping",
