@@ -4,8 +4,8 @@
 //! deadline. The evidence is a request that has timed out unsent. From then on, requests with a similar timeout are
 //! dropped while most of their time is left.
 //!
-//! That ends when none was dropped for as long as one may wait. So it never outlasts a moment in which the queue is empty,
-//! because a request that comes afterwards needs just that long to be dropped. Callers that replace each dropped request
+//! That ends when none was dropped for as long as one may wait. So once the queue has been empty, nothing more is dropped,
+//! because a request that comes afterwards needs just that long to qualify. Callers that replace each dropped request may
 //! never let the queue run empty, so it also ends after a fixed time.
 
 use std::time::{Duration, Instant};
