@@ -488,7 +488,8 @@ fn requests_that_are_given_up_are_not_sent_or_not_handled() {
     assert!(matches!(error, RequestError::Timeout { .. }), "{error:?}");
     let sent = waiting.len() as u64;
     assert!(sent > 30, "only {sent} were taken");
-    for reply in waiting {
+    // The newest go first. Giving up an old one makes room at the peer, through which all the others might still leave.
+    for reply in waiting.into_iter().rev() {
         let late = reply.wait().unwrap_err();
         assert!(matches!(late, RequestError::Timeout { .. }), "{late:?}");
     }
