@@ -96,16 +96,16 @@ impl Locker<'_> {
         }
         let campaign = self.node.campaign(name)?;
         let mut reported = None;
+        let mut timeout = self.deadline.remaining().min(WAITING_INTERVAL);
         loop {
             if self.jobs.phase() != Phase::Open {
                 return Err(LeaseError::Stopped);
             }
 
-            // With no time left, `wait` still gives the voters the time for one answer.
-            let timeout = self.deadline.remaining().min(WAITING_INTERVAL);
             match campaign.wait(timeout) {
                 Ok(lease) => return Ok(Some(lease)),
-                Err(LeaseError::Taken(_) | LeaseError::NoMajority(_)) if !timeout.is_zero() => {}
+                Err(LeaseError::Taken(_) | LeaseError::NoMajority(_))
+                    if !self.deadline.is_over() => {}
                 Err(error) => return Err(error),
             }
             if is_gone(self.client) {
@@ -118,6 +118,12 @@ impl Locker<'_> {
                 self.note(&obstacle);
                 reported = Some(obstacle);
             }
+
+            // Without any time, `wait` gives the voters seconds for one answer. So only the first call may have none.
+            timeout = self
+                .deadline
+                .remaining()
+                .clamp(Duration::from_millis(1), WAITING_INTERVAL);
         }
     }
 
