@@ -757,9 +757,11 @@ pub enum CommandError {
     /// The node is shut down.
     #[error("node is shut down")]
     Stopped,
-    /// The deny-list names a CA that the node trusts, or that is above its own certificate. First give the node an
-    /// identity without that CA.
-    #[error("the deny-list names the CA {0}, which this node trusts or depends on")]
+    /// The deny-list names a CA that the node trusts, or that is above its own certificate or above a CA that it trusts.
+    /// First give the node an identity without those CAs.
+    #[error(
+        "the deny-list names the CA {0}, which this node trusts or depends on; first take it and all CAs below it out of ca.pem"
+    )]
     DeniedCa(CaId),
 }
 

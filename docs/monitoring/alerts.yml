@@ -23,7 +23,7 @@ groups:
 
       # The node itself decides what is wrong with it, and sets the label severity.
       - alert: NodosumProblem
-        expr: max_over_time(nodosum_problems{kind!~"certificate_expiring|ca_expiring|member_dead|seed_unreachable|no_issuer"}[1m]) > 0
+        expr: max_over_time(nodosum_problems{kind!~"certificate_expiring|ca_expiring|member_dead|seed_unreachable|no_issuer|voter_missing"}[1m]) > 0
         for: 3m
         annotations:
           summary: "{{ $labels.instance }} has a problem: {{ $labels.kind }}"
@@ -31,7 +31,7 @@ groups:
 
       # These are normal for a while: tools renew a certificate when it is due, and hosts reboot.
       - alert: NodosumLastingProblem
-        expr: nodosum_problems{kind=~"certificate_expiring|ca_expiring|member_dead|seed_unreachable|no_issuer"} > 0
+        expr: nodosum_problems{kind=~"certificate_expiring|ca_expiring|member_dead|seed_unreachable|no_issuer|voter_missing"} > 0
         for: 30m
         annotations:
           summary: "{{ $labels.instance }} has a problem: {{ $labels.kind }}"

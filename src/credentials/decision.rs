@@ -152,6 +152,14 @@ pub enum Warning {
     /// A CA above the node's certificate expires soon.
     #[error("a CA above the certificate expires soon")]
     CaExpires(CaExpiry),
+    /// Nodes do not hold a trusted CA to its own limits, but other software does.
+    #[error("the trusted CA {ca} forbids the chain of this node's certificate: {why}")]
+    Overstepped {
+        /// The CA.
+        ca: CaId,
+        /// The limit.
+        why: &'static str,
+    },
 }
 
 /// Decides what a node with these settings and files does at `now`. Changes nothing.
@@ -391,6 +399,9 @@ fn warnings(
         || identity.source() == CertificateSource::Issuer;
     warnings.extend(deny_list_warning(inputs, has_issuers));
 
+    if let Some((ca, why)) = identity.overstepped_ca(now) {
+        warnings.push(Warning::Overstepped { ca, why });
+    }
     if let Some(expiry) = credentials.ca_expiry()
         && now >= expiry.due_at
     {

@@ -5,17 +5,20 @@
 //!
 //! - `decision` turns settings and stored files into a plan for the start, or names their conflict.
 //! - `held` has the [`Credentials`] of a node: its identity, and the CA with which it may sign.
-//! - `renewal` decides when a running node asks for a certificate and saves it.
+//! - `renewal` decides when a running node asks for a certificate.
+//! - `saves` decides when it writes that certificate and the files of its state directory.
 //! - `issuing` signs within quotas, and combines the replies of several issuers.
-//! - `denials` widens the denial of a certificate to its key.
+//! - `denials` widens the denial of a certificate to its key, and `rekey` decides when a new gossip key follows.
 //! - `rounds` tells who lags in a rotation.
 
 mod decision;
 mod denials;
 mod held;
 mod issuing;
+mod rekey;
 mod renewal;
 mod rounds;
+mod saves;
 #[cfg(feature = "ca")]
 #[cfg(test)]
 mod tests;
@@ -24,5 +27,7 @@ pub use decision::{Conflict, Decision, Inputs, Plan, Roster, Warning, decide};
 pub use denials::Denials;
 pub use held::{Credentials, Idle, Leftover, Step};
 pub use issuing::{Counter, Issued, TokenEntries, ask_in_turn};
+pub use rekey::Rekey;
 pub use renewal::{Action, Notice, Renewal};
-pub use rounds::{Lag, Round, Target, laggards};
+pub use rounds::{Lag, Round, Target, laggards, relied_on};
+pub use saves::{File, Saves};

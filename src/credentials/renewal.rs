@@ -2,14 +2,17 @@
 //!
 //! The node looks at the wall clock regularly. A timer for the whole time would miss a clock that is set, or a host
 //! that is suspended. A renewal is due between a half and three fifths of the certificate's validity, when the
-//! certificate is unfit, or when somebody asks for it. After a failure, each look tries again. So does a failed save.
+//! certificate is unfit, or when somebody asks for it. After a failure, each look tries again.
+//!
+//! A node that knows no issuer asks only once its certificate has expired. It can then make no connection, and so would not
+//! hear of an issuer that comes to the cluster.
 
 use std::time::{Duration, Instant, SystemTime};
 
 use super::Credentials;
 use crate::{
-    observe::certificates::{CertificateSource, CertificateStatus, TrustReport},
-    trust::{Identity, Setback, Unsaved},
+    observe::certificates::{CertificateSource, CertificateStatus, IssuerRefusal, TrustReport},
+    trust::{Identity, Setback},
 };
 
 /// A node looks at the wall clock a hundred times in its certificate's validity, within these limits.
@@ -32,7 +35,7 @@ pub struct Renewal {
     share: u8,
     state: State,
     request: Request,
-    /// `None` if nothing would renew the certificate.
+    /// `None` if the certificate is of a shared secret.
     check_at: Option<Instant>,
     /// No requested renewal starts before this time.
     next_request_at: Instant,
@@ -40,15 +43,16 @@ pub struct Renewal {
     has_seen_issuer: bool,
     renewals: u64,
     failures: u64,
-    failure: Option<Trouble<Setback>>,
-    unsaved: Option<Trouble<Unsaved>>,
+    failure: Option<Trouble>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Idle,
     /// The driver carries out an [`Action`].
-    Busy,
+    Busy {
+        expects_issuer: bool,
+    },
     /// The last renewal has brought a certificate that is due already.
     Paused {
         until: Instant,
@@ -65,20 +69,18 @@ enum Request {
 }
 
 #[derive(Debug)]
-struct Trouble<Error> {
-    error: Error,
+struct Trouble {
+    error: Setback,
     warned_at: Instant,
 }
 
-/// What the driver must do. It ends each action with [`Renewal::handle_failed`] or [`Renewal::handle_saved`].
+/// What the driver must do. It ends each action with [`Renewal::handle_failed`] or [`Renewal::handle_renewed`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Sign a certificate with the node's own CA, install it and save it.
+    /// Sign a certificate with the node's own CA, and install it.
     SignOwn,
-    /// Ask the issuers for a certificate, install it and save it.
+    /// Ask the issuers for a certificate, and install it.
     Ask,
-    /// Save the current certificate.
-    Save,
 }
 
 /// What the driver must warn of.
@@ -88,8 +90,6 @@ pub enum Notice {
     Failed(Setback),
     /// The new certificate is due already.
     DueAlready,
-    /// The new certificate is in use, but the next start would not find it.
-    Unsaved(Unsaved),
 }
 
 impl Renewal {
@@ -105,7 +105,6 @@ impl Renewal {
             renewals: 0,
             failures: 0,
             failure: None,
-            unsaved: None,
         }
     }
 
@@ -125,29 +124,42 @@ impl Renewal {
         if self.check_at.is_none_or(|at| now < at) {
             return None;
         }
-        if self.request != Request::Waiting && !self.can_renew(own) {
-            // New credentials, a new issuer or a request start the checks again.
-            self.check_at = None;
+        if self.request != Request::Waiting && !self.can_renew(own, wall) {
+            // New credentials, a new issuer or a request hasten the next check.
+            self.check_at = match own.identity().source() {
+                CertificateSource::Secret => None,
+                _ => Some(now + until_expiry(own.identity(), wall)),
+            };
             self.failure = None;
             return None;
         }
-        if self.state == State::Busy || !is_joined {
+        if self.is_busy() || !is_joined {
             self.check_at = Some(now + MIN_CHECK_INTERVAL);
             return None;
         }
 
         self.check_at = Some(now + check_interval(own.identity(), wall));
         let action = self.choose(now, wall, own)?;
-        self.state = State::Busy;
+        self.state = State::Busy {
+            expects_issuer: self.expects_issuer(own) || self.request == Request::InFlight,
+        };
         Some(action)
     }
 
-    fn can_renew(&self, own: &Credentials) -> bool {
+    fn can_renew(&self, own: &Credentials, wall: SystemTime) -> bool {
         match own.identity().source() {
             CertificateSource::Secret => false,
             CertificateSource::Issuer => true,
-            CertificateSource::Manual => own.issuer().is_some() || self.has_seen_issuer,
+            CertificateSource::Manual => {
+                self.expects_issuer(own) || wall >= own.identity().not_after()
+            }
         }
+    }
+
+    fn expects_issuer(&self, own: &Credentials) -> bool {
+        own.identity().source() == CertificateSource::Issuer
+            || own.issuer().is_some()
+            || self.has_seen_issuer
     }
 
     fn choose(&mut self, now: Instant, wall: SystemTime, own: &Credentials) -> Option<Action> {
@@ -175,7 +187,11 @@ impl Renewal {
             // An attempt may have failed while the clock was wrong.
             self.failure = None;
         }
-        self.unsaved.as_ref().map(|_| Action::Save)
+        None
+    }
+
+    fn is_busy(&self) -> bool {
+        matches!(self.state, State::Busy { .. })
     }
 
     fn renew_at(&self, identity: &Identity) -> SystemTime {
@@ -206,19 +222,28 @@ impl Renewal {
         if is_new_certificate {
             self.failure = None;
         }
-        if self.state != State::Busy {
+        if !self.is_busy() {
             self.state = State::Idle;
-            if is_new_certificate {
-                // It comes from the operator's files.
-                self.unsaved = None;
-            }
         }
         self.check_soon(now);
     }
 
     /// Ends an action that has brought no certificate.
     pub fn handle_failed(&mut self, now: Instant, setback: Setback) -> Option<Notice> {
-        self.state = State::Idle;
+        let attempt = std::mem::replace(&mut self.state, State::Idle);
+        let has_found_none = matches!(
+            setback,
+            Setback::Failed(_) | Setback::Refused(IssuerRefusal::NoIssuer)
+        );
+        if has_found_none
+            && attempt
+                == (State::Busy {
+                    expects_issuer: false,
+                })
+        {
+            return None;
+        }
+
         self.failures += 1;
         if self.request == Request::InFlight {
             self.request = Request::Failed(setback.clone());
@@ -228,38 +253,28 @@ impl Renewal {
         note(&mut self.failure, setback, now).map(Notice::Failed)
     }
 
-    /// Ends an action with the result of saving the certificate. `renewed` is the new identity, unless the action was
-    /// [`Action::Save`] or the renewal came before the start.
-    pub fn handle_saved(
+    /// Ends an action that has brought the identity `renewed`.
+    pub fn handle_renewed(
         &mut self,
         now: Instant,
         wall: SystemTime,
-        renewed: Option<&Identity>,
-        saved: Result<(), Unsaved>,
-    ) -> Vec<Notice> {
-        let mut notices = Vec::new();
+        renewed: &Identity,
+    ) -> Option<Notice> {
         self.state = State::Idle;
-
-        if let Some(identity) = renewed {
-            self.renewals += 1;
-            if self.request == Request::InFlight {
-                self.request = Request::None;
-            }
-            if wall >= self.renew_at(identity) {
-                let until = now + validity(identity) / 10;
-                self.state = State::Paused { until };
-                notices.push(Notice::DueAlready);
-            }
+        self.renewals += 1;
+        if self.request == Request::InFlight {
+            self.request = Request::None;
         }
 
-        match saved {
-            Ok(()) => self.unsaved = None,
-            Err(error) => notices.extend(note(&mut self.unsaved, error, now).map(Notice::Unsaved)),
+        if wall < self.renew_at(renewed) {
+            return None;
         }
-        notices
+        let until = now + validity(renewed) / 10;
+        self.state = State::Paused { until };
+        Some(Notice::DueAlready)
     }
 
-    /// Returns the state of the certificate and its renewals. The fields about other nodes stay empty.
+    /// Returns the state of the certificate and its renewals. The fields about other nodes and about the disk stay empty.
     pub fn status(&self, own: &Credentials) -> CertificateStatus {
         let identity = own.identity();
         CertificateStatus {
@@ -273,7 +288,6 @@ impl Renewal {
                 Request::Failed(setback) => Some(setback.to_string()),
                 Request::None | Request::Waiting | Request::InFlight => None,
             },
-            save_error: self.unsaved.as_ref().map(|it| it.error.to_string()),
             issuer_error: own.idle().map(|idle| idle.to_string()),
             chain: own.chain().to_vec(),
             ca_expiry: own.ca_expiry(),
@@ -284,11 +298,14 @@ impl Renewal {
     }
 
     /// Returns what the node tells other members, without the CAs of those.
-    pub fn report(&self, own: &Credentials, reload_error: Option<String>) -> TrustReport {
+    pub fn report(
+        &self,
+        own: &Credentials,
+        reload_error: Option<String>,
+        save_error: Option<String>,
+    ) -> TrustReport {
         let status = self.status(own);
-        let unsaved = status
-            .save_error
-            .map(|why| format!("its certificate is not saved: {why}"));
+        let unsaved = save_error.map(|why| format!("its certificate is not saved: {why}"));
         let leftover = own.leftover().map(|it| it.to_string());
         TrustReport {
             certificate: own.identity().certificate_fingerprint(),
@@ -308,11 +325,7 @@ impl Renewal {
 }
 
 /// Stores the latest error of a trouble. Returns it if a warning is due.
-fn note<Error: Clone>(
-    trouble: &mut Option<Trouble<Error>>,
-    error: Error,
-    now: Instant,
-) -> Option<Error> {
+fn note(trouble: &mut Option<Trouble>, error: Setback, now: Instant) -> Option<Setback> {
     if let Some(known) = trouble
         && now < known.warned_at + WARNING_INTERVAL
     {
@@ -334,6 +347,14 @@ fn check_interval(identity: &Identity, wall: SystemTime) -> Duration {
         MAX_CHECK_INTERVAL
     };
     (validity(identity) / 100).clamp(MIN_CHECK_INTERVAL, longest)
+}
+
+/// Returns the time until the certificate expires, or until the next look at a clock that may be set meanwhile.
+fn until_expiry(identity: &Identity, wall: SystemTime) -> Duration {
+    let remaining = identity.not_after().duration_since(wall);
+    remaining
+        .unwrap_or_default()
+        .clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)
 }
 
 fn validity(identity: &Identity) -> Duration {

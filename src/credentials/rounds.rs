@@ -1,6 +1,6 @@
 //! Tells whether a round of a rotation is complete. The rounds are the same for a CA and for a shared secret.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     names::{CaId, NodeId},
@@ -62,6 +62,17 @@ pub enum Lag {
     /// Round 3 is missing.
     #[error("it still trusts {0}")]
     StillTrusts(CaId),
+}
+
+/// Returns [`TrustReport::of_members`]. `signers` have signed the certificates of the members, and `anchors` is
+/// [`Certificates::anchors`](crate::trust::Certificates::anchors).
+pub fn relied_on(signers: impl Iterator<Item = CaId>, anchors: &BTreeMap<CaId, CaId>) -> Vec<CaId> {
+    let mut cas = BTreeSet::new();
+    for signer in signers {
+        cas.insert(signer);
+        cas.extend(anchors.get(&signer));
+    }
+    cas.into_iter().collect()
 }
 
 /// Returns the members that lag in `round`.

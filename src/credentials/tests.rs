@@ -12,7 +12,7 @@ use crate::{
     ca::CertificateAuthority,
     names::{CaId, Fingerprint},
     observe::certificates::{IssuerRefusal, TrustReport},
-    trust::{Applicant, Policy, Secret, Setback, TokenScope, Unsaved},
+    trust::{Applicant, Policy, Secret, Setback, TokenScope},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ fn a_renewal_is_due_between_a_half_and_three_fifths_and_only_beside_issuers() {
     for (share, first_day) in [(0, 51), (255, 60)] {
         let mut renewal = Renewal::new(now, share);
         assert_eq!(renewal.poll(now, day(99), &own, true), None);
-        assert_eq!(renewal.poll_timeout(), None);
+        assert_eq!(renewal.poll_timeout(), Some(now + MINUTE));
 
         renewal.handle_issuer(now);
         assert_eq!(
@@ -90,7 +90,7 @@ fn a_request_during_an_attempt_gets_an_attempt_of_its_own_but_not_at_once() {
     renewal.handle_request(now);
     assert_eq!(renewal.poll(now, wall, &own, true), Some(Action::Ask));
     renewal.handle_request(now);
-    renewal.handle_saved(now, wall, Some(own.identity()), Ok(()));
+    renewal.handle_renewed(now, wall, own.identity());
     assert!(renewal.status(&own).is_renewal_requested);
 
     assert_eq!(renewal.poll(now + SECOND, wall, &own, true), None);
@@ -105,19 +105,64 @@ fn a_request_during_an_attempt_gets_an_attempt_of_its_own_but_not_at_once() {
 }
 
 #[test]
-fn a_failed_save_is_repeated_until_it_succeeds() {
+fn an_expired_node_asks_although_it_knows_no_issuer_and_is_quiet_if_there_is_none() {
     let own = member(&authority());
     let now = Instant::now();
-    let wall = SystemTime::now();
+    let wall = own.identity().not_after() + SECOND;
     let mut renewal = Renewal::new(now, 0);
-    renewal.handle_issuer(now);
 
-    let notices = renewal.handle_saved(now, wall, None, Err(Unsaved::NoPlace));
-    assert_eq!(notices, [Notice::Unsaved(Unsaved::NoPlace)]);
-    assert_eq!(renewal.poll(now, wall, &own, true), Some(Action::Save));
-    renewal.handle_saved(now, wall, None, Ok(()));
-    assert_eq!(renewal.poll(now + MINUTE, wall, &own, true), None);
-    assert_eq!(renewal.status(&own).save_error, None);
+    assert_eq!(renewal.poll(now, wall, &own, true), Some(Action::Ask));
+    assert_eq!(renewal.handle_failed(now, NO_ISSUER), None);
+    assert_eq!(renewal.status(&own).renewal_failures, 0);
+    let later = renewal.poll_timeout().unwrap();
+    assert_eq!(renewal.poll(later, wall, &own, true), Some(Action::Ask));
+}
+
+#[test]
+fn a_failed_save_is_reported_and_repeated_with_the_newest_content_until_it_succeeds() {
+    let now = Instant::now();
+    let mut saves = Saves::default();
+    saves.request(now, File::Intermediates, 1);
+    assert_eq!(saves.poll(now), Some((File::Intermediates, 1)));
+    assert!(saves.handle_failed(now, File::Intermediates, 1, "full".to_owned()));
+    assert_eq!(saves.trouble(now, File::Intermediates).unwrap(), "full");
+    assert_eq!(saves.poll(now), None);
+
+    let later = saves.poll_timeout().unwrap();
+    assert_eq!(saves.poll(later), Some((File::Intermediates, 1)));
+    saves.request(later, File::Intermediates, 2);
+    assert!(!saves.handle_failed(later, File::Intermediates, 1, "full".to_owned()));
+    assert_eq!(saves.poll(later), Some((File::Intermediates, 2)));
+
+    assert!(saves.handle_written(later, File::Intermediates));
+    assert_eq!(saves.trouble(later + MINUTE, File::Intermediates), None);
+    assert_eq!(saves.poll_timeout(), None);
+}
+
+#[test]
+fn a_write_that_hangs_is_reported_with_those_behind_it_but_a_slow_one_is_not() {
+    let now = Instant::now();
+    let mut saves = Saves::default();
+    saves.request(now, File::Roster, ());
+    assert!(saves.poll(now).is_some());
+    saves.request(now, File::Certificate, ());
+
+    for file in [File::Roster, File::Certificate] {
+        assert_eq!(saves.trouble(now + 5 * SECOND, file), None);
+        assert!(saves.trouble(now + MINUTE, file).is_some());
+    }
+}
+
+#[test]
+fn a_roster_does_not_get_ahead_of_the_cas_that_a_full_disk_has_refused() {
+    let now = Instant::now();
+    let mut saves = Saves::default();
+    saves.request(now, File::Intermediates, ());
+    saves.poll(now);
+    saves.handle_failed(now, File::Intermediates, (), "full".to_owned());
+
+    saves.request(now, File::Roster, ());
+    assert_eq!(saves.poll(now), Some((File::Intermediates, ())));
 }
 
 #[test]

@@ -56,6 +56,7 @@ mod message;
 mod observer;
 mod output;
 mod report;
+mod roll_call;
 mod time;
 mod voter;
 mod wire;
@@ -69,6 +70,7 @@ use self::{
     message::{Answer, AnswerBody, Message},
     observer::Observer,
     output::Output,
+    roll_call::RollCall,
     voter::Voter,
 };
 pub use self::{
@@ -76,6 +78,7 @@ pub use self::{
     fence::Fence,
     observer::{ListingId, WatchId},
     report::{ClaimId, Event, Holder, LeaseLoss, LeaseWarning, Listing, Observation, VoterState},
+    roll_call::{Attendance, Presence},
     time::{Now, Uptime},
 };
 use crate::{names::NodeId, pure};
@@ -89,6 +92,7 @@ pub struct Core {
     voter: Voter,
     observer: Observer,
     lists: Lists,
+    roll_call: RollCall,
     /// The voters that have missed a message. The next tick repeats all requests to them.
     missed: BTreeSet<NodeId>,
     out: Output,
@@ -108,6 +112,7 @@ impl Core {
             voter: Voter::new(now, config.clone()),
             observer: Observer::new(config.clone()),
             lists,
+            roll_call: RollCall::default(),
             missed: BTreeSet::new(),
             out,
             config,
@@ -234,6 +239,18 @@ impl Core {
         self.asker.voter_state(now, voter)
     }
 
+    /// Asks the voters whether they would vote for this node, unless their present processes have said so. Call this
+    /// function with each [`handle_timeout`](Self::handle_timeout).
+    pub fn call_roll(&mut self, now: Now, presence: impl Fn(&NodeId) -> Presence) {
+        self.roll_call
+            .ask(now, &self.config, presence, &mut self.out);
+    }
+
+    /// Returns what the voters have answered to that, as far as they are still there.
+    pub fn attendance(&self, now: Now, presence: impl Fn(&NodeId) -> Presence) -> Attendance {
+        self.roll_call.attendance(now, &self.config, presence)
+    }
+
     /// Compares the list of voters with that of another member. Call this function twice in each lease time.
     pub fn compare_voters(&mut self, member: &NodeId) {
         self.send_voters(member, true);
@@ -279,6 +296,7 @@ impl Core {
         if self.config.voters.contains(to) {
             self.missed.insert(to.clone());
             self.observer.note_unreachable(to, &why);
+            self.roll_call.handle_unreachable(now, to, &why);
             self.asker.note_voter(now, to, VoterState::Unreachable(why));
         }
     }
@@ -320,6 +338,7 @@ impl Core {
 
         self.observer
             .handle_answer(now, from, &answer, &mut self.out);
+        self.roll_call.handle_answer(now, from, &answer);
         self.asker.note_voter(now, from, answer.state);
         if let AnswerBody::Ballots(ballots) = answer.body {
             for ballot in ballots {

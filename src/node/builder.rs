@@ -20,7 +20,7 @@ use crate::{
     names::{Fingerprint, NodeId},
     sys::group,
     transport::{self, gate::Gate},
-    trust::{Identity, Issuer, Policy, Unsaved},
+    trust::{Identity, Issuer, Policy},
 };
 
 /// The lowest `max_connections` that works. Two connections keep the node on the ring of a large cluster, and the third
@@ -65,7 +65,7 @@ pub struct Builder {
     pub(super) state_dir: Option<PathBuf>,
     pub(super) state_lock: Option<StateLock>,
     /// The result of saving a renewal from before the start.
-    pub(super) saved: Result<(), Unsaved>,
+    pub(super) is_renewal_unsaved: bool,
     pub(super) mesh: mesh::Config,
     pub(super) expected: ExpectedNames,
     pub(super) denied: BTreeSet<Fingerprint>,
@@ -489,7 +489,7 @@ impl Node {
             gate: Gate::default(),
             state_dir: None,
             state_lock: None,
-            saved: Ok(()),
+            is_renewal_unsaved: false,
             mesh: mesh::Config::default(),
             expected: ExpectedNames::default(),
             denied: BTreeSet::new(),

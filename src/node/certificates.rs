@@ -9,14 +9,13 @@ use std::{
 use super::{
     Node,
     checks::{ExpectedNames, check_identity},
-    denials::warn_if_unsaved,
 };
 use crate::{
-    credentials::Credentials,
+    credentials::{Credentials, File},
     error::{CommandError, IdentityError, RenewError},
     names::{Fingerprint, NodeId},
     observe::certificates::{Silence, TrustReport},
-    reactor::issuing::Issuing,
+    reactor::{issuing::Issuing, writer::Content},
     trust::{self, Identity},
     wire::trust::Question,
 };
@@ -86,7 +85,7 @@ impl Node {
             } else {
                 check_identity(identity, &expected, &denied)?;
             }
-            reactor.install(now, own)
+            reactor.reload(now, own)
         });
         installed.map_err(RenewError::Command)?
     }
@@ -129,7 +128,8 @@ impl Node {
     /// The node closes all connections that use a denied certificate. It also removes the members with a denied
     /// certificate, and reports each of them as [`EventKind::MemberLeft`](crate::EventKind::MemberLeft). These members
     /// still know the gossip key. So if the list contains newly denied certificates, the node makes a new gossip key
-    /// within 10 s. A removed node can join again under the same name if it has a new certificate.
+    /// within 10 s. So does each start with a list, in case a restart has come between.
+    /// A removed node can join again under the same name if it has a new certificate.
     ///
     /// | entry | denies |
     /// |---|---|
@@ -163,24 +163,32 @@ impl Node {
         }
 
         let denials = Arc::clone(&self.handle.denials);
+        let shared = Arc::clone(&self.handle.shared);
         let learned = self.ask(move |reactor, now| {
+            if let Some(ca) = reactor.denied_above_trusted(&denied) {
+                return Err(CommandError::DeniedCa(ca));
+            }
+
             let mut denials = denials.lock();
             let learned = denials.replace(denied, reactor.known_certificates());
+            if !learned.is_empty() {
+                shared.writer.save(Content::DeniedKeys(denials.notes()));
+            }
             let all = denials.all();
             drop(denials);
 
             reactor.deny(now, all);
-            learned
-        })?;
+            Ok(learned)
+        })??;
 
-        if !self.handle.shared.issuing.status().issuers.is_empty() {
+        let shared = &self.handle.shared;
+        if !shared.issuing.status(shared).issuers.is_empty() {
             for key in learned {
                 log::warn!(target: "node", key:%;
                     "the deny-list names a certificate, which a new issuer would not know; deny its key instead");
             }
         }
-        let saved = self.handle.denials.lock().save();
-        warn_if_unsaved(saved);
+        shared.writer.await_write(File::DeniedKeys);
         Ok(())
     }
 

@@ -12,12 +12,12 @@ use crate::{
     credentials::{Credentials, Roster, Step},
     error::{EnrollError, IdentityError, StartError},
     names::NodeId,
-    reactor::issuing::{MAX_MEMBERS_ASKED, save_renewed},
+    reactor::{issuing::MAX_MEMBERS_ASKED, writer::save_renewed},
     roster::{
         Image,
         disk::{self, StateDir},
     },
-    sys::{files, random_bytes, resolver, waker::deadline_after},
+    sys::{files, random_bytes, waker::deadline_after},
     transport::ask_for_certificate,
     trust::{self, Applicant, Bundle, Identity, JoinToken, Setback, load::read_file},
     wire::record::Record,
@@ -90,7 +90,7 @@ impl Enrollment {
         self
     }
 
-    /// Returns the identity. Asks the seeds again and again until `timeout`, which only a slow DNS lookup can overrun.
+    /// Returns the identity. Asks the seeds again and again until `timeout`, to which the time of a slow DNS lookup is added.
     ///
     /// # Errors
     ///
@@ -202,23 +202,9 @@ fn ask_once(
     seeds: &[String],
     deadline: Instant,
 ) -> Result<Identity, EnrollError> {
-    let mut addresses = Vec::new();
-    let mut unresolved = Vec::new();
-    for seed in seeds {
-        match resolver::look_up(seed) {
-            Ok(found) => addresses.extend(found),
-            Err(why) => unresolved.push(format!("{seed}: {why}")),
-        }
-    }
-
-    let is_late = || Instant::now() >= deadline;
-    match ask_for_certificate(applicant, &addresses, &is_late) {
-        Err(EnrollError::Unavailable { mut reasons }) => {
-            reasons.extend(unresolved);
-            Err(EnrollError::Unavailable { reasons })
-        }
-        outcome => outcome,
-    }
+    // A slow name server must not use up the time for the question.
+    let is_late = |lookup| Instant::now() >= deadline_after(deadline, lookup);
+    ask_for_certificate(applicant, seeds, &is_late)
 }
 
 /// A state directory that this process has locked.
@@ -306,7 +292,7 @@ impl Builder {
                 self.ask_for_renewal(step, &seeds, timeout)?
             }
         };
-        self.saved = save_renewed(&renewed, self.state_dir.as_deref());
+        self.is_renewal_unsaved = save_renewed(&renewed, self.state_dir.as_deref()).is_err();
         self.identity = renewed;
         Ok(())
     }

@@ -107,7 +107,7 @@ impl WeakNode {
 struct Handle {
     shared: Arc<Shared>,
     state: State,
-    denials: Arc<Mutex<denials::StoredDenials>>,
+    denials: Arc<Mutex<crate::credentials::Denials>>,
     reactor: Mutex<Option<threads::Handle>>,
     has_left: AtomicBool,
     /// The report of the first shutdown. The lock is held during that shutdown, so a second shutdown waits for the

@@ -12,16 +12,13 @@ use std::{
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
-use super::{
-    Builder, Handle, Node, Profile, State,
-    denials::{StoredDenials, warn_if_unsaved},
-    sockets::Addresses,
-};
+use super::{Builder, Handle, Node, Profile, State, denials, sockets::Addresses};
 #[cfg(feature = "http")]
 use crate::http;
 use crate::{
     apps::{leases::Leases, queries::Queries, receipts::Receipts, rtts::Rtts},
     cluster::Cluster,
+    credentials::{Denials, File},
     error::StartError,
     lease, membership,
     names::{BootId, ConnectionId},
@@ -31,11 +28,9 @@ use crate::{
         issuing::Issuing,
         reports::Reports,
         shared::{AdvertisedAddrs, Shared},
+        writer::{Content, Writer},
     },
-    roster::{
-        Image,
-        disk::{StateDir, Writer},
-    },
+    roster::{Image, disk::StateDir},
     sys::{random_bytes, threads, udp::Offload, waker::Waker},
     transport::{Context, Endpoint, Notice, millis, quic_config, timer},
     trust,
@@ -88,12 +83,11 @@ impl Builder {
             None => None,
         };
 
-        let mut denials = StoredDenials::load(self.state_dir.as_deref())?;
+        let mut denials = denials::load(self.state_dir.as_deref())?;
         let remembered = image.iter().flat_map(|image| &image.entries);
         let listed = std::mem::take(&mut self.denied);
-        denials.replace(listed, remembered.map(|entry| &*entry.certificate));
+        let learned_keys = denials.replace(listed, remembered.map(|entry| &*entry.certificate));
         self.denied = Arc::unwrap_or_clone(denials.all());
-        warn_if_unsaved(denials.save());
 
         let offload = self.transport.offload.granted();
         let sockets = self.addresses.open_sockets(offload)?;
@@ -119,6 +113,14 @@ impl Builder {
 
         let (command_sender, commands) = crossbeam_channel::bounded(COMMAND_CAPACITY);
         let shared = self.start_services(context, &addresses, state_dir, command_sender)?;
+        if !learned_keys.is_empty() {
+            shared.writer.save(Content::DeniedKeys(denials.notes()));
+        }
+        if self.is_renewal_unsaved {
+            let identity = self.identity.clone();
+            shared.writer.save(Content::Certificate(identity));
+            shared.writer.await_write(File::Certificate);
+        }
         self.state.attach(&shared);
         let mut reactor = Reactor::new(
             Arc::clone(&shared),
@@ -233,8 +235,8 @@ impl Builder {
         };
         let own = self.credentials()?;
         let has_ca = own.configured().is_some();
-        let issuing = Issuing::new(own, self.policy, self.state_dir.clone(), self.saved.clone());
-        let writer = state_dir.map(Writer::start).transpose()?;
+        let issuing = Issuing::new(own, self.policy, self.state_dir.clone());
+        let writer = Writer::start(state_dir)?;
 
         let shared = Arc::new_cyclic(|shared| Shared {
             node: context.node.clone(),
@@ -306,7 +308,7 @@ impl Builder {
 fn spawn_reactor(
     shared: Arc<Shared>,
     state: State,
-    denials: StoredDenials,
+    denials: Denials,
     reactor: Reactor,
     seeds: Vec<String>,
     image: Option<Image>,
@@ -315,9 +317,7 @@ fn spawn_reactor(
     {
         Ok(thread) => thread,
         Err(error) => {
-            if let Some(writer) = &shared.writer {
-                writer.close();
-            }
+            shared.writer.close();
             return Err(error);
         }
     };

@@ -232,9 +232,7 @@ impl Handle {
 
         // Waits for the thread that writes to the state directory. Until it has ended, no other process can use the
         // directory.
-        if let Some(writer) = &self.shared.writer {
-            stuck.extend(writer.await_end(deadline));
-        }
+        stuck.extend(self.shared.writer.await_end(deadline));
 
         // The HTTP server ends last, so that health checks can see that the node is stopping.
         #[cfg(feature = "http")]

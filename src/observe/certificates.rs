@@ -126,7 +126,8 @@ pub struct TrustReport {
     pub expiries: BTreeMap<CaId, u64>,
     /// See [`CertificateStatus::signs_with`].
     pub signs_with: Option<CaId>,
-    /// The CAs that have signed the certificates of the living members, as far as it knows them.
+    /// The CAs that have signed the certificates of the living members, as far as it knows them, and the trusted CAs without
+    /// which it would no longer trust one of those.
     pub of_members: Vec<CaId>,
     /// Why it would not come back from a restart as it is now.
     pub problem: Option<String>,

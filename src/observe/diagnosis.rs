@@ -50,9 +50,12 @@ pub(crate) struct LocalFacts {
     /// Why the node has stopped.
     pub(crate) failure: Option<String>,
     pub(crate) has_further_names: bool,
-    pub(crate) is_roster_failing: bool,
-    /// The voters out of reach, if the others are no quorum.
-    pub(crate) quorum_lacks: Vec<NodeId>,
+    /// What the node cannot write to its state directory, and why.
+    pub(crate) unsaved: Option<String>,
+    /// The voters that do not vote for this node and are not about to, each with the reason.
+    pub(crate) missing_voters: BTreeMap<NodeId, String>,
+    /// True if the other voters are no quorum.
+    pub(crate) lacks_quorum: bool,
     pub(crate) voter_warnings: Vec<String>,
     /// The names of the queries whose handlers cannot answer in time.
     pub(crate) overloaded_queries: Vec<String>,
@@ -117,11 +120,9 @@ impl Facts<'_> {
                 format!("this node itself answers slowly or is cut off: health score {score} of 7");
             problems.push(Problem::new(Kind::Unhealthy, message));
         }
-        if self.local.is_roster_failing {
-            problems.push(Problem::new(
-                Kind::RosterUnsaved,
-                "this node cannot save its roster",
-            ));
+        if let Some(unsaved) = &self.local.unsaved {
+            let message = format!("this node cannot save {unsaved}");
+            problems.push(Problem::new(Kind::RosterUnsaved, message));
         }
         problems
     }
@@ -236,18 +237,31 @@ impl Facts<'_> {
 
     fn of_voters(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
-        let lacking: Vec<&str> = self.local.quorum_lacks.iter().map(NodeId::as_str).collect();
-        if !lacking.is_empty() && self.status.ready {
-            let message = format!(
-                "the voters have no quorum: this node does not reach {}",
-                lacking.join(", ")
-            );
-            problems.push(Problem::new(Kind::NoQuorum, message));
+        if self.status.ready {
+            problems.extend(self.of_missing_voters());
         }
         for warning in &self.local.voter_warnings {
             problems.push(Problem::new(Kind::VoterList, warning));
         }
         problems
+    }
+
+    fn of_missing_voters(&self) -> Vec<Problem> {
+        let missing = self.local.missing_voters.iter();
+        if self.local.lacks_quorum {
+            let reasons: Vec<String> = missing
+                .map(|(voter, why)| format!("{voter}: {why}"))
+                .collect();
+            let message = format!("the voters have no quorum: {}", reasons.join("; "));
+            return vec![Problem::new(Kind::NoQuorum, message)];
+        }
+
+        missing
+            .map(|(voter, why)| {
+                let message = format!("voter {voter} does not vote: {why}");
+                Problem::of_member(Kind::VoterMissing, voter, message)
+            })
+            .collect()
     }
 
     fn of_applications(&self) -> Vec<Problem> {

@@ -61,7 +61,7 @@ named! {
         CaExpired = "ca_expired",
         /// The node cannot write to its state directory.
         RosterUnsaved = "roster_unsaved",
-        /// At most half of the voters are alive and within reach, so this node gets no lease.
+        /// At most half of the voters would vote for this node, so this node gets no lease.
         NoQuorum = "no_quorum",
         /// The list of voters is unsafe, or differs between members.
         VoterList = "voter_list",
@@ -81,6 +81,8 @@ named! {
         ReloadRefused = "reload_refused",
         /// A setting of `nodosum run` does not have the effect that it seems to have.
         Settings = "settings",
+        /// A voter is gone, or refuses this node. The others are still a quorum.
+        VoterMissing = "voter_missing",
     }
 }
 
@@ -120,7 +122,7 @@ impl ProblemKind {
             Self::IssuerIdle => "issuer",
             Self::CaExpiring | Self::CaExpired => "CA",
             Self::RosterUnsaved => "state directory",
-            Self::NoQuorum | Self::VoterList => "leases",
+            Self::NoQuorum | Self::VoterMissing | Self::VoterList => "leases",
             Self::PeerDown => "connections",
             Self::MemberSuspect | Self::MemberDead => "members",
             Self::Overloaded | Self::InboxFull | Self::HandlerPanicked => "applications",
@@ -164,7 +166,9 @@ impl ProblemKind {
             Self::CertificateTooNew => {
                 "upgrade them, or use a certificate with only the node's name"
             }
-            Self::CertificateUnsaved => "set state_dir, or let the node write to node.pem",
+            Self::CertificateUnsaved => {
+                "set state_dir, or let the node write to node.pem; check that their disks have space and answer"
+            }
             Self::RenewalFailing | Self::NoIssuer => {
                 "keep two or three issuers with a valid CA running; their 'nodosum status' counts what they refuse"
             }
@@ -175,10 +179,15 @@ impl ProblemKind {
                 "'nodosum tls inspect' on node.pem and ca.pem shows which; extend or replace it as docs/IDENTITIES.md says"
             }
             Self::RosterUnsaved => {
-                "free space in the directory of --state-dir, and let the node write there; its log has the reason"
+                "check the disk under --state-dir: it must have space, answer, and let the node write"
             }
             Self::NoQuorum => {
-                "start the missing voters, or mend the network; 'nodosum leases' shows each voter"
+                "start the missing voters with the same 'voters' and 'lease_time', or mend the network; 'nodosum leases' shows \
+                 each voter"
+            }
+            Self::VoterMissing => {
+                "restart no other voter until a node named NODE runs with the same 'voters' and 'lease_time'; docs/LEASES.md \
+                 has the steps for a lost host"
             }
             Self::VoterList => {
                 "give every node the same three or five 'voters'; add or remove only one voter at a time"

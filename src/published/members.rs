@@ -11,7 +11,7 @@ use std::{
 use super::Snapshot;
 use crate::{
     mesh::PeerView,
-    names::NodeId,
+    names::{BootId, NodeId},
     observe::rows::{MemberCounts, MemberInfo, MemberStatus},
 };
 
@@ -104,14 +104,12 @@ impl Snapshot {
         self.row(node).is_some_and(|row| row.is_on_demand())
     }
 
-    /// Returns true if `node` is this node, or a living member that is connected or would be dialled on demand.
-    pub(crate) fn reaches(&self, node: &NodeId) -> bool {
-        let Some(row) = self.row(node) else {
-            return false;
-        };
-        row.is_member(|member| member.is_self)
-            || row.is_on_demand()
-            || (row.is_member(|member| member.status.is_here()) && self.peer(node).is_some())
+    /// Returns the process of `node` if it is this node, or a living member that is connected or would be dialled on demand.
+    pub(crate) fn reachable_process(&self, node: &NodeId) -> Option<BootId> {
+        let row = self.row(node)?;
+        let member = row.member.as_ref()?;
+        let is_connected = member.status.is_here() && self.peer(node).is_some();
+        (member.is_self || row.is_on_demand() || is_connected).then_some(member.boot)
     }
 
     /// Returns the other members that are alive or suspect, and all connected peers.

@@ -53,11 +53,10 @@ impl Reactor {
                 self.endpoint.handle_up(connection, fingerprint);
                 self.learn_intermediates(&intermediates);
                 let denied = Arc::clone(&self.shared.context.denied.lock());
-                let is_denied = intermediates
-                    .iter()
-                    .chain([&certificate])
-                    .any(|der| trust::is_denied(der, &denied));
-                if is_denied || !self.admit_certificate(connection, &certificate) {
+                let chain = [vec![certificate.to_vec()], intermediates].concat();
+                if trust::denies_chain(&chain, &denied)
+                    || !self.admit_certificate(connection, chain)
+                {
                     // The certificate passed the handshake, but an operator has denied it or removed its CA since then.
                     let close = WorkerCommand::Close(CloseCode::Denied);
                     self.endpoint.command(connection, close);

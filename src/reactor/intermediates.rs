@@ -1,17 +1,9 @@
 //! Keeps the intermediate CAs that peers show, passes them on, and saves them for the next start.
 
-use std::sync::Arc;
-
-use parking_lot::Mutex;
-
-use crate::{reactor::Reactor, trust, wire::control::Control};
-
-/// It has two locks, so that the reactor never waits for the disk, and the newest list is written last.
-#[derive(Default)]
-pub(super) struct IntermediatesFile {
-    unsaved: Mutex<Option<Vec<Vec<u8>>>>,
-    writing: Mutex<()>,
-}
+use crate::{
+    reactor::{Reactor, writer::Content},
+    wire::control::Control,
+};
 
 impl Reactor {
     pub(super) fn learn_intermediates(&mut self, offered: &[Vec<u8>]) {
@@ -19,7 +11,7 @@ impl Reactor {
         if learned.is_empty() {
             return;
         }
-        self.save_intermediates();
+        self.on_intermediates_changed();
 
         // In a large cluster, most members hear of a joiner only from others, and need its CA before that.
         if self.cluster.swim.is_large() {
@@ -32,28 +24,12 @@ impl Reactor {
         }
     }
 
-    pub(super) fn save_intermediates(&self) {
-        let all = self.verifier.certificates.intermediates();
-        let Some(dir) = self.shared.issuing.state_dir.clone() else {
-            return;
-        };
-        if all.is_empty() {
-            return;
-        }
+    pub(super) fn on_intermediates_changed(&self) {
+        self.publish_anchors();
 
-        let file = Arc::clone(&self.saved.intermediates);
-        *file.unsaved.lock() = Some(all);
-        let started = self.shared.apps.workers.start(move || {
-            let _writing = file.writing.lock();
-            let Some(all) = file.unsaved.lock().take() else {
-                return;
-            };
-            if let Err(error) = trust::save_intermediates(&dir, &all) {
-                log::warn!(target: "node", error:%; "cannot save the intermediate CAs of the members");
-            }
-        });
-        if let Err(error) = started {
-            log::warn!(target: "node", error:%; "cannot save the intermediate CAs of the members");
+        let all = self.verifier.certificates.intermediates();
+        if !all.is_empty() {
+            self.shared.writer.save(Content::Intermediates(all));
         }
     }
 }

@@ -8,8 +8,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -18,15 +17,17 @@ use parking_lot::Mutex;
 
 use crate::{
     apps::app::App,
-    credentials::{Action, Counter, Credentials, Issued, Notice, Renewal, ask_in_turn},
+    credentials::{
+        Action, Counter, Credentials, File, Issued, Notice, Renewal, ask_in_turn, relied_on,
+    },
     error::{EnrollError, RegisterError, RenewError},
     names::{CaId, ConnectionId, Fingerprint, NodeId},
     observe::certificates::{CertificateStatus, IssuerRefusal, TrustReport},
     published::Stage,
-    reactor::{Reactor, shared::Shared},
-    sys::{random_bytes, resolver},
+    reactor::{Reactor, shared::Shared, writer::Content},
+    sys::random_bytes,
     transport::{Command as WorkerCommand, ask_for_certificate, quic_config},
-    trust::{self, Applicant, Identity, Policy, Setback, Unsaved},
+    trust::{self, Applicant, Identity, Policy, Setback},
     wire::{
         control::Control,
         enrollment::{Reply, Request, decode_reply, encode_reply},
@@ -65,6 +66,8 @@ struct State {
     issuers: BTreeSet<NodeId>,
     /// The CA of each living member.
     signers: BTreeMap<NodeId, CaId>,
+    /// See [`Certificates::anchors`](trust::Certificates::anchors).
+    anchors: BTreeMap<CaId, CaId>,
     relays: usize,
     issued: u64,
     refused: BTreeMap<IssuerRefusal, u64>,
@@ -73,19 +76,9 @@ struct State {
 }
 
 impl Issuing {
-    /// `saved` is the result of saving a renewal from before the start.
-    pub(crate) fn new(
-        own: Credentials,
-        policy: Policy,
-        state_dir: Option<PathBuf>,
-        saved: Result<(), Unsaved>,
-    ) -> Self {
-        let now = Instant::now();
+    pub(crate) fn new(own: Credentials, policy: Policy, state_dir: Option<PathBuf>) -> Self {
         let [share] = random_bytes().unwrap_or_default();
-        let mut renewal = Renewal::new(now, share);
-        for notice in renewal.handle_saved(now, SystemTime::now(), None, saved) {
-            warn(notice, own.identity());
-        }
+        let renewal = Renewal::new(Instant::now(), share);
         warn_if_idle(&own);
 
         Self {
@@ -98,6 +91,7 @@ impl Issuing {
                 renewal,
                 issuers: BTreeSet::new(),
                 signers: BTreeMap::new(),
+                anchors: BTreeMap::new(),
                 relays: 0,
                 issued: 0,
                 refused: BTreeMap::new(),
@@ -128,9 +122,11 @@ impl Issuing {
         Arc::clone(&self.state.lock().own)
     }
 
-    pub(crate) fn status(&self) -> CertificateStatus {
+    pub(crate) fn status(&self, shared: &Shared) -> CertificateStatus {
+        let save_error = shared.writer.trouble(File::Certificate);
         let state = self.state.lock();
         CertificateStatus {
+            save_error,
             issuers: state.issuers.iter().cloned().collect(),
             issued: state.issued,
             refused: state.refused.clone(),
@@ -138,12 +134,13 @@ impl Issuing {
         }
     }
 
-    pub(crate) fn report(&self) -> TrustReport {
+    pub(crate) fn report(&self, shared: &Shared) -> TrustReport {
+        let save_error = shared.writer.trouble(File::Certificate);
         let state = self.state.lock();
-        let of_members: BTreeSet<CaId> = state.signers.values().copied().collect();
+        let reload_error = state.reload_error.clone();
         TrustReport {
-            of_members: of_members.into_iter().collect(),
-            ..state.renewal.report(&state.own, state.reload_error.clone())
+            of_members: relied_on(state.signers.values().copied(), &state.anchors),
+            ..state.renewal.report(&state.own, reload_error, save_error)
         }
     }
 
@@ -233,10 +230,9 @@ impl Issuing {
     }
 
     /// Carries out an action of the core, and tells it the result.
-    fn execute(&self, shared: &Shared, action: Action, members: Vec<SocketAddr>) {
+    fn execute(&self, shared: &Shared, action: Action, members: Vec<String>) {
         let own = self.credentials();
         let obtained = match action {
-            Action::Save => return self.save(own.identity(), None),
             Action::Ask => self.obtain(shared, own.identity(), members),
             Action::SignOwn => {
                 let denied = Arc::clone(&shared.context.denied.lock());
@@ -245,7 +241,7 @@ impl Issuing {
         };
 
         match obtained.and_then(|renewed| install(shared, renewed)) {
-            Ok(identity) => self.save(&identity, Some(&identity)),
+            Ok(identity) => self.finish(shared, &identity),
             // The node is stopping.
             Err(_) if shared.snapshot.stage() != Stage::Started => {}
             Err(setback) => self.fail(own.identity(), setback),
@@ -256,38 +252,39 @@ impl Issuing {
         &self,
         shared: &Shared,
         identity: &Identity,
-        mut addresses: Vec<SocketAddr>,
+        mut seeds: Vec<String>,
     ) -> Result<Identity, Setback> {
         let applicant = Applicant::renew(identity).map_err(failed)?;
         let request = applicant.request().to_bytes();
         match self.ask_issuers(shared, &request, |reply| {
             applicant.accept(reply, SystemTime::now())
         }) {
-            Err(Setback::Refused(IssuerRefusal::NoIssuer))
+            // The issuer of this node's own CA may be among those to which it can no longer connect.
+            Err(Setback::Refused(IssuerRefusal::NoIssuer | IssuerRefusal::Untrusted))
                 if !identity.is_current(SystemTime::now()) => {}
             outcome => return outcome,
         }
 
-        for seed in shared.snapshot.seeds() {
-            addresses.extend(resolver::look_up(&seed.seed).unwrap_or_default());
-        }
-        let is_cancelled = || shared.snapshot.stage() != Stage::Started;
-        ask_for_certificate(&applicant, &addresses, &is_cancelled).map_err(|error| match error {
+        seeds.extend(shared.snapshot.seeds().into_iter().map(|it| it.seed));
+        let is_cancelled = |_| shared.snapshot.stage() != Stage::Started;
+        ask_for_certificate(&applicant, &seeds, &is_cancelled).map_err(|error| match error {
             EnrollError::Refused(refusal) => Setback::Refused(refusal),
             error => failed(error),
         })
     }
 
-    fn save(&self, identity: &Identity, renewed: Option<&Identity>) {
-        let saved = save_renewed(identity, self.state_dir.as_deref());
+    fn finish(&self, shared: &Shared, renewed: &Identity) {
+        // Whoever has asked for the renewal may look at the file as soon as it is reported.
+        shared.writer.await_write(File::Certificate);
+
         let mut state = self.state.lock();
-        let notices = state
+        let notice = state
             .renewal
-            .handle_saved(Instant::now(), SystemTime::now(), renewed, saved);
+            .handle_renewed(Instant::now(), SystemTime::now(), renewed);
         drop(state);
 
-        for notice in notices {
-            warn(notice, identity);
+        if let Some(notice) = notice {
+            warn(notice, renewed);
         }
     }
 
@@ -329,18 +326,11 @@ fn install(shared: &Shared, renewed: Identity) -> Result<Identity, Setback> {
         let own = current.with_renewed(&renewed, SystemTime::now())?;
         let identity = own.identity().clone();
         reactor.install(now, own).map_err(failed)?;
+        let content = Content::Certificate(identity.clone());
+        reactor.shared.writer.save(content);
         Ok(identity)
     });
     installed.map_err(failed)?
-}
-
-/// Saves a renewed certificate, and logs it if that succeeds.
-pub(crate) fn save_renewed(identity: &Identity, state_dir: Option<&Path>) -> Result<(), Unsaved> {
-    let file = identity.save_renewed(state_dir)?;
-    let file = file.map_or_else(|| "none".to_owned(), |it| it.display().to_string());
-    let expires = identity.chain()[0].not_after();
-    log::info!(target: "node", expires:%, file = file.as_str(); "certificate renewed");
-    Ok(())
 }
 
 fn warn(notice: Notice, identity: &Identity) {
@@ -350,8 +340,6 @@ fn warn(notice: Notice, identity: &Identity) {
             "cannot renew the certificate; retrying"),
         Notice::DueAlready => log::warn!(target: "node",
             "the renewed certificate is due already: compare the clock with the issuers', and look at the CA's expiry"),
-        Notice::Unsaved(error) => log::warn!(target: "node", error:%, expires:%;
-            "certificate renewed, but not saved: make its directory writable, or set a state directory"),
     }
 }
 
@@ -385,6 +373,26 @@ impl Reactor {
         self.renew(now, identity);
         self.note_certificate(&shared.node);
         Ok(())
+    }
+
+    /// Does the same as [`install`](Self::install) with what the program or the operator's files say. A renewal that is not
+    /// saved yet must not overwrite a certificate from there.
+    pub(crate) fn reload(&mut self, now: Instant, own: Credentials) -> Result<(), RenewError> {
+        let before = self.identity.certificate_fingerprint();
+        self.install(now, own)?;
+
+        let writer = &self.shared.writer;
+        if self.identity.certificate_fingerprint() != before {
+            writer.cancel(File::Certificate);
+        } else if writer.is_unsaved(File::Certificate) {
+            writer.save(Content::Certificate(self.identity.clone()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn publish_anchors(&self) {
+        let anchors = self.verifier.certificates.anchors();
+        self.shared.issuing.state.lock().anchors = anchors;
     }
 
     /// Updates the lists of issuers and of the members' CAs after a change of `node`.
@@ -442,7 +450,7 @@ impl Reactor {
 
     /// Returns the addresses of a few members, first the issuers. Dead ones count too: a node with an expired
     /// certificate cannot reach those that have restarted, so it takes them for dead.
-    fn members_to_ask(&self) -> Vec<SocketAddr> {
+    fn members_to_ask(&self) -> Vec<String> {
         let certificates = &self.verifier.certificates;
         let mut records: Vec<_> = self
             .cluster
@@ -458,7 +466,7 @@ impl Reactor {
         records
             .iter()
             .take(MAX_MEMBERS_ASKED)
-            .map(|record| record.quic_addr)
+            .map(|record| record.quic_addr.to_string())
             .collect()
     }
 

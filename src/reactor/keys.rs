@@ -6,35 +6,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ring::rand::{SecureRandom as _, SystemRandom};
+use ring::rand::SystemRandom;
 
 use crate::{
     apps::events::EventKind,
     cluster::Cluster,
     error::CommandError,
-    names::{ConnectionId, Fingerprint, NodeId},
+    names::{CaId, ConnectionId, Fingerprint, NodeId},
     observe::rows::{KeyInfo, Keys},
     reactor::{Reactor, rate_limit::Rate},
     trust::{self, DenyList, GroupKey, KeyId, Keyring},
     wire::{close::CloseCode, control::Control},
 };
-
-/// The minimum time between denying a certificate and rotating the gossip key, which the denied
-/// node knows. The delay lets the operator deny the certificate on all other nodes first. A node
-/// that still accepts the certificate would send the new key to the denied node.
-///
-/// Each node adds a random delay of up to the same length. So usually only one node makes a new
-/// key, and the others receive it while they still wait.
-const REKEY_AFTER: Duration = Duration::from_secs(5);
-
-/// When a certificate is denied, this node schedules a rotation of the gossip key. It skips the
-/// rotation if a peer sends a new key at least this long after the denial. A key that arrives
-/// sooner may be older than the denial, so the denied node may know it.
-const REKEY_DOUBT: Duration = Duration::from_secs(1);
-
-/// How long after its first keyring a restarted node expects further keys from before its restart. Its first peer may
-/// have restarted too. This covers the redials of the others, and ends the rotations that late keys cause.
-const LATE_KEYS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// This node lets peers change its set of gossip keys at most eight times per second.
 ///
@@ -59,36 +42,6 @@ const MAX_MISSING_NAMED: usize = 32;
 /// The maximum number of members with denied certificates that the reactor removes in one turn of its loop. Removing
 /// 256 members takes a few milliseconds.
 const MAX_EXPELLED: usize = 256;
-
-/// A rotation of the gossip key that this node schedules when it denies a certificate. The rotation
-/// is necessary because the denied node knows the current key.
-pub(super) struct Rekey {
-    pub(super) at: Instant,
-    denied_at: Instant,
-    /// The newest gossip key that a denied node may know. If a peer sends a newer key before the time
-    /// `at`, this node skips its own rotation.
-    known: Option<KeyId>,
-    /// True if this node denied another certificate while this rotation was pending. A second rotation
-    /// must then follow. Other nodes may not have denied that certificate yet, so its owner could get
-    /// the key of the first rotation from them.
-    is_repeated: bool,
-}
-
-/// Whether this process has received all gossip keys of a peer yet.
-///
-/// Keys are not saved, so a restarted node has none, or one that it has made itself. Until it has the cluster's keys, it
-/// can neither make a newer one, nor tell an old key from a rotation.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ClusterKeys {
-    Awaited,
-    /// This node has stopped trusting somebody who may know the keys. It schedules a rotation when they arrive.
-    AwaitedForRekey,
-    /// The rotation is scheduled or done. Until this time, a newer key that is already in use needs another one.
-    Provisional {
-        until: Instant,
-    },
-    Received,
-}
 
 impl Reactor {
     pub(super) fn merge_keyring(
@@ -117,7 +70,7 @@ impl Reactor {
             return;
         }
 
-        let newest_before = self.newest_key();
+        let newest_before = self.keyring.newest();
         let merged = self.keyring.merge(&offer);
         // Notes that the peer has the keys that it has just sent. A delayed offer can contain removed keys that the
         // peer no longer has.
@@ -137,30 +90,8 @@ impl Reactor {
         if merged.ahead {
             self.shared.counts.lock().refused.keyrings += 1;
         } else if !offer.is_empty() {
-            // A peer uses a new key only after its connected members have confirmed it. So a key that is already in use
-            // when it arrives may be of any age.
-            let newest = self.newest_key();
-            let is_late = newest != newest_before && newest == offer.send_key().map(GroupKey::id);
-            self.on_caught_up(now, is_late);
-        }
-    }
-
-    /// This node has all keys of a peer now. Schedules a rotation if they may be older than a denial at its start.
-    fn on_caught_up(&mut self, now: Instant, is_newest_late: bool) {
-        match self.cluster_keys {
-            ClusterKeys::AwaitedForRekey => {
-                let until = now + LATE_KEYS_TIMEOUT;
-                self.cluster_keys = ClusterKeys::Provisional { until };
-                self.plan_rekey(now);
-            }
-            ClusterKeys::Provisional { until } if now < until => {
-                if is_newest_late {
-                    self.plan_rekey(now);
-                }
-            }
-            ClusterKeys::Awaited | ClusterKeys::Provisional { .. } | ClusterKeys::Received => {
-                self.cluster_keys = ClusterKeys::Received;
-            }
+            self.rekey
+                .handle_caught_up(now, &self.keyring, &offer, newest_before);
         }
     }
 
@@ -248,16 +179,7 @@ impl Reactor {
             }
         }
 
-        let newest = self.newest_key();
-        if let Some(rekey) = &mut self.rekey
-            && now < rekey.denied_at + REKEY_DOUBT
-        {
-            rekey.known = newest;
-        }
-    }
-
-    fn newest_key(&self) -> Option<KeyId> {
-        self.keyring.keys().last().map(GroupKey::id)
+        self.rekey.handle_changed(now, &self.keyring);
     }
 
     /// Replaces the list of denied certificates. Closes the connections to nodes with a denied certificate, and removes
@@ -274,9 +196,17 @@ impl Reactor {
                 all.insert(Fingerprint(trust::fingerprint(der)));
             }
         }
+        // The table may not have the CA that a peer has shown, for example because its certificate is too large.
+        for chain in self.trust.presented_chains() {
+            if trust::denies_chain(chain, &denied) {
+                all.insert(Fingerprint(trust::fingerprint(&chain[0])));
+            }
+        }
+
         let intermediates = self.verifier.certificates.intermediates().len();
         let denied = self.verifier.certificates.deny(&Arc::new(all));
         if self.verifier.certificates.intermediates().len() < intermediates {
+            self.on_intermediates_changed();
             self.on_ca_removed(now);
         }
 
@@ -294,6 +224,11 @@ impl Reactor {
         }
     }
 
+    /// Returns a CA on this deny-list that is above a trusted CA. Its denial would leave the nodes below that one in.
+    pub(crate) fn denied_above_trusted(&self, denied: &BTreeSet<Fingerprint>) -> Option<CaId> {
+        self.verifier.certificates.denied_above_trusted(denied)
+    }
+
     /// Returns the certificates of all known nodes, in DER.
     pub(crate) fn known_certificates(&self) -> impl Iterator<Item = &[u8]> {
         let stored = self.verifier.certificates.all().map(|der| &**der);
@@ -306,20 +241,13 @@ impl Reactor {
         let members = self.cluster.swim.members();
         members
             .map(|member| &*member.record.certificate)
-            .chain(self.trust.presented())
+            .chain(self.trust.presented_chains().map(|chain| &*chain[0]))
             .filter(|der| certificates.der(&trust::fingerprint(der)).is_none())
     }
 
     /// Schedules a rotation of the gossip key, because this node has stopped trusting somebody who may know the key.
     pub(super) fn request_rekey(&mut self, now: Instant) {
-        if self.cluster_keys == ClusterKeys::Awaited {
-            self.cluster_keys = ClusterKeys::AwaitedForRekey;
-        }
-
-        match &mut self.rekey {
-            Some(rekey) => rekey.is_repeated = true,
-            None => self.plan_rekey(now),
-        }
+        self.rekey.request(now, &self.keyring);
     }
 
     /// Removes at most `MAX_EXPELLED` members with denied certificates. Returns `true` if such members still remain.
@@ -360,33 +288,12 @@ impl Reactor {
         self.is_expelling
     }
 
-    fn plan_rekey(&mut self, now: Instant) {
-        let mut random = [0];
-        // If the random generator fails, the rotation only loses its random delay. So this code ignores the error.
-        let _ = SystemRandom::new().fill(&mut random);
-        self.rekey = Some(Rekey {
-            at: now + REKEY_AFTER + REKEY_AFTER * u32::from(random[0]) / 256,
-            denied_at: now,
-            known: self.newest_key(),
-            is_repeated: false,
-        });
-    }
-
-    /// Rotates the gossip key if a rotation is due because certificates were denied. Skips the rotation
-    /// if this node already has a newer key than the denied nodes can know.
     pub(super) fn rekey_if_due(&mut self, now: Instant) {
-        let Some(rekey) = self.rekey.take_if(|rekey| rekey.at <= now) else {
-            return;
-        };
-        if rekey.known.is_some()
-            && rekey.known == self.newest_key()
+        if self.rekey.poll(now, &self.keyring)
             && let Err(error) = self.rotate_key(now)
         {
             log::warn!(target: "node", error:%;
                 "no new gossip key after certificates were denied");
-        }
-        if rekey.is_repeated {
-            self.plan_rekey(now);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::{
     membership,
     names::NodeId,
     observe::rows::MemberStatus,
-    reactor::Reactor,
+    reactor::{Reactor, writer::Content},
     transport::millis,
 };
 
@@ -30,13 +30,14 @@ impl Reactor {
 
     /// Passes the list of known members to the thread that writes it to the disk.
     pub(super) fn save_roster(&mut self, now: Instant) {
-        let Some(writer) = &self.shared.writer else {
+        if !self.shared.writer.has_dir() {
             return;
-        };
+        }
         let certificates = &self.verifier.certificates;
-        writer.save(self.cluster.image(now, |fingerprint| {
+        let image = self.cluster.image(now, |fingerprint| {
             certificates.der(fingerprint).unwrap_or_default().into()
-        }));
+        });
+        self.shared.writer.save(Content::Roster(Box::new(image)));
     }
 
     pub(super) fn on_member(&mut self, now: Instant, event: membership::Event) {

@@ -44,6 +44,7 @@ mod sync;
 #[cfg(feature = "ca")]
 #[cfg(test)]
 mod tests;
+pub(crate) mod writer;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -57,6 +58,7 @@ use crossbeam_channel::{Receiver, Sender};
 use crate::{
     apps::events::EventKind,
     cluster::{self, Cluster},
+    credentials::Rekey,
     error::CommandError,
     mesh,
     names::{ConnectionId, NodeId, canonical},
@@ -67,7 +69,6 @@ use crate::{
         commands::{Command, LeaveWaiter, Shutdown},
         explain::Moments,
         fetching::Fetches,
-        keys::{ClusterKeys, Rekey},
         rate_limit::RateLimiter,
         renewal::Trust,
         saved::Saved,
@@ -151,8 +152,7 @@ pub(crate) struct Reactor {
     /// This node's record lists its applications, but only in a large cluster. This is the version of
     /// the application registry from which that list was copied. `None` forces a new copy.
     advertised_apps: Option<u64>,
-    rekey: Option<Rekey>,
-    cluster_keys: ClusterKeys,
+    rekey: Rekey,
     /// For each disconnected member, the history of its earlier connections. The next connection
     /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
     pasts: BTreeMap<NodeId, History>,
@@ -208,9 +208,7 @@ pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>
     // reply thus get an error immediately.
     while commands.try_recv().is_ok() {}
     drop(commands);
-    if let Some(writer) = &shared.writer {
-        writer.close();
-    }
+    shared.writer.close();
 
     shared.subscribers.close();
     shared.queries.close();
@@ -231,6 +229,9 @@ impl Reactor {
         let replication = Replication::new(context, shared.state_capacity);
         let mut verifier = Verifier::new(&identity);
         verifier.certificates.deny(&context.denied.lock());
+        let [share] = crate::sys::random_bytes().unwrap_or_default();
+        let rekey = Rekey::new(share, !shared.context.denied.lock().is_empty());
+
         let mut reactor = Self {
             resolver: Resolver::new(Arc::clone(&context.reactor)),
             verifier,
@@ -248,8 +249,7 @@ impl Reactor {
             syncs: BTreeMap::new(),
             overloading: BTreeSet::new(),
             advertised_apps: None,
-            rekey: None,
-            cluster_keys: ClusterKeys::Awaited,
+            rekey,
             pasts: BTreeMap::new(),
             given_up: BTreeMap::new(),
             given_up_and_forgotten: VecDeque::new(),
@@ -328,7 +328,7 @@ impl Reactor {
         let deadlines = [
             self.cluster.poll_timeout(),
             self.shutdown.as_ref().map(|shutdown| shutdown.deadline),
-            self.rekey.as_ref().map(|rekey| rekey.at),
+            self.rekey.poll_timeout(),
             self.leave_waiters
                 .iter()
                 .map(|waiter| waiter.deadline)

@@ -8,6 +8,7 @@ use std::{
 
 use crate::{
     apps::events::EventKind,
+    credentials::File,
     error::CommandError,
     membership,
     names::{Fingerprint, NodeId},
@@ -160,7 +161,7 @@ impl Shared {
     pub(crate) fn status(&self) -> Status {
         let snapshot = &self.snapshot;
         let links = snapshot.connections(Connection::last_info);
-        let saves = self.writer.as_ref().map(|it| &it.counters);
+        let saves = self.writer.roster_counts();
         let counts = *self.counts.lock();
         let membership = &counts.membership;
         let transport = &self.context.counters;
@@ -195,8 +196,8 @@ impl Shared {
             strain: counts.strain,
             gossip_blocked: counts.gossip_blocked,
             threads: self.threads().values().sum(),
-            roster_saves: saves.map_or(0, |it| it.saved.load(Relaxed)),
-            roster_failures: saves.map_or(0, |it| it.failed.load(Relaxed)),
+            roster_saves: saves.saved,
+            roster_failures: saves.failed,
             refused: RefusedCounts {
                 quic: transport.refused_datagrams.load(Relaxed),
                 syncs: counts.refused.syncs + transport.sync_floods.load(Relaxed),
@@ -224,7 +225,7 @@ impl Shared {
             transport: transport.counts(),
             http_addr: self.http_addr,
             quic_addr: self.advertised.lock().quic,
-            certificate: self.issuing.status(),
+            certificate: self.issuing.status(self),
             certificate_begins,
             certificate_ends,
         }
@@ -240,11 +241,15 @@ impl Shared {
         if let Stage::Failed(why) = self.snapshot.stage() {
             local.failure = Some(why);
         }
-        if let Some(writer) = &self.writer {
-            local.is_roster_failing = writer.counters.is_failing.load(Relaxed);
-        }
+        local.unsaved = [File::Roster, File::Intermediates, File::DeniedKeys]
+            .into_iter()
+            .find_map(|file| Some(format!("{file}: {}", self.writer.trouble(file)?)));
         if let Some(leases) = &self.leases {
-            local.quorum_lacks = leases.quorum_lacks();
+            let attendance = leases.attendance();
+            local.lacks_quorum = !attendance.expects_quorum;
+            for (voter, state) in attendance.missing {
+                local.missing_voters.insert(voter, state.to_string());
+            }
             local.voter_warnings = leases.warnings();
         }
 
@@ -275,7 +280,7 @@ impl Shared {
         for (role, exists) in [
             ("reactor", true),
             ("time", true),
-            ("roster", self.writer.is_some()),
+            ("roster", self.writer.has_thread()),
             ("http", self.http_addr.is_some()),
         ] {
             by_role.insert(role, if is_running && exists { 1 } else { 0 });

@@ -1,6 +1,7 @@
 //! Applies a new identity: a renewed certificate, other CAs, or both.
 //!
-//! **A new certificate** goes to every connected peer in a sync. A member that misses it fetches it; see `fetching`.
+//! **A new certificate**, or a new chain above it, goes to every connected peer in a sync. A member that misses it
+//! fetches it; see `fetching`.
 //!
 //! **A removed CA** invalidates what this node has accepted under it. So this node checks all known certificates again,
 //! and treats those of the removed CA like denied ones: it removes their members and rotates the gossip key.
@@ -39,8 +40,8 @@ const RECHECK_BUDGET: usize = 16;
 /// What this node needs to act on the removal of a CA.
 #[derive(Default)]
 pub(super) struct Trust {
-    /// The certificate of the peer, for each connection that is up.
-    presented: BTreeMap<ConnectionId, Vec<u8>>,
+    /// The certificate of the peer and then its intermediate CAs, for each connection that is up.
+    presented: BTreeMap<ConnectionId, Vec<Vec<u8>>>,
     /// Connections below this id began their handshake before the last removal of a CA.
     removed_before: Option<ConnectionId>,
     stale: BTreeMap<ConnectionId, Stale>,
@@ -61,7 +62,7 @@ impl Trust {
         self.stale.contains_key(&connection)
     }
 
-    pub(super) fn presented(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn presented_chains(&self) -> impl Iterator<Item = &[Vec<u8>]> {
         self.presented.values().map(Vec::as_slice)
     }
 
@@ -89,12 +90,14 @@ impl Reactor {
 
         if !before.shares_intermediates_with(&self.identity) {
             // Other members may still be below the CA that has left this node's file.
-            self.save_intermediates();
+            self.on_intermediates_changed();
+        } else {
+            self.publish_anchors();
         }
         if !self.identity.is_trusted_by(&before) {
             self.on_foreign_certificate();
         }
-        if self.identity.certificate_fingerprint() != before.certificate_fingerprint() {
+        if self.identity.is_news_after(&before) {
             self.announce_certificate(now, &before);
         }
 
@@ -156,9 +159,9 @@ impl Reactor {
 
         // The connections cannot wait for later turns, because the next command may rotate the gossip key.
         let mut stale = Vec::new();
-        for (connection, certificate) in &self.trust.presented {
+        for (connection, chain) in &self.trust.presented {
             if !self.trust.is_stale(*connection)
-                && !self.verifier.certificates.trusts_issuer_of(certificate)
+                && !self.verifier.certificates.trusts_issuer_of(&chain[0])
             {
                 stale.push(*connection);
             }
@@ -208,23 +211,21 @@ impl Reactor {
             .command(connection, WorkerCommand::Close(CloseCode::Denied));
     }
 
-    /// Notes the certificate of a peer after a handshake. Returns `false` if this node has stopped trusting the
+    /// Notes the certificates of a peer after a handshake. Returns `false` if this node has stopped trusting the
     /// certificate's CA during the handshake.
     pub(super) fn admit_certificate(
         &mut self,
         connection: ConnectionId,
-        certificate: &[u8],
+        chain: Vec<Vec<u8>>,
     ) -> bool {
         let is_from_before = self
             .trust
             .removed_before
             .is_some_and(|first| connection < first);
-        if is_from_before && !self.verifier.certificates.trusts_issuer_of(certificate) {
+        if is_from_before && !self.verifier.certificates.trusts_issuer_of(&chain[0]) {
             return false;
         }
-        self.trust
-            .presented
-            .insert(connection, certificate.to_vec());
+        self.trust.presented.insert(connection, chain);
         true
     }
 

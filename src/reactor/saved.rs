@@ -1,7 +1,7 @@
 //! Restores the members from the roster file, which this node saved before its restart.
 //!
 //! The deny-list or the trusted CAs may have changed while this node was stopped. This node then forgets the members
-//! that it no longer trusts, and rotates the gossip key, which they may know.
+//! that it no longer trusts. If their CA was removed, it rotates the gossip key, as each start with a deny-list does.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::{
-    reactor::{Reactor, intermediates::IntermediatesFile},
+    reactor::Reactor,
     roster::{Entry, Image},
     trust,
     wire::record::Record,
@@ -28,7 +28,6 @@ pub(super) struct Saved {
     untrusted: BTreeSet<[u8; 32]>,
     /// True if a member that was alive at the last save is still trusted.
     has_trusted_member: bool,
-    pub(super) intermediates: Arc<IntermediatesFile>,
 }
 
 impl Reactor {
@@ -42,10 +41,10 @@ impl Reactor {
             self.verifier
                 .certificates
                 .learn_intermediates(&trust::read_intermediates(dir));
+            self.publish_anchors();
         }
 
         let denied = Arc::clone(&self.shared.context.denied.lock());
-        let mut has_denied = false;
         for entry in image.entries {
             match Record::decode(&entry.record.payload) {
                 Ok(record)
@@ -53,7 +52,6 @@ impl Reactor {
                         || trust::is_denied(&entry.certificate, &denied) =>
                 {
                     log::debug!(target: "swim", node:% = record.node; "saved member is denied");
-                    has_denied = true;
                 }
                 Ok(record) => {
                     self.cluster.remember(now, &record, &entry);
@@ -61,10 +59,6 @@ impl Reactor {
                 }
                 Err(error) => log::debug!(target: "swim", error:%; "saved record refused"),
             }
-        }
-
-        if has_denied {
-            self.request_rekey(now);
         }
     }
 

@@ -11,6 +11,7 @@ use std::{
 use crossbeam_channel::{RecvTimeoutError, SendTimeoutError, Sender};
 use parking_lot::Mutex;
 
+use super::writer::Writer;
 use crate::{
     apps::{
         context::AppContext, leases::Leases, queries::Queries, receipts::Receipts, rtts::Rtts,
@@ -26,7 +27,6 @@ use crate::{
     },
     published::Snapshot,
     reactor::{Reactor, THREAD, commands::Command, issuing::Issuing, reports::Reports},
-    roster::disk,
     sys::waker::deadline_after,
     transport::{Context, holds_lock},
 };
@@ -82,7 +82,7 @@ pub(crate) struct Shared {
     pub(crate) state_capacity: usize,
     pub(crate) apps: Arc<AppContext>,
     /// Writes the list of known members to the disk. `None` if the node has no state directory.
-    pub(crate) writer: Option<disk::Writer>,
+    pub(crate) writer: Writer,
     pub(crate) commands: Sender<Command>,
     pub(crate) http_addr: Option<SocketAddr>,
     pub(crate) advertised: Mutex<AdvertisedAddrs>,

@@ -16,60 +16,29 @@
 //! prevent its start. But they cannot add false members to the cluster, because each member must
 //! prove its identity. The node follows no symbolic links, and it does not write to files that
 //! another user has created.
-//!
-//! A separate thread writes the roster, because a write can fail or take seconds. The reactor
-//! passes each new copy of the roster ([`Image`]) to this thread, and does not wait. If the thread
-//! has not written the previous copy yet, the new copy replaces the previous one. So a slow disk
-//! costs the memory of one copy, and never delays the reactor. After a failed write, the thread
-//! tries again every [`RETRY_INTERVAL`]. If several writes fail one after another, the thread logs
-//! only the first failure.
 
 use std::{
     fs,
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    },
-    time::{Duration, Instant},
 };
-
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use parking_lot::Mutex;
 
 use crate::{
     error::StartError,
     names::{ClusterName, NodeId},
     roster::{Image, MAX_FILE_BYTES},
-    sys::{
-        files::{self, LockError},
-        threads,
-    },
+    sys::files::{self, LockError},
 };
 
 const ROSTER: &str = "roster";
 const TEMPORARY: &str = "roster.tmp";
 const LOCK: &str = "lock";
 
-/// How long the writer thread waits before it repeats a failed write. If a newer copy of the roster
-/// arrives earlier, the thread writes that copy immediately.
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-
 /// A state directory that this process has locked. When this value is dropped, the lock ends.
 #[derive(Debug)]
 pub(crate) struct StateDir {
     path: PathBuf,
     _lock: files::Lock,
-}
-
-/// The numbers of successful and of failed writes since the start of the node.
-#[derive(Debug, Default)]
-pub(crate) struct Counters {
-    pub(crate) saved: AtomicU64,
-    pub(crate) failed: AtomicU64,
-    /// True if the last attempt has failed.
-    pub(crate) is_failing: AtomicBool,
 }
 
 impl StateDir {
@@ -112,13 +81,17 @@ impl StateDir {
         load(&self.path, cluster, node)
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Replaces the roster file.
-    fn store(&self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn store(&self, image: &Image) -> io::Result<()> {
         let temporary = self.path.join(TEMPORARY);
         // Removes the temporary file of an earlier write that a crash has interrupted. If this file
         // exists, `create_private` fails.
         let _ = fs::remove_file(&temporary);
-        let written = self.write_and_rename(&temporary, bytes);
+        let written = self.write_and_rename(&temporary, &image.encode());
         if written.is_err() {
             // Removes the incomplete file to free its space, because the disk may be full.
             let _ = fs::remove_file(&temporary);
@@ -187,105 +160,11 @@ fn refuse(path: &Path, why: impl Into<String>) -> StartError {
     }
 }
 
-/// Writes copies of the roster to the disk on a separate thread.
-pub(crate) struct Writer {
-    /// Passes the newest copy of the roster to the thread. `None` after `close`, which tells the thread to end.
-    images: Mutex<Option<Sender<Image>>>,
-    /// The receiving end of `images`. `save` uses it to remove a copy that the thread has not taken yet, so that a
-    /// newer copy can replace it.
-    waiting: Receiver<Image>,
-    pub(crate) counters: Arc<Counters>,
-    thread: Mutex<Option<threads::Handle>>,
-}
-
-impl Writer {
-    /// Starts the writer thread. The thread owns `dir`, so the state directory stays locked until the
-    /// thread ends.
-    ///
-    /// # Errors
-    ///
-    /// Returns the OS error if the thread cannot start.
-    pub(crate) fn start(dir: StateDir) -> io::Result<Self> {
-        let (images, waiting) = bounded(1);
-        let counters = Arc::<Counters>::default();
-        let thread = threads::spawn("nd-roster", {
-            let images = waiting.clone();
-            let counters = Arc::clone(&counters);
-            move || write(&images, &counters, dir)
-        })?;
-        Ok(Self {
-            images: Mutex::new(Some(images)),
-            waiting,
-            counters,
-            thread: Mutex::new(Some(thread)),
-        })
-    }
-
-    /// Gives a new copy of the roster to the thread. If the thread has not written the previous
-    /// copy yet, the new copy replaces the previous one. This function never waits for the disk.
-    pub(crate) fn save(&self, image: Image) {
-        if let Some(images) = &*self.images.lock() {
-            let _ = self.waiting.try_recv();
-            let _ = images.try_send(image);
-        }
-    }
-
-    /// Tells the thread that there is nothing more to save. The thread writes the last copy of the
-    /// roster and ends.
-    pub(crate) fn close(&self) {
-        self.images.lock().take();
-    }
-
-    /// Waits until the thread has ended and has released the directory. Returns the name of the
-    /// thread if it is still running at `deadline`.
-    pub(crate) fn await_end(&self, deadline: Instant) -> Option<String> {
-        let thread = self.thread.lock().take()?;
-        threads::join_by(thread, deadline)
-    }
-}
-
-/// The main function of the thread `nd-roster`. It writes the newest copy of the roster to the disk. If this fails, it
-/// tries again after [`RETRY_INTERVAL`].
-fn write(images: &Receiver<Image>, counters: &Counters, dir: StateDir) {
-    let mut unsaved: Option<Vec<u8>> = None;
-    let mut is_closed = false;
-    while !is_closed {
-        match images.recv_timeout(RETRY_INTERVAL) {
-            Ok(image) => unsaved = Some(image.encode()),
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => is_closed = true,
-        }
-        let Some(bytes) = &unsaved else {
-            continue;
-        };
-
-        match dir.store(bytes) {
-            Ok(()) => {
-                counters.saved.fetch_add(1, Relaxed);
-                if counters.is_failing.swap(false, Relaxed) {
-                    log::info!(target: "node", path:% = dir.path.display();
-                        "the roster is saved again");
-                }
-                unsaved = None;
-            }
-            Err(error) => {
-                counters.failed.fetch_add(1, Relaxed);
-                if !counters.is_failing.swap(true, Relaxed) {
-                    log::warn!(target: "node", path:% = dir.path.display(), error:%;
-                        "cannot save the roster; keeping the old one, and retrying");
-                }
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
-
-    const TIMEOUT: Duration = Duration::from_secs(30);
 
     struct Folder(PathBuf);
 
@@ -321,11 +200,10 @@ mod tests {
         dir.load(&image(0).cluster, &image(0).node).unwrap()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "a real thread is awaited")]
-    fn saved(writer: &Writer, image: Image) {
-        writer.save(image);
-        writer.close();
-        assert_eq!(writer.await_end(Instant::now() + TIMEOUT), None);
+    fn save(folder: &Folder, incarnation: u64) -> io::Result<()> {
+        StateDir::open(&folder.0)
+            .unwrap()
+            .store(&image(incarnation))
     }
 
     fn error(result: Result<impl Sized, StartError>) -> String {
@@ -337,8 +215,7 @@ mod tests {
         let folder = Folder::new("saved");
         let dir = StateDir::open(&folder.0).unwrap();
         assert_eq!(loaded(&dir), None);
-        saved(&Writer::start(dir).unwrap(), image(7));
-        let dir = StateDir::open(&folder.0).unwrap();
+        dir.store(&image(7)).unwrap();
         assert_eq!(loaded(&dir), Some(image(7)));
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&folder.0), mode(&folder.roster())), (0o700, 0o600));
@@ -358,10 +235,7 @@ mod tests {
     #[test]
     fn a_damaged_roster_is_ignored_and_replaced() {
         let folder = Folder::new("damaged");
-        saved(
-            &Writer::start(StateDir::open(&folder.0).unwrap()).unwrap(),
-            image(7),
-        );
+        save(&folder, 7).unwrap();
         let good = fs::read(folder.roster()).unwrap();
         let mut flipped = good.clone();
         flipped[20] ^= 1;
@@ -369,20 +243,14 @@ mod tests {
             fs::write(folder.roster(), bytes).unwrap();
             assert_eq!(loaded(&StateDir::open(&folder.0).unwrap()), None);
         }
-        saved(
-            &Writer::start(StateDir::open(&folder.0).unwrap()).unwrap(),
-            image(8),
-        );
+        save(&folder, 8).unwrap();
         assert_eq!(loaded(&StateDir::open(&folder.0).unwrap()), Some(image(8)));
     }
 
     #[test]
     fn the_roster_of_another_node_or_cluster_is_refused_and_kept() {
         let folder = Folder::new("foreign");
-        saved(
-            &Writer::start(StateDir::open(&folder.0).unwrap()).unwrap(),
-            image(7),
-        );
+        save(&folder, 7).unwrap();
         let dir = StateDir::open(&folder.0).unwrap();
         for (cluster, node) in [("test", "n2"), ("other", "n1")] {
             let refused = error(dir.load(&cluster.parse().unwrap(), &node.parse().unwrap()));
@@ -413,8 +281,7 @@ mod tests {
     #[test]
     fn a_volume_that_was_given_to_a_group_is_taken_and_nothing_of_others_in_it_is_written_to() {
         let folder = Folder::new("volume");
-        let start = || Writer::start(StateDir::open(&folder.0).unwrap()).unwrap();
-        saved(&start(), image(7));
+        save(&folder, 7).unwrap();
         // Simulates Kubernetes: each time it mounts a volume, it makes all files writable for the group
         // `fsGroup`.
         let allow = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
@@ -426,7 +293,7 @@ mod tests {
         let other = folder.0.join("of somebody");
         fs::write(&other, "else").unwrap();
         fs::hard_link(&other, folder.0.join(TEMPORARY)).unwrap();
-        saved(&start(), image(8));
+        save(&folder, 8).unwrap();
         assert_eq!(fs::read(&other).unwrap(), b"else");
         assert_eq!(loaded(&StateDir::open(&folder.0).unwrap()), Some(image(8)));
     }
@@ -441,38 +308,13 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_write_is_counted_and_leaves_the_old_roster_alone() {
+    fn a_failed_write_leaves_the_old_roster_alone() {
         let folder = Folder::new("failed");
-        saved(
-            &Writer::start(StateDir::open(&folder.0).unwrap()).unwrap(),
-            image(7),
-        );
+        save(&folder, 7).unwrap();
         // A directory now occupies the path of the temporary file. So every write fails, even for root.
         fs::create_dir(folder.0.join(TEMPORARY)).unwrap();
-        let writer = Writer::start(StateDir::open(&folder.0).unwrap()).unwrap();
-        saved(&writer, image(8));
-        // Two writes fail, because the writer thread retries once more before it ends.
-        assert_eq!(writer.counters.failed.load(Relaxed), 2);
-        assert_eq!(writer.counters.saved.load(Relaxed), 0);
+        assert!(save(&folder, 8).is_err());
         fs::remove_dir(folder.0.join(TEMPORARY)).unwrap();
         assert_eq!(loaded(&StateDir::open(&folder.0).unwrap()), Some(image(7)));
-    }
-
-    #[test]
-    fn of_images_that_wait_the_newest_is_written() {
-        let folder = Folder::new("newest");
-        let (images, waiting) = bounded(1);
-        let writer = Writer {
-            images: Mutex::new(Some(images)),
-            waiting,
-            counters: Arc::default(),
-            thread: Mutex::default(),
-        };
-        (1..=5).for_each(|incarnation| writer.save(image(incarnation)));
-        writer.close();
-        let dir = StateDir::open(&folder.0).unwrap();
-        write(&writer.waiting, &writer.counters, dir);
-        assert_eq!(writer.counters.saved.load(Relaxed), 1);
-        assert_eq!(loaded(&StateDir::open(&folder.0).unwrap()), Some(image(5)));
     }
 }

@@ -5,13 +5,18 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
+    io,
     net::{SocketAddr, ToSocketAddrs},
     sync::Arc,
+    time::Duration,
 };
 
 use crossbeam_channel::{Receiver, Sender};
 
-use crate::sys::{threads, waker::Waker};
+use crate::sys::{
+    threads,
+    waker::{Waker, now},
+};
 
 /// The maximum number of lookups that are running or waiting. It equals the maximum number of seeds. A lookup over
 /// this limit fails immediately, and the node tries again later.
@@ -73,10 +78,14 @@ impl Resolver {
     }
 
     pub(crate) fn poll(&mut self) -> Option<Resolved> {
-        let (seed, result) = self.answers.try_recv().ok()?;
+        let answer = self.answers.try_recv().ok()?;
+        Some(self.on_answer(answer))
+    }
+
+    fn on_answer(&mut self, (seed, result): Resolved) -> Resolved {
         self.in_flight.remove(&seed);
         self.start();
-        Some((seed, result))
+        (seed, result)
     }
 
     /// Starts lookups for waiting names, up to `MAX_THREADS` at a time. Nobody joins the threads: if the resolver is
@@ -106,6 +115,43 @@ impl Resolver {
                 }
             }
         }
+    }
+}
+
+/// One lookup of some seeds, for a thread that may wait.
+pub(crate) struct Lookups {
+    resolver: Resolver,
+    unanswered: usize,
+}
+
+impl Lookups {
+    pub(crate) fn begin(seeds: &[String]) -> io::Result<Self> {
+        let mut resolver = Resolver::new(Arc::new(Waker::new()?));
+        let distinct: BTreeSet<&String> = seeds.iter().take(2 * CAPACITY).collect();
+        for seed in &distinct {
+            resolver.resolve(String::clone(seed));
+        }
+        Ok(Self {
+            resolver,
+            unanswered: distinct.len(),
+        })
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.unanswered == 0
+    }
+
+    /// Returns the answers that have come after `timeout`, or as soon as the last one has.
+    pub(crate) fn take(&mut self, timeout: Duration) -> Vec<Resolved> {
+        let deadline = now() + timeout;
+        let mut answers = Vec::new();
+        while !self.is_over()
+            && let Ok(answer) = self.resolver.answers.recv_deadline(deadline)
+        {
+            self.unanswered -= 1;
+            answers.push(self.resolver.on_answer(answer));
+        }
+        answers
     }
 }
 
@@ -162,8 +208,6 @@ pub(crate) fn look_up(seed: &str) -> Result<Vec<SocketAddr>, String> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn stuck_or_good(seed: &str) -> Result<Vec<SocketAddr>, String> {

@@ -9,6 +9,7 @@
 )]
 
 use std::{
+    collections::BTreeSet,
     io::{self, ErrorKind},
     net::{SocketAddr, UdpSocket},
     time::{Duration, Instant, SystemTime},
@@ -20,8 +21,8 @@ use super::{quic::ENROLLMENT_ALPN, session::classify, token::ID_BYTES};
 use crate::{
     error::EnrollError,
     observe::certificates::IssuerRefusal,
-    sys::{address, random_bytes},
-    trust::{Applicant, Identity, Proof, certified_names},
+    sys::{address, random_bytes, resolver::Lookups},
+    trust::{Applicant, Identity, Proof, Setback, certified_names},
     wire::{
         close::{CloseCode, CloseReason},
         control::{Control, MAX_CONTROL_BYTES},
@@ -65,55 +66,95 @@ impl<E: std::error::Error> From<E> for Failure {
     }
 }
 
-/// Asks the nodes at `addresses` in random order, each once, until one has a usable certificate or a final refusal.
-/// Stops early when `is_cancelled` returns true.
+/// What has kept the seeds from giving a certificate.
+#[derive(Default)]
+struct Setbacks {
+    asked: BTreeSet<SocketAddr>,
+    foreign: Vec<SocketAddr>,
+    reasons: Vec<String>,
+}
+
+/// Asks the nodes at `seeds`, each once, until one has a usable certificate or a final refusal. As when a node joins, all
+/// names are looked up at once, a slow one holds up no other, and its late answer is still used.
+///
+/// Stops early when `is_cancelled` returns true. It gets the time that the present seeds have waited for their turn.
 pub(crate) fn ask_for_certificate(
     applicant: &Applicant,
-    addresses: &[SocketAddr],
-    is_cancelled: &dyn Fn() -> bool,
+    seeds: &[String],
+    is_cancelled: &dyn Fn(Duration) -> bool,
 ) -> Result<Identity, EnrollError> {
-    let mut addresses = addresses.to_vec();
-    addresses.sort_unstable();
-    addresses.dedup();
-    addresses.sort_by_cached_key(|_| random_bytes::<4>().unwrap_or_default());
+    let began = Instant::now();
+    let mut lookups = Lookups::begin(seeds).map_err(|error| EnrollError::Unavailable {
+        reasons: vec![error.to_string()],
+    })?;
 
-    let mut foreign = Vec::new();
-    let mut reasons = Vec::new();
-    for addr in &addresses {
-        if is_cancelled() {
-            break;
+    let mut setbacks = Setbacks::default();
+    while !lookups.is_over() && !is_cancelled(began.elapsed()) {
+        let mut addresses = Vec::new();
+        for (seed, found) in lookups.take(CANCEL_INTERVAL) {
+            match found {
+                Ok(found) => addresses.extend(found),
+                Err(why) => setbacks.reasons.push(format!("{seed}: {why}")),
+            }
         }
-        let reply = match exchange(applicant, *addr, is_cancelled) {
-            Ok(reply) => reply,
-            Err(Failure::Denied) => Err(IssuerRefusal::Denied),
-            Err(Failure::Foreign) => {
-                foreign.push(*addr);
-                reasons.push(format!(
-                    "{addr}: it belongs to another cluster, or has another CA"
-                ));
-                continue;
-            }
-            Err(Failure::Other(why)) => {
-                reasons.push(format!("{addr}: {why}"));
-                continue;
-            }
-        };
+        addresses.sort_by_cached_key(|_| random_bytes::<4>().unwrap_or_default());
 
-        let why = match applicant.accept(reply, SystemTime::now()) {
-            Ok(identity) => return Ok(identity),
-            Err(setback) => setback,
-        };
-        if let Some(refusal) = why.final_refusal() {
-            return Err(EnrollError::Refused(refusal));
+        let waited = began.elapsed();
+        for addr in addresses {
+            if let Some(identity) =
+                ask_at(applicant, addr, &|| is_cancelled(waited), &mut setbacks)?
+            {
+                return Ok(identity);
+            }
         }
-        reasons.push(format!("{addr}: {why}"));
     }
 
-    if !foreign.is_empty() && foreign.len() == addresses.len() {
+    let Setbacks {
+        asked,
+        foreign,
+        mut reasons,
+    } = setbacks;
+    if !foreign.is_empty() && foreign.len() == asked.len() {
         return Err(EnrollError::OtherCluster { seed: foreign[0] });
+    }
+    if reasons.is_empty() && !seeds.is_empty() {
+        reasons.push("there was no time to ask a seed".to_owned());
     }
     reasons.sort();
     Err(EnrollError::Unavailable { reasons })
+}
+
+/// Returns `None` if another seed may do better.
+fn ask_at(
+    applicant: &Applicant,
+    addr: SocketAddr,
+    is_cancelled: &dyn Fn() -> bool,
+    setbacks: &mut Setbacks,
+) -> Result<Option<Identity>, EnrollError> {
+    if !setbacks.asked.insert(addr) || is_cancelled() {
+        return Ok(None);
+    }
+
+    let outcome = match exchange(applicant, addr, is_cancelled) {
+        Ok(reply) => applicant.accept(reply, SystemTime::now()),
+        Err(Failure::Denied) => Err(Setback::Refused(IssuerRefusal::Denied)),
+        Err(Failure::Foreign) => {
+            setbacks.foreign.push(addr);
+            let why = "it belongs to another cluster, or has another CA";
+            Err(Setback::Failed(why.to_owned()))
+        }
+        Err(Failure::Other(why)) => Err(Setback::Failed(why)),
+    };
+
+    let setback = match outcome {
+        Ok(identity) => return Ok(Some(identity)),
+        Err(setback) => setback,
+    };
+    if let Some(refusal) = applicant.final_refusal(&setback) {
+        return Err(EnrollError::Refused(refusal));
+    }
+    setbacks.reasons.push(format!("{addr}: {setback}"));
+    Ok(None)
 }
 
 fn exchange(

@@ -73,6 +73,16 @@ struct Newcomer {
 }
 
 impl Applicant {
+    /// Returns the refusal, if asking the members again cannot help until a person acts.
+    ///
+    /// A member that has passed a renewal on trusts the applicant's CA. If no issuer does, the one for that CA may be down.
+    pub fn final_refusal(&self, setback: &Setback) -> Option<IssuerRefusal> {
+        match (setback.final_refusal()?, &self.purpose) {
+            (IssuerRefusal::Untrusted, Purpose::Renew(_)) => None,
+            (refusal, _) => Some(refusal),
+        }
+    }
+
     /// Makes a key, and the request to certify it. The new node trusts `trusted`, or else the CAs in the token.
     ///
     /// # Errors

@@ -10,8 +10,8 @@ use boring::x509::X509;
 
 use super::{
     Identity,
-    chain::{Chain, contains, is_root, is_signer, longest_chain, not_after},
-    leaf::{is_ca, is_denied, validity_of},
+    chain::{Chain, contains, contains_all, is_root, is_signer, longest_chain, not_after},
+    leaf::{exceeded_limit, is_ca, is_denied, validity_of},
     load::{Malformed, certificates},
     marks,
 };
@@ -141,6 +141,28 @@ impl Identity {
             presented.push(next.clone());
         }
         presented
+    }
+
+    /// Returns the same in DER.
+    #[doc(hidden)]
+    pub fn presented_der(&self) -> Vec<Vec<u8>> {
+        let presented = self.presented();
+        presented.iter().filter_map(|it| it.to_der().ok()).collect()
+    }
+
+    /// Returns whether peers have yet to see something of what this identity shows, if they know what `before` has shown.
+    /// That can be a CA alone, for example one that a new root has cross-signed.
+    #[doc(hidden)]
+    pub fn is_news_after(&self, before: &Self) -> bool {
+        !contains_all(&before.presented(), &self.presented())
+    }
+
+    /// Returns a CA above the certificate whose own limits forbid the chain, and which limit that is. It can only be a
+    /// trusted CA, because BoringSSL holds all others to their limits.
+    pub(crate) fn overstepped_ca(&self, now: SystemTime) -> Option<(CaId, &'static str)> {
+        let chain = self.chain_at(Some(now))?;
+        let mut cas = chain.cas.iter().enumerate();
+        cas.find_map(|(below, ca)| Some((ca_id(ca)?, exceeded_limit(ca, below)?)))
     }
 
     /// Returns a CA on the deny-list that this identity trusts or depends on.

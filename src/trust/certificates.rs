@@ -29,6 +29,7 @@ use boring::x509::X509;
 
 use super::{
     DenyList, MAX_MEMBERS,
+    bundle::{ca_id, is_denied_ca},
     chain::verify_chain,
     checked::Checked,
     identity::Identity,
@@ -37,7 +38,7 @@ use super::{
     leaf::{Leaf, fingerprint},
     marks::{Ids, ids_of},
 };
-use crate::names::{Fingerprint, NodeId};
+use crate::names::{CaId, Fingerprint, NodeId};
 
 /// The maximum number of certificates for one node. One of them is the current certificate. The other one is
 /// the previous or the next certificate.
@@ -123,7 +124,7 @@ impl Certificates {
     }
 
     /// Keeps those of the certificates that are intermediate CAs below a trusted one. Returns the new ones.
-    pub(crate) fn learn_intermediates(&mut self, offered: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    pub fn learn_intermediates(&mut self, offered: &[Vec<u8>]) -> Vec<Vec<u8>> {
         let offered: Vec<X509> = offered
             .iter()
             .filter_map(|der| X509::from_der(der).ok())
@@ -137,7 +138,7 @@ impl Certificates {
     }
 
     /// Returns the known intermediate CAs in DER, each after those that have signed it.
-    pub(crate) fn intermediates(&self) -> Vec<Vec<u8>> {
+    pub fn intermediates(&self) -> Vec<Vec<u8>> {
         self.intermediates
             .all()
             .iter()
@@ -145,9 +146,21 @@ impl Certificates {
             .collect()
     }
 
+    /// Returns the intermediate CAs that this node would stop trusting with a single one of its several trusted CAs, each
+    /// with that one.
+    pub fn anchors(&self) -> BTreeMap<CaId, CaId> {
+        self.intermediates.anchors(self.identity.authority())
+    }
+
+    /// Returns an intermediate CA on the deny-list that is above a trusted CA.
+    pub fn denied_above_trusted(&self, denied: &BTreeSet<Fingerprint>) -> Option<CaId> {
+        let above = self.intermediates.above(self.identity.authority());
+        ca_id(above.iter().find(|ca| is_denied_ca(ca, denied))?)
+    }
+
     /// Returns whether the certificate `der` leads to a trusted CA. Ignores all dates, because an expired certificate
     /// keeps its connections.
-    pub(crate) fn trusts_issuer_of(&self, der: &[u8]) -> bool {
+    pub fn trusts_issuer_of(&self, der: &[u8]) -> bool {
         let Ok(leaf) = X509::from_der(der) else {
             return false;
         };

@@ -538,7 +538,8 @@ impl Identity {
     }
 
     /// Returns whether one of the CAs that `other` trusts has issued this identity's certificate.
-    pub(crate) fn is_trusted_by(&self, other: &Self) -> bool {
+    #[doc(hidden)]
+    pub fn is_trusted_by(&self, other: &Self) -> bool {
         let leaf = &self.chain()[0];
         verify_chain(&other.0.authority, leaf, self.intermediates(), None).is_ok()
     }

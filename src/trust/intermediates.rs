@@ -3,16 +3,19 @@
 //! A handshake brings a certificate with its chain, but a certificate that another member passes on comes alone. So a
 //! node keeps the intermediate CAs of all members. That adds no trust: their certificates would pass a handshake too.
 
-use std::{collections::BTreeSet, time::SystemTime};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::SystemTime,
+};
 
 use boring::x509::X509;
 
 use super::{
-    bundle::is_denied_ca,
-    chain::{contains, is_root, longest_chain, not_after},
+    bundle::{ca_id, ca_ids, is_denied_ca},
+    chain::{contains, is_root, is_signer, longest_chain, not_after},
     leaf::is_ca,
 };
-use crate::names::Fingerprint;
+use crate::names::{CaId, Fingerprint};
 
 /// The maximum number of certificates. It allows for thirty sites that all replace their CAs at once.
 const MAX_INTERMEDIATES: usize = 64;
@@ -71,6 +74,40 @@ impl Intermediates {
             }
             Some(_) | None => false,
         }
+    }
+
+    /// Returns the CAs that have signed one of `trusted`, directly or through others.
+    pub(super) fn above(&self, trusted: &[X509]) -> Vec<X509> {
+        let mut above: Vec<X509> = Vec::new();
+        while let Some(next) = self.0.iter().find(|ca| {
+            let mut below = trusted.iter().chain(&above);
+            !contains(&above, ca) && below.any(|it| !is_root(it) && is_signer(ca, it))
+        }) {
+            above.push(next.clone());
+        }
+        above
+    }
+
+    /// Returns the CAs that would lose their last chain with a single trusted CA, each with that one.
+    pub(super) fn anchors(&self, trusted: &[X509]) -> BTreeMap<CaId, CaId> {
+        let mut anchors = BTreeMap::new();
+        for anchor in ca_ids(trusted) {
+            let mut others = trusted.to_vec();
+            others.retain(|ca| ca_id(ca) != Some(anchor));
+            if others.is_empty() {
+                continue;
+            }
+
+            let mut remaining = self.0.clone();
+            remaining.retain(|ca| longest_chain(&others, ca, &self.0, None).is_ok());
+            let remaining = ca_ids(&[remaining, others].concat());
+            for ca in ca_ids(&self.0) {
+                if !remaining.contains(&ca) {
+                    anchors.insert(ca, anchor);
+                }
+            }
+        }
+        anchors
     }
 
     /// Removes the CAs that are denied, or no longer lead to `trusted`.

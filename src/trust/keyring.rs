@@ -285,6 +285,11 @@ impl Keyring {
             .any(|key| key.is_above(ring.floor) && !ring.keys.contains(key))
     }
 
+    /// Returns the id of the newest key.
+    pub fn newest(&self) -> Option<KeyId> {
+        self.keys.last().map(GroupKey::id)
+    }
+
     fn highest_generation(&self) -> Option<u32> {
         self.keys.last().map(GroupKey::generation)
     }

@@ -121,6 +121,11 @@ pub fn is_denied(der: &[u8], denied: &BTreeSet<Fingerprint>) -> bool {
     entries.iter().any(|entry| denied.contains(entry))
 }
 
+/// Returns whether a deny-list names one of the certificates that a peer has shown in a handshake.
+pub fn denies_chain(chain: &[Vec<u8>], denied: &BTreeSet<Fingerprint>) -> bool {
+    chain.iter().any(|der| is_denied(der, denied))
+}
+
 /// Returns the one or two fingerprints of a certificate; see [`is_denied`].
 pub(super) fn fingerprints(der: &[u8]) -> Vec<Fingerprint> {
     let both = [Some(fingerprint(der)), twin(der)];
@@ -204,6 +209,22 @@ pub(super) fn allows(certificate: &X509Ref, purpose: &[u8]) -> bool {
 pub(super) fn is_ca(certificate: &X509Ref) -> bool {
     let der = certificate.to_der().unwrap_or_default();
     Fields::read(&der).is_ok_and(|fields| fields.is_ca())
+}
+
+/// Returns which of its own limits a CA exceeds if it has so many further CAs `below` it.
+pub(super) fn exceeded_limit(ca: &X509Ref, below: usize) -> Option<&'static str> {
+    let der = ca.to_der().ok()?;
+    let fields = Fields::read(&der).ok()?;
+    if fields.path_length().is_some_and(|most| below > most) {
+        return Some("its path length allows fewer CAs below it");
+    }
+    if !fields.may_sign_certificates() {
+        return Some("its key usage lacks keyCertSign");
+    }
+    if fields.serves_both_ends().is_err() {
+        return Some("its extended key usage lacks serverAuth or clientAuth");
+    }
+    None
 }
 
 pub(super) fn parse_x509(der: &[u8]) -> Result<X509, String> {
@@ -408,6 +429,27 @@ impl<'a> Fields<'a> {
         Der::new(constraints)
             .expect(BOOLEAN)
             .is_some_and(|is_ca| is_ca != [0])
+    }
+
+    /// Returns `None` if there is no limit, or one that no chain reaches.
+    fn path_length(&self) -> Option<usize> {
+        let extension = self.extension(BASIC_CONSTRAINTS)?;
+        let mut constraints = Der::new(Der::new(extension).expect(SEQUENCE)?);
+        constraints.expect(BOOLEAN)?;
+        match constraints.expect(INTEGER)? {
+            [length] => Some(usize::from(*length)),
+            _ => None,
+        }
+    }
+
+    fn may_sign_certificates(&self) -> bool {
+        const KEY_CERT_SIGN: u8 = 0x04;
+        let Some(usage) = self.extension(KEY_USAGE) else {
+            return true;
+        };
+        // The first byte of a bit string is the number of its unused bits.
+        let bits = Der::new(usage).expect(BIT_STRING).unwrap_or_default();
+        bits.get(1).is_some_and(|first| first & KEY_CERT_SIGN != 0)
     }
 
     fn allows(&self, wanted: &[u8]) -> bool {

@@ -9,10 +9,10 @@
 
 use std::thread;
 
-use nodosum::{CommandError, KeyId, MemberStatus, Node, Profile, Ready};
+use nodosum::{CommandError, Fingerprint, KeyId, MemberStatus, Node, Profile, Ready};
 
 use kit::{
-    nodes::{Chatter, Lab, full_mesh},
+    nodes::{Chatter, Lab, full_mesh, id},
     wait::{TIMEOUT, eventually},
 };
 
@@ -160,4 +160,23 @@ fn members_without_a_connection_confirm_a_rotation_and_a_removal_or_are_named() 
         .iter()
         .any(|member| member.node == far && member.status == MemberStatus::Dead);
     assert!(is_dead || keys.keys[0].missing.contains(&far), "{keys:?}");
+}
+
+#[test]
+fn a_start_with_a_deny_list_makes_the_key_that_an_earlier_process_may_have_owed() {
+    let lab = Lab::new("keys");
+    let first = lab.builder("n1").start().unwrap();
+    eventually("there is a key", || sealing(&first).is_some());
+    let known = sealing(&first);
+
+    let restarted = lab
+        .builder("n2")
+        .seed(first.quic_addr().to_string())
+        .denied([Fingerprint::of_node(&id("n3"))])
+        .start()
+        .unwrap();
+    eventually("both use another key", || {
+        sealing(&first) != known && sealing(&restarted) == sealing(&first)
+    });
+    assert_eq!(keys_of(&first).len(), 2);
 }

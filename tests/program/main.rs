@@ -17,6 +17,7 @@ mod operating;
 mod page;
 mod processes;
 mod references;
+mod voters;
 
 const PROGRAM: kit::processes::Program = kit::processes::Program {
     path: env!("CARGO_BIN_EXE_nodosum"),

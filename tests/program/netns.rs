@@ -819,3 +819,37 @@ fn rejoined(nodes: &[Node<'_>; 3], limit: Duration) {
     meshed(nodes, left());
     one_connection_per_pair(nodes);
 }
+
+#[test]
+fn a_host_joins_with_a_token_although_each_lookup_of_its_seed_takes_seconds() {
+    let Some(network) = Network::new("slow-names", 2) else {
+        return;
+    };
+    let site = Site::new(crate::PROGRAM, "netns-slow-names");
+    let mut issuer = network.node(&site, 1, &["--ca", "ca"]);
+    issuer.start();
+    site.done(&[
+        "token", "create", "--ca", "ca", "--node", "n2", "--out", "token",
+    ]);
+
+    // The name server is silent, and the hosts file answers after its timeout.
+    let silence = "add table inet dns; add chain inet dns in { type filter hook input priority 0; }; \
+                   add rule inet dns in udp dport 53 drop";
+    ip(&["netns", "exec", &network.namespace("n1"), "nft", silence]);
+    let server = address(1);
+    let resolver = format!("nameserver {server}\noptions timeout:6 attempts:1\n");
+    fs::write(site.path("resolv.conf"), resolver).unwrap();
+    fs::write(site.path("nsswitch.conf"), "hosts: dns files\n").unwrap();
+    fs::write(site.path("hosts"), format!("{server} nodes.shop.test\n")).unwrap();
+    let mount = "for file in resolv.conf nsswitch.conf hosts; do mount --bind $file /etc/$file || exit; done; \
+                 exec \"$0\" \"$@\"";
+
+    fs::create_dir(site.path("n2")).unwrap();
+    let seed = format!("nodes.shop.test:{PORT}");
+    let namespace = network.namespace("n2");
+    let mut joiner = network
+        .node(&site, 2, &["--token-file", "token", "--seed", &seed])
+        .within(&["ip", "netns", "exec", &namespace, "sh", "-c", mount]);
+    joiner.spawn();
+    issuer.wait(2, 1, 2 * TIMEOUT);
+}

@@ -401,6 +401,12 @@ fn concern(warning: &Warning) -> Concern {
             warning,
             "write 'key KEY' as in 'nodosum members -o wide', 'node NAME', or a line of 'nodosum token inspect'",
         ),
+        Warning::Overstepped { .. } => Concern::new(
+            "CA",
+            warning,
+            "nodes accept such chains, and OpenSSL does not; make that CA's certificate again without the limit, or trust only \
+             the CAs below it",
+        ),
         Warning::CaExpires(expiry) => {
             let verb = if until(expiry.expires_at).is_zero() {
                 "expired"

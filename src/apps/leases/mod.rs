@@ -35,8 +35,8 @@ use crate::{
     apps::{app::App, context::AppContext, internal},
     error::{NotReady, RegisterError, SendErrorKind},
     lease::{
-        Config, Core, Event, Fence, MAX_NAME_BYTES, Now, Uptime, VoterState, WatchId,
-        error::LeaseError,
+        Attendance, Config, Core, Event, Fence, MAX_NAME_BYTES, Now, Presence, Uptime, VoterState,
+        WatchId, error::LeaseError,
     },
     names::NodeId,
     sys::{
@@ -143,25 +143,17 @@ impl Leases {
         self.state.lock().core.own_state(clocks())
     }
 
-    /// Returns whether a quorum of the voters is alive and within reach, or `None` if this node is no voter.
+    /// Returns whether a quorum of the voters would vote for this node, or `None` if this node is no voter.
     pub(crate) fn reaches_quorum(&self) -> Option<bool> {
         self.own_state()?;
-        Some(self.quorum_lacks().is_empty())
+        Some(self.attendance().has_quorum)
     }
 
-    /// Returns the voters that are dead or out of reach, unless the others are a quorum.
-    pub(crate) fn quorum_lacks(&self) -> Vec<NodeId> {
-        let voters = self.state.lock().core.config().voters.clone();
-        let snapshot = &self.app.context().snapshot;
-        let lacking: Vec<NodeId> = voters
-            .iter()
-            .filter(|it| !snapshot.reaches(it))
-            .cloned()
-            .collect();
-        if 2 * lacking.len() < voters.len() {
-            return Vec::new();
-        }
-        lacking
+    pub(crate) fn attendance(&self) -> Attendance {
+        let state = self.state.lock();
+        state
+            .core
+            .attendance(clocks(), |voter| presence(self.context(), voter))
     }
 
     pub(crate) fn warnings(&self) -> Vec<String> {
@@ -400,6 +392,9 @@ impl State {
         {
             self.core.compare_voters(&member);
         }
+        if self.phase == Phase::Running {
+            self.core.call_roll(now, |voter| presence(context, voter));
+        }
         self.core.handle_timeout(now)
     }
 
@@ -432,6 +427,17 @@ impl State {
             }
         }
     }
+}
+
+fn presence(context: &AppContext, voter: &NodeId) -> Presence {
+    let snapshot = &context.snapshot;
+    let Some(process) = snapshot.reachable_process(voter) else {
+        return Presence::Absent;
+    };
+    if snapshot.is_on_demand(voter) && snapshot.peer(voter).is_none() {
+        return Presence::OnDemand(process);
+    }
+    Presence::Connected(process)
 }
 
 fn check_name(name: &str) -> Result<(), LeaseError> {

@@ -3,7 +3,10 @@
 use std::process::Command;
 
 use nodosum::{CommandError, Fingerprint, IdentityError, Ready};
-use rcgen::{BasicConstraints, DnType, GeneralSubtree, IsCa, Issuer, NameConstraints, SanType};
+use rcgen::{
+    BasicConstraints, CustomExtension, DnType, GeneralSubtree, IsCa, Issuer, NameConstraints,
+    SanType,
+};
 
 use super::*;
 use kit::wait::TIMEOUT;
@@ -164,9 +167,7 @@ fn a_sync_brings_the_intermediate_ca_of_a_node_that_is_gone_and_the_state_direct
 fn the_key_of_an_intermediate_ca_denies_its_nodes_and_those_refuse_the_list() {
     let site = Site::new(crate::PROGRAM, "denied-ca");
     let sites = Sites::new();
-    write(&site, "west.pem", &sites.cas[1].1);
-    let entry = field(&done(&site, "tls inspect west.pem"), "to deny it");
-    let key: Fingerprint = field(&entry, "key").parse().unwrap();
+    let key = key_of(&site, &sites.cas[1].1);
 
     let east = sites.builder(0, "east").start().unwrap();
     let west = joined(sites.builder(1, "west"), &east);
@@ -197,6 +198,147 @@ fn the_key_of_an_intermediate_ca_denies_its_nodes_and_those_refuse_the_list() {
             .any(|it| it.trouble().is_some_and(|why| why.contains("denied")))
     });
     let _joined = joined(nodosum::Node::builder(moved), &east);
+}
+
+fn key_of(site: &Site, pem: &str) -> Fingerprint {
+    write(site, "inspected.pem", pem);
+    let entry = field(&done(site, "tls inspect inspected.pem"), "to deny it");
+    field(&entry, "key").parse().unwrap()
+}
+
+#[test]
+fn a_list_that_denies_a_ca_above_a_trusted_one_is_refused() {
+    let site = Site::new(crate::PROGRAM, "denied-region");
+    let [root, region, issuing] = ["root", "region", "issuing"].map(Ca::new);
+    let region_pem = region.valid_for(&root, DAY);
+    let issuing_pem = issuing.valid_for(&region, DAY);
+    let trusted = root.valid_for(&root, DAY) + &issuing_pem;
+
+    let east = nodosum::Node::builder(root.identity("east", "", &trusted));
+    let east = east.start().unwrap();
+    let own = issuing.identity("west", &(issuing_pem + &region_pem), &trusted);
+    let _west = joined(nodosum::Node::builder(own), &east);
+    eventually("west is a member", || lists(&east, "west"));
+
+    let refused = east.set_denied([key_of(&site, &region_pem)]);
+    assert!(matches!(refused, Err(CommandError::DeniedCa(_))));
+    assert!(east.denied().is_empty());
+}
+
+#[test]
+fn the_denial_of_a_ca_that_is_too_large_to_be_remembered_removes_its_nodes() {
+    let site = Site::new(crate::PROGRAM, "denied-large");
+    let [root, mut large] = ["root", "large"].map(Ca::new);
+    let filler = CustomExtension::from_oid_content(&[1, 3, 6, 1, 4, 1, 32_473, 1], vec![0; 4_200]);
+    large.params.custom_extensions.push(filler);
+    let [trusted, large_pem] = [&root, &large].map(|ca| ca.valid_for(&root, DAY));
+
+    let east = nodosum::Node::builder(root.identity("east", "", &trusted));
+    let east = east.start().unwrap();
+    let own = large.identity("west", &large_pem, &trusted);
+    let _west = joined(nodosum::Node::builder(own), &east);
+    eventually("west is a member", || lists(&east, "west"));
+
+    east.set_denied([key_of(&site, &large_pem)]).unwrap();
+    eventually("west is out", || {
+        !lists(&east, "west") && east.peers().is_empty()
+    });
+}
+
+#[test]
+fn a_root_that_forbids_the_chain_below_it_gets_a_warning_and_one_that_allows_it_none() {
+    let site = Site::new(crate::PROGRAM, "path-length");
+    write(&site, "n1.toml", "tls_dir = 'n1'\n");
+
+    for (path_length, is_warned) in [(0, true), (1, false)] {
+        let [mut root, ca] = ["root", "shop"].map(Ca::new);
+        root.params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_length));
+        let trusted = root.valid_for(&root, 900 * DAY);
+        ca.install(&site, "n1", &ca.valid_for(&root, 900 * DAY), &trusted);
+
+        let said = exited(0, &run(&site, "config check n1.toml"));
+        assert_eq!(said.contains("its path length"), is_warned, "{said}");
+    }
+}
+
+#[test]
+fn a_root_is_replaced_by_cross_signing_without_the_loss_of_a_member() {
+    let site = Site::new(crate::PROGRAM, "cross-signed");
+    let [old, new] = ["old", "new"].map(Ca::new);
+    let old_pem = old.valid_for(&old, 400 * DAY);
+    let new_pem = new.valid_for(&new, 900 * DAY);
+    write(&site, "new.pem", &new_pem);
+
+    let cas = ["n1", "n2"].map(|name| (name, Ca::new(name)));
+    for (name, ca) in &cas {
+        ca.install(&site, name, &ca.valid_for(&old, 400 * DAY), &old_pem);
+    }
+    let n1 = started(site.node("n1"));
+    let n2 = started(site.node("n2").flags(&["--seed", &n1.quic]));
+    n1.wait(2, 1, TIMEOUT);
+
+    for round in 1..=3 {
+        for ((name, ca), node) in cas.iter().zip([&n1, &n2]) {
+            let chain = read(&site, &format!("{name}/node.pem"));
+            let (file, content) = match round {
+                1 => ("ca.pem", old_pem.clone() + &new_pem),
+                2 => ("node.pem", chain + &ca.valid_for(&new, 900 * DAY)),
+                _ => ("ca.pem", new_pem.clone()),
+            };
+            write(&site, &format!("{name}/{file}"), content);
+            node.text(&["reload"]);
+        }
+        n1.text(&words(&format!("tls status --round {round} --to new.pem")));
+    }
+
+    assert!(n1.asks("n2") && n2.asks("n1"));
+    for node in [&n1, &n2] {
+        assert!(!has_logged(&site, node, "member removed"));
+    }
+}
+
+#[test]
+fn intermediate_cas_that_could_not_be_saved_are_a_problem_until_they_are() {
+    let site = Site::new(crate::PROGRAM, "unsaved-cas");
+    let sites = Sites::new();
+    let east = sites.builder(0, "east").state_dir(site.path("state"));
+    let east = east.start().unwrap();
+    let is_unsaved = || {
+        let problems = east.problems();
+        problems.iter().any(|it| it.message.contains("cannot save"))
+    };
+
+    // No file can be created in the place of a directory.
+    let obstacle = site.path("state/intermediates.pem.tmp");
+    eventually("no write is under way", || {
+        fs::create_dir(&obstacle).is_ok()
+    });
+    let _west = joined(sites.builder(1, "west"), &east);
+    eventually("the node says so", is_unsaved);
+
+    fs::remove_dir(obstacle).unwrap();
+    eventually("the problem ends", || !is_unsaved());
+    assert!(read(&site, "state/intermediates.pem").contains(&sites.cas[1].1));
+}
+
+#[test]
+fn a_running_node_whose_certificate_has_expired_asks_a_seed_that_has_become_an_issuer() {
+    let site = Site::new(crate::PROGRAM, "expired-member");
+    for name in ["n1", "n2"] {
+        let line = format!("tls cert create --ca ca --node {name} --out {name} --valid-for 12s");
+        done(&site, &line);
+    }
+    let mut n1 = started(site.node("n1"));
+    n1.keep_ports();
+    let n2 = started(site.node("n2").flags(&["--seed", &n1.quic]));
+    let is_expired = || n2.text(&["status"]).contains("has expired");
+    eventually("the certificate expires", is_expired);
+
+    n1.kill();
+    n1.add_flags(&["--ca", "ca"]);
+    n1.start();
+    eventually("the certificate is renewed", || !is_expired());
+    n1.wait(2, 1, 2 * TIMEOUT);
 }
 
 #[test]

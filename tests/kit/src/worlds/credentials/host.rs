@@ -59,6 +59,8 @@ pub(super) struct Process {
     pub(super) denied: DenyList,
     pub(super) warnings: Vec<Warning>,
     pub(super) reload_error: Option<String>,
+    /// Why the certificate in use is not on the disk.
+    pub(super) save_error: Option<String>,
     pub(super) sees_issuers: bool,
 }
 
@@ -172,6 +174,9 @@ impl Process {
     pub(super) fn install(&mut self, now: Instant, own: Credentials) {
         let is_new = own.identity().certificate_fingerprint()
             != self.own.identity().certificate_fingerprint();
+        if is_new {
+            self.save_error = None;
+        }
         self.own = own;
         self.renewal.handle_installed(now, is_new);
     }
@@ -184,10 +189,9 @@ impl Process {
 
     /// Returns whether the log or `doctor` says now that the next start may fail.
     pub(super) fn warns(&self, wall: SystemTime) -> bool {
-        let status = self.renewal.status(&self.own);
         self.warns_of_ca_expiry()
             || self.reload_error.is_some()
-            || status.save_error.is_some()
+            || self.save_error.is_some()
             || wall >= self.own.identity().renewal_due()
     }
 }

@@ -121,7 +121,7 @@ impl Simulation {
         if let Some(stored) = &host.disk.stored
             && host.storage == Storage::Nothing
             && stored.certificate_fingerprint() != process.own.identity().certificate_fingerprint()
-            && process.renewal.status(&process.own).save_error.is_none()
+            && process.save_error.is_none()
         {
             return Err(format!(
                 "{} does not warn of its unsaved certificate",

@@ -8,6 +8,7 @@
 //! - `host` is a disk and a process. `startup` and `nodes` do what the program and the reactor do around the core.
 //! - `faults` is what happens to the hosts, and `rotation` has the three rounds.
 //! - `invariants` is what must hold.
+//! - `sites` is the second part of each run: intermediate CAs, the gossip key and the state directory, second by second.
 //!
 //! Keys are random, but no decision depends on their bits. So a seed repeats its run.
 
@@ -17,6 +18,7 @@ mod invariants;
 mod nodes;
 mod pki;
 mod rotation;
+mod sites;
 mod startup;
 mod time;
 
@@ -29,6 +31,7 @@ use self::{
     invariants::Outsider,
     pki::{Ca, CaDir, DAY},
     rotation::Rotation,
+    sites::Sites,
     time::{MAX_STEP, Step, Time},
 };
 use super::random::Draw as _;
@@ -37,20 +40,28 @@ use crate::sim::{self, Coverage, Group, Outcome, Seeded, World};
 const REQUIRED_COUNTS: &[&str] = &[
     "ca_warnings",
     "closed_tokens",
+    "cross_signings",
     "denials",
+    "denied_cas",
+    "denied_oversized_cas",
+    "failed_saves",
     "hand_renewals",
     "idle_issuers",
     "joins",
     "lags",
     "lost_volumes",
+    "mass_restarts",
     "moves_to_a_ca",
     "new_cas",
     "new_secrets",
+    "refused_lists",
     "refused_outsiders",
     "refused_starts",
     "renewals",
     "renewals_at_start",
+    "reported_saves",
     "restarts",
+    "rotations",
     "stolen_cas",
     "unsaved",
     "unusable_replies",
@@ -68,9 +79,9 @@ impl World for CredentialsWorld {
         required: &[(Group::Counts, REQUIRED_COUNTS)],
     };
 
-    /// Each step of time has one fault.
+    /// Each step of time has one fault, and the sites have some more.
     fn generate(&self, seed: u64) -> Seeded {
-        Seeded::new(seed, time::steps(seed).len())
+        Seeded::new(seed, time::steps(seed).len() + sites::FAULTS)
     }
 
     fn run(&self, script: &Seeded, verbose: bool) -> Outcome {
@@ -78,8 +89,15 @@ impl World for CredentialsWorld {
         if let Err(why) = simulation.run(script) {
             let day = simulation.time.day();
             simulation.outcome.violate(format!("day {day}: {why}"));
+            return simulation.outcome;
         }
-        simulation.outcome
+
+        let mut outcome = simulation.outcome;
+        let first_fault = time::steps(script.seed).len();
+        if let Err(why) = Sites::new(script.seed, &mut outcome, verbose).run(script, first_fault) {
+            outcome.violate(format!("sites: {why}"));
+        }
+        outcome
     }
 }
 

@@ -3,7 +3,7 @@
 use nodosum::{
     Identity, IssuerRefusal,
     credentials::{Action, Credentials, Plan, Step, Warning, ask_in_turn, decide},
-    trust::{Applicant, Setback, Unsaved},
+    trust::{Applicant, Setback},
     wire::enrollment::Reply,
 };
 
@@ -72,6 +72,7 @@ impl Simulation {
                 Warning::NeedsRenewal(_)
                 | Warning::Leftover(_)
                 | Warning::UnusedToken(_)
+                | Warning::Overstepped { .. }
                 | Warning::BareFingerprints(_) => {}
             }
         }
@@ -97,7 +98,6 @@ impl Simulation {
         let own = process.own.clone();
         let obtained = match process.renewal.poll(self.time.instant(), wall, &own, true) {
             None => return,
-            Some(Action::Save) => return self.save(index, None),
             Some(Action::SignOwn) => own.sign_own(self.policy, &process.denied, wall),
             Some(Action::Ask) if issuers.is_empty() => {
                 Err(Setback::Refused(IssuerRefusal::NoIssuer))
@@ -123,7 +123,7 @@ impl Simulation {
                 host.earlier = Some(process.own.identity().clone());
                 process.install(self.time.instant(), renewed);
                 self.count("renewals");
-                self.save(index, Some(&identity));
+                self.save(index, &identity);
             }
             Err(setback) => {
                 process.renewal.handle_failed(self.time.instant(), setback);
@@ -131,18 +131,17 @@ impl Simulation {
         }
     }
 
-    fn save(&mut self, index: usize, renewed: Option<&Identity>) {
+    fn save(&mut self, index: usize, renewed: &Identity) {
         let host = &mut self.hosts[index];
         let wall = host.wall(self.time.now());
-        let identity = host.own().unwrap().identity().clone();
-        let saved = host.save_renewed(&identity);
-        let is_unsaved = saved == Err(Unsaved::NoPlace);
+        let saved = host.save_renewed(renewed);
 
         let process = host.process.as_mut().unwrap();
         process
             .renewal
-            .handle_saved(self.time.instant(), wall, renewed, saved);
-        if is_unsaved {
+            .handle_renewed(self.time.instant(), wall, renewed);
+        if let Err(error) = saved {
+            process.save_error = Some(error.to_string());
             self.count("unsaved");
         }
     }

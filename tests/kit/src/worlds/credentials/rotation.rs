@@ -96,7 +96,11 @@ impl Simulation {
         let mut reports = BTreeMap::new();
         for host in &self.hosts {
             let report = match &host.process {
-                Some(it) => Ok(it.renewal.report(&it.own, it.reload_error.clone())),
+                Some(it) => {
+                    Ok(it
+                        .renewal
+                        .report(&it.own, it.reload_error.clone(), it.save_error.clone()))
+                }
                 None => Err(Silence::Dead),
             };
             reports.insert(host.name.clone(), report);

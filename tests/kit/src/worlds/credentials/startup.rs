@@ -102,14 +102,10 @@ impl Simulation {
         };
 
         let host = &mut self.hosts[index];
-        let mut renewal = Renewal::new(self.time.instant(), self.rng.u64() as u8);
+        let renewal = Renewal::new(self.time.instant(), self.rng.u64() as u8);
+        let mut save_error = None;
         if let Some(identity) = renewed {
-            renewal.handle_saved(
-                self.time.instant(),
-                wall,
-                None,
-                host.save_renewed(&identity),
-            );
+            save_error = host.save_renewed(&identity).err().map(|it| it.to_string());
             own = own.with_identity(identity, wall).unwrap();
         }
 
@@ -128,6 +124,7 @@ impl Simulation {
             denied: DenyList::default(),
             warnings,
             reload_error: None,
+            save_error,
             sees_issuers: false,
         });
 
@@ -171,7 +168,7 @@ impl Simulation {
             if matches!(last, Setback::Unusable(_)) {
                 self.count("unusable_replies");
             }
-            if last.final_refusal().is_some() {
+            if applicant.final_refusal(&last).is_some() {
                 break;
             }
         }
