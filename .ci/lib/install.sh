@@ -479,6 +479,14 @@ setup_test_tools() {
     setup_tools "The recipes of the manual need" curl jq python3 uptime
     ! docker info >/dev/null 2>&1 || setup_tools "Containers need" busybox flock
 
+    PATH="$PATH:$PWD/$tools/bin:$PWD/$tools/usr/bin:$PWD/$tools/usr/sbin"
+    export PATH
+    setup_browser
+    setup_promtool
+    setup_nginx
+}
+
+setup_lint_tools() {
     for component in fmt clippy; do
         have "cargo-$component" && cargo "$component" --version >/dev/null 2>&1 && continue
         [ $component = clippy ] || component=rustfmt
@@ -486,10 +494,5 @@ setup_test_tools() {
         may_install && have rustup && rustup component add "$component" </dev/null >&2
     done
 
-    PATH="$PATH:$PWD/$tools/bin:$PWD/$tools/usr/bin:$PWD/$tools/usr/sbin"
-    export PATH
-    setup_browser
-    setup_promtool
-    setup_nginx
     setup_linters
 }

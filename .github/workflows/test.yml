@@ -42,7 +42,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        command: [features, oldest-rust, raft, tokio]
+        command: [lint, features, oldest-rust, raft, tokio]
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:

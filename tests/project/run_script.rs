@@ -244,7 +244,7 @@ fn a_failing_check_is_named_at_the_end_and_the_others_still_run() {
     assert_eq!(run.code, 1, "{}", run.said);
     assert!(run.said.contains("\n  tests: tests\n"), "{}", run.said);
     assert_eq!(
-        run.stdout, "checks: 6 passed, 2 failed, 0 skipped\n",
+        run.stdout, "checks: 1 passed, 2 failed, 0 skipped\n",
         "{}",
         run.said
     );
@@ -287,7 +287,7 @@ fn the_summary_counts_and_names_what_the_tests_have_skipped() {
     for ci in ["", "true"] {
         let run = machine.without_installing().with("CI", ci).run(&["test"]);
         assert_eq!(run.code, 0, "{}", run.said);
-        assert_eq!(run.stdout, "checks: 8 passed, 0 failed, 2 skipped\n");
+        assert_eq!(run.stdout, "checks: 3 passed, 0 failed, 2 skipped\n");
         let summary = "SKIPPED:\n  netns::heals: needs root\n  pause: no engine\n";
         assert!(run.said.ends_with(summary), "{}", run.said);
     }
@@ -355,9 +355,12 @@ fn each_linter_of_scripts_can_fail_the_checks() {
     for linter in ["shellcheck", "ruff", "mypy"] {
         let machine = Machine::complete("linters");
         machine.script(linter, "exit 1");
-        let run = machine.without_installing().run(&["test"]);
+        let run = machine.without_installing().run(&["lint"]);
         assert_eq!(run.code, 1, "{}", run.said);
         assert!(run.said.contains("lints of scripts: FAILED"), "{linter}");
+
+        let run = machine.without_installing().run(&["test"]);
+        assert_eq!(run.code, 0, "the tests need no linter: {}", run.said);
     }
 }
 
