@@ -32,6 +32,12 @@
 //! # }
 //! ```
 //!
+//! # Threads
+//!
+//! One reactor thread runs membership. Each connection that applications use has a thread of its own, which blocks on its
+//! socket, and handlers run on further threads. [`Builder::workers`] lets a few threads serve all connections instead. The
+//! command `nodosum bench` measures both models on your machine, with 1 to 1,024 connections.
+//!
 //! # Conventions
 //!
 //! Whatever you receive comes as from a channel of [`crossbeam_channel`], whose errors tell a timeout from the end. A

@@ -9,7 +9,7 @@ struct Group {
     commands: &'static [&'static str],
 }
 
-const GROUPS: [Group; 5] = [
+const GROUPS: [Group; 6] = [
     Group {
         heading: "Getting started",
         commands: &["demo", "secret", "run", "members", "status", "doctor"],
@@ -32,7 +32,11 @@ const GROUPS: [Group; 5] = [
     },
     Group {
         heading: "Troubleshooting",
-        commands: &["top", "conns", "events", "ping", "log", "debug", "bench"],
+        commands: &["top", "conns", "events", "ping", "log", "debug"],
+    },
+    Group {
+        heading: "Measuring",
+        commands: &["bench"],
     },
     Group {
         heading: "Administration",
