@@ -97,7 +97,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "N", default_value = "0")]
     #[arg(value_parser = value_parser!(u16).range(0..=256))]
     pub(crate) workers: u16,
-    /// Maximum number of connections
+    /// Number of connections above which idle ones are closed; busy ones can reach twice that
     #[arg(long, value_name = "N", default_value = "256")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
     pub(crate) max_connections: u16,
