@@ -1,5 +1,5 @@
-//! Renders the tables of docs/SETTINGS.md and docs/METRICS.md from what the program prints, and compares them with those
-//! pages. With `NODOSUM_UPDATE_REFERENCES=1`, the tests rewrite the tables instead.
+//! Renders the tables of docs/SETTINGS.md, docs/METRICS.md and docs/MONITORING.md from the program and its source, and
+//! compares them with those pages. With `NODOSUM_UPDATE_REFERENCES=1`, the tests rewrite the tables instead.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use nodosum::membership::Config;
+use nodosum::{ProblemKind, membership::Config};
 use serde_json::Value;
 
 use kit::{
@@ -151,6 +151,29 @@ fn metrics_in_source() -> BTreeSet<&'static str> {
     code.split('"')
         .filter(|text| text.starts_with("nodosum_") || text.starts_with("process_"))
         .collect()
+}
+
+#[test]
+fn the_manual_has_every_kind_of_problem() {
+    let source = include_str!("../../src/observe/problem.rs");
+    let (_, rest) = source.split_once("pub enum ProblemKind {").unwrap();
+    let (variants, _) = rest.split_once('}').unwrap();
+
+    let mut text = String::from("| kind | severity | meaning |\n|---|---|---|\n");
+    let mut meaning = Vec::new();
+    for line in variants.trim().lines().map(str::trim) {
+        if let Some(comment) = line.strip_prefix("/// ") {
+            meaning.push(comment.replace("crate::Node::contact", "CONTACT.md"));
+            continue;
+        }
+
+        let name = line.split('"').nth(1).unwrap();
+        let kind: ProblemKind = serde_json::from_value(Value::from(name)).unwrap();
+        let severity = kind.severity().as_str();
+        text += &format!("| `{name}` | {severity} | {} |\n", meaning.join(" "));
+        meaning.clear();
+    }
+    compare("docs/MONITORING.md", &text);
 }
 
 /// The generated part of a page stands between these two lines.
