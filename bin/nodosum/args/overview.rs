@@ -9,10 +9,12 @@ struct Group {
     commands: &'static [&'static str],
 }
 
-const GROUPS: [Group; 6] = [
+const GROUPS: [Group; 5] = [
     Group {
         heading: "Getting started",
-        commands: &["demo", "secret", "run", "members", "status", "doctor"],
+        commands: &[
+            "demo", "secret", "run", "members", "status", "doctor", "bench",
+        ],
     },
     Group {
         heading: "Locks, shared state and scripts",
@@ -33,10 +35,6 @@ const GROUPS: [Group; 6] = [
     Group {
         heading: "Troubleshooting",
         commands: &["top", "conns", "events", "ping", "log", "debug"],
-    },
-    Group {
-        heading: "Measuring",
-        commands: &["bench"],
     },
     Group {
         heading: "Administration",

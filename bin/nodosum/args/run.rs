@@ -87,7 +87,7 @@ pub(crate) struct Run {
     /// Time until a lease expires [default: 10s; profile local: 2s]
     #[arg(long, value_name = "DURATION", value_parser = timeout)]
     pub(crate) lease_time: Option<Duration>,
-    /// How long to remember and dial a member that is gone
+    /// How long to remember a member that is gone
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity)]
     pub(crate) remember_for: Duration,
     /// Without a majority, stop missing a member after this time [default: never]
@@ -97,7 +97,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "N", default_value = "0")]
     #[arg(value_parser = value_parser!(u16).range(0..=256))]
     pub(crate) workers: u16,
-    /// Number of connections above which idle ones are closed; busy ones can reach twice that
+    /// Close idle connections above this number
     #[arg(long, value_name = "N", default_value = "256")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
     pub(crate) max_connections: u16,
