@@ -255,11 +255,18 @@ pub(crate) fn unexpected() -> Failure {
     Failure::failed("the node sent an unexpected reply")
 }
 
+const NO_ANSWER: &str = "the node did not answer in time";
+
+/// Returns true if a call has failed although a node is there.
+pub(crate) fn is_node_hanging(failure: &Failure) -> bool {
+    failure.message == NO_ANSWER
+}
+
 fn lost(error: io::Error) -> Failure {
     match error.kind() {
         ErrorKind::UnexpectedEof => Failure::unreachable("the node closed the connection"),
         // A read from a socket reports its timeout as `WouldBlock`.
-        ErrorKind::WouldBlock => Failure::unreachable("the node did not answer in time")
+        ErrorKind::WouldBlock => Failure::unreachable(NO_ANSWER)
             .hint("its process exists, but is stopped, hangs, or gets no CPU time"),
         ErrorKind::InvalidData => cannot("understand the node's answer")(error),
         _ => Failure::unreachable(format!("lost the connection to the node:  {error}")),

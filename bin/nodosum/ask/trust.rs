@@ -23,6 +23,9 @@ use crate::{
 /// The time for the node to ask all members once. Those that answer need a round trip, or a handshake.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The last survey before a timeout still gets this long, or it would call healthy members silent.
+const MIN_SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The pause between two surveys. Nodes need about two seconds to load a changed file.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -53,7 +56,11 @@ pub(crate) fn status(args: &TlsStatus) -> Result<Exit, Failure> {
     let admin = &args.read.admin;
     let show = |trust: &Trust| print(&render(args.read.layout, &COLUMNS, &trust.members, trust));
     let (Some(round), Some(file)) = (args.round, &args.to) else {
-        return show(&ask(admin, Command::Trust(Survey::default()))?);
+        return show(&ask(
+            admin,
+            Command::Trust(Survey::default()),
+            SURVEY_TIMEOUT,
+        )?);
     };
 
     let target = target(file)?;
@@ -72,7 +79,8 @@ pub(crate) fn status(args: &TlsStatus) -> Result<Exit, Failure> {
     };
     let deadline = Deadline::after(args.timeout);
     let trust = loop {
-        match ask(admin, Command::Trust(survey.clone())) {
+        let timeout = survey_timeout(args.timeout, &deadline);
+        match ask(admin, Command::Trust(survey.clone()), timeout) {
             Ok(trust) if deadline.is_over() || is_settled(&trust) => break trust,
             Err(failure) if deadline.is_over() || failure.exit != Exit::Unmet => {
                 return Err(failure);
@@ -94,6 +102,16 @@ pub(crate) fn status(args: &TlsStatus) -> Result<Exit, Failure> {
     let members = plural(trust.members.len(), "member");
     note(&format!("round {round} is complete on {members}"));
     shown
+}
+
+/// A command without any time makes one whole survey.
+fn survey_timeout(of_command: Duration, deadline: &Deadline) -> Duration {
+    if of_command.is_zero() {
+        return SURVEY_TIMEOUT;
+    }
+    deadline
+        .remaining()
+        .clamp(MIN_SURVEY_TIMEOUT, SURVEY_TIMEOUT)
 }
 
 /// Returns whether waiting can change nothing.
@@ -159,7 +177,8 @@ pub(crate) fn renew(args: &TlsRenew) -> Result<Exit, Failure> {
         .collect();
 
     loop {
-        advance(&args.admin, &mut members)?;
+        let timeout = survey_timeout(args.timeout, &deadline);
+        advance(&args.admin, &mut members, timeout)?;
         let is_open = |it: &Progress| matches!(it, Progress::Unasked(_) | Progress::Asked(_));
         if deadline.is_over() || !members.values().any(is_open) {
             break;
@@ -211,7 +230,11 @@ fn selected(args: &TlsRenew) -> Result<Vec<NodeId>, Failure> {
 }
 
 /// Asks each member that is not done yet once: for the renewal, or how it is going. Forgets those that have left.
-fn advance(admin: &Admin, members: &mut BTreeMap<NodeId, Progress>) -> Result<(), Failure> {
+fn advance(
+    admin: &Admin,
+    members: &mut BTreeMap<NodeId, Progress>,
+    timeout: Duration,
+) -> Result<(), Failure> {
     let mut unasked = Vec::new();
     let mut asked = Vec::new();
     for (node, progress) in members.iter() {
@@ -222,8 +245,8 @@ fn advance(admin: &Admin, members: &mut BTreeMap<NodeId, Progress>) -> Result<()
         }
     }
 
-    let mut answers = ask_each(admin, &unasked, Command::Renew)?;
-    answers.append(&mut ask_each(admin, &asked, Command::Trust)?);
+    let mut answers = ask_each(admin, &unasked, Command::Renew, timeout)?;
+    answers.append(&mut ask_each(admin, &asked, Command::Trust, timeout)?);
     for node in unasked.into_iter().chain(asked) {
         if let (Some(progress), Some(answer)) = (members.remove(&node), answers.remove(&node)) {
             members.insert(node, next(progress, answer));
@@ -260,6 +283,7 @@ fn ask_each(
     admin: &Admin,
     nodes: &[NodeId],
     command: fn(Survey) -> Command,
+    timeout: Duration,
 ) -> Result<BTreeMap<NodeId, Member>, Failure> {
     let mut answers = BTreeMap::new();
     for batch in nodes.chunks(MAX_NAMES) {
@@ -267,15 +291,15 @@ fn ask_each(
             nodes: Some(batch.to_vec()),
             ..Survey::default()
         };
-        for member in ask(admin, command(survey))?.members {
+        for member in ask(admin, command(survey), timeout)?.members {
             answers.insert(member.node.clone(), member);
         }
     }
     Ok(answers)
 }
 
-fn ask(admin: &Admin, command: Command) -> Result<Trust, Failure> {
-    match Client::ask(admin, command, &[], Some(SURVEY_TIMEOUT))?.reply()? {
+fn ask(admin: &Admin, command: Command, timeout: Duration) -> Result<Trust, Failure> {
+    match Client::ask(admin, command, &[], Some(timeout))?.reply()? {
         Reply::Trust(trust) => Ok(trust),
         _ => Err(unexpected()),
     }

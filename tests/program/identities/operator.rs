@@ -1,8 +1,8 @@
 //! What the operator hears from a reload, a check and the list of problems is what the node really does.
 
-use std::os::unix::fs::chown;
+use std::{os::unix::fs::chown, time::Instant};
 
-use rustix::process::geteuid;
+use rustix::process::{Signal, geteuid};
 use serde_json::Value;
 
 use super::*;
@@ -166,4 +166,24 @@ fn root_hears_of_files_that_the_owner_of_the_state_directory_cannot_read() {
 
     give("secret");
     exited(0, &run(&site, "config check n1.toml"));
+}
+
+#[test]
+fn a_frozen_member_does_not_stretch_the_timeout_of_a_round_and_fails_its_own_doctor() {
+    let site = Site::new(crate::PROGRAM, "frozen");
+    let n1 = started(site.node("n1").flags(&["--profile", "wan"]));
+    let n2 = started(
+        site.node("n2")
+            .flags(&["--profile", "wan", "--seed", &n1.quic]),
+    );
+    n1.wait(2, 1, TIMEOUT);
+    n2.signal(Signal::STOP);
+
+    // Without a timeout, each member gets 3 s for its answer.
+    let began = Instant::now();
+    let round = n1.client(&words("tls status --round 1 --to ca --timeout 100ms"));
+    assert!(exited(4, &round).contains("n2: "));
+    assert!(began.elapsed() < Duration::from_secs(3));
+
+    assert!(exited(1, &n2.client(&["doctor"])).contains("did not answer in time"));
 }

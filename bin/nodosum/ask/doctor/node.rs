@@ -30,6 +30,7 @@ pub(super) const GOSSIP_PORT: &str = "allow UDP to and from the gossip port of e
 pub(super) fn check(admin: &Admin, status: Result<Status, Failure>) -> Vec<Finding> {
     let status = match status {
         Ok(status) => status,
+        Err(failure) if client::is_node_hanging(&failure) => return vec![failed("node", &failure)],
         Err(failure) => {
             // If no node is running, the doctor only warns. Many users run the doctor first and start the node later.
             let hint = failure.hint.unwrap_or_else(|| "start one".to_owned());
