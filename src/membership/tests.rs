@@ -2226,7 +2226,7 @@ fn a_joiner_forgets_a_member_when_the_others_do() {
 }
 
 #[test]
-fn stale_gossip_does_not_revive_a_forgotten_member_but_a_new_process_joins_at_once() {
+fn stale_gossip_does_not_revive_a_forgotten_member_but_a_new_process_joins_by_connecting() {
     let mut bench = Bench::forgetful(&["a"]);
     bench.core.handle_record(bench.now, signed(farewell("a")));
     bench.pass(REMEMBER_FOR * 600);
@@ -2239,8 +2239,14 @@ fn stale_gossip_does_not_revive_a_forgotten_member_but_a_new_process_joins_at_on
     }
     assert_eq!(bench.events(), []);
 
-    let next_process = signed(record("a", 1, 2));
-    bench.core.handle_heard(bench.now, &relay, next_process);
+    // Gossip cannot tell whether another process came before the forgotten one, or after it.
+    let other_process = signed(record("a", 1, 2));
+    bench
+        .core
+        .handle_heard(bench.now, &relay, Arc::clone(&other_process));
+    assert_eq!(bench.events(), []);
+
+    bench.core.handle_record(bench.now, other_process);
     assert_eq!(bench.events(), [Event::Up { node: id("a") }]);
 }
 
