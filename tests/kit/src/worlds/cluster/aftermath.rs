@@ -1,7 +1,7 @@
 //! Plays each seed with and without a trigger, and checks that the trigger leaves nothing behind.
 //!
-//! When the nodes agree after the trigger, one of them is cut off while no seed can be found. After that has healed, the run
-//! waits for [`SETTLING`], and for twice a short `remember_for`. It then watches the cluster at rest. Compared with the run
+//! [`SETTLING`] after the nodes agree again, one of them is cut off while no seed can be found. After that has healed, the run
+//! waits as long once more, and for twice a short `remember_for`. It then watches the cluster at rest. Compared with the run
 //! without the trigger:
 //!
 //! 1. The partition heals at most [`HEALING_TOLERANCE`] later.
@@ -31,7 +31,7 @@ const PARTITION: Duration = Duration::from_secs(45);
 /// The end of a partition can fall anywhere in the pause between two dials, or in a dial.
 const HEALING_TOLERANCE: Duration = mesh::DEAD_RETRY.saturating_add(HANDSHAKE_TIMEOUT);
 
-/// In this time, each node has two regular syncs.
+/// In this time, each node has two regular syncs, and one that was away gives up on the members that have gone meanwhile.
 const SETTLING: Duration = Duration::from_secs(60);
 const WATCHED: Duration = Duration::from_secs(60);
 
@@ -97,6 +97,7 @@ impl Simulation {
     fn play_aftermath(&mut self) -> Option<Aftermath> {
         self.run_until(self.script.faults_end);
         self.await_agreement()?;
+        self.run_for(SETTLING);
 
         let core = self.core();
         let (last, others) = core.split_last()?;
