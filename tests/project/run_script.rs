@@ -354,6 +354,7 @@ fn promtool_comes_from_its_own_package_where_there_is_one() {
 fn each_linter_of_scripts_can_fail_the_checks() {
     for linter in ["shellcheck", "ruff", "mypy"] {
         let machine = Machine::complete("linters");
+        machine.script("cargo", "case $1 in --version) echo cargo 1.95.0 ;; esac");
         machine.script(linter, "exit 1");
         let run = machine.without_installing().run(&["lint"]);
         assert_eq!(run.code, 1, "{}", run.said);
