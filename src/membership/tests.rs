@@ -2260,7 +2260,8 @@ fn a_declined_tombstone_is_not_sent_again_for_a_while() {
         if is_verified {
             bench.sync(too_old.clone());
         } else {
-            let (signed, status) = (&too_old.record.signed, too_old.status);
+            let signed = &too_old.record.signed;
+            let status = too_old.status;
             bench
                 .core
                 .handle_unverified(bench.now, &id("b"), signed, status);

@@ -597,7 +597,8 @@ mod tests {
     fn when_it_is_full_the_longest_gone_makes_room_unless_it_is_missed() {
         let now = start();
         let mut roster = Roster::new(RETENTION, now);
-        let (missed, oldest) = (record("missed"), record("oldest"));
+        let missed = record("missed");
+        let oldest = record("oldest");
         roster.handle_gone(now, &missed, false);
         roster.set_missed(&missed.record.node, true);
         roster.handle_gone(now + HOUR, &oldest, false);
