@@ -63,6 +63,15 @@ fn a_point_is_measured_in_a_cluster_of_its_own() {
 }
 
 #[test]
+fn the_memory_of_a_connection_leaves_out_the_program_and_its_nodes() {
+    let metrics = measure_point("--point 1 --workers 0 --for 500ms --rate 100");
+
+    // The code that a node runs takes more than 5 MB. A huge page for the heap can add 2 MiB.
+    let bytes = metrics["rss_per_connection"];
+    assert!((50e3..4e6).contains(&bytes), "{metrics:?}");
+}
+
+#[test]
 fn threads_that_are_shared_are_as_many_as_asked_for() {
     let dedicated = measure_point("--point 15 --workers 0 --for 500ms --rate 100");
     let shared = measure_point("--point 15 --workers 2 --for 500ms --rate 100");

@@ -25,7 +25,8 @@ Example:
   nodosum bench -o json >a.json; nodosum bench -o json >b.json; nodosum bench compare a.json b.json
 
 Each measurement runs a cluster on loopback, in a process of its own. With --rate, requests are
-evenly spaced and timed from when they were due (open loop); without, each waits for the last reply."
+evenly spaced and timed from when they were due (open loop); without, each waits for the last reply.
+KB/connection counts both ends and the calling thread, but not the nodes without connections."
 )]
 pub(crate) struct Bench {
     #[command(subcommand)]

@@ -95,11 +95,13 @@ pub(crate) fn pairs(nodes: usize, connections: usize) -> Vec<(usize, usize)> {
 /// Runs one measurement. `announce` is called with the name of each phase when it begins.
 pub(crate) fn measure(load: Load, announce: impl Fn(&str)) -> Result<Results, String> {
     raise_descriptor_limit();
-    let before = rss_bytes()?;
     let count = nodes_for(load.peers);
     announce(&format!("forming a cluster of {count} nodes"));
     let nodes = start(count, load.workers)?;
     let apps: Vec<App> = nodes.iter().map(register).collect::<Result<_, _>>()?;
+    let unconnected = Used::now()?;
+    connect(&nodes)?;
+    let idle = Used::now()?;
 
     let phase = Arc::new(AtomicU8::new(WARMING));
     let gate = Arc::new(Mutex::new(()));
@@ -155,7 +157,9 @@ pub(crate) fn measure(load: Load, announce: impl Fn(&str)) -> Result<Results, St
         took.add(&tally.took);
         requests += tally.requests;
     }
-    let mut results = results(load, &took, seconds, &begin, &end, before)?;
+    let mut results = results(&took, seconds, &begin, &end)?;
+    let memory = memory_per_connection(load.peers, &unconnected, &idle, &end);
+    results.push(("rss_per_connection", memory));
     results.push(("context_switches_per_request", switches / requests as f64));
 
     announce("shutting down");
@@ -164,14 +168,7 @@ pub(crate) fn measure(load: Load, announce: impl Fn(&str)) -> Result<Results, St
     Ok(results)
 }
 
-fn results(
-    load: Load,
-    took: &Histogram,
-    seconds: f64,
-    begin: &Used,
-    end: &Used,
-    rss_before: f64,
-) -> Result<Results, String> {
+fn results(took: &Histogram, seconds: f64, begin: &Used, end: &Used) -> Result<Results, String> {
     let quantile = |part| {
         took.quantile(part)
             .ok_or_else(|| "no request was answered during the measurement".to_owned())
@@ -188,15 +185,23 @@ fn results(
             (end.cpu_seconds - begin.cpu_seconds) / requests,
         ),
         ("rss", end.rss_bytes),
-        (
-            "rss_per_connection",
-            (end.rss_bytes - rss_before) / load.peers as f64,
-        ),
         // Counts the threads at the beginning, because some may have exited later.
         ("threads", begin.threads),
     ])
 }
 
+/// Returns the memory that one connection in use adds to its two nodes. The cluster can have more
+/// connections than are `used`, so opening and using them are counted apart.
+fn memory_per_connection(used: usize, unconnected: &Used, idle: &Used, busy: &Used) -> f64 {
+    let nodes = nodes_for(used);
+    let opened = nodes * (nodes - 1) / 2;
+
+    let opening = (idle.anonymous_bytes - unconnected.anonymous_bytes) / opened as f64;
+    let using = (busy.anonymous_bytes - idle.anonymous_bytes) / used as f64;
+    opening + using
+}
+
+/// Starts nodes that do not know each other yet.
 fn start(count: usize, workers: usize) -> Result<Vec<Node>, String> {
     let authority = CertificateAuthority::new(&name("bench")?, VALID_FOR).map_err(to_text)?;
     let mut nodes: Vec<Node> = Vec::new();
@@ -204,23 +209,36 @@ fn start(count: usize, workers: usize) -> Result<Vec<Node>, String> {
         let identity = authority
             .identity(&name(&format!("n{number}"))?, VALID_FOR)
             .map_err(to_text)?;
-        let seed = nodes.first().map(|first| first.quic_addr().to_string());
         let node = Node::builder(identity)
             .profile(Profile::Local)
-            .seeds(seed)
             .workers(workers)
             .start()
             .map_err(to_text)?;
         nodes.push(node);
     }
 
-    let deadline = Instant::now() + FORMING_TIMEOUT;
     for node in &nodes {
-        let left = deadline.saturating_duration_since(Instant::now());
-        node.wait_ready(Ready::Peers(count - 1), left)
+        node.wait_ready(Ready::Joined, FORMING_TIMEOUT)
             .map_err(to_text)?;
     }
     Ok(nodes)
+}
+
+/// Makes the nodes one cluster, and waits until each pair has a connection.
+fn connect(nodes: &[Node]) -> Result<(), String> {
+    let deadline = Instant::now() + FORMING_TIMEOUT;
+    let seeds = [nodes[0].quic_addr().to_string()];
+    for node in &nodes[1..] {
+        let left = deadline.saturating_duration_since(Instant::now());
+        node.join_cluster(&seeds, left).map_err(to_text)?;
+    }
+
+    for node in nodes {
+        let left = deadline.saturating_duration_since(Instant::now());
+        node.wait_ready(Ready::Peers(nodes.len() - 1), left)
+            .map_err(to_text)?;
+    }
+    Ok(())
 }
 
 /// How long the number of threads must stay the same, and how often it may change until then.
@@ -372,22 +390,23 @@ pub(crate) fn raise_descriptor_limit() {
 struct Used {
     cpu_seconds: f64,
     rss_bytes: f64,
+    /// The heap and the stacks. The rest of `rss_bytes` is the program's code, which the system
+    /// loads when it first runs.
+    anonymous_bytes: f64,
     threads: f64,
 }
 
 impl Used {
     fn now() -> Result<Self, String> {
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
+        let status = status("/proc/self/status")?;
         Ok(Self {
             cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9,
-            rss_bytes: rss_bytes()?,
-            threads: field(&status("/proc/self/status")?, "Threads:")?,
+            rss_bytes: field(&status, "VmRSS:")? * 1_024.0,
+            anonymous_bytes: field(&status, "RssAnon:")? * 1_024.0,
+            threads: field(&status, "Threads:")?,
         })
     }
-}
-
-fn rss_bytes() -> Result<f64, String> {
-    Ok(field(&status("/proc/self/status")?, "VmRSS:")? * 1_024.0)
 }
 
 /// Returns the context switches of all threads.

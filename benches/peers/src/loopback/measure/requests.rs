@@ -161,7 +161,7 @@ impl Lanes {
         let requests = total.counted as f64;
         let cpu_seconds = end.cpu_time.saturating_sub(begin.cpu_time).as_secs_f64();
         let switches = end.context_switches.saturating_sub(begin.context_switches) as f64;
-        let added_bytes = end.rss_bytes.saturating_sub(at_start.rss_bytes) as f64;
+        let added_bytes = end.anonymous_bytes.saturating_sub(at_start.anonymous_bytes) as f64;
 
         Ok(Outcome::default()
             .with("throughput", requests / seconds)

@@ -19,6 +19,8 @@ pub(crate) struct Usage {
     pub(super) cpu_time: Duration,
     pub(super) context_switches: u64,
     pub(super) rss_bytes: u64,
+    /// The part of `rss_bytes` that is heap and stacks, and not the program's code.
+    pub(super) anonymous_bytes: u64,
     pub(super) threads: u64,
 }
 
@@ -33,6 +35,7 @@ impl Usage {
             cpu_time: Duration::from_micros(cpu_time.num_microseconds().try_into()?),
             context_switches: switches.try_into()?,
             rss_bytes: status_field(&status, "VmRSS:")? * 1_024,
+            anonymous_bytes: status_field(&status, "RssAnon:")? * 1_024,
             threads: status_field(&status, "Threads:")?,
         })
     }
@@ -40,13 +43,21 @@ impl Usage {
     /// Reads what `Display` writes.
     pub(super) fn parse(line: &str) -> Result<Self> {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let [microseconds, context_switches, rss_bytes, threads] = words[..] else {
+        let [
+            microseconds,
+            context_switches,
+            rss_bytes,
+            anonymous_bytes,
+            threads,
+        ] = words[..]
+        else {
             return Err(format!("no usage in {line:?}").into());
         };
         Ok(Self {
             cpu_time: Duration::from_micros(microseconds.parse()?),
             context_switches: context_switches.parse()?,
             rss_bytes: rss_bytes.parse()?,
+            anonymous_bytes: anonymous_bytes.parse()?,
             threads: threads.parse()?,
         })
     }
@@ -56,10 +67,11 @@ impl fmt::Display for Usage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             formatter,
-            "{} {} {} {}",
+            "{} {} {} {} {}",
             self.cpu_time.as_micros(),
             self.context_switches,
             self.rss_bytes,
+            self.anonymous_bytes,
             self.threads
         )
     }
