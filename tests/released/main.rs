@@ -13,6 +13,7 @@ mod traits;
 
 mod v0_1_1;
 mod v0_1_2;
+mod v0_1_3;
 
 use std::{
     borrow::Borrow,
