@@ -166,6 +166,7 @@ impl App {
     /// # Errors
     ///
     /// [`RequestError::NoCandidate`] if the list is empty. Otherwise, the error of the last candidate that was asked.
+    /// But [`RequestError::NoHandler`] does not replace [`RequestError::Overloaded`].
     pub fn request_any(
         &self,
         candidates: &[NodeId],
@@ -184,7 +185,7 @@ impl App {
     /// # Errors
     ///
     /// [`RequestError::NoCandidate`] if the list is empty. Otherwise, the error of the last candidate that
-    /// [may have run](RequestError::may_have_run) the request. If none may have, the error of the last candidate.
+    /// [may have run](RequestError::may_have_run) the request. If none may have, the same error as `request_any`.
     pub fn request_any_idempotent(
         &self,
         candidates: &[NodeId],
@@ -234,10 +235,19 @@ impl App {
                 Err(error) if failover == Failover::IfNotRun && error.may_have_run() => {
                     return Err(error);
                 }
-                Err(error) if last_error.may_have_run() && !error.may_have_run() => {}
+                Err(error) if outweighs(&last_error, &error) => {}
                 Err(error) => last_error = error,
             }
         }
         Err(last_error)
+    }
+}
+
+/// Returns whether the caller needs the error of an earlier candidate more than that of a later one.
+fn outweighs(earlier: &RequestError, later: &RequestError) -> bool {
+    match (earlier, later) {
+        // `App::members` lists the clients too. They would hide that the caller should back off.
+        (RequestError::Overloaded(_), RequestError::NoHandler { .. }) => true,
+        _ => earlier.may_have_run() && !later.may_have_run(),
     }
 }

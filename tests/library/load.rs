@@ -194,6 +194,29 @@ fn every_kind_of_handler_can_refuse_and_the_caller_fails_over() {
 }
 
 #[test]
+fn a_client_among_the_candidates_does_not_hide_an_overload() {
+    let cluster = cluster(2);
+    let server = cluster.program("n1");
+    let client = cluster.program("n2");
+
+    let error = client
+        .request_any(&[id("n1"), id("n2")], "", TIMEOUT)
+        .unwrap_err();
+    assert!(matches!(error, RequestError::NoHandler { .. }), "{error}");
+
+    server.on_request(1, Request::refuse).unwrap();
+    let overloaded = Err(RequestError::Overloaded(id("n1")));
+    for order in [["n1", "n2"], ["n2", "n1"]] {
+        let order = order.map(id);
+        assert_eq!(client.request_any(&order, "", TIMEOUT), overloaded);
+        assert_eq!(
+            client.request_any_idempotent(&order, "", TIMEOUT),
+            overloaded
+        );
+    }
+}
+
+#[test]
 fn a_handler_that_passes_on_a_refusal_has_run() {
     let cluster = cluster(2);
     let back = cluster.program("n2");
