@@ -771,8 +771,8 @@ fn the_procedures_of_the_manual_work_one_after_the_other() {
     let deny = typed_under(&identities, "Locking a node out")[0]
         .replace("-o wide", "-o wide | grep -o '[0-9a-f]\\{64\\}$' > hash")
         .replace("HASH", "$(cat hash)");
-    let oldest = "$(nodosum keys list | tail -n 1 | cut -d' ' -f1)";
-    let rotate = rotate.replace("OLDEST-KEY-OF-THE-LIST", oldest);
+    let previous = "$(nodosum keys list | grep -A 1 ' yes ' | tail -n 1 | cut -d' ' -f1)";
+    let rotate = rotate.replace("PREVIOUS-KEY", previous);
     let renew_denied = renew.replace("n2", "n3");
     let (_, install_one) = install.split_once('\n').unwrap();
     let install_one = install_one.replace("n1 n2 n3", "n2");
@@ -817,8 +817,13 @@ soon known 2
 soon grep 'closed by the peer: certificate denied' at/n3/log
 {renew_denied}
 nodosum wait --members 3 --connected 2 --timeout 60s
+nodosum keys rotate
+nodosum keys list -o name > old_keys
 {rotate}
+[ "$(nodosum keys list | grep -cFf old_keys)" = 0 ]
+last_process=$(cat at/n3/pid)
 {upgrade}
+[ "$(cat at/n3/pid)" != "$last_process" ]
 
 kill -9 "$(cat at/n2/pid)" && rm -r at/n2
 soon has_status n2 dead
@@ -828,6 +833,10 @@ new_host n2
 ssh root@n2 . ../../n2.sh
 ssh root@n3 systemctl stop nodosum
 soon has_status n3 left
+# The upgrade restarts no second voter.
+first_process=$(cat at/n1/pid)
+if ({upgrade}); then exit 1; fi
+[ "$(cat at/n1/pid)" = "$first_process" ]
 # A mistake in the list lets nobody in.
 echo "not a fingerprint" > at/n1/denied
 ssh root@n1 systemctl reload nodosum
