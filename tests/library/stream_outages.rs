@@ -15,6 +15,7 @@ use kit::nodes::{await_event, id};
 use nodosum::{
     App, CloseCode, CloseReason, ConnectionState, EventKind, Events, Node, RequestError, Stream,
     StreamError,
+    crossbeam_channel::bounded,
     testing::{Cluster, TIMEOUT, eventually},
     transport::Config,
 };
@@ -123,6 +124,14 @@ fn a_kept_stream_outlives_an_outage_and_nothing_else_waits_for_it() {
     let [here, there] = ["n1", "n3"].map(|name| cluster.program(name));
     let _held = cluster.node("n3").lease("job", TIMEOUT).unwrap();
 
+    let [caller, server] = ["n1", "n3"].map(|name| cluster.node(name).register("slow").unwrap());
+    let (begun, responders) = bounded(1);
+    server
+        .on_request_later(1, move |_, responder| drop(begun.send(responder)))
+        .unwrap();
+    let running = caller.request_async(&id("n3"), "", TIMEOUT).unwrap();
+    let _unanswered = responders.recv_timeout(TIMEOUT).unwrap();
+
     cluster.partition(&["n3"]);
     let cut_at = Instant::now();
     here.send(&id("n3"), "lost", TIMEOUT).unwrap();
@@ -135,7 +144,16 @@ fn a_kept_stream_outlives_an_outage_and_nothing_else_waits_for_it() {
 
     // The leases have messages in flight too.
     assert!(world.await_disconnection() >= 1);
+    // The stream can fill the congestion window before the request leaves, which has then certainly not run.
     let error = request.wait().unwrap_err();
+    assert!(
+        matches!(
+            error,
+            RequestError::Disconnected { .. } | RequestError::NotConnected(_)
+        ),
+        "{error}"
+    );
+    let error = running.wait().unwrap_err();
     assert!(
         matches!(error, RequestError::Disconnected { .. }),
         "{error}"
