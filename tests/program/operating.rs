@@ -821,6 +821,10 @@ nodosum keys rotate
 nodosum keys list -o name > old_keys
 {rotate}
 [ "$(nodosum keys list | grep -cFf old_keys)" = 0 ]
+# An upgrade that cannot copy its package fails.
+mv nodosum_1.deb hidden.deb
+if ({upgrade}); then exit 1; fi
+mv hidden.deb nodosum_1.deb
 last_process=$(cat at/n3/pid)
 {upgrade}
 [ "$(cat at/n3/pid)" != "$last_process" ]
