@@ -26,7 +26,7 @@ Example:
 
 Each measurement runs a cluster on loopback, in a process of its own. With --rate, requests are
 evenly spaced and timed from when they were due (open loop); without, each waits for the last reply.
-KB/connection counts both ends and the calling thread, but not the nodes without connections."
+KB/connection is the memory that a connection adds at both ends, including the calling thread."
 )]
 pub(crate) struct Bench {
     #[command(subcommand)]
