@@ -130,7 +130,9 @@ fn after_eight_misses(end: impl Fn(ReplyFuture, &Request, Responder)) -> [Outcom
         .map(|_| caller.try_request(&id("n1"), "", PATIENCE).unwrap())
         .collect();
     let old = ask(caller, "old", PATIENCE);
-    for_a_while(PATIENCE / 2);
+    // The server only estimates the time before a request's arrival, so more than half must pass in its own queue.
+    eventually("all wait", || inbox(&cluster).requests == 9);
+    for_a_while(PATIENCE * 11 / 20);
     drop(blocker);
 
     let mut new = None;
