@@ -53,7 +53,7 @@ impl StateDir {
             .map_err(|error| refuse(path, format!("cannot create it: {error}")))?;
         let metadata = fs::metadata(path)
             .map_err(|error| refuse(path, format!("cannot read its metadata: {error}")))?;
-        files::check_private_dir(&metadata).map_err(|why| refuse(path, why))?;
+        files::ensure_private_dir(path, &metadata).map_err(|why| refuse(path, why))?;
 
         let lock = files::lock(&path.join(LOCK)).map_err(|error| match error {
             LockError::Open(error) => refuse(path, format!("cannot open its lock: {error}")),
@@ -268,6 +268,8 @@ mod tests {
             allow(mode).unwrap();
             let why = error(StateDir::open(&folder.0));
             assert!(why.contains("can be written by others"), "{why}");
+            assert!(why.contains("run: chmod go-w "), "{why}");
+            assert_eq!(files::mode(&fs::metadata(&folder.0).unwrap()), mode);
         }
         allow(0o755).unwrap();
         let lock = folder.0.join(LOCK);
@@ -276,6 +278,23 @@ mod tests {
         let why = error(StateDir::open(&folder.0));
         assert!(why.contains("cannot open its lock"), "{why}");
         assert!(!folder.0.join("elsewhere").exists());
+    }
+
+    #[test]
+    fn an_empty_directory_from_mkdir_is_made_private_unless_everybody_can_write_to_it() {
+        let folder = Folder::new("mkdir");
+        fs::create_dir(&folder.0).unwrap();
+        let allow = |mode| fs::set_permissions(&folder.0, fs::Permissions::from_mode(mode));
+        let mode = || files::mode(&fs::metadata(&folder.0).unwrap());
+
+        allow(0o1777).unwrap();
+        assert!(StateDir::open(&folder.0).is_err());
+        assert_eq!(mode(), 0o1777);
+
+        allow(0o775).unwrap();
+        save(&folder, 7).unwrap();
+        assert_eq!(mode(), 0o755);
+        assert_eq!(loaded(&StateDir::open(&folder.0).unwrap()), Some(image(7)));
     }
 
     #[test]

@@ -414,7 +414,7 @@ fn the_doctor_tells_what_answers_and_what_does_not() {
     // n2 has two problems. It cannot save its state, because a directory has the name of its temporary file. This
     // simulates a full disk. It also gets no gossip, because it advertises the address of a socket that nobody reads.
     // This simulates a closed port.
-    fs::create_dir_all(site.path("full/roster.tmp")).unwrap();
+    site.create_dir("full/roster.tmp");
     let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let silent = nobody.local_addr().unwrap().to_string();
     let flags = ["--state-dir", "full", "--gossip-advertise", &silent];

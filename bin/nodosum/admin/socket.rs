@@ -179,7 +179,8 @@ fn private(dir: &Path, foreign: bool) -> Result<(), Failure> {
         return Err(refused("belongs to another user"));
     }
     if found.mode() & 0o022 != 0 {
-        return Err(refused("can be written by others"));
+        let why = format!("can be written by others; run: chmod go-w {}", dir.display());
+        return Err(refused(&why));
     }
     Ok(())
 }
@@ -357,7 +358,7 @@ mod tests {
     impl Dir {
         fn new(name: &str) -> Self {
             let path = std::env::temp_dir().join(format!("nd-{name}-{}", std::process::id()));
-            fs::create_dir_all(&path).unwrap();
+            make_dir(&path).unwrap();
             Self(path)
         }
     }

@@ -21,7 +21,7 @@ use self::windows as system;
 
 pub use system::is_secret;
 pub(crate) use system::{
-    Lock, check_private_dir, create_private, create_private_dir, lock, mode, open_without_links,
+    Lock, create_private, create_private_dir, ensure_private_dir, lock, mode, open_without_links,
     sync_dir,
 };
 

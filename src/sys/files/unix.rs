@@ -1,9 +1,9 @@
 //! Private files on Unix.
 
 use std::{
-    fs::{DirBuilder, File, Metadata, OpenOptions},
+    fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions},
     io,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::Path,
 };
 
@@ -27,11 +27,11 @@ pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Checks that no other user can replace the files in a directory. The error gives the reason why one can.
-pub(crate) fn check_private_dir(dir: &Metadata) -> Result<(), &'static str> {
+/// Makes sure that no other user can replace the files in a directory. The error gives the reason why one can.
+pub(crate) fn ensure_private_dir(path: &Path, dir: &Metadata) -> Result<(), String> {
     // Volumes often belong to root. This is no additional risk, because root can write to every directory.
     if dir.uid() != 0 && dir.uid() != geteuid().as_raw() {
-        return Err("it belongs to another user");
+        return Err("it belongs to another user".to_owned());
     }
 
     // The `setgid` bit shows that somebody gave the directory to the group on purpose.
@@ -40,10 +40,35 @@ pub(crate) fn check_private_dir(dir: &Metadata) -> Result<(), &'static str> {
     } else {
         OTHERS_MAY_WRITE
     };
-    if dir.mode() & forbidden != 0 {
-        return Err("it can be written by others");
+    let mode = mode(dir);
+    match mode & forbidden {
+        0 => Ok(()),
+        GROUP_MAY_WRITE if restrict_if_empty(path, mode).unwrap_or(false) => Ok(()),
+        _ => Err(format!(
+            "it can be written by others (mode {mode:04o}); run: chmod go-w {}",
+            path.display()
+        )),
     }
-    Ok(())
+}
+
+/// Takes write access to an empty directory from its group, and returns whether it did. A plain `mkdir` gives that access
+/// under umask 002, which is usual on Ubuntu. A directory with files stays as it is, because others may have written them.
+fn restrict_if_empty(path: &Path, mode: u32) -> io::Result<bool> {
+    if !is_empty(path)? {
+        return Ok(false);
+    }
+    fs::set_permissions(path, Permissions::from_mode(mode & !GROUP_MAY_WRITE))?;
+
+    // If somebody has added a file meanwhile, the next start must refuse the directory too.
+    if !is_empty(path)? {
+        fs::set_permissions(path, Permissions::from_mode(mode))?;
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+fn is_empty(dir: &Path) -> io::Result<bool> {
+    Ok(fs::read_dir(dir)?.next().is_none())
 }
 
 /// Creates a file for this user alone. Fails if the file exists.

@@ -23,7 +23,7 @@ pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)
 }
 
-pub(crate) fn check_private_dir(_dir: &Metadata) -> Result<(), &'static str> {
+pub(crate) fn ensure_private_dir(_path: &Path, _dir: &Metadata) -> Result<(), String> {
     Ok(())
 }
 

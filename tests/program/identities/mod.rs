@@ -89,7 +89,7 @@ fn refusal(site: &Site, flags: &str) -> String {
 
 /// Prepares a node whose directory has no certificate.
 fn bare<'site>(site: &'site Site, name: &str, flags: &str) -> Node<'site> {
-    fs::create_dir_all(site.path(name)).unwrap();
+    site.create_dir(name);
     site.node(name).flags(&words(flags))
 }
 

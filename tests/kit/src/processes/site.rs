@@ -37,11 +37,7 @@ impl Site {
         let dir = Path::new(program.scratch).join(name);
 
         let _ = fs::remove_dir_all(&dir);
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&dir)
-            .unwrap();
+        create_private_dir(&dir);
 
         let site = Self {
             program,
@@ -54,6 +50,11 @@ impl Site {
 
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
+    }
+
+    /// Creates a directory and its parents for this user alone, whatever the umask is.
+    pub fn create_dir(&self, name: &str) {
+        create_private_dir(&self.path(name));
     }
 
     /// Returns the path relative to the working directory of the test, where it can. Sockets need a short path.
@@ -130,6 +131,14 @@ impl Site {
         meshed(&nodes, TIMEOUT);
         nodes
     }
+}
+
+fn create_private_dir(path: &Path) {
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .unwrap();
 }
 
 impl Drop for Site {
