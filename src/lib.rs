@@ -279,6 +279,7 @@ pub mod program {
             clock::uptime,
             environment::blank_variables,
             group,
+            open_files::raise_open_files_limit,
             peer::{Peer, peer_of},
             process::cpu_time,
             resolver::avoid_nss_modules,
@@ -308,8 +309,9 @@ pub mod unversioned {
     pub use crate::sys::process::cpu_time;
     pub use crate::{
         cluster, lease, membership, mesh, names::ConnectionId, node::check_seed, pure::Rng, roster,
-        strain::Strain, sys::address::connected, sys::address::is_here, sys::group, sys::text_file,
-        sys::threads::spawn_for_app, sys::udp::forbid_fragments, trust, wire::record,
+        strain::Strain, sys::address::connected, sys::address::is_here, sys::group,
+        sys::open_files::raise_open_files_limit, sys::text_file, sys::threads::spawn_for_app,
+        sys::udp::forbid_fragments, trust, wire::record,
     };
 }
 

@@ -24,7 +24,8 @@
 //! ```
 //!
 //! A node takes 5 file descriptors on Linux, and 2 or 3 more for each peer. So three nodes take about 30, and ten take
-//! 230 to 320. Many systems allow a process only 1,024, which all parallel tests share; `ulimit -n` raises that.
+//! 230 to 320. Many systems allow a process only 1,024, which all parallel tests share. So a cluster raises the soft limit
+//! of its process to the hard limit, which `ulimit -Hn` shows.
 //!
 //! Like an assertion, every function here panics with a reason if it fails.
 
@@ -46,7 +47,7 @@ use crate::{
     names::{ClusterName, NodeId},
     node::{Builder, Node},
     observe::rows::{MemberInfo, MemberStatus},
-    sys::exclusive::Exclusive,
+    sys::{exclusive::Exclusive, open_files::raise_open_files_limit},
     transport::gate::Network,
 };
 
@@ -134,6 +135,9 @@ impl<P> Cluster<P> {
         count: usize,
         start: impl FnMut(&NodeId, Builder) -> Result<(Node, P), Box<dyn Error>> + 'static,
     ) -> Self {
+        // If the system refuses and the limit is too low, the start of a node says so.
+        let _ = raise_open_files_limit();
+
         let name = ClusterName::new("test").expect("a valid name");
         let mut cluster = Self {
             authority: CertificateAuthority::new(&name, 2 * VALIDITY).expect("a CA for the test"),

@@ -10,7 +10,6 @@ use std::{
 use rustix::{
     event::PollFlags,
     net::{self, AddressFamily, SendFlags, SocketType},
-    process::{Resource, getrlimit, setrlimit},
 };
 use signal_hook::consts::signal::{
     SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH,
@@ -23,17 +22,6 @@ pub(crate) use self::other::*;
 
 /// True if `/proc` describes processes and their threads.
 pub(crate) const HAS_PROC: bool = cfg!(target_os = "linux");
-
-/// Raises the soft limit of file descriptors as far as the system allows.
-pub(crate) fn raise_open_files_limit() -> io::Result<()> {
-    let mut limit = getrlimit(Resource::Nofile);
-    // `None` means no limit. Only macOS reports that, and it refuses a soft limit above `OPEN_MAX`.
-    limit.current = match limit.maximum {
-        Some(maximum) => Some(maximum),
-        None => limit.current.map(|current| current.max(10_240)),
-    };
-    Ok(setrlimit(Resource::Nofile, limit)?)
-}
 
 /// Returns the signals that people and service managers send to a job, except for those that this process ignores. A
 /// child inherits an ignored signal but not a handler, so a handler for SIGHUP would undo `nohup`.
@@ -142,7 +130,7 @@ mod other {
 
     use rustix::{
         io::{FdFlags, fcntl_setfd, ioctl_fionbio},
-        process::Rlimit,
+        process::{Resource, Rlimit, setrlimit},
     };
 
     use super::*;

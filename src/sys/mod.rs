@@ -47,6 +47,7 @@ pub(crate) mod exclusive;
 pub(crate) mod files;
 pub mod group;
 pub(crate) mod interfaces;
+pub(crate) mod open_files;
 #[cfg(all(
     refuse_openssl,
     target_os = "linux",

@@ -179,7 +179,10 @@ fn private(dir: &Path, foreign: bool) -> Result<(), Failure> {
         return Err(refused("belongs to another user"));
     }
     if found.mode() & 0o022 != 0 {
-        let why = format!("can be written by others; run: chmod go-w {}", dir.display());
+        let why = format!(
+            "can be written by others; run: chmod go-w {}",
+            dir.display()
+        );
         return Err(refused(&why));
     }
     Ok(())

@@ -221,7 +221,7 @@ fn keep_memory_private() {
 /// Raises the soft limit of file descriptors to the hard limit. A node needs a few descriptors for each peer. So the
 /// usual soft limit of 1,024 is too low for a large cluster.
 pub(crate) fn raise_descriptor_limit() {
-    if let Err(error) = sys::raise_open_files_limit() {
+    if let Err(error) = nodosum::program::raise_open_files_limit() {
         log::debug!(target: "node", error:%; "cannot raise the limit of open files");
     }
 }

@@ -374,10 +374,12 @@ mod tests {
             ("[::]:0", "127.0.0.2"),
             ("[::]:0", "::1"),
         ] {
-            let Ok(listener) = listen(addr.parse().unwrap(), Offload::ALL) else {
-                kit::skip(format!("no socket at {addr}"));
+            // Where IPv6 is only switched off, a socket can have the address `[::]`, but not `[::1]`.
+            if UdpSocket::bind(addr).is_err() || UdpSocket::bind((asked, 0)).is_err() {
+                kit::skip("this system has no IPv6");
                 continue;
-            };
+            }
+            let listener = listen(addr.parse().unwrap(), Offload::ALL).unwrap();
             let port = listener.socket.addr.port();
             let asked = SocketAddr::new(asked.parse().unwrap(), port);
             // `peer` is a connected socket, so it receives the answers below only if they come from `asked`.
