@@ -51,10 +51,14 @@ fn main() -> ExitCode {
 
     let filters = filters();
     let mut rows = Vec::new();
+    let mut skipped = 0;
     for row in ROWS.iter().filter(|row| is_wanted(row, &filters)) {
         match namespaces.clone().and_then(|()| row.check_supported()) {
             Ok(()) => rows.push(row),
-            Err(why) => kit::skip(format!("{}: {why}", row.name)),
+            Err(why) => {
+                kit::skip_case(format!("chaos::{}", row.name), why);
+                skipped += 1;
+            }
         }
     }
 
@@ -62,9 +66,14 @@ fn main() -> ExitCode {
     for entry in &entries {
         eprintln!("{}", entry.line());
     }
-    eprintln!("{} rows of the fault matrix played", entries.len());
 
-    if entries.iter().all(Entry::is_ok) {
+    // `./run test` adds this up with the same line of Rust's test harness.
+    let passed = entries.iter().filter(|entry| entry.is_ok()).count();
+    let failed = entries.len() - passed;
+    let result = if failed == 0 { "ok" } else { "FAILED" };
+    eprintln!("test result: {result}. {passed} passed; {failed} failed; {skipped} ignored");
+
+    if failed == 0 {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE

@@ -19,10 +19,10 @@ use std::{
 
 use kit::{
     logs,
-    nodes::{Lab, full_mesh, id, raise_descriptor_limit},
+    nodes::{Lab, full_mesh, has_many_descriptors, id},
     ports::free_addr,
     resources::{Held, node_threads, resident_bytes},
-    wait::{TIMEOUT, eventually, retry},
+    wait::{TIMEOUT, eventually, promptly, retry},
 };
 use nodosum::{
     App, BootId, ConnectionState, MemberStatus, Node, NodeId, NotReady, Profile, Ready, Side,
@@ -36,8 +36,6 @@ struct Baseline(Held);
 
 impl Baseline {
     fn take() -> Self {
-        // 25 nodes need about 1,300 descriptors.
-        raise_descriptor_limit();
         logs::capture(log::LevelFilter::Warn);
         Self(Held::settled())
     }
@@ -195,6 +193,10 @@ fn ten_nodes_that_start_at_once_form_a_full_mesh_and_leave_nothing_behind() {
 
 #[test]
 fn twenty_five_nodes_that_start_at_once_form_a_full_mesh_and_leave_nothing_behind() {
+    // 25 nodes need about 1,300.
+    if !has_many_descriptors() {
+        return;
+    }
     kit::alone(|| forms_at_once("twentyfive", 25, 3));
 }
 
@@ -208,18 +210,15 @@ fn a_first_node_becomes_ready_although_its_seeds_are_closed_ports_and_black_hole
         let closed = free_addr().to_string();
         let silent = black_hole.local_addr().unwrap().to_string();
         for seeds in [vec![&closed], vec![&silent], vec![&closed, &silent]] {
-            let started = Instant::now();
-            let node = lab.builder("n1").seeds(seeds.clone()).start().unwrap();
-            let start_took = started.elapsed();
-            assert!(start_took < 2 * SECOND, "start took {start_took:?}");
+            let builder = || lab.builder("n1").seeds(seeds.clone());
+            let node = promptly(2 * SECOND, || builder().start().unwrap());
             if seeds.contains(&&silent) {
                 // The dial to the silent address fails only after 5 s. Until then, the error of
                 // `wait_ready` must name this address.
-                let asked = Instant::now();
-                let error = node
-                    .wait_ready(Ready::Started, Duration::from_millis(200))
-                    .unwrap_err();
-                assert!(asked.elapsed() < SECOND, "{:?}", asked.elapsed());
+                let timeout = Duration::from_millis(200);
+                let error = promptly(SECOND, || {
+                    node.wait_ready(Ready::Started, timeout).unwrap_err()
+                });
                 let NotReady::Timeout { missing, .. } = &error else {
                     panic!("{error:?}");
                 };
@@ -244,11 +243,13 @@ fn waiting_for_what_does_not_come_answers_in_time_and_says_what_is_missing() {
         let lab = Lab::new("waiting");
         let nodes = lab.start(2);
         let missing = |ready: Ready| {
-            let asked = Instant::now();
             let timeout = Duration::from_millis(300);
-            let error = nodes[0].wait_ready(ready, timeout).unwrap_err();
-            let took = asked.elapsed();
-            assert!(took >= timeout && took < timeout + SECOND, "{took:?}");
+            let error = promptly(timeout + SECOND, || {
+                let asked = Instant::now();
+                let error = nodes[0].wait_ready(ready, timeout).unwrap_err();
+                assert!(asked.elapsed() >= timeout, "{:?}", asked.elapsed());
+                error
+            });
             match error {
                 NotReady::Timeout { waited, missing } => {
                     assert_eq!(waited, timeout);
@@ -292,9 +293,9 @@ fn waiting_for_what_does_not_come_answers_in_time_and_says_what_is_missing() {
             Ready::Members(1),
             Ready::FullMesh,
         ] {
-            let asked = Instant::now();
-            assert_eq!(nodes[0].wait_ready(ready, TIMEOUT), Err(NotReady::Stopped));
-            assert!(asked.elapsed() < SECOND, "{:?}", asked.elapsed());
+            promptly(SECOND, || {
+                assert_eq!(nodes[0].wait_ready(ready, TIMEOUT), Err(NotReady::Stopped));
+            });
         }
         drop(nodes);
         baseline.end_without_majority();
@@ -429,8 +430,8 @@ fn another_node_on_the_ports_of_a_killed_one_is_itself() {
 #[test]
 fn nodes_on_ipv4_and_on_ipv6_meet_through_one_that_has_both() {
     kit::alone(|| {
-        if let Err(error) = UdpSocket::bind("[::1]:0") {
-            kit::skip(format!("this system has no IPv6 address: {error}"));
+        if UdpSocket::bind("[::1]:0").is_err() {
+            kit::skip("this system has no IPv6");
             return;
         }
         let baseline = Baseline::take();

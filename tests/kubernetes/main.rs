@@ -22,7 +22,7 @@ fn main() -> ExitCode {
         Some("--own-cluster") => on_own_cluster(),
         Some("--current-context") => on_current_context(),
         _ => {
-            kit::skip("only ./run kubernetes plays these cases");
+            kit::skip_case("kubernetes", "only ./run kubernetes plays these cases");
             return ExitCode::SUCCESS;
         }
     };
@@ -49,7 +49,7 @@ fn on_current_context() -> Outcome<()> {
     let context = kubectl::run("kubectl", &["config", "current-context"], "")?;
     let image = env::var("NODOSUM_IMAGE").unwrap_or_else(|_| image::NAME.to_owned());
     eprintln!("testing the image {image} in the context {context}");
-    kit::skip("spreading: it would add machines to the cluster");
+    kit::skip_case("spreading", "it would add machines to the cluster");
     play_installation(&image)
 }
 

@@ -264,6 +264,7 @@ fn messages_that_the_peer_refuses_are_counted_by_their_sender() {
 
 #[test]
 fn an_overloaded_query_handler_keeps_answering_and_says_so_until_the_load_is_gone() {
+    kit::crowd::avoid();
     const HANDLER_TIME: Duration = Duration::from_millis(100);
     let cluster = two_nodes();
     let [asker, server] = ["n1", "n2"].map(|name| cluster.node(name));

@@ -324,7 +324,7 @@ fn the_certificates_that_the_manual_makes_with_openssl_serve_a_cluster() {
         .output();
     let output = output.unwrap();
     if String::from_utf8_lossy(&output.stderr).contains("openssl: command not found") {
-        kit::skip("there is no openssl to make certificates with");
+        kit::skip("openssl is not installed");
         return;
     }
     assert!(output.status.success(), "{output:?}");

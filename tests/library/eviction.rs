@@ -16,7 +16,7 @@ use nodosum::{
 };
 
 use kit::{
-    nodes::{Lab, await_event, raise_descriptor_limit},
+    nodes::{Lab, await_event, has_many_descriptors},
     wait::{TIMEOUT, eventually},
 };
 
@@ -35,7 +35,6 @@ impl Member {
 }
 
 fn start(name: &str, count: usize, max_connections: usize) -> Vec<Member> {
-    raise_descriptor_limit();
     let lab = Lab::new(name);
     let config = Config {
         // Work that an eviction would cut off does not survive for long.
@@ -178,6 +177,9 @@ fn a_connection_with_work_in_flight_is_never_evicted() {
 
 #[test]
 fn beyond_the_hard_limit_the_caller_learns_the_limit() {
+    if !has_many_descriptors() {
+        return;
+    }
     let members = start("hard-limit", 68, 6);
     let here = &members[0];
     eventually("only persistent connections and a few more", || {

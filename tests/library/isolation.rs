@@ -23,7 +23,7 @@ use nodosum::{
 
 use kit::{
     nodes::{Lab, await_event, id},
-    wait::{TIMEOUT, eventually},
+    wait::{TIMEOUT, eventually, promptly},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -134,11 +134,12 @@ fn a_handler_that_sleeps_holds_nobody_up_and_shutdown_names_its_thread() {
         })
         .unwrap();
     let timeout = Duration::from_millis(500);
-    let asked = Instant::now();
-    let error = asker.request(nodes[1].id(), "", timeout).unwrap_err();
-    assert!(matches!(error, RequestError::Timeout { .. }), "{error:?}");
-    let took = asked.elapsed();
-    assert!(took >= timeout && took < timeout + 2 * SECOND, "{took:?}");
+    promptly(timeout + 2 * SECOND, || {
+        let asked = Instant::now();
+        let error = asker.request(nodes[1].id(), "", timeout).unwrap_err();
+        assert!(matches!(error, RequestError::Timeout { .. }), "{error:?}");
+        assert!(asked.elapsed() >= timeout, "{:?}", asked.elapsed());
+    });
     eventually("the handler sleeps", || asleep.load(Relaxed) == 1);
     the_rest_works(&nodes, &other);
 

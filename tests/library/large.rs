@@ -245,6 +245,10 @@ fn choices_and_leases_count_members_without_a_connection() {
 
 #[test]
 fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
+    if !kit::nodes::has_many_descriptors() {
+        return;
+    }
+    kit::crowd::avoid();
     let lab = Lab::new("thousands");
     // There are many more members than connections, so each connection soon gives way to the next ones.
     let lan = |builder: Builder| builder.profile(Profile::Lan).workers(1);

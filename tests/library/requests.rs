@@ -472,53 +472,55 @@ fn held_up(app: &App) -> (Gate, std::sync::mpsc::Receiver<Vec<u8>>) {
 
 #[test]
 fn requests_that_are_given_up_are_not_sent_or_not_handled() {
-    let (nodes, here, there) = pair("given-up");
-    let (gate, asked) = held_up(&there);
-    let to = nodes[1].id();
-    let first = here.request_async(to, "first", TIMEOUT).unwrap();
-    assert_eq!(asked.recv_timeout(TIMEOUT).unwrap(), b"first");
-    // Sends requests until all buffers are full: the receiver's inbox, the network buffers and the sender's outbox.
-    let mut waiting = Vec::new();
-    let error = loop {
-        match here.request_async(to, vec![1; 60_000], SECOND / 2) {
-            Ok(reply) => waiting.push(reply),
-            Err(error) => break error,
+    kit::alone(|| {
+        let (nodes, here, there) = pair("given-up");
+        let (gate, asked) = held_up(&there);
+        let to = nodes[1].id();
+        let first = here.request_async(to, "first", TIMEOUT).unwrap();
+        assert_eq!(asked.recv_timeout(TIMEOUT).unwrap(), b"first");
+        // Sends requests until all buffers are full: the receiver's inbox, the network buffers and the sender's outbox.
+        let mut waiting = Vec::new();
+        let error = loop {
+            match here.request_async(to, vec![1; 60_000], SECOND / 2) {
+                Ok(reply) => waiting.push(reply),
+                Err(error) => break error,
+            }
+        };
+        assert!(matches!(error, RequestError::Timeout { .. }), "{error:?}");
+        let sent = waiting.len() as u64;
+        assert!(sent > 30, "only {sent} were taken");
+        // The newest go first. Giving up an old one makes room at the peer, through which all the others might still leave.
+        for reply in waiting.into_iter().rev() {
+            let late = reply.wait().unwrap_err();
+            assert!(matches!(late, RequestError::Timeout { .. }), "{late:?}");
         }
-    };
-    assert!(matches!(error, RequestError::Timeout { .. }), "{error:?}");
-    let sent = waiting.len() as u64;
-    assert!(sent > 30, "only {sent} were taken");
-    // The newest go first. Giving up an old one makes room at the peer, through which all the others might still leave.
-    for reply in waiting.into_iter().rev() {
-        let late = reply.wait().unwrap_err();
-        assert!(matches!(late, RequestError::Timeout { .. }), "{late:?}");
-    }
-    let here_now = counts(&nodes[0]);
-    // Some requests were never sent. Their number depends on timing, because each request that is given up makes room
-    // for another one in the outbox.
-    assert!(here_now.requests_unsent > 0, "{here_now:?}");
-    assert_eq!(here_now.requests_unsent + here_now.requests_given_up, sent);
-    // The peer must skip the requests that were given up and handle the next one. The ping arrives after the
-    // cancellations of these requests. So when the peer answers the ping, it knows which requests were given up.
-    nodes[0].ping(to, TIMEOUT).unwrap();
-    gate.open();
-    assert_eq!(first.wait(), Ok(vec![7]));
-    assert_eq!(here.request(to, "next", TIMEOUT), Ok(vec![7]));
-    assert_eq!(asked.recv_timeout(TIMEOUT).unwrap(), b"next");
-    let given_up = here_now.requests_given_up;
-    // The peer drops a request if it knows the cancellation, or if the timeout of the request has passed. Each of
-    // these cases has its own counter.
-    eventually("all that were sent are dropped", || {
-        let there_now = counts(&nodes[1]);
-        there_now.requests_withdrawn + there_now.requests_expired == given_up
+        let here_now = counts(&nodes[0]);
+        // Some requests were never sent. Their number depends on timing, because each request that is given up makes room
+        // for another one in the outbox.
+        assert!(here_now.requests_unsent > 0, "{here_now:?}");
+        assert_eq!(here_now.requests_unsent + here_now.requests_given_up, sent);
+        // The peer must skip the requests that were given up and handle the next one. The ping arrives after the
+        // cancellations of these requests. So when the peer answers the ping, it knows which requests were given up.
+        nodes[0].ping(to, TIMEOUT).unwrap();
+        gate.open();
+        assert_eq!(first.wait(), Ok(vec![7]));
+        assert_eq!(here.request(to, "next", TIMEOUT), Ok(vec![7]));
+        assert_eq!(asked.recv_timeout(TIMEOUT).unwrap(), b"next");
+        let given_up = here_now.requests_given_up;
+        // The peer drops a request if it knows the cancellation, or if the timeout of the request has passed. Each of
+        // these cases has its own counter.
+        eventually("all that were sent are dropped", || {
+            let there_now = counts(&nodes[1]);
+            there_now.requests_withdrawn + there_now.requests_expired == given_up
+        });
+        assert_eq!(asked.try_recv(), Err(std::sync::mpsc::TryRecvError::Empty));
+        assert_eq!(counts(&nodes[0]).replies_late, 0);
+        // This counter covers the whole process, which is why the test runs alone.
+        eventually("nothing is buffered", || {
+            counts(&nodes[0]).buffered_bytes == 0
+        });
+        shut_down(&nodes);
     });
-    assert_eq!(asked.try_recv(), Err(std::sync::mpsc::TryRecvError::Empty));
-    assert_eq!(counts(&nodes[0]).replies_late, 0);
-    // This counter covers the whole process, so other tests can change it for a moment.
-    eventually("nothing is buffered", || {
-        counts(&nodes[0]).buffered_bytes == 0
-    });
-    shut_down(&nodes);
 }
 
 #[test]

@@ -260,31 +260,34 @@ fn read(path: &Path) -> Vec<u8> {
 /// Until a child process executes its program, it has a copy of the node's sockets and of the lock on its directory.
 #[test]
 fn a_node_starts_again_at_once_in_a_program_that_spawns_processes() {
-    let lab = Lab::new("spawning");
-    let states = States::new("spawning");
-    let addr = free_addr();
-    let restart = || states.builder(&lab, "n1").bind(addr).start();
+    kit::crowd::avoid();
+    kit::alone(|| {
+        let lab = Lab::new("spawning");
+        let states = States::new("spawning");
+        let addr = free_addr();
+        let restart = || states.builder(&lab, "n1").bind(addr).start();
 
-    // Each entry of the search path costs the child a failed `exec`, so it keeps its copies for some milliseconds.
-    let long_path = "/absent:".repeat(10_000) + "/usr/bin:/bin";
-    thread::scope(|scope| {
-        let restarts = scope.spawn(|| {
-            for _ in 0..100 {
-                restart().unwrap().shutdown(TIMEOUT);
+        // Each entry of the search path costs the child a failed `exec`, so it keeps its copies for some milliseconds.
+        let long_path = "/absent:".repeat(10_000) + "/usr/bin:/bin";
+        thread::scope(|scope| {
+            let restarts = scope.spawn(|| {
+                for _ in 0..100 {
+                    restart().unwrap().shutdown(TIMEOUT);
+                }
+            });
+            while !restarts.is_finished() {
+                Command::new("true")
+                    .env("PATH", &long_path)
+                    .status()
+                    .unwrap();
             }
         });
-        while !restarts.is_finished() {
-            Command::new("true")
-                .env("PATH", &long_path)
-                .status()
-                .unwrap();
-        }
-    });
 
-    // What a running node holds is still refused.
-    let _running = restart().unwrap();
-    let same_dir = states.builder(&lab, "n1").start();
-    assert!(matches!(same_dir, Err(StartError::StateDir { .. })));
-    let same_port = lab.builder("n2").bind(addr).start();
-    assert!(matches!(same_port, Err(StartError::Bind { .. })));
+        // What a running node holds is still refused.
+        let _running = restart().unwrap();
+        let same_dir = states.builder(&lab, "n1").start();
+        assert!(matches!(same_dir, Err(StartError::StateDir { .. })));
+        let same_port = lab.builder("n2").bind(addr).start();
+        assert!(matches!(same_port, Err(StartError::Bind { .. })));
+    });
 }

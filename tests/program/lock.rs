@@ -629,7 +629,7 @@ fn a_terminal_is_told_what_lock_waits_for() {
     let site = Site::new(crate::PROGRAM, "lock-terminal");
     let mut node = lone_voter(&site).flags(&["--lease-time", "10m"]);
     node.start();
-    let line = on_a_terminal(&node, "$NODOSUM lock job -- true").line();
+    let line = on_a_terminal(&node, "\"$NODOSUM\" lock job -- true").line();
     assert!(line.starts_with("waiting for job: "), "{line}");
     assert!(line.contains("n1: it has just started"), "{line}");
     drop(node);
@@ -638,7 +638,7 @@ fn a_terminal_is_told_what_lock_waits_for() {
     let holder = Running::start(node.command(&lock(WAITS)));
     holder.line();
     let mut quiet = Running::start(node.command(&lock("true")));
-    let line = on_a_terminal(&node, "$NODOSUM lock job -- true").line();
+    let line = on_a_terminal(&node, "\"$NODOSUM\" lock job -- true").line();
     assert_eq!(line.trim_end(), "waiting for job: n1 holds the lease");
 
     drop(holder);
@@ -650,7 +650,7 @@ fn a_terminal_is_told_what_lock_waits_for() {
 fn ctrl_c_ends_the_script_around_lock() {
     let site = Site::new(crate::PROGRAM, "lock-ctrl-c");
     let node = voting(lone_voter(&site));
-    let script = "$NODOSUM lock job -- sh -c 'echo ready; exec sleep 1000'; exit 0";
+    let script = "\"$NODOSUM\" lock job -- sh -c 'echo ready; exec sleep 1000'; exit 0";
     let mut terminal = on_a_terminal(&node, script);
     while terminal.line().trim_end() != "ready" {}
 
@@ -841,8 +841,8 @@ fn as_process_1_on_a_terminal_a_command_reads_it_and_gets_ctrl_c_once() {
     let script = "echo ready; sleep 2; echo finished";
     let container = CONTAINER.join(" ");
     let line = format!(
-        "trap : INT; {container} $NODOSUM state set typed -; \
-         {container} $NODOSUM watch --stop-timeout 60s -- sh -c '{script}'"
+        "trap : INT; {container} \"$NODOSUM\" state set typed -; \
+         {container} \"$NODOSUM\" watch --stop-timeout 60s -- sh -c '{script}'"
     );
     let mut terminal = on_a_terminal(&node, &line);
     let mut keyboard = terminal.child.stdin.take().unwrap();

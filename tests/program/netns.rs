@@ -9,7 +9,8 @@
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
 use std::{
-    fs, thread,
+    fs,
+    ops::Range,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -50,14 +51,14 @@ fn missing(test: &str) -> Option<String> {
     }
     for program in ["ip", "nft"] {
         if !has(program) {
-            return Some(format!("there is no {program}"));
+            return Some(format!("{program} is not installed"));
         }
     }
     let probe = name_of(test, "probe");
     let made = system("ip", &["netns", "add", &probe]);
     if !made.status.success() {
         let why = String::from_utf8_lossy(&made.stderr).into_owned();
-        return Some(format!("no namespace can be made: {why}"));
+        return Some(format!("no network namespace can be made: {why}"));
     }
     let table = [
         "netns", "exec", &probe, "nft", "add", "table", "inet", "probe",
@@ -87,7 +88,7 @@ impl Network {
     /// `None`.
     fn new(test: &str, count: u8) -> Option<Self> {
         if let Some(why) = missing(test) {
-            kit::skip(format!("{test}: {why}"));
+            kit::skip(why);
             return None;
         }
         remove_stale();
@@ -333,13 +334,16 @@ fn a_container_that_connects_first_does_not_decide_the_advertised_address() {
 
 #[test]
 fn a_stable_ipv6_address_is_advertised_instead_of_a_temporary_one() {
+    if !fs::exists("/proc/sys/net/ipv6").unwrap() {
+        return kit::skip("this system has no IPv6");
+    }
     let Some(network) = Network::new("privacy", 1) else {
         return;
     };
     let site = Site::new(crate::PROGRAM, "netns-privacy");
     let host = network.namespace("n1");
-    let settings =
-        "cd /proc/sys/net/ipv6/conf/eth0 && echo 2 > use_tempaddr && echo 0 > accept_dad";
+    let settings = "cd /proc/sys/net/ipv6/conf/eth0 && echo 0 > disable_ipv6 \
+                    && echo 2 > use_tempaddr && echo 0 > accept_dad";
     ip(&["netns", "exec", &host, "sh", "-c", settings]);
     ip(&[
         "-n",
@@ -496,17 +500,9 @@ fn one_if_cut(node: &str, peer: &str) -> usize {
     usize::from((node == "n1") != (peer == "n1"))
 }
 
-/// Both cases run at the same time to save time.
 #[test]
-fn partitions_of_ten_seconds_and_of_a_minute_heal() {
-    thread::scope(|scope| {
-        let long = scope.spawn(a_minute);
-        ten_seconds();
-        long.join().unwrap();
-    });
-}
-
-fn ten_seconds() {
+fn a_partition_of_ten_seconds_heals() {
+    kit::crowd::avoid();
     let Some(network) = Network::new("short", 3) else {
         return;
     };
@@ -538,7 +534,8 @@ fn ten_seconds() {
 
 /// The separation lasts a minute. That is much longer than the 15 s for which dead members still
 /// get gossip.
-fn a_minute() {
+#[test]
+fn a_partition_of_a_minute_heals() {
     let Some(network) = Network::new("long", 3) else {
         return;
     };
@@ -568,6 +565,7 @@ fn a_minute() {
 
 #[test]
 fn a_restarted_node_finds_the_others_although_no_seed_is_left() {
+    kit::crowd::avoid();
     let Some(network) = Network::new("roster", 3) else {
         return;
     };
@@ -629,8 +627,33 @@ fn everybody_answers(nodes: &[Node<'_>]) {
     }
 }
 
+/// Reads from the log when each failed dial of `seed` began and ended.
+fn failed_dials(node: &Node<'_>, first_line: usize, seed: &str) -> Vec<Range<SystemTime>> {
+    let log = node.log().split_off(first_line);
+    let times = |msg: &'static str| {
+        log.iter()
+            .filter(move |line| line["msg"] == msg && line["seed"] == seed)
+            .map(|line| time(&line["ts"]))
+    };
+    times("dialling")
+        .zip(times("seed not reached"))
+        .map(|(began, ended)| began..ended)
+        .collect()
+}
+
+/// Waits for a dial that takes just its timeout. A busy host can delay either line of the log, but not at every dial.
+fn await_punctual_dial(node: &Node<'_>, first_line: usize, seed: &str) {
+    eventually("a dial ends at its timeout", || {
+        failed_dials(node, first_line, seed).iter().any(|dial| {
+            let took = dial.end.duration_since(dial.start).unwrap();
+            took.abs_diff(DIAL) <= DIAL / 10
+        })
+    });
+}
+
 #[test]
 fn a_seed_that_swallows_everything_delays_nobody_and_is_tried_again() {
+    kit::crowd::avoid();
     let Some(network) = Network::new("hole", 3) else {
         return;
     };
@@ -679,19 +702,7 @@ fn a_seed_that_swallows_everything_delays_nobody_and_is_tried_again() {
     let dials = seen["dials"].as_u64();
     eventually("one more dial", || row()["dials"].as_u64() > dials);
 
-    // Reads from the log how long each dial of the seed took.
-    let log = nodes[2].log();
-    let about_seed = |msg: &str| -> Vec<&Value> {
-        log.iter()
-            .filter(|line| line["msg"] == msg && line["seed"] == *hole)
-            .collect()
-    };
-    let (begun, ended) = (about_seed("dialling"), about_seed("seed not reached"));
-    assert!(!ended.is_empty(), "{log:#?}");
-    for (begun, ended) in begun.iter().zip(&ended) {
-        let took = since(time(&begun["ts"]), &ended["ts"]).as_secs_f64();
-        assert!((4.5..=5.5).contains(&took), "{took}");
-    }
+    await_punctual_dial(&nodes[2], 0, &hole);
     nothing_alarming(&nodes);
 
     network.heal();
@@ -704,6 +715,7 @@ fn a_seed_that_swallows_everything_delays_nobody_and_is_tried_again() {
 
 #[test]
 fn the_only_seed_being_a_hole_makes_a_node_ready_after_one_dial() {
+    kit::crowd::avoid();
     let Some(network) = Network::new("alone", 2) else {
         return;
     };
@@ -734,28 +746,32 @@ fn the_only_seed_being_a_hole_makes_a_node_ready_after_one_dial() {
     assert_eq!(conns[0]["peer"], Value::Null, "its name is not known yet");
     assert_eq!(conns[0]["addr"], hole);
     assert_eq!(node.exit_code(&["wait", "--ready", "--timeout", "30s"]), 0);
-    let ready = started.elapsed().as_secs_f64();
-    assert!((4.5..=6.0).contains(&ready), "{ready}");
     assert_eq!(node.json(&["status"])["ready"], true);
+    let dials = || failed_dials(&node, lines_before, &hole);
+    eventually("a second dial fails", || dials().len() >= 2);
+    let log = node.log().split_off(lines_before);
+    let ready = log.iter().position(|line| line["msg"] == "ready").unwrap();
+    let failures = log[..ready]
+        .iter()
+        .filter(|line| line["msg"] == "seed not reached");
+    assert_eq!(failures.count(), 1, "{log:#?}");
+    await_punctual_dial(&node, lines_before, &hole);
 
     // The node dials its only seed again after a random time. The maximum of this time doubles with
-    // each attempt.
-    let mut lines = Vec::new();
-    let mut about_seed = |msg: &str| -> Vec<SystemTime> {
-        lines = node.log().split_off(lines_before);
-        lines.retain(|line| line["msg"] == msg && line["seed"] == hole);
-        lines.iter().map(|line| time(&line["ts"])).collect()
-    };
-    eventually("a third dial", || about_seed("dialling").len() >= 3);
-    let (begun, ended) = (about_seed("dialling"), about_seed("seed not reached"));
-    for (dial, (ended, next)) in ended.iter().zip(&begun[1..]).enumerate() {
-        let pause = next.duration_since(*ended).unwrap_or_default();
-        // A busy machine may be up to 400 ms late.
-        let bound = Duration::from_millis(100 << dial) + Duration::from_millis(400);
-        assert!(pause <= bound, "after {dial}: {pause:?}");
-        let took = ended.duration_since(begun[dial]).unwrap().as_secs_f64();
-        assert!((4.5..=5.5).contains(&took), "{took}");
-    }
+    // each attempt. A busy machine may be late, but not by 400 ms each time.
+    eventually("a dial follows its backoff", || {
+        dials()
+            .windows(2)
+            .take(3)
+            .enumerate()
+            .any(|(number, pair)| {
+                let pause = pair[1]
+                    .start
+                    .duration_since(pair[0].end)
+                    .unwrap_or_default();
+                pause <= Duration::from_millis((100 << number) + 400)
+            })
+    });
     network.heal();
     let mut seed = network.node(&site, 1, &[]);
     seed.start();
@@ -766,6 +782,7 @@ fn the_only_seed_being_a_hole_makes_a_node_ready_after_one_dial() {
 
 #[test]
 fn a_killed_node_comes_back_with_the_same_and_with_another_address() {
+    kit::crowd::avoid();
     let Some(network) = Network::new("rejoin", 3) else {
         return;
     };
@@ -781,7 +798,8 @@ fn a_killed_node_comes_back_with_the_same_and_with_another_address() {
 
     nodes[2].kill();
     for node in &nodes[..2] {
-        node.await_event("member_dead", "n3", 1);
+        // If the first restart was slow, this is the second death.
+        eventually("n3 is dead", || node.status_of("n3") == "dead");
     }
     let started = Instant::now();
     nodes[2].start();

@@ -43,7 +43,7 @@ fn browser() -> Option<&'static str> {
         version.is_ok_and(|status| status.success())
     });
     if found.is_none() {
-        kit::skip("no Chromium is installed; the page was not looked at");
+        kit::skip("chromium is not installed");
     }
     found
 }
@@ -344,6 +344,10 @@ fn the_page_of_a_node_alone_says_so() {
 
 #[test]
 fn the_page_of_a_large_cluster_has_everybody() {
+    if !kit::nodes::has_many_descriptors() {
+        return;
+    }
+    kit::crowd::avoid();
     let lab = Lab::new("fifty");
     let (nodes, http) = cluster(&lab, 50, ROLE);
     let mut page = get(http, "/debug/quic").body;

@@ -64,6 +64,7 @@ fn all_ask_all(nodes: &[Node<'_>]) {
 
 #[test]
 fn three_processes_are_one_cluster_within_five_seconds_and_answer_each_other() {
+    kit::crowd::avoid();
     let site = Site::new(crate::PROGRAM, "formation");
     let mut nodes = ["n1", "n2", "n3"].map(|name| site.node(name));
     let started = Instant::now();
@@ -499,6 +500,7 @@ fn ask_until_it_fails(app: &App, to: &NodeId, begun: &AtomicUsize) -> (usize, Re
 
 #[test]
 fn a_node_that_is_ended_under_load_leaves_in_time_and_every_request_has_an_outcome() {
+    kit::crowd::avoid();
     const ASKING: usize = 16;
     let site = Site::new(crate::PROGRAM, "load");
     let [n1, mut n2, n3] = site.three("lan");
@@ -633,6 +635,7 @@ fn a_node_that_cannot_serve_refuses_to_start_and_says_why() {
 
 #[test]
 fn a_signal_leaves_gracefully_and_a_second_one_ends_at_once() {
+    kit::crowd::avoid();
     let site = Site::new(crate::PROGRAM, "signals");
     let [n1, mut n2, mut n3] = site.three("lan");
     for (node, signal) in [(&mut n3, Signal::TERM), (&mut n2, Signal::INT)] {
@@ -668,12 +671,14 @@ fn a_signal_leaves_gracefully_and_a_second_one_ends_at_once() {
             asked.into_iter().any(|line| line["msg"] == "leaving")
         };
         eventually("the leave begins", || leaving(node));
-        let asked = Instant::now();
         node.signal(signal);
         let status = node.ended(TIMEOUT);
-        let took = asked.elapsed();
         assert_eq!(status.code(), Some(code), "{status}");
-        assert!(took < Duration::from_secs(1), "{took:?}");
+        let log = node.log();
+        let has_waited = log
+            .iter()
+            .any(|line| line["msg"] == "left without a confirmation");
+        assert!(!has_waited, "{log:#?}");
         n1.signal(Signal::CONT);
     }
 }
@@ -721,6 +726,7 @@ fn explains_a_death(node: &Node<'_>, dead: &str) {
 
 #[test]
 fn a_killed_node_is_dead_within_the_bound_and_comes_back_on_other_ports() {
+    kit::crowd::avoid();
     let site = Site::new(crate::PROGRAM, "death");
     let mut nodes = site.three("local");
     nodes[2].kill();
@@ -763,6 +769,7 @@ fn logged_one_death(node: &Node<'_>, dead: &str) {
 
 #[test]
 fn twenty_kills_and_restarts_in_a_row_leave_one_connection_per_pair_and_a_quiet_log() {
+    kit::crowd::avoid();
     const ROUNDS: usize = 20;
     let site = Site::new(crate::PROGRAM, "restarts");
     let mut nodes = site.three("lan");
@@ -798,7 +805,11 @@ fn twenty_kills_and_restarts_in_a_row_leave_one_connection_per_pair_and_a_quiet_
     for node in &nodes {
         for (at, peer) in nodes.iter().enumerate() {
             let kills = (0..ROUNDS).filter(|round| round % 3 == at).count();
-            let told = node.departures(&peer.name);
+            // If a restart is slow, the death has a line of its own, after that of the connection.
+            let mut deaths = node.log();
+            deaths.retain(|line| line["msg"] == "member dead" && line["node"] == peer.name);
+            assert!(deaths.len() <= kills, "{}: {deaths:?}", node.name);
+            let told = node.departures(&peer.name) - deaths.len();
             assert!(told <= kills, "{}: {told} of {}", node.name, peer.name);
         }
     }

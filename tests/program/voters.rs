@@ -3,17 +3,13 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "a timeout is in real time")]
 
-use std::{
-    fs,
-    process::Child,
-    time::{Duration, Instant},
-};
+use std::{fs, process::Child, time::Duration};
 
 use rustix::process::Signal;
 
 use kit::{
     processes::{Node, Site, first_line, send_signal},
-    wait::{TIMEOUT, eventually},
+    wait::{TIMEOUT, eventually, promptly},
 };
 
 const THREE: &str = "n1,n2,n3";
@@ -141,8 +137,8 @@ fn lock_gives_up_at_its_timeout_while_the_voters_hang() {
     n3.signal(Signal::STOP);
 
     // Without a timeout, the voters get 6 s for an answer.
-    let began = Instant::now();
-    let code = n1.exit_code(&["lock", "job", "--timeout", "200ms", "--", "true"]);
-    assert_eq!(code, 69);
-    assert!(began.elapsed() < Duration::from_secs(3));
+    promptly(Duration::from_secs(3), || {
+        let code = n1.exit_code(&["lock", "job", "--timeout", "200ms", "--", "true"]);
+        assert_eq!(code, 69);
+    });
 }

@@ -28,7 +28,7 @@ use std::{
 use actors::Member;
 use books::Books;
 use kit::{
-    nodes::{Lab, raise_descriptor_limit},
+    nodes::Lab,
     path::Path,
     ports::free_addr,
     wait::{TIMEOUT, eventually, retry},
@@ -163,7 +163,6 @@ fn await_repair(members: &[Member]) {
 fn the_guarantees_hold_under_loss_eviction_aborts_timeouts_and_slow_readers() {
     let duration = Duration::from_secs(setting("NODOSUM_SOAK_SECONDS", 0));
     kit::alone_within(duration + 10 * TIMEOUT, || {
-        raise_descriptor_limit();
         let seed = setting("NODOSUM_SEED", 1);
         eprintln!("NODOSUM_SEED={seed}");
 

@@ -30,8 +30,9 @@
 pub mod namespaces;
 pub mod report;
 mod skip;
+pub mod tools;
 
-pub use skip::skip;
+pub use skip::{skip, skip_case};
 
 // Real nodes and processes.
 #[cfg(feature = "clusters")]
@@ -40,6 +41,8 @@ mod alone;
 pub mod certificates;
 #[cfg(all(feature = "clusters", target_os = "linux"))]
 pub mod chaos;
+#[cfg(feature = "clusters")]
+pub mod crowd;
 #[cfg(feature = "clusters")]
 pub mod ledger;
 #[cfg(feature = "clusters")]

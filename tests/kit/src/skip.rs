@@ -16,15 +16,19 @@ const FILE_VARIABLE: &str = "KIT_SKIPS_FILE";
 
 /// Reports that the calling test, or a part of it, does not run. The caller then leaves that part out.
 ///
-/// The report has the name of the current thread, which the harness names after the test. On any other thread, begin
-/// `reason` with the name of the case.
+/// The report has the name of the current thread, which the harness names after the test. On any other thread, use
+/// [`skip_case`].
 #[track_caller]
 pub fn skip(reason: impl Display) {
-    let file = Location::caller().file();
-    let report = match thread::current().name() {
-        Some("main") | None => format!("{file}: {reason}"),
-        Some(test) => format!("{test}: {reason}"),
-    };
+    match thread::current().name() {
+        Some("main") | None => skip_case(Location::caller(), reason),
+        Some(test) => skip_case(test, reason),
+    }
+}
+
+/// Reports that the case `name` does not run. The summary of `./run test` has one line for all that share a reason.
+pub fn skip_case(name: impl Display, reason: impl Display) {
+    let report = format!("{name}: {reason}");
     // A reason may quote several lines of another program.
     let line = report.trim_end().replace('\n', " ") + "\n";
 

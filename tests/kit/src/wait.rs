@@ -34,6 +34,27 @@ pub fn within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) {
     assert!(waited.is_ok(), "not within {limit:?}: {what}");
 }
 
+/// Repeats `attempt` until it takes less than `limit`, and returns its result.
+///
+/// A busy host can delay any one attempt, but code that waits too long delays all of them. So the limit can stay tight.
+#[track_caller]
+pub fn promptly<T>(limit: Duration, mut attempt: impl FnMut() -> T) -> T {
+    /// Few enough that the situation of the test still holds at the last one.
+    const ATTEMPTS: usize = 5;
+
+    let mut times = Vec::new();
+    for _ in 0..ATTEMPTS {
+        let began = Instant::now();
+        let result = attempt();
+        let took = began.elapsed();
+        if took < limit {
+            return result;
+        }
+        times.push(took);
+    }
+    panic!("no attempt took less than {limit:?}: {times:?}");
+}
+
 /// Lets a fault last, such as a cut network. This is the only reason to wait for a time.
 pub fn for_a_while(length: Duration) {
     thread::sleep(length);

@@ -9,7 +9,7 @@ use std::{
     iter,
     net::{SocketAddr, TcpListener, TcpStream},
     os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Stdio},
     sync::{
         Arc,
@@ -29,6 +29,7 @@ use crate::actions::running::{
 use kit::{
     ports::free_addr,
     processes::{Node, Site},
+    tools::find,
     wait::{TIMEOUT, eventually, for_a_while},
     web,
 };
@@ -40,7 +41,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 fn blocks<const N: usize>(site: &Site, heading: &str) -> [String; N] {
     let (_, rest) = MANUAL.split_once(&format!("# {heading}\n")).unwrap();
     let section = rest.split("\n##").next().unwrap();
-    let etc = format!("{}/", site.path("etc").display());
+    let etc = quoted_etc(site);
     let blocks: Vec<String> = section
         .split("```")
         .skip(1)
@@ -50,10 +51,15 @@ fn blocks<const N: usize>(site: &Site, heading: &str) -> [String; N] {
     blocks.try_into().unwrap()
 }
 
+/// Returns what stands for `/etc/`, quoted for a shell, because the path of the checkout may have spaces.
+fn quoted_etc(site: &Site) -> String {
+    format!("'{}'/", site.path("etc").display())
+}
+
 /// Writes a block into the file that its first comment names.
 fn install(block: &str) {
     let path = block.lines().find_map(|line| line.strip_prefix("# "));
-    write_program(Path::new(path.unwrap()), block);
+    write_program(Path::new(&path.unwrap().replace('\'', "")), block);
 }
 
 /// A child of this process writes the file. If this process had it open while another test starts a child, running the
@@ -88,22 +94,6 @@ fn output_of(mut command: Command) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
-}
-
-/// Returns the path of a program that `./run test` installs. If there is none, says that the test is skipped, or fails in CI.
-fn find(name: &str) -> Option<PathBuf> {
-    let mut dirs: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap()).collect();
-    dirs.push("/usr/sbin".into());
-    dirs.push(Path::new(ROOT).join("target/tools/usr/sbin"));
-    let found = dirs
-        .iter()
-        .map(|dir| dir.join(name))
-        .find(|path| path.is_file());
-    if found.is_none() {
-        assert!(env::var_os("CI").is_none(), "{name} is not installed");
-        kit::skip(format!("{name} is not installed; a recipe was not run"));
-    }
-    found
 }
 
 /// A web server that answers with its name. It answers until the test ends, even if its health check fails or its node
@@ -712,7 +702,7 @@ fn unit(
     let line = text
         .lines()
         .find_map(|line| line.strip_prefix("ExecStart=/usr/bin/"));
-    let etc = format!("{}/", site.path("etc").display());
+    let etc = quoted_etc(site);
     let line = line.unwrap().replace("/etc/", &etc).replace("%i", instance);
 
     write_program(

@@ -1,12 +1,15 @@
 //! What the operator hears from a reload, a check and the list of problems is what the node really does.
 
-use std::{os::unix::fs::chown, time::Instant};
+use std::os::unix::fs::chown;
 
 use rustix::process::{Signal, geteuid};
 use serde_json::Value;
 
 use super::*;
-use kit::{wait::TIMEOUT, web};
+use kit::{
+    wait::{TIMEOUT, promptly},
+    web,
+};
 
 fn problem(node: &Node<'_>, kind: &str) -> Option<Value> {
     let status = node.json(&["status"]);
@@ -180,10 +183,10 @@ fn a_frozen_member_does_not_stretch_the_timeout_of_a_round_and_fails_its_own_doc
     n2.signal(Signal::STOP);
 
     // Without a timeout, each member gets 3 s for its answer.
-    let began = Instant::now();
-    let round = n1.client(&words("tls status --round 1 --to ca --timeout 100ms"));
-    assert!(exited(4, &round).contains("n2: "));
-    assert!(began.elapsed() < Duration::from_secs(3));
+    promptly(Duration::from_secs(3), || {
+        let round = n1.client(&words("tls status --round 1 --to ca --timeout 100ms"));
+        assert!(exited(4, &round).contains("n2: "));
+    });
 
     assert!(exited(1, &n2.client(&["doctor"])).contains("did not answer in time"));
 }

@@ -9,7 +9,7 @@ use nodosum::{
     unversioned::mesh::{self, Mesh},
 };
 
-use super::{Lab, id, raise_descriptor_limit};
+use super::{Lab, id};
 use crate::wait::TIMEOUT;
 
 /// The lowest `max_connections`. It allows two persistent connections and one on demand.
@@ -72,7 +72,6 @@ fn connections_to_bystanders(names: &[String], bystanders: &[String]) -> usize {
 
 /// Starts and returns the nodes `names`. Their bystanders run until the test's thread exits.
 pub(super) fn start_around(lab: &Lab, names: &[String]) -> Vec<Node> {
-    raise_descriptor_limit();
     let bystanders = bystanders_between(names);
 
     let mut nodes: Vec<Node> = Vec::new();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use nodosum::{
     Builder, ClusterName, Event, EventKind, Events, Identity, Node, NodeId, Profile, Ready,
-    ca::CertificateAuthority,
+    ca::CertificateAuthority, unversioned::raise_open_files_limit,
 };
 
 pub use self::{
@@ -27,7 +27,10 @@ pub struct Lab {
 
 impl Lab {
     pub fn new(cluster: &str) -> Self {
+        crate::crowd::join();
         let _ = env_logger::builder().is_test(true).try_init();
+        // Parallel tests need more than the usual 1,024.
+        raise_open_files_limit().unwrap();
 
         let cluster = ClusterName::new(cluster).unwrap();
         let authority = CertificateAuthority::new(&cluster, CA_LIFETIME).unwrap();
@@ -75,17 +78,20 @@ impl Lab {
     }
 }
 
-/// Allows this process as many file descriptors as the system does. Many nodes need more than the usual 1,024.
-pub fn raise_descriptor_limit() {
-    // Windows has no such limit, and macOS refuses the unlimited maximum that it reports.
-    #[cfg(target_os = "linux")]
+/// Returns whether this process may open thousands of file descriptors. If not, reports that the test is skipped.
+#[track_caller]
+pub fn has_many_descriptors() -> bool {
+    const MANY: u64 = 8_192;
+    if raise_open_files_limit()
+        .unwrap()
+        .is_some_and(|limit| limit < MANY)
     {
-        use rustix::process::{Resource, getrlimit, setrlimit};
-
-        let mut limit = getrlimit(Resource::Nofile);
-        limit.current = limit.maximum;
-        setrlimit(Resource::Nofile, limit).unwrap();
+        crate::skip(format!(
+            "the hard limit of file descriptors is below {MANY}"
+        ));
+        return false;
     }
+    true
 }
 
 pub fn id(node: &str) -> NodeId {
