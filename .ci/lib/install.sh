@@ -301,6 +301,13 @@ setup() {
     exit 5
 }
 
+# Prints the commands that show cargo the tools which it would not find by itself.
+build_variables() {
+    [ -z "${CMAKE:-}" ] || echo "export CMAKE='$CMAKE'"
+    [ -z "${LIBCLANG_PATH:-}" ] || echo "export LIBCLANG_PATH='$LIBCLANG_PATH'"
+    [ -z "${BINDGEN_EXTRA_CLANG_ARGS:-}" ] || echo "export BINDGEN_EXTRA_CLANG_ARGS='$BINDGEN_EXTRA_CLANG_ARGS'"
+}
+
 # ---- tools of checks and benchmarks ---------------------------------------------------------
 
 have_browser() {
@@ -309,7 +316,7 @@ have_browser() {
 
 setup_browser() {
     have_browser && return
-    say "The page is looked at in a browser, and there is none (about 125 MB):"
+    say "The page is looked at in a browser, and there is none (about 400 MB):"
     install_packages chromium || say "Not installed. By hand:
     ${install_line:-(no known package manager)}"
 }
@@ -473,17 +480,13 @@ setup_tools() {
     fi
 }
 
-# Tools that only checks use. Their absence skips a check, loudly, and stops nothing.
+# Small tools that only tests use. Their absence skips a test, loudly, and stops nothing.
 setup_test_tools() {
     setup_namespace_tools nft ip
-    setup_tools "The recipes of the manual need" curl jq python3 uptime
-    ! docker info >/dev/null 2>&1 || setup_tools "Containers need" busybox flock
+    setup_tools "The recipes of the manual need" curl jq openssl python3 uptime
 
     PATH="$PATH:$PWD/$tools/bin:$PWD/$tools/usr/bin:$PWD/$tools/usr/sbin"
     export PATH
-    setup_browser
-    setup_promtool
-    setup_nginx
 }
 
 setup_lint_tools() {

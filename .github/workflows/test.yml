@@ -29,10 +29,17 @@ jobs:
         if: matrix.user == 'root'
         run: >-
           sudo --preserve-env=CI,CARGO_INCREMENTAL,RUSTUP_TOOLCHAIN
-          env "PATH=$PATH" "CARGO_HOME=$HOME/.cargo" "RUSTUP_HOME=$HOME/.rustup" ./run test
+          env "PATH=$PATH" "CARGO_HOME=$HOME/.cargo" "RUSTUP_HOME=$HOME/.rustup" ./run test --thorough
       - name: Test without root
         if: matrix.user != 'root'
-        run: ./run test
+        # Only the first run has a network, from which it installs and fetches what the others need.
+        run: |
+          ./run test --thorough
+          as_a_stranger() {
+            sudo --preserve-env=CI,CARGO_INCREMENTAL,RUSTUP_TOOLCHAIN env "PATH=$PATH" .ci/lib/as-a-stranger "$USER" "$@"
+          }
+          as_a_stranger ./run test
+          as_a_stranger cargo test
       - name: Leave only builds for the cache, and make them readable
         run: |
           sudo rm -rf target/tools target/tmp

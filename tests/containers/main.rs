@@ -1,5 +1,7 @@
 //! Plays what happens to containers with a real engine, and prints a line for each case. `./run containers` runs all cases
-//! at their full length, and starts an engine if there is none. `./run test` plays them shorter, where an engine runs.
+//! at their full length, and starts an engine if there is none. Without `NODOSUM_FULL`, they are shorter.
+//!
+//! Nothing touches the engine without `--use-engine`, because it may be the one that the user works with.
 //!
 //! This file has its own `main`, because the program has two roles: one case runs it in a container, where it asks all
 //! nodes all the time.
@@ -40,21 +42,20 @@ fn main() -> ExitCode {
     if std::env::args().nth(1).as_deref() == Some(asker::FLAG) {
         return asker::main(words.skip(1));
     }
-    // `cargo test --test containers -- NAME` plays the cases with this in their names.
+    if !std::env::args().any(|word| word == "--use-engine") {
+        kit::skip_case("containers", "only ./run containers plays these cases");
+        return ExitCode::SUCCESS;
+    }
+
+    // `cargo test --test containers -- --use-engine NAME` plays the cases with this in their names.
     let wanted = words
         .find(|word| !word.starts_with('-'))
         .unwrap_or_default();
     let cases = cases::ALL.iter().filter(|case| case.name.contains(&wanted));
     if let Err(why) = engine::docker(&["version", "--format", "{{.Server.Version}}"]) {
         let why = why.lines().next().unwrap_or_default();
-        eprintln!("docker: {why}");
-        for case in cases {
-            kit::skip(format!(
-                "{}: no container engine runs; ./run containers starts one",
-                case.name
-            ));
-        }
-        return ExitCode::SUCCESS;
+        eprintln!("FAILED  no container engine runs: {why}");
+        return ExitCode::FAILURE;
     }
     let length = Length {
         is_full: std::env::var_os("NODOSUM_FULL").is_some(),

@@ -629,7 +629,9 @@ fn every_test_that_the_documents_name_exists() {
 #[test]
 fn every_suite_is_run_by_the_script() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let script = fs::read_to_string(root.join("run")).expect("the script");
+    let script = ["run", ".ci/lib/suites.sh"]
+        .map(|file| fs::read_to_string(root.join(file)).expect("the script"))
+        .concat();
 
     for entry in fs::read_dir(root.join("tests")).expect("the tests are here") {
         let path = entry.expect("readable").path();

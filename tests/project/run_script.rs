@@ -15,8 +15,9 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard};
 
 /// The real programs that `./run` may use, because every POSIX system has them.
-const POSIX_TOOLS: [&str; 10] = [
-    "cat", "date", "dirname", "env", "grep", "mkdir", "nice", "rm", "sed", "sh",
+const POSIX_TOOLS: [&str; 14] = [
+    "awk", "cat", "date", "dirname", "env", "grep", "mkdir", "nice", "rm", "sed", "sh", "sort",
+    "tr", "uniq",
 ];
 
 const APT_LINE: &str = "apt-get update; apt-get install -y --no-install-recommends";
@@ -144,7 +145,7 @@ fn root_installs_what_is_missing_and_goes_on() {
     machine.script(
         "apt-get",
         &format!(
-            "echo apt-get \"$@\" >>\"$JOURNAL\"; : >{0}; {1} +x {0}",
+            "echo apt-get \"$@\" >>\"$JOURNAL\"; : >'{0}'; {1} +x '{0}'",
             git.display(),
             chmod.display()
         ),
@@ -232,96 +233,143 @@ fn the_demo_passes_its_arguments_on_and_prints_nothing_else_on_stdout() {
 }
 
 #[test]
-fn a_failing_check_is_named_at_the_end_and_the_others_still_run() {
+fn setup_says_what_a_plain_cargo_would_not_find() {
+    let machine = Machine::complete("variables");
+    assert_eq!(machine.run(&["setup"]).stdout, "");
+
+    fs::remove_dir_all(machine.libclang().join("clang")).unwrap();
+    let run = machine.run(&["setup"]);
+    assert!(
+        run.stdout.contains("export BINDGEN_EXTRA_CLANG_ARGS='-I"),
+        "{}",
+        run.stdout
+    );
+}
+
+#[test]
+fn a_failing_suite_is_named_at_the_end_and_the_others_still_run() {
     let machine = Machine::complete("checks");
-    machine.script("nft", "exit 0");
-    machine.script("ip", "exit 0");
-    machine.script(
-        "cargo",
-        "case $1 in --version) echo cargo 1.95.0 ;; test) exit 101 ;; esac",
+    machine.suites(
+        "*'--test program'*) echo 'test result: FAILED. 5 passed; 2 failed; 0 ignored'; exit 101 ;;
+         *soak::) echo crashed; exit 101 ;;
+         *'--test chaos') echo planted; echo 'test result: ok. 4 passed; 0 failed; 0 ignored' ;;",
     );
     let run = machine.run(&["test"]);
     assert_eq!(run.code, 1, "{}", run.said);
-    assert!(run.said.contains("\n  tests: tests\n"), "{}", run.said);
-    assert_eq!(
-        run.stdout, "checks: 1 passed, 2 failed, 0 skipped\n",
-        "{}",
-        run.said
-    );
-}
-
-#[test]
-fn a_check_without_its_tool_is_skipped_for_a_person_and_fails_in_ci() {
-    let machine = Machine::complete("no-promtool");
-    machine.remove("promtool");
-    machine.script("cargo", "case $1 in --version) echo cargo 1.95.0 ;; esac");
-    let run = machine.without_installing().run(&["test"]);
-    assert_eq!(run.code, 0, "{}", run.said);
+    assert!(run.said.ends_with("FAILED: program soak\n"), "{}", run.said);
     assert!(
-        run.said.contains("SKIPPED, promtool is not installed"),
+        run.said.contains("crashed") && !run.said.contains("planted"),
         "{}",
         run.said
     );
-
-    let run = machine
-        .without_installing()
-        .with("CI", "true")
-        .run(&["test"]);
-    assert_eq!(run.code, 1, "{}", run.said);
+    assert_eq!(run.stdout, "tests: 9 passed, 3 failed, 0 skipped\n");
 }
 
 #[test]
-fn the_summary_counts_and_names_what_the_tests_have_skipped() {
+fn the_compiler_of_tests_optimises_only_libraries_and_calls_the_wrapper_of_the_user() {
+    let compile = |package: &str, kind: &str| {
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci/lib/rustc-for-tests");
+        let output = Command::new(script)
+            .args(["rustc", kind, "-C", "incremental=/a b", "-C", "opt-level=2"])
+            .env("CARGO_PKG_NAME", package)
+            .env("USERS_RUSTC_WRAPPER", "echo")
+            .env_remove("CARGO_INCREMENTAL")
+            .output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    assert_eq!(
+        compile("nodosum", "--test"),
+        "rustc --test -C opt-level=2 -C opt-level=0\n"
+    );
+    assert_eq!(
+        compile("nodosum", "lib.rs"),
+        "rustc lib.rs -C opt-level=2\n"
+    );
+    assert_eq!(compile("quiche", "--test"), "rustc --test -C opt-level=2\n");
+}
+
+#[test]
+fn a_build_that_fails_runs_no_suite() {
+    let machine = Machine::complete("no-build");
+    machine.suites("test*) exit 101 ;;");
+    let run = machine.run(&["test"]);
+    assert_eq!(run.code, 1, "{}", run.said);
+    assert!(run.said.ends_with("FAILED: build\n"), "{}", run.said);
+}
+
+#[test]
+fn a_test_without_its_tool_is_skipped_with_a_hint_and_fails_a_thorough_run() {
+    let machine = Machine::complete("no-tool");
+    for tool in ["chromium", "promtool", "nginx"] {
+        machine.suites(&format!(
+            r#"*'--test program'*) echo 'a::b: {tool} is not installed' >>"$KIT_SKIPS_FILE" ;;"#
+        ));
+        let run = machine
+            .without_installing()
+            .with("CI", "true")
+            .run(&["test"]);
+        assert_eq!(run.code, 0, "{}", run.said);
+        assert!(
+            run.said.contains(&format!("To get {tool}, ")),
+            "{}",
+            run.said
+        );
+
+        let run = machine.without_installing().run(&["test", "--thorough"]);
+        assert_eq!(run.code, 1, "{}", run.said);
+        let failure = format!("FAILED: ({tool} is not installed)\n");
+        assert!(run.said.ends_with(&failure), "{}", run.said);
+    }
+    assert_eq!(machine.journal(), "");
+}
+
+#[test]
+fn the_summary_counts_the_tests_and_has_a_line_for_each_reason_of_a_skip() {
     let machine = Machine::complete("skips");
-    machine.script(
-        "cargo",
-        r#"cd /
-           case $* in
-               --version) echo cargo 1.95.0 ;;
-               test*'--test program'*) echo 'netns::heals: needs root' >>"$KIT_SKIPS_FILE" ;;
-               test*'--test containers'*) echo 'pause: no engine' >>"$KIT_SKIPS_FILE" ;;
-           esac"#,
+    machine.suites(
+        r#"*'--test program'*)
+               printf '%s\n' 'netns::heals: needs root' 'a::b: no IPv6' 'a::b: no IPv6' >>"$KIT_SKIPS_FILE"
+               echo 'test result: ok. 9 passed; 0 failed; 0 ignored; 0 measured' ;;
+           *'--test chaos')
+               echo 'chaos::crash: needs root' >>"$KIT_SKIPS_FILE"
+               echo 'test result: ok. 0 passed; 0 failed; 1 ignored' ;;"#,
     );
 
     // The second run must not count the skips of the first.
-    for ci in ["", "true"] {
-        let run = machine.without_installing().with("CI", ci).run(&["test"]);
+    for arguments in [&["test"][..], &["test", "--thorough"]] {
+        let run = machine.without_installing().run(arguments);
         assert_eq!(run.code, 0, "{}", run.said);
-        assert_eq!(run.stdout, "checks: 3 passed, 0 failed, 2 skipped\n");
-        let summary = "SKIPPED:\n  netns::heals: needs root\n  pause: no engine\n";
-        assert!(run.said.ends_with(summary), "{}", run.said);
+        assert_eq!(run.stdout, "tests: 7 passed, 0 failed, 3 skipped\n");
+        let (_, reasons) = run.said.split_once("names the tests):\n").unwrap();
+        let reasons: Vec<&str> = reasons.lines().map(str::trim).collect();
+        assert_eq!(reasons, ["2 needs root", "1 no IPv6"]);
     }
 }
 
 #[test]
-fn what_judges_the_page_and_the_metrics_is_installed_and_missed_in_ci() {
+fn only_a_thorough_run_installs_large_tools_and_none_touches_a_container_engine() {
     let machine = Machine::complete("judges");
     for tool in ["chromium", "promtool"] {
         machine.remove(tool);
     }
-    let ci = machine
-        .without_installing()
-        .with("CI", "true")
-        .run(&["test"]);
-    assert_eq!(ci.code, 1, "{}", ci.said);
-    for check in ["the page in a browser", "metrics and alert rules"] {
-        assert!(
-            ci.said.contains(&format!("== {check}: FAILED")),
-            "{}",
-            ci.said
-        );
-    }
-    assert!(
-        !machine.journal().contains("apt-get"),
-        "{}",
-        machine.journal()
-    );
+    machine.script("docker", "echo docker >>\"$JOURNAL\"");
 
     // The package `prometheus` is large, so only the file `promtool` is installed from it.
     machine.script("dpkg-deb", "echo dpkg-deb $1 >>\"$JOURNAL\"");
     machine.script("tar", "echo tar \"$@\" >>\"$JOURNAL\"");
     machine.run(&["test"]);
     let journal = machine.journal();
+    assert!(
+        !journal.contains("chromium") && !journal.contains("download"),
+        "{journal}"
+    );
+
+    machine.run(&["test", "--thorough"]);
+    let journal = machine.journal();
+    assert!(
+        !journal.contains("docker") && !journal.contains("--test containers"),
+        "{journal}"
+    );
     for line in [
         "apt-get install -y --no-install-recommends chromium\n",
         "apt-get download prometheus\n",
@@ -343,7 +391,7 @@ fn promtool_comes_from_its_own_package_where_there_is_one() {
         &format!("mkdir -p usr/bin; : >$2; {} +x $2", chmod.display()),
     );
 
-    let run = machine.run(&["test"]);
+    let run = machine.run(&["test", "--thorough"]);
     assert!(run.stdout.ends_with(" 0 skipped\n"), "{}", run.said);
     let journal = machine.journal();
     assert!(journal.contains("apt-get download promtool\n"), "{journal}");
@@ -390,7 +438,12 @@ fn kubernetes_uses_the_current_context_only_if_asked_to() {
 #[test]
 fn anything_else_is_a_usage_error() {
     let machine = Machine::complete("usage");
-    for arguments in [&["nonsense"][..], &[], &["setup", "extra"]] {
+    for arguments in [
+        &["nonsense"][..],
+        &[],
+        &["setup", "extra"],
+        &["test", "extra"],
+    ] {
         assert_eq!(machine.run(arguments).code, 2, "{arguments:?}");
     }
     let run = machine.run(&["help"]);
@@ -447,7 +500,12 @@ impl Machine {
         fs::write(machine.root.join("llvm/libclang.so"), "").unwrap();
 
         let source = Path::new(env!("CARGO_MANIFEST_DIR"));
-        for file in ["run", ".ci/lib/install.sh", "Cargo.toml"] {
+        for file in [
+            "run",
+            ".ci/lib/install.sh",
+            ".ci/lib/suites.sh",
+            "Cargo.toml",
+        ] {
             fs::copy(source.join(file), machine.root.join("checkout").join(file)).unwrap();
         }
 
@@ -490,6 +548,12 @@ impl Machine {
         let path = self.root.join("bin").join(name);
         fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    /// Lets cargo succeed silently, except for these arms of a `case` over its arguments.
+    fn suites(&self, arms: &str) {
+        let body = format!("cd /; case $* in --version) echo cargo 1.95.0 ;; {arms} esac");
+        self.script("cargo", &body);
     }
 
     fn remove(&self, tool: &str) {

@@ -91,19 +91,30 @@ fn notices(bug: &str, model: fn()) -> bool {
 }
 
 fn main() {
-    in_all_orders(
-        "whoever waits for a slot is woken",
-        real::whoever_waits_for_a_slot_is_woken,
-    );
-    in_all_orders("no time is missed", real::no_time_is_missed);
-    in_many_orders(
-        "all callers get their replies",
-        real::all_callers_get_their_replies,
-    );
-    in_many_orders(
-        "a vacant socket is read again",
-        real::a_vacant_socket_is_read_again,
-    );
+    let small: [(&str, fn()); 2] = [
+        (
+            "whoever waits for a slot is woken",
+            real::whoever_waits_for_a_slot_is_woken,
+        ),
+        ("no time is missed", real::no_time_is_missed),
+    ];
+    for (name, model) in small {
+        in_all_orders(name, model);
+    }
+
+    let large: [(&str, fn()); 2] = [
+        (
+            "all callers get their replies",
+            real::all_callers_get_their_replies,
+        ),
+        (
+            "a vacant socket is read again",
+            real::a_vacant_socket_is_read_again,
+        ),
+    ];
+    for (name, model) in large {
+        in_many_orders(name, model);
+    }
 
     println!("what the scheduler reports from here on are bugs that were planted");
     std::panic::set_hook(Box::new(|_| {}));
@@ -131,11 +142,11 @@ fn main() {
     ];
     let missed = planted.iter().filter(|(bug, model)| !notices(bug, *model));
     let missed = missed.count();
-    println!(
-        "planted bugs that were noticed: {} of {}",
-        planted.len() - missed,
-        planted.len()
-    );
+
+    // `./run test` adds this up with the same line of Rust's test harness.
+    let passed = small.len() + large.len() + planted.len() - missed;
+    let result = if missed == 0 { "ok" } else { "FAILED" };
+    println!("test result: {result}. {passed} passed; {missed} failed");
     if missed > 0 {
         std::process::exit(1);
     }

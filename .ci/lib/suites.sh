@@ -1,0 +1,145 @@
+# shellcheck shell=sh
+# A part of ./run: runs the suites of `./run test` side by side, and sums up their logs.
+
+# run_tests [--thorough]
+run_tests() {
+    thorough=$*
+    case $thorough in
+        '' | --thorough) ;;
+        *)
+            say "./run test takes only --thorough"
+            exit 2
+            ;;
+    esac
+    setup
+    begun=$(now)
+    setup_test_tools
+    if [ -n "$thorough" ]; then
+        setup_browser
+        setup_promtool
+        setup_nginx
+        export KIT_ALL_SEEDS=1
+    fi
+
+    logs=${CARGO_TARGET_DIR:-target}/test-logs
+    rm -f "$logs"/*.log
+    collect_skips
+    export USERS_RUSTC_WRAPPER="${RUSTC_WRAPPER:-}"
+    export RUSTC_WRAPPER="$PWD/.ci/lib/rustc-for-tests"
+
+    suites=
+    failures=
+    run_suites
+    summarise_tests
+}
+
+run_suites() {
+    # The build begins with the library, which keeps only one CPU busy.
+    in_background model cargo run --quiet --locked --manifest-path tests/model/Cargo.toml \
+        --target-dir "${CARGO_TARGET_DIR:-target}/model"
+    say "== build: cargo test --locked --no-run"
+    cargo test --locked --no-run </dev/null || failures=" build"
+    await_suites model
+    case $failures in
+        " build"*) return ;;
+    esac
+
+    # Suites with real nodes mostly wait, so they run at once, and the simulations get the CPU time that they leave.
+    say "== built after $(($(now) - begun)) s; the suites write to $logs"
+    in_background simulation nice -n 19 cargo test --locked --test simulation
+    in_background library cargo test --locked --test library -- --skip hostile:: --test-threads=3
+    in_background hostile cargo test --locked --test library -- hostile:: --test-threads=1
+    in_background program cargo test --locked --test program -- --test-threads=5
+    in_background isolated cargo test --locked --test isolated -- --skip soak:: --test-threads=2
+    await_suites isolated
+    in_background unit cargo test --locked --no-fail-fast --lib --bins --example testing -- --test-threads=2
+    await_suites hostile library
+
+    # The tests of applications again, in clusters that are larger than max_connections.
+    in_background large env NODOSUM_TEST_LARGE=1 cargo test --locked --test library -- \
+        applications:: requests:: streams:: user_events:: --test-threads=4
+    in_background project cargo test --locked --no-fail-fast --test project --test released
+    in_background documentation cargo test --locked --doc
+    await_suites project documentation unit large program
+
+    # Clusters under constant load share the machine with no other real nodes.
+    in_background soak cargo test --locked --test isolated soak::
+    await_suites soak
+    in_background chaos cargo test --locked --test chaos
+    await_suites chaos simulation
+}
+
+# in_background NAME COMMAND...: starts a suite, for await_suites.
+in_background() {
+    suite=$1
+    shift
+    echo "$*" >"$logs/$suite.log"
+    # A file and no pipe: a process that a failed test leaves behind would keep a pipe open for ever.
+    start_limited "$@" </dev/null >>"$logs/$suite.log" 2>&1
+    suites="$suites $suite:$!"
+}
+
+# await_suites NAME...: prints a line for each suite, and the log of those that fail.
+await_suites() {
+    for suite in "$@"; do
+        pid=${suites#*" $suite:"}
+        if await_limited "${pid%% *}"; then
+            say "-- $suite: ok, after $(($(now) - begun)) s"
+        else
+            cat "$logs/$suite.log" >&2
+            say "-- $suite: FAILED"
+            failures="$failures $suite"
+        fi
+    done
+}
+
+# count_results WORD: adds up the numbers before WORD in the last lines of all test programs.
+count_results() {
+    awk -v word="$1" '
+        /^test result: / { for (i = 2; i <= NF; i++) if ($i ~ "^" word) sum += $(i - 1) }
+        END { print sum + 0 }
+    ' "$logs"/*.log
+}
+
+summarise_tests() {
+    # Rust's test harness takes a skipped test for passed. Here a test that has left out any part counts as skipped.
+    skipped=$(awk -F ': ' '!seen[$1]++ { count++ } END { print count + 0 }' "$KIT_SKIPS_FILE")
+    passed=$(($(count_results passed) + $(count_results ignored) - skipped))
+    [ "$passed" -ge 0 ] || passed=0
+    failed=$(count_results failed)
+    for suite in $failures; do
+        # What crashes, hangs or does not compile reports no failed test.
+        grep -qs '^test result: FAILED' "$logs/$suite.log" || failed=$((failed + 1))
+    done
+
+    say ""
+    say "took $(($(now) - begun)) s"
+    [ -n "$thorough" ] || say "The simulated worlds played a quarter of the seeds of ./run test --thorough."
+    if [ "$skipped" -gt 0 ]; then
+        say "SKIPPED (${KIT_SKIPS_FILE#"$PWD/"} names the tests):"
+        sort -u "$KIT_SKIPS_FILE" | sed 's/^[^ ]*: //' | sort | uniq -c >&2
+    fi
+
+    # Other skips fail no run, because no machine runs all tests: some need root, and one needs another user.
+    for tool in $(sed -n 's/.*: \([^ ]*\) is not installed$/\1/p' "$KIT_SKIPS_FILE" | sort -u | tr '\n' ' '); do
+        if [ -n "$thorough" ]; then
+            failures="$failures ($tool is not installed)"
+            failed=$((failed + 1))
+        else
+            say "$(how_to_get "$tool")"
+        fi
+    done
+
+    [ -z "$failures" ] || say "FAILED:$failures"
+    echo "tests: $passed passed, $failed failed, $skipped skipped"
+    [ -z "$failures" ]
+}
+
+how_to_get() {
+    find_manager
+    case $1 in
+        chromium) echo "To get $1, install its package (about 400 MB), or let ./run test --thorough do that." ;;
+        promtool | nginx) echo "To get $1, put it in PATH. On Debian and Ubuntu, ./run test --thorough unpacks it into $tools." ;;
+        *) echo "To get $1, install the package $(package "$1")." ;;
+    esac
+}
