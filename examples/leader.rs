@@ -68,11 +68,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let app = node.register("counter")?;
     app.on_request(1, {
         let leading = Arc::clone(&leading);
-        move |_| {
+        move |request| {
             let leading = leading.lock();
-            let lease = leading.as_ref().filter(|lease| lease.is_held());
-            let token = lease.ok_or("not the leader")?.fencing_token();
-            let number = count(&store, token).map_err(|error| error.to_string())?;
+            let Some(lease) = leading.as_ref().filter(|lease| lease.is_held()) else {
+                // The caller learns that nothing was counted, so it can ask the next leader.
+                return request.refuse();
+            };
+            let number = count(&store, lease.fencing_token()).map_err(|error| error.to_string())?;
             Ok(number.to_string().into_bytes())
         }
     })?;

@@ -17,7 +17,6 @@ use crate::{
         request::{Answer, Request, Responder},
     },
     error::RegisterError,
-    sys::waker::now,
 };
 
 /// The maximum number of threads that run one handler of an application.
@@ -257,9 +256,8 @@ impl App {
             };
 
             let answer = request.answer_for(catch_panic(&inbox, || handler(request)));
-            if let Answer::Refused(rejection) = answer {
-                inbox.requests.refusals.note(now(), rejection);
-                inbox.requests.refusals.warn_if_due();
+            if let Answer::Refused(_) = answer {
+                inbox.requests.refusals.note_by_handler();
             }
             answer
         })

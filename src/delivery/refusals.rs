@@ -64,6 +64,11 @@ impl Refusals {
         }
     }
 
+    /// Counts a request that its handler has refused. That is no sign of an overload: the node may just be the wrong one.
+    pub(crate) fn note_by_handler(&self) {
+        self.stats.drop_for(DropReason::Overloaded, 1);
+    }
+
     pub(crate) fn note_overload(&self, now: Instant) {
         let mut times = self.times.lock();
         times.overloaded_until = Some(now + OVERLOADED_FOR);

@@ -121,7 +121,7 @@ impl Request {
     /// ```
     ///
     /// **By refusing, the handler promises that the request has had no effect**, because the requester may send it again.
-    /// The node counts and reports the refusal as it does its own. A handler of
+    /// The node counts the refusal, but reports no overload, so it also suits "not my shard". A handler of
     /// [`on_request_later`](crate::App::on_request_later) returns nothing, and calls [`Responder::refuse`] instead.
     ///
     /// # Errors
@@ -332,8 +332,8 @@ impl Responder {
     /// This comes before the answer, so that another request can use the place while the answer waits to be sent.
     fn free_place(&mut self, answer: &Answer) {
         let place = self.place.take().expect("a request has one answer");
-        if let Answer::Refused(rejection) = answer {
-            place.note_refusal(*rejection);
+        if let Answer::Refused(_) = answer {
+            place.note_refusal();
         }
 
         let path = &self.reply_path;

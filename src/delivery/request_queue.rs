@@ -405,9 +405,8 @@ impl Place {
     }
 
     /// Counts that the handler has refused the request.
-    pub(super) fn note_refusal(&self, rejection: Rejection) {
-        self.queue.refusals.note(now(), rejection);
-        self.queue.refusals.warn_if_due();
+    pub(super) fn note_refusal(&self) {
+        self.queue.refusals.note_by_handler();
     }
 
     /// Frees the place of a request that no handler has seen.
