@@ -233,6 +233,11 @@ impl Budget {
         }
     }
 
+    fn is_blocked(&self) -> bool {
+        let mut state = self.state.lock();
+        state.first_needs().is_some_and(|first| !state.fits(first))
+    }
+
     /// Returns the number of bytes that are in use now.
     pub(crate) fn held(&self) -> usize {
         self.state.lock().held
@@ -252,7 +257,8 @@ impl Drop for Permit {
     }
 }
 
-/// A message from a peer. The message takes up room in the application's inbox until you drop it.
+/// A message from a peer. The message takes up room in the application's inbox until you drop it. So to collect
+/// a batch, keep the payloads, and not the messages.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Message {
@@ -337,6 +343,7 @@ impl Inbox {
         InboxStats {
             messages: self.messages.len(),
             message_bytes: self.message_budget.held(),
+            is_blocked: self.message_budget.is_blocked(),
             streams: self.streams.len(),
             datagrams: self.datagrams.len(),
             capacity_bytes: MAX_INBOX_BYTES,

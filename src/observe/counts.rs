@@ -212,6 +212,8 @@ pub struct InboxStats {
     /// The value can exceed [`capacity_bytes`](Self::capacity_bytes), because an empty inbox accepts a message of any
     /// size.
     pub message_bytes: usize,
+    /// True if a message waits for room. With large messages, that happens long before the inbox is full.
+    pub(crate) is_blocked: bool,
     /// The number of requests that wait for a handler.
     pub requests: usize,
     /// The size in bytes of all requests that wait for a handler. The value can exceed

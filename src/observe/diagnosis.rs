@@ -274,17 +274,14 @@ impl Facts<'_> {
                 );
                 problems.push(Problem::new(Kind::Overloaded, message));
             }
-            for (what, held) in [
-                ("messages", inbox.message_bytes),
-                ("requests", inbox.request_bytes),
-            ] {
-                // Senders begin to wait before the last byte is taken.
-                if held * 5 >= inbox.capacity_bytes * 4 {
-                    let message = format!(
-                        "application {app} has a full inbox of {what}, and its senders wait"
-                    );
-                    problems.push(Problem::new(Kind::InboxFull, message));
-                }
+
+            if inbox.is_blocked && inbox.messages == 0 {
+                problems.push(kept_messages(app));
+            } else if is_full(inbox.message_bytes, inbox.capacity_bytes) {
+                problems.push(full_inbox(app, "messages"));
+            }
+            if is_full(inbox.request_bytes, inbox.capacity_bytes) {
+                problems.push(full_inbox(app, "requests"));
             }
             if inbox.streams >= MANY_STREAMS {
                 let message = format!(
@@ -348,5 +345,26 @@ fn last_error(row: Option<&ConnectionInfo>) -> String {
     match row.and_then(|row| row.last_error.as_deref()) {
         Some(error) => format!(": {error}"),
         None => String::new(),
+    }
+}
+
+/// Senders begin to wait before the last byte of an inbox is taken.
+fn is_full(held_bytes: usize, capacity_bytes: usize) -> bool {
+    held_bytes * 5 >= capacity_bytes * 4
+}
+
+fn full_inbox(app: &str, what: &str) -> Problem {
+    let message = format!("application {app} has a full inbox of {what}, and its senders wait");
+    Problem::new(Kind::InboxFull, message)
+}
+
+fn kept_messages(app: &str) -> Problem {
+    let message = format!(
+        "application {app} has a full inbox of messages that it has taken but not dropped, and its senders wait"
+    );
+    let remedy = "to collect a batch, keep each payload and drop its `Message`; otherwise, look whether its handlers hang";
+    Problem {
+        remedy: remedy.to_owned(),
+        ..Problem::new(Kind::InboxFull, message)
     }
 }
