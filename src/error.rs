@@ -664,6 +664,9 @@ pub enum RegisterError {
     /// messages or requests.
     #[error("application {0:?} already has a handler of this kind")]
     HasHandler(String),
+    /// The [`App`](crate::App) is a [client](crate::Node::client), so a handler would never be called.
+    #[error("a client of {0:?} cannot have a handler; register the application instead")]
+    Client(String),
     /// The node already has the maximum number of applications or query handlers.
     #[error("more than {0} applications")]
     TooMany(usize),

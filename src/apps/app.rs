@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     delivery::{
-        inbox::{Datagram, Inbox, Message},
+        inbox::{Datagram, Inbox, Message, Owner},
         stream::Stream,
     },
     error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
@@ -27,7 +27,8 @@ use crate::{
     wire::framing::is_app_name,
 };
 
-/// An application on a node. [`Node::register`](crate::Node::register) returns it.
+/// An application on a node. [`Node::register`](crate::Node::register) returns it, and
+/// [`Node::client`](crate::Node::client) one that only calls others.
 ///
 /// Applications with the same name on different nodes can send each other messages, requests, datagrams and streams.
 /// Cloning is cheap, and all clones refer to the same application.
@@ -114,16 +115,15 @@ impl App {
     /// Returns an application that can only ask issuers.
     pub(crate) fn certificate_client(context: &Arc<AppContext>) -> Self {
         let registry = &context.snapshot.registry;
-        Self::new(context, registry.inbox(internal::CERTIFICATES, true))
+        Self::new(context, registry.inbox(internal::CERTIFICATES, Owner::Library))
     }
 
     /// Returns an application that only sends. It gets no data, and other nodes do not learn about it.
-    pub(crate) fn sender(context: &Arc<AppContext>, name: &str) -> Result<Self, RegisterError> {
+    pub(crate) fn client(context: &Arc<AppContext>, name: &str) -> Result<Self, RegisterError> {
         check_name(context, name)?;
-        Ok(Self::new(
-            context,
-            context.snapshot.registry.inbox(name, false),
-        ))
+        let inbox = context.snapshot.registry.inbox(name, Owner::Client);
+        inbox.close();
+        Ok(Self::new(context, inbox))
     }
 
     pub(super) fn context(&self) -> &AppContext {

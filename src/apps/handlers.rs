@@ -13,7 +13,7 @@ use super::{app::App, workers::catch_panic};
 use crate::{delivery::stream::Stream, error::RequestError};
 use crate::{
     delivery::{
-        inbox::{Inbox, InlineMessages, InlineRequests, Message},
+        inbox::{Inbox, InlineMessages, InlineRequests, Message, Owner},
         request::{Answer, Request, Responder},
     },
     error::RegisterError,
@@ -148,7 +148,7 @@ impl App {
     /// - [`RegisterError::Thread`] if the system cannot start a thread.
     /// - [`RegisterError::Stopped`] if the node has stopped.
     pub fn limit_queue_time(&self, limit: Duration) -> Result<(), RegisterError> {
-        self.check_running()?;
+        self.check_can_serve()?;
         let queue = Arc::clone(&self.inbox().requests);
         self.inbox().requests.change_limits(|limits| {
             if limits.max_queue_time.is_none() {
@@ -182,7 +182,7 @@ impl App {
         &self,
         handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        self.check_running()?;
+        self.check_can_serve()?;
         if !self
             .inbox()
             .add_inline_requests(self.request_handler(handler))
@@ -204,7 +204,7 @@ impl App {
         &self,
         handler: impl Fn(Message) + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        self.check_running()?;
+        self.check_can_serve()?;
         if !self
             .inbox()
             .add_inline_messages(self.message_handler(handler))
@@ -275,7 +275,10 @@ impl App {
         })
     }
 
-    fn check_running(&self) -> Result<(), RegisterError> {
+    fn check_can_serve(&self) -> Result<(), RegisterError> {
+        if self.inbox().owner == Owner::Client {
+            return Err(RegisterError::Client(self.name().to_owned()));
+        }
         if self.context().snapshot.is_stopped() {
             return Err(RegisterError::Stopped);
         }
@@ -307,6 +310,7 @@ impl App {
         has_handler: &AtomicBool,
         work: impl Fn(&Inbox) + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
+        self.check_can_serve()?;
         if has_handler.swap(true, Relaxed) {
             return Err(RegisterError::HasHandler(self.name().to_owned()));
         }

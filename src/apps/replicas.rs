@@ -246,7 +246,7 @@ impl App {
 /// Returns whether the caller needs the error of an earlier candidate more than that of a later one.
 fn outweighs(earlier: &RequestError, later: &RequestError) -> bool {
     match (earlier, later) {
-        // `App::members` lists the clients too. They would hide that the caller should back off.
+        // `App::members` lists the callers that have registered too. They would hide that the caller should back off.
         (RequestError::Overloaded(_), RequestError::NoHandler { .. }) => true,
         _ => earlier.may_have_run() && !later.may_have_run(),
     }

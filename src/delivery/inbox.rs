@@ -303,11 +303,20 @@ struct Senders {
     datagrams: Sender<Datagram>,
 }
 
+/// Whom an inbox belongs to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Owner {
+    /// An application that the program has registered.
+    Program,
+    /// An application of the program that only calls others. Its inbox is closed from the start.
+    Client,
+    /// A part of this library. The limit [`MAX_APPS`] does not count it, and other nodes do not learn about it.
+    Library,
+}
+
 pub(crate) struct Inbox {
     pub(crate) name: Arc<str>,
-    /// True for an application that is a part of this library. The limit [`MAX_APPS`] does not count
-    /// it, and other nodes do not learn about it.
-    is_internal: bool,
+    pub(crate) owner: Owner,
     pub(crate) message_budget: Arc<Budget>,
     /// Limits this node's own requests to an inline handler, which do not pass through `requests`.
     pub(crate) own_request_budget: Arc<Budget>,
@@ -382,7 +391,7 @@ impl Inbox {
 
     /// Closes the inbox, so that it gets no new items. The application can read the messages and
     /// datagrams that are already in the inbox.
-    fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_gone.store(true, Relaxed);
         self.takes_messages.store(false, Relaxed);
         self.takes_requests.store(false, Relaxed);
@@ -521,14 +530,13 @@ impl Registry {
         Some(Flight::begin(&app.stats, started))
     }
 
-    /// Returns the counters of the application with this name. If no such application is
-    /// registered, returns the counters that all unregistered names share.
+    /// Returns the counters of the application with this name. All names that this node has not used share theirs.
     pub(crate) fn stats_of(&self, app: &str) -> Arc<SharedAppStats> {
         match self.get(app) {
             Some(inbox) => Arc::clone(&inbox.stats),
             // The name can come from a peer. With counters for each name, a peer could fill the
             // memory by inventing names.
-            None => self.stats.of(OTHERS),
+            None => self.stats.known(app).unwrap_or_else(|| self.stats.of(OTHERS)),
         }
     }
 
@@ -550,7 +558,7 @@ impl Registry {
         clippy::disallowed_methods,
         reason = "the budget limits the bytes of the messages, and each connection the number of its streams"
     )]
-    pub(crate) fn inbox(&self, name: &str, is_internal: bool) -> Arc<Inbox> {
+    pub(crate) fn inbox(&self, name: &str, owner: Owner) -> Arc<Inbox> {
         let (message_sender, messages) = crossbeam_channel::unbounded();
         let (stream_sender, streams) = crossbeam_channel::unbounded();
         let (datagram_sender, datagrams) = crossbeam_channel::bounded(MAX_WAITING_DATAGRAMS);
@@ -563,7 +571,7 @@ impl Registry {
         let stats = self.stats.of(name);
         Arc::new(Inbox {
             name: Arc::from(name),
-            is_internal,
+            owner,
             message_budget: Arc::default(),
             own_request_budget: Arc::default(),
             message_streams: NewestStreams::default(),
@@ -591,11 +599,11 @@ impl Registry {
         if apps.contains_key(name) {
             return Err(RegisterError::Taken(name.to_owned()));
         }
-        if apps.values().filter(|inbox| !inbox.is_internal).count() >= MAX_APPS {
+        if apps.values().filter(|inbox| inbox.owner == Owner::Program).count() >= MAX_APPS {
             return Err(RegisterError::TooMany(MAX_APPS));
         }
 
-        let inbox = self.inbox(name, false);
+        let inbox = self.inbox(name, Owner::Program);
         apps.insert(name.to_owned(), Arc::clone(&inbox));
         self.version.fetch_add(1, Relaxed);
         Ok(inbox)
@@ -607,7 +615,7 @@ impl Registry {
         let apps = self.apps.read();
         let names = apps
             .iter()
-            .filter(|(_, inbox)| !inbox.is_internal)
+            .filter(|(_, inbox)| inbox.owner == Owner::Program)
             .map(|(name, _)| name.clone())
             .collect();
         (self.version(), names)
@@ -633,7 +641,7 @@ impl Registry {
         let mut apps = self.apps.write();
         let inbox = apps
             .entry(name.to_owned())
-            .or_insert_with(|| self.inbox(name, true));
+            .or_insert_with(|| self.inbox(name, Owner::Library));
         Arc::clone(inbox)
     }
 

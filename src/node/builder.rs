@@ -415,6 +415,15 @@ impl Builder {
         App::register(&self.apps.context, name)
     }
 
+    /// Returns a client before the start, for handlers that call other applications; see [`Node::client`].
+    ///
+    /// # Errors
+    ///
+    /// [`RegisterError`] if the name is invalid or belongs to this library.
+    pub fn client(&self, name: &str) -> Result<App, RegisterError> {
+        App::client(&self.apps.context, name)
+    }
+
     /// Returns the node's shared state before the start; see [`Node::state`]. Other members get what you write now as
     /// one first version.
     pub fn state(&self) -> State {

@@ -60,7 +60,8 @@ impl Node {
         self.handle.shared.subscribers.replay()
     }
 
-    /// Registers an application. The name has 1 to 64 characters: letters, digits, `.`, `_` and `-`.
+    /// Registers an application. The name has 1 to 64 characters: letters, digits, `.`, `_` and `-`. A node that only calls
+    /// the application uses [`client`](Self::client) instead.
     ///
     /// The application ends when all clones of the returned [`App`] are dropped, and its handlers end with it. So keep
     /// the [`App`] in a variable: `node.register("echo")?.on_request(…)?;` ends the application at the semicolon.
@@ -78,11 +79,23 @@ impl Node {
         App::register(&self.handle.shared.apps, name)
     }
 
-    /// Returns an application that can send but receives no messages or requests. The commands of the program `nodosum`
-    /// use this function.
+    /// Returns an [`App`] that only calls the application `name`: it sends messages and requests, and opens streams.
+    ///
+    /// Unlike [`register`](Self::register), this does not put the node among the application's
+    /// [`members`](App::members), so nobody takes it for a replica. A client has no handlers, and its channels are
+    /// disconnected. A node can have several clients of one name, also beside the registered application.
+    ///
+    /// # Errors
+    ///
+    /// [`RegisterError`] if the name is invalid or belongs to this library, or if the node has stopped.
+    pub fn client(&self, name: &str) -> Result<App, RegisterError> {
+        App::client(&self.handle.shared.apps, name)
+    }
+
+    /// The earlier name of [`client`](Self::client).
     #[doc(hidden)]
     pub fn register_sender(&self, name: &str) -> Result<App, RegisterError> {
-        App::sender(&self.handle.shared.apps, name)
+        self.client(name)
     }
 
     /// Counts all threads of the process as this node's. Only the program `nodosum` uses this call.

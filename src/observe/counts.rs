@@ -456,6 +456,10 @@ impl AppTable {
         Arc::clone(all.entry(name.to_owned()).or_default())
     }
 
+    pub(crate) fn known(&self, name: &str) -> Option<Arc<SharedAppStats>> {
+        self.0.lock().get(name).cloned()
+    }
+
     pub(crate) fn get(&self) -> BTreeMap<String, AppStats> {
         self.0
             .lock()

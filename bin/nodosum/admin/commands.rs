@@ -264,7 +264,7 @@ fn absence(node: &Node, peer: &NodeId) -> Failure {
 
 /// Returns an [`App`] that only sends. Its messages and requests go to the application `name` on other nodes.
 fn register(node: &Node, name: &str) -> Result<App, Failure> {
-    node.register_sender(name).map_err(|error| match error {
+    node.client(name).map_err(|error| match error {
         RegisterError::Invalid(_) => Failure::usage(error),
         _ => Failure::failed(error),
     })
