@@ -435,7 +435,8 @@ pub enum StreamError {
     /// The peer has aborted its direction of the stream.
     #[error("the peer reset the stream{}", code.map(|it| format!(" with code {it}")).unwrap_or_default())]
     Reset {
-        /// What the peer has passed to [`reset`](crate::Stream::reset). It is 3 after a panic. A peer of version 0.1.2
+        /// What the peer has passed to [`reset`](crate::Stream::reset). It is 3 after a panic, and 4 if the peer has
+        /// dropped the stream with unread bytes and without an answer. A peer of version 0.1.2
         /// or older also sends 1 if it refuses the stream, and the code of an old peer can get lost.
         code: Option<u64>,
     },

@@ -10,7 +10,7 @@ use std::{
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
-    delivery::stream::{Given, MAX_STREAMS, Pipe, Stream, write_after_end},
+    delivery::stream::{DROPPED_UNREAD, Given, MAX_STREAMS, Pipe, Stream, write_after_end},
     error::StreamError,
     names::NodeId,
     schedule::{Reservation, WaitList},
@@ -83,6 +83,7 @@ struct Flow {
 #[derive(Default)]
 struct State {
     bytes: VecDeque<u8>,
+    written_bytes: u64,
     end: Option<End>,
     reader: Reader,
 }
@@ -180,6 +181,13 @@ impl Half {
         StreamError::refused(StreamRefusal::NoApplication, &self.flows.app)
     }
 
+    /// Returns true if this end has stopped with bytes unread, and has neither written nor finished.
+    fn has_ignored_bytes(&self) -> bool {
+        let has_unread = self.incoming().state.lock().reader == Reader::Stopped;
+        let outgoing = self.outgoing().state.lock();
+        has_unread && outgoing.written_bytes == 0 && outgoing.end.is_none()
+    }
+
     /// Waits until there are bytes to read, or until there will be none.
     fn await_bytes(&self, deadline: Instant) -> io::Result<MutexGuard<'_, State>> {
         let flow = self.incoming();
@@ -243,6 +251,7 @@ impl Pipe for Half {
             let count = room.min(bytes.as_ref().len());
             if count > 0 {
                 state.bytes.extend(&bytes.as_ref()[..count]);
+                state.written_bytes += count as u64;
                 drop(state);
                 flow.changed.notify_all();
                 return Ok(count);
@@ -251,7 +260,7 @@ impl Pipe for Half {
         }
     }
 
-    fn flush(&self, _: Instant) -> io::Result<()> {
+    fn check(&self) -> io::Result<()> {
         let state = self.outgoing().state.lock();
         match (state.end, state.reader) {
             (Some(End::Aborted), _) => Err(StreamError::Stopped.of_write()),
@@ -313,11 +322,12 @@ impl Pipe for Half {
     }
 
     fn release(&self, abort: Option<u64>) {
+        self.stop();
         match abort {
             Some(code) => self.reset(code),
+            None if self.has_ignored_bytes() => self.reset(DROPPED_UNREAD),
             None => self.finish(),
         }
-        self.stop();
     }
 }
 

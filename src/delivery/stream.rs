@@ -25,6 +25,9 @@ pub(crate) const MAX_STREAMS: usize = 1_024;
 /// The error code of a stream that was dropped by a panic.
 const PANICKED: u64 = 3;
 
+/// The error code of a stream that was dropped with unread bytes, by an end that had neither written nor finished.
+pub(crate) const DROPPED_UNREAD: u64 = 4;
+
 /// Peeked bytes no longer count towards the window of their stream, so there is a limit for them.
 const MAX_PEEK_BYTES: usize = 64 << 10;
 
@@ -57,8 +60,8 @@ pub(crate) trait Pipe: Send + Sync {
     /// Waits until the pipe has room for at least one byte. Returns the number of bytes that the
     /// pipe has taken.
     fn write(&self, bytes: Given<'_>, deadline: Instant) -> io::Result<usize>;
-    /// Waits until QUIC has taken all written bytes from the pipe.
-    fn flush(&self, deadline: Instant) -> io::Result<()>;
+    /// Fails if the stream was refused, or has lost its connection.
+    fn check(&self) -> io::Result<()>;
     /// Ends the sending direction. The pipe first sends all written bytes.
     fn finish(&self);
     /// Waits until the other end reads no more. Fails unless it has read all bytes of this finished direction.
@@ -69,8 +72,8 @@ pub(crate) trait Pipe: Send + Sync {
     fn stop(&self);
     /// Ends both directions, because the application has ended without taking the stream.
     fn refuse(&self);
-    /// Ends both directions, and frees the stream. The sending direction is aborted if there is a code, and finished
-    /// otherwise. [`Stream`] calls this function when its last clone is dropped.
+    /// Ends both directions, and frees the stream. The sending direction is aborted if there is a code or a reason for
+    /// [`DROPPED_UNREAD`], and finished otherwise. [`Stream`] calls this function when its last clone is dropped.
     fn release(&self, abort: Option<u64>);
 }
 
@@ -94,14 +97,15 @@ pub(crate) fn write_after_end() -> io::Error {
 /// [`write_all`](Write::write_all) and [`write_bytes`](Self::write_bytes) need several reads or
 /// writes. So after an error, they may already have processed a part of the bytes.
 ///
-/// A write puts the bytes into a buffer of this node. [`flush`](Write::flush) waits until QUIC has
-/// taken all bytes from this buffer. The peer may not have read them yet. To know that it has, end with
+/// A write puts the bytes into a buffer, from which this node sends them at once. So [`flush`](Write::flush) never
+/// waits, as on a socket. To know that the peer has read them, end with
 /// [`finish_confirmed`](Self::finish_confirmed).
 ///
 /// Each node can end its own sending direction with [`finish`](Self::finish), and continue to read.
 /// When you drop the last clone of a stream, the node still sends all written bytes, but reads
 /// nothing more. If a panic drops an unfinished stream, the node resets it instead, so that the peer does not take a
-/// part of the data for all of it.
+/// part of the data for all of it. It also resets a stream that you drop with unread bytes, unless you have written to it
+/// or finished it. So the peer does not take a receiver that has failed for one that has everything.
 ///
 /// The following events change the results of reads and writes on this node. [`StreamError::of`](crate::StreamError::of)
 /// tells them apart.
@@ -200,7 +204,7 @@ impl Stream {
         *self.shared.read_timeout.lock() = timeout;
     }
 
-    /// Sets the timeout of writes and flushes, for all clones of this stream. With `None`, they
+    /// Sets the timeout of writes, for all clones of this stream. With `None`, they
     /// can wait forever. Default: `None`.
     pub fn set_write_timeout(&self, timeout: Option<Duration>) {
         *self.shared.write_timeout.lock() = timeout;
@@ -211,13 +215,13 @@ impl Stream {
         *self.shared.read_timeout.lock()
     }
 
-    /// Returns the timeout of writes and flushes.
+    /// Returns the timeout of writes.
     pub fn write_timeout(&self) -> Option<Duration> {
         *self.shared.write_timeout.lock()
     }
 
     /// Makes reads and writes fail with [`WouldBlock`](io::ErrorKind::WouldBlock) instead of waiting, for all clones of
-    /// this stream. A flush then does not wait either; the node sends the bytes all the same. Default: false.
+    /// this stream. Default: false.
     ///
     /// A stream has no file descriptor, so `poll` cannot tell when to try again.
     pub fn set_nonblocking(&self, is_nonblocking: bool) {
@@ -363,15 +367,7 @@ impl Write for &Stream {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        match self
-            .shared
-            .call(&self.shared.write_timeout, |pipe, deadline| {
-                pipe.flush(deadline)
-            }) {
-            // The flush of a socket never fails like this, so code for sockets would not try again.
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
-            outcome => outcome,
-        }
+        self.shared.pipe.check()
     }
 }
 

@@ -76,7 +76,7 @@ impl RawPipe {
         StreamError::Disconnected { peer, reason }.of_write()
     }
 
-    fn check(&self, session: &Session) -> io::Result<()> {
+    fn check_connected(&self, session: &Session) -> io::Result<()> {
         match session.phase {
             Phase::Ended => Err(self.ended(session)),
             _ => Ok(()),
@@ -199,25 +199,19 @@ impl Pipe for RawPipe {
     fn write(&self, bytes: Given<'_>, deadline: Instant) -> io::Result<usize> {
         let connection = self.connection()?;
         let (count, state) = self.await_outbox(deadline, Outbox::await_raw_room, |session| {
-            self.check(session)?;
+            self.check_connected(session)?;
             session.outbox.write_raw(self.id, bytes)
         })?;
         connection.send_written(state, count);
         Ok(count)
     }
 
-    fn flush(&self, deadline: Instant) -> io::Result<()> {
-        let flushed = self.await_outbox(deadline, Outbox::await_raw_room, |session| {
-            if let Some(refusal) = session.outbox.refusal_of(self.id) {
-                return Err(refusal.of_write());
-            }
-            self.check(session)?;
-            if session.outbox.is_written(self.id) {
-                return Ok(Some(()));
-            }
-            Ok(None)
-        });
-        flushed.map(drop)
+    fn check(&self) -> io::Result<()> {
+        let session = &self.lock()?.session;
+        if let Some(refusal) = session.outbox.refusal_of(self.id) {
+            return Err(refusal.of_write());
+        }
+        self.check_connected(session)
     }
 
     fn confirm(&self, deadline: Instant) -> io::Result<()> {
@@ -225,7 +219,7 @@ impl Pipe for RawPipe {
             if let Some(outcome) = session.outbox.confirmation_of(self.id) {
                 return outcome.map(Some);
             }
-            self.check(session)?;
+            self.check_connected(session)?;
             Ok(None)
         });
         confirmed.map(drop)
@@ -249,14 +243,7 @@ impl Pipe for RawPipe {
     }
 
     fn release(&self, abort: Option<u64>) {
-        self.change(move |session, id| {
-            match abort {
-                Some(code) => session.outbox.abort_raw(id, code),
-                None => session.outbox.finish_raw(id),
-            }
-            session.stop_raw(id, None);
-            session.outbox.release_raw(id);
-        });
+        self.change(move |session, id| session.drop_raw(id, abort));
         self.forget_if_ended();
     }
 }

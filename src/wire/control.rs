@@ -134,6 +134,9 @@ pub struct Done {
     /// 0 if an application has had the stream. Otherwise, a [`StreamRefusal`].
     #[prost(uint32, tag = "3")]
     pub refusal: u32,
+    /// True if the application has dropped the stream, and had neither written nor finished. Older nodes skip this field.
+    #[prost(bool, tag = "4")]
+    pub is_abandoned: bool,
 }
 
 /// Why no application gets a raw stream.

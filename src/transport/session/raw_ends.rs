@@ -11,6 +11,7 @@ use super::{
     raw_table::MAX_STREAMS_OF_OLD_PEER, refusal,
 };
 use crate::{
+    delivery::stream::DROPPED_UNREAD,
     error::StreamError,
     observe::counts::DropReason,
     transport::Notice,
@@ -59,8 +60,8 @@ impl Session {
             .push_control(if self.outbox.raws.peer_sends_done {
                 Control::Done(Done {
                     stream: id,
-                    read_bytes: 0,
                     refusal: refusal as u32,
+                    ..Done::default()
                 })
             } else {
                 Control::Refused(id)
@@ -79,6 +80,23 @@ impl Session {
             .incoming()
             .filter(|(id, it)| self.is_theirs(*id) && it.is_open_raw() && !it.refused);
         open.count() < MAX_STREAMS_OF_OLD_PEER
+    }
+
+    /// Ends both directions of a stream that the application has dropped. With a code, the sending one is aborted.
+    pub(crate) fn drop_raw(&mut self, id: u64, abort: Option<u64>) {
+        if let Some(raw) = self.outbox.raws.get_mut(id) {
+            raw.is_held = false;
+        }
+        self.stop_raw(id, None);
+
+        let raw = self.outbox.raws.get(id);
+        let has_ignored_bytes = raw.is_some_and(|it| it.is_abandoned() && it.has_left_unread);
+        match abort {
+            Some(code) => self.outbox.abort_raw(id, code),
+            None if has_ignored_bytes => self.outbox.abort_raw(id, DROPPED_UNREAD),
+            None => self.outbox.finish_raw(id),
+        }
+        self.outbox.release_raw(id);
     }
 
     /// Handles the frame `Refused`: the peer wants no more messages on a stream. An older peer also ends raw streams so.

@@ -10,8 +10,10 @@ use super::{
     Phase, Session,
     incoming::{Incoming, Reading, read_quic},
     outbox::NOBODY_TAKES_IT,
+    raw_table::RawStream,
 };
 use crate::{
+    delivery::stream::DROPPED_UNREAD,
     error::StreamError,
     transport::slot::Slot,
     wire::{
@@ -177,6 +179,10 @@ impl Session {
         }
 
         if incoming.fin {
+            // The peer could not reset the stream if the unread bytes were still on their way.
+            if self.outbox.raws.get(id).is_some_and(RawStream::is_ignored_by_peer) {
+                return RawRead::Done(Err(Reset::Code(DROPPED_UNREAD).error().of_read()));
+            }
             return RawRead::Done(Ok(0));
         }
 
@@ -230,6 +236,12 @@ impl Session {
 
     /// Stops reading a raw stream, because the application wants no more bytes from it.
     pub(crate) fn stop_raw(&mut self, id: u64, refusal: Option<StreamRefusal>) {
+        if let RawRead::Done(Ok(1..)) = self.take_bytes(id, &mut [0])
+            && let Some(raw) = self.outbox.raws.get_mut(id)
+        {
+            raw.has_left_unread = true;
+        }
+
         self.end_reading(id, refusal);
         let Some(Some(incoming)) = self.streams.get_mut(&id) else {
             return;
@@ -264,11 +276,13 @@ impl Session {
         raw.is_reading = false;
 
         let read_bytes = raw.read_bytes;
+        let is_abandoned = raw.is_abandoned();
         if self.outbox.raws.peer_sends_done && self.phase != Phase::Ended {
             self.outbox.push_control(Control::Done(Done {
                 stream: id,
                 read_bytes,
                 refusal: refusal.map_or(0, |it| it as u32),
+                is_abandoned,
             }));
         }
     }

@@ -52,11 +52,13 @@ pub(super) struct RawStream {
     pub(super) app: Arc<str>,
     pub(super) opener: Opener,
     /// True while the application or its inbox has the stream.
-    is_held: bool,
+    pub(super) is_held: bool,
     /// False once this node reads no more.
     pub(super) is_reading: bool,
     /// The bytes that the application has read.
     pub(super) read_bytes: u64,
+    /// True if the application has stopped reading while bytes were there.
+    pub(super) has_left_unread: bool,
     pub(super) writing: Writing,
     pub(super) written_bytes: u64,
     /// Set once the peer reads no more.
@@ -73,6 +75,17 @@ impl RawStream {
         let is_unacknowledged =
             matches!(&self.writing, Writing::Finished(last) if Arc::strong_count(last) > 1);
         is_unacknowledged && self.peer_done.is_none()
+    }
+
+    /// Returns true if the application has dropped the stream, and had neither written nor finished.
+    pub(super) fn is_abandoned(&self) -> bool {
+        !self.is_held && self.written_bytes == 0 && matches!(self.writing, Writing::Open)
+    }
+
+    /// Returns true if the peer has abandoned the stream before it had read all that this node has written.
+    pub(super) fn is_ignored_by_peer(&self) -> bool {
+        self.peer_done
+            .is_some_and(|done| done.is_abandoned && done.read_bytes < self.written_bytes)
     }
 
     pub(super) fn wake_confirmers(&mut self) {
@@ -171,6 +184,7 @@ impl RawTable {
             is_held: true,
             is_reading: true,
             read_bytes: 0,
+            has_left_unread: false,
             writing: Writing::Open,
             written_bytes: 0,
             peer_done: None,

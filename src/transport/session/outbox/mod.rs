@@ -522,13 +522,6 @@ impl Outbox {
         self.has_changed = true;
     }
 
-    /// Returns true if nothing is left to send on the stream `id`. This includes a stream that is gone,
-    /// or that the peer has stopped.
-    pub(crate) fn is_written(&self, id: u64) -> bool {
-        self.get(id)
-            .is_none_or(|stream| stream.is_empty() || stream.stopped.is_some())
-    }
-
     /// Returns the control stream and the unidirectional ones, of which there are never many.
     fn few_streams(streams: &[SendStream]) -> impl Iterator<Item = &SendStream> {
         streams.iter().take_while(|it| !takes_turns(it.id))

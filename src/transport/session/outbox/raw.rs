@@ -183,7 +183,7 @@ impl Outbox {
         Ok(Some(room))
     }
 
-    /// Returns a slot that is filled when a write or a flush of the stream is worth another try. Each stream wakes only its own
+    /// Returns a slot that is filled when a write to the stream is worth another try. Each stream wakes only its own
     /// writers, because a thousand others may wait too.
     pub(crate) fn await_raw_room(&mut self, id: u64) -> Arc<Slot<()>> {
         let slot = Arc::new(Slot::default());
