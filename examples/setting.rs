@@ -107,7 +107,7 @@ pub(crate) fn set(node: &Node, value: &str) -> Result<(), Box<dyn Error>> {
         return Err("another node has changed the setting meanwhile".into());
     }
 
-    // A write does not wait for other nodes, and neither does a shutdown.
+    // A write does not wait for other nodes, and a shutdown does so only briefly.
     node.state().wait_replicated(TIMEOUT)?;
     Ok(())
 }

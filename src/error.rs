@@ -316,7 +316,7 @@ pub struct SendError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendErrorKind {
-    /// There is no connection to the peer.
+    /// There is no connection to the peer, or the peer is stopping.
     #[error("no connection to {0}")]
     NotConnected(NodeId),
     /// The operation did not finish within the timeout, usually because the peer reads too slowly.
@@ -391,6 +391,21 @@ pub enum SendErrorKind {
 }
 
 impl SendErrorKind {
+    /// Returns false if the message of a failed [`send_confirmed`](crate::App::send_confirmed) has certainly not reached
+    /// the peer's inbox. You can then send it to another node without making a duplicate.
+    pub fn may_have_arrived(&self) -> bool {
+        match self {
+            Self::Timeout(_) | Self::Disconnected { .. } | Self::WouldDeadlock(_) => true,
+            Self::NotConnected(_)
+            | Self::TooLarge { .. }
+            | Self::NoApplication { .. }
+            | Self::TooManyStreams { .. }
+            | Self::TooManyConnections { .. }
+            | Self::PeerFull(_)
+            | Self::Stopped => false,
+        }
+    }
+
     /// Returns true if nothing was sent, because there is no connection to the peer.
     pub(crate) fn is_missing_connection(&self) -> bool {
         matches!(
@@ -419,7 +434,8 @@ impl SendErrorKind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StreamError {
-    /// The peer has no application with this name, or the application ended before it took the stream. Nothing was read.
+    /// The peer has no application with this name, is stopping, or the application ended before it took the stream. Nothing
+    /// was read.
     #[error("the peer has no application {app:?}")]
     NoApplication {
         /// The name of the application.
@@ -525,7 +541,7 @@ pub enum DatagramError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// There is no connection to the peer, or the peer is leaving the cluster. No handler has seen the request.
+    /// There is no connection to the peer, or the peer is stopping. No handler has seen the request.
     #[error("no connection to {0}")]
     NotConnected(NodeId),
     /// No reply came before the timeout. The peer has possibly executed the request.

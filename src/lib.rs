@@ -161,6 +161,7 @@ pub mod events {
 /// The members of a cluster, and how this node joins and leaves them.
 pub mod members {
     pub use crate::{
+        delivery::work::Unfinished,
         names::{BootId, ClusterName},
         node::{JoinOutcome, LeaveReport, Profile, ShutdownReport, WeakNode},
         observe::{

@@ -18,6 +18,7 @@ use crate::{
     delivery::{
         inbox::{Datagram, Inbox, Message, Owner},
         stream::Stream,
+        work::Admission,
     },
     error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
     names::NodeId,
@@ -115,7 +116,10 @@ impl App {
     /// Returns an application that can only ask issuers.
     pub(crate) fn certificate_client(context: &Arc<AppContext>) -> Self {
         let registry = &context.snapshot.registry;
-        Self::new(context, registry.inbox(internal::CERTIFICATES, Owner::Library))
+        Self::new(
+            context,
+            registry.inbox(internal::CERTIFICATES, Owner::Library),
+        )
     }
 
     /// Returns an application that only sends. It gets no data, and other nodes do not learn about it.
@@ -148,7 +152,7 @@ impl App {
     }
 
     /// Returns the reachable nodes that have registered an application with this name, including this node. The list is
-    /// sorted by node name.
+    /// sorted by node name. Another node drops out as soon as it begins to stop.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -354,7 +358,12 @@ impl App {
     ) -> Result<T, RequestError> {
         let registry = &self.context().snapshot.registry;
         let mut options = RequestOptions::new(registry, self.inbox(), to, timeout);
-        send(&mut options).inspect_err(|error| options.note_failure(error))
+        let outcome = if registry.restricts(self.inbox(), Admission::Nothing) {
+            Err(RequestError::Stopped)
+        } else {
+            send(&mut options)
+        };
+        outcome.inspect_err(|error| options.note_failure(error))
     }
 
     /// Sends a request and waits for the reply until `options.deadline`. If there is no connection to
@@ -494,6 +503,10 @@ impl App {
     pub fn open_stream(&self, to: &NodeId, timeout: Duration) -> Result<Stream, SendErrorKind> {
         let deadline = deadline_after(now(), timeout);
         let context = self.context();
+        if context.loopback.refuses(self.inbox()) {
+            return Err(SendErrorKind::Stopped);
+        }
+
         let opened = if *to == context.node {
             context.loopback.open_stream(self.inbox(), deadline)
         } else {

@@ -42,7 +42,7 @@ impl AppContext {
 
     /// Wakes all connections and the reactor, so that they announce this node's current list of applications to other
     /// nodes.
-    pub(super) fn advertise_apps(&self) {
+    pub(crate) fn advertise_apps(&self) {
         for connection in self.snapshot.links() {
             connection.wake();
         }

@@ -63,6 +63,7 @@ pub(crate) struct DeferredRequests {
 struct Backlog {
     /// The requests that the sending thread has not taken yet.
     new: Vec<Waiting>,
+    requests: usize,
     /// The bytes of memory that all waiting requests use. The sending thread runs while this number is not 0.
     bytes: usize,
     /// The part of `bytes` that each lane uses. It has no entries of 0.
@@ -71,12 +72,14 @@ struct Backlog {
 
 impl Backlog {
     fn add(&mut self, request: Waiting) {
+        self.requests += 1;
         self.bytes += request.bytes();
         *self.lanes.entry(request.lane()).or_default() += request.bytes();
         self.new.push(request);
     }
 
     fn free(&mut self, request: &Waiting) {
+        self.requests -= 1;
         self.bytes -= request.bytes();
 
         let lane = request.lane();
@@ -327,14 +330,9 @@ impl DeferredRequests {
         Ok(())
     }
 
-    /// Waits until every request in the list has been sent or has failed, but not longer than `deadline`. A node that
-    /// leaves the cluster opens no more connections, so it must do this first.
-    pub(crate) fn await_empty(&self, deadline: Instant) {
-        // The caller may be the thread that sends the requests.
-        if !must_not_wait() {
-            self.snapshot
-                .await_condition(deadline, || self.backlog.lock().bytes == 0);
-        }
+    /// Returns the number of requests that have neither been sent nor failed.
+    pub(crate) fn count(&self) -> usize {
+        self.backlog.lock().requests
     }
 
     /// The main function of the thread that sends each waiting request once its peer is connected.

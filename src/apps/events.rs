@@ -146,7 +146,7 @@ pub enum EventKind {
         /// of all events that the sender knew before, unless one of those times was implausibly high.
         lamport: u64,
     },
-    /// This node is leaving the cluster.
+    /// This node has begun to stop. It finishes its work, and then leaves the cluster. End long-lived streams now.
     Leaving,
 }
 

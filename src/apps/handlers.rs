@@ -44,9 +44,18 @@ impl App {
             while !inbox.is_gone()
                 && let Ok(message) = inbox.messages.recv()
             {
+                inbox.running_handlers.fetch_add(1, Relaxed);
                 catch_panic(inbox, || handler(message));
+                inbox.running_handlers.fetch_sub(1, Relaxed);
             }
         })
+    }
+
+    /// Makes a stop wait for each message until it is dropped, even if the application is closed by then. Only the program
+    /// `nodosum` uses this call.
+    #[doc(hidden)]
+    pub fn promise_to_read_messages(&self) {
+        self.context().snapshot.registry.note_promised(self.inbox());
     }
 
     /// Starts `workers` threads that call `handler` for each received request. So the application handles at most

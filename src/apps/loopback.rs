@@ -23,6 +23,7 @@ use crate::{
         pipe::{Flows, pair},
         request::{Answer, PendingRequest, Replier, Request},
         stream::{MAX_STREAMS, Stream},
+        work::{Admission, LocalWork, Scope},
     },
     error::{DatagramError, RegisterError, RequestError, SendErrorKind},
     names::NodeId,
@@ -72,6 +73,8 @@ pub(crate) struct Loopback {
     /// `None` until the thread is first needed.
     thread: Mutex<Option<InlineThread>>,
     streams: Mutex<Vec<Weak<Flows>>>,
+    /// The streams that were there when the node began to stop.
+    accepted_streams: Mutex<Vec<Weak<Flows>>>,
     tokens: Mutex<Tokens>,
 }
 
@@ -82,8 +85,8 @@ struct InlineThread {
     _running: Sender<Infallible>,
 }
 
-/// [`Loopback::await_idle`] moves the current token to the earlier ones and creates a new one. It then waits until no
-/// request holds an earlier token. So it ignores requests that begin while it waits.
+/// [`Loopback::mark_accepted`] moves the current token to the earlier ones and creates a new one. So a stop can tell the
+/// requests that it has found from those that begin later.
 #[derive(Default)]
 struct Tokens {
     /// Each new request holds a clone of this token.
@@ -94,9 +97,6 @@ struct Tokens {
 /// A token that each request of this node to itself holds until the requester knows the outcome.
 /// A shutdown waits until the request drops the token.
 type InFlight = Arc<()>;
-
-/// The interval at which a shutdown checks whether the requests of this node to itself are over.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Nobody wakes a thread that waits for a stream's place when the node stops, so it checks at this interval.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -109,6 +109,7 @@ impl Loopback {
             workers,
             thread: Mutex::default(),
             streams: Mutex::default(),
+            accepted_streams: Mutex::default(),
             tokens: Mutex::default(),
         }
     }
@@ -123,21 +124,42 @@ impl Loopback {
         self.thread.lock().take();
     }
 
-    /// Waits until all requests of this node to itself are over, but not longer than `deadline`. Ignores requests that
-    /// begin after this call. Returns true if at least one request was in flight when the call began.
-    pub(crate) fn await_idle(&self, deadline: Instant) -> bool {
+    /// Notes which requests and streams the node has when it begins to stop.
+    pub(crate) fn mark_accepted(&self) {
+        *self.accepted_streams.lock() = self.streams.lock().clone();
+
         let mut tokens = self.tokens.lock();
         let current = std::mem::take(&mut tokens.current);
         tokens.earlier.push(current);
-        tokens.earlier.retain(|token| Arc::strong_count(token) > 1);
-        let open: Vec<Weak<()>> = tokens.earlier.iter().map(Arc::downgrade).collect();
-        // Releases the lock, because handlers may send more requests meanwhile.
+        tokens.earlier.retain(|token| holders(token) > 0);
+    }
+
+    /// Adds the open requests and streams of this node to itself.
+    pub(crate) fn survey(&self, scope: Scope, work: &mut LocalWork) {
+        let tokens = self.tokens.lock();
+        work.requests += tokens.earlier.iter().map(holders).sum::<usize>();
+        if scope == Scope::All {
+            work.requests += holders(&tokens.current);
+        }
         drop(tokens);
 
-        while open.iter().any(|it| it.strong_count() > 1) && now() < deadline {
-            std::thread::sleep(POLL_INTERVAL);
+        let streams = match scope {
+            Scope::Accepted => self.accepted_streams.lock(),
+            Scope::All => self.streams.lock(),
+        };
+        for flows in streams.iter().filter_map(Weak::upgrade) {
+            flows.survey(work);
         }
-        !open.is_empty()
+    }
+
+    /// Returns true if the node is stopping, and the calling thread may give it no more to do.
+    pub(super) fn refuses(&self, inbox: &Inbox) -> bool {
+        let step = if self.workers.is_here() {
+            Admission::Nothing
+        } else {
+            Admission::Handlers
+        };
+        self.snapshot.registry.restricts(inbox, step)
     }
 
     /// Returns the error for a missing application: `NoApplication`, or `Stopped` after a shutdown.
@@ -206,6 +228,11 @@ impl Loopback {
             return Err(SendErrorKind::Timeout(self.node.clone()));
         };
 
+        // The permit comes first, so that a stop either counts this message or refuses it.
+        if self.refuses(&inbox) {
+            return Err(SendErrorKind::Stopped);
+        }
+
         let message = Message::new(self.node.clone(), payload.to_vec(), permit);
         let Some(handler) = inbox.inline_messages() else {
             inbox.deliver(message);
@@ -229,6 +256,10 @@ impl Loopback {
             .filter(|inbox| inbox.takes_requests.load(Relaxed))
             .ok_or_else(|| self.no_application(app))?;
         check_size(payload)?;
+        if self.refuses(&inbox) {
+            return Err(RequestError::NotConnected(self.node.clone()));
+        }
+
         let until = wait_until(options.deadline);
         let request = Request::inline(self.node.clone(), payload.to_vec(), options.deadline);
 
@@ -383,6 +414,11 @@ impl Loopback {
         }
         Ok(())
     }
+}
+
+/// Returns the number of requests that hold one of the [`Tokens`].
+fn holders(token: &InFlight) -> usize {
+    Arc::strong_count(token) - 1
 }
 
 fn check_size(payload: &[u8]) -> Result<(), SendErrorKind> {

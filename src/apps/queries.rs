@@ -184,8 +184,8 @@ impl Drop for QueryHandler {
 pub struct QueryReport {
     /// The nodes that have answered. Some of their answers may still wait in [`Answers`].
     pub answered: Vec<NodeId>,
-    /// The nodes that have refused to answer, each with the reason. That is `no handler`, `overloaded`, or a text about
-    /// the handler. A node is also listed here if its answer found 16 MiB of unread ones.
+    /// The nodes that have refused to answer, each with the reason. That is `no handler`, `overloaded`, `stopping`, or a text
+    /// about the handler. A node is also listed here if its answer found 16 MiB of unread ones.
     pub refused: Vec<(NodeId, String)>,
     /// The nodes that have neither answered nor refused yet. Nodes that were not alive at the start
     /// of the query are not in this list.
@@ -520,6 +520,9 @@ impl Queries {
         let Some(questions) = self.handler_of(&question.query.name) else {
             return self.refuse(question, "no handler");
         };
+        if self.context.snapshot.registry.is_stopping() {
+            return self.refuse(question, "stopping");
+        }
 
         let timing = Timing {
             deadline: question.deadline,
@@ -569,6 +572,16 @@ impl Queries {
             }
         })?;
         Ok(refuser.insert(sender).clone())
+    }
+
+    /// Returns the number of questions that the handlers have yet to answer.
+    pub(crate) fn unanswered(&self) -> usize {
+        self.handlers
+            .lock()
+            .iter()
+            .flat_map(|handlers| handlers.by_name.values())
+            .map(|questions| questions.unanswered())
+            .sum()
     }
 
     /// Returns the names of the queries whose handlers cannot answer in time.

@@ -118,6 +118,11 @@ impl<T> Questions<T> {
         self.changed.notify_one();
     }
 
+    pub(super) fn unanswered(&self) -> usize {
+        let queue = &self.state.lock().queue;
+        queue.waiting().requests + queue.running().requests
+    }
+
     pub(super) fn is_overloaded(&self, now: Instant) -> bool {
         self.refusals.is_overloaded(now) || self.state.lock().queue.has_expired(now)
     }

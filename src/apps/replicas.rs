@@ -100,7 +100,9 @@ impl App {
     }
 
     fn own_health(&self) -> Health {
-        match self.context().snapshot.registry.get(self.name()) {
+        let registry = &self.context().snapshot.registry;
+        match registry.get(self.name()) {
+            Some(_) if registry.is_stopping() => Health::Gone,
             Some(inbox) if inbox.takes_requests.load(Relaxed) => Health::Good,
             Some(_) | None => Health::Gone,
         }

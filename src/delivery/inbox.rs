@@ -20,7 +20,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -35,6 +35,7 @@ use crate::{
         request::{Answer, Request},
         request_queue::RequestQueue,
         stream::Stream,
+        work::{Admission, LocalWork, Scope, SharedAdmission},
     },
     error::RegisterError,
     names::NodeId,
@@ -84,6 +85,10 @@ pub(crate) struct Budget {
 #[derive(Debug, Default)]
 struct BudgetState {
     held: usize,
+    items: usize,
+    /// Those of the items that were there at the last [`Budget::mark_accepted`], which has begun this `epoch`.
+    accepted_items: usize,
+    epoch: u32,
     /// The queue of the waiting connections. Each connection has at most one entry.
     waiting: VecDeque<Waiter>,
 }
@@ -156,9 +161,11 @@ impl Budget {
 
     fn reserve(self: &Arc<Self>, state: &mut BudgetState, bytes: usize) -> Permit {
         state.held += bytes;
+        state.items += 1;
         Permit {
             budget: Arc::clone(self),
             bytes,
+            epoch: state.epoch,
         }
     }
 
@@ -202,9 +209,13 @@ impl Budget {
         }
     }
 
-    fn release(&self, bytes: usize) {
+    fn release(&self, permit: &Permit) {
         let mut state = self.state.lock();
-        state.held -= bytes;
+        state.held -= permit.bytes;
+        state.items -= 1;
+        if permit.epoch != state.epoch {
+            state.accepted_items -= 1;
+        }
 
         // The waiting connections are woken only once the first one's item fits. This check runs each time
         // the application drops an item from the inbox.
@@ -233,6 +244,20 @@ impl Budget {
         }
     }
 
+    fn mark_accepted(&self) {
+        let mut state = self.state.lock();
+        state.epoch += 1;
+        state.accepted_items = state.items;
+    }
+
+    fn items(&self, scope: Scope) -> usize {
+        let state = self.state.lock();
+        match scope {
+            Scope::Accepted => state.accepted_items,
+            Scope::All => state.items,
+        }
+    }
+
     fn is_blocked(&self) -> bool {
         let mut state = self.state.lock();
         state.first_needs().is_some_and(|first| !state.fits(first))
@@ -249,11 +274,12 @@ impl Budget {
 pub(crate) struct Permit {
     budget: Arc<Budget>,
     bytes: usize,
+    epoch: u32,
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.budget.release(self.bytes);
+        self.budget.release(self);
     }
 }
 
@@ -338,6 +364,8 @@ pub(crate) struct Inbox {
     inline_requests: RwLock<Option<Arc<InlineRequests>>>,
     pub(crate) takes_requests: AtomicBool,
     pub(crate) takes_messages: AtomicBool,
+    /// The number of threads that are in the handler for messages, which may have dropped its message already.
+    pub(crate) running_handlers: AtomicUsize,
     /// True after the inbox was closed.
     is_gone: AtomicBool,
     /// The counters for this application name. If the application is closed and registered again,
@@ -357,6 +385,22 @@ impl Inbox {
             datagrams: self.datagrams.len(),
             capacity_bytes: MAX_INBOX_BYTES,
             ..self.requests.stats()
+        }
+    }
+
+    /// Adds what this application has yet to do. Connections and the loopback count its awaited requests and open streams.
+    fn survey(&self, scope: Scope, work: &mut LocalWork) {
+        let messages = self.message_budget.items(scope);
+        work.held += messages;
+        if scope == Scope::All {
+            work.held += self.streams.len() + self.requests.running();
+        } else if messages == 0 {
+            return;
+        }
+
+        let is_read = self.takes_messages.load(Relaxed) && self.inline_messages().is_none();
+        if (is_read && !self.messages.is_empty()) || self.running_handlers.load(Relaxed) > 0 {
+            work.busy_handlers += 1;
         }
     }
 
@@ -389,6 +433,12 @@ impl Inbox {
         stream.refuse();
     }
 
+    pub(crate) fn refuse_waiting_streams(&self) {
+        for stream in self.streams.try_iter() {
+            self.refuse_stream(stream);
+        }
+    }
+
     /// Closes the inbox, so that it gets no new items. The application can read the messages and
     /// datagrams that are already in the inbox.
     pub(crate) fn close(&self) {
@@ -400,9 +450,7 @@ impl Inbox {
 
         // Each waiting stream and request refers to its connection, and the connection refers to this inbox. This
         // reference cycle would leak memory. Removing the streams and requests breaks the cycle.
-        for stream in self.streams.try_iter() {
-            self.refuse_stream(stream);
-        }
+        self.refuse_waiting_streams();
         self.requests.close();
 
         // An inline handler is a closure of the application, and can hold a reference to this inbox. This reference
@@ -509,6 +557,11 @@ pub(crate) struct Registry {
     version: AtomicU64,
     /// Increases whenever a peer names its applications.
     version_of_peers: AtomicU64,
+    pub(crate) admission: SharedAdmission,
+    /// The number of the program's messages that peers have refused, or had not confirmed when a connection ended.
+    pub(crate) lost_messages: AtomicU64,
+    /// The budgets of the applications that have promised to read their messages.
+    promised: Mutex<Vec<Weak<Budget>>>,
 }
 
 impl Registry {
@@ -536,7 +589,10 @@ impl Registry {
             Some(inbox) => Arc::clone(&inbox.stats),
             // The name can come from a peer. With counters for each name, a peer could fill the
             // memory by inventing names.
-            None => self.stats.known(app).unwrap_or_else(|| self.stats.of(OTHERS)),
+            None => self
+                .stats
+                .known(app)
+                .unwrap_or_else(|| self.stats.of(OTHERS)),
         }
     }
 
@@ -588,6 +644,7 @@ impl Registry {
             inline_requests: RwLock::default(),
             takes_requests: AtomicBool::new(false),
             takes_messages: AtomicBool::new(false),
+            running_handlers: AtomicUsize::new(0),
             is_gone: AtomicBool::new(false),
             stats,
             handler_panics: AtomicU64::new(0),
@@ -599,7 +656,12 @@ impl Registry {
         if apps.contains_key(name) {
             return Err(RegisterError::Taken(name.to_owned()));
         }
-        if apps.values().filter(|inbox| inbox.owner == Owner::Program).count() >= MAX_APPS {
+        if apps
+            .values()
+            .filter(|inbox| inbox.owner == Owner::Program)
+            .count()
+            >= MAX_APPS
+        {
             return Err(RegisterError::TooMany(MAX_APPS));
         }
 
@@ -619,6 +681,15 @@ impl Registry {
             .map(|(name, _)| name.clone())
             .collect();
         (self.version(), names)
+    }
+
+    /// Returns what other nodes learn of [`names`](Self::names). A stopping node names none, so that nobody chooses it.
+    pub(crate) fn advertised_names(&self) -> (u64, Vec<String>) {
+        let (version, names) = self.names();
+        if self.is_stopping() {
+            return (version, Vec::new());
+        }
+        (version, names)
     }
 
     /// Returns a number that increases whenever the list of applications changes. It is never 0.
@@ -663,10 +734,80 @@ impl Registry {
         was_registered
     }
 
+    /// Returns the applications that the program has registered.
+    pub(crate) fn of_program(&self) -> Vec<Arc<Inbox>> {
+        self.apps
+            .read()
+            .values()
+            .filter(|inbox| inbox.owner == Owner::Program)
+            .cloned()
+            .collect()
+    }
+
+    /// Refuses the work of peers from now on, and notes which messages the node has accepted.
+    pub(crate) fn begin_stop(&self) {
+        let apps = self.apps.write();
+        self.admission.set(Admission::OwnNode);
+        self.version.fetch_add(1, Relaxed);
+        drop(apps);
+
+        for inbox in self.of_program() {
+            inbox.message_budget.mark_accepted();
+        }
+    }
+
+    pub(crate) fn note_promised(&self, inbox: &Inbox) {
+        let mut promised = self.promised.lock();
+        promised.retain(|budget| budget.strong_count() > 0);
+        promised.push(Arc::downgrade(&inbox.message_budget));
+    }
+
+    fn promised(&self) -> Vec<Arc<Budget>> {
+        self.promised
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect()
+    }
+
+    /// Adds what the program's applications have yet to do.
+    pub(crate) fn survey(&self, scope: Scope, work: &mut LocalWork) {
+        for inbox in self.of_program() {
+            inbox.survey(scope, work);
+        }
+        for budget in self.promised() {
+            if budget.items(scope) > 0 {
+                work.busy_handlers += 1;
+            }
+        }
+    }
+
+    pub(crate) fn unhandled_messages(&self) -> u64 {
+        let promised = self.promised();
+        let mut messages: usize = promised.iter().map(|it| it.items(Scope::All)).sum();
+        for inbox in self.of_program() {
+            if !promised
+                .iter()
+                .any(|it| Arc::ptr_eq(it, &inbox.message_budget))
+            {
+                messages += inbox.messages.len();
+            }
+        }
+        messages as u64
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.admission.get() != Admission::All
+    }
+
+    /// Returns true if the stop has come as far as `step`. The library's own applications work until the end.
+    pub(crate) fn restricts(&self, inbox: &Inbox, step: Admission) -> bool {
+        self.admission.get() >= step && inbox.owner != Owner::Library
+    }
+
     /// Lets all applications refuse the requests that they cannot answer by `deadline`. `None` ends this.
     pub(crate) fn stop_requests_by(&self, deadline: Option<Instant>) {
-        let inboxes: Vec<Arc<Inbox>> = self.apps.read().values().cloned().collect();
-        for inbox in inboxes {
+        for inbox in self.of_program() {
             inbox.requests.stop_by(deadline);
         }
     }

@@ -8,3 +8,4 @@ pub(crate) mod request;
 pub(crate) mod request_queue;
 pub(crate) mod stream;
 pub(crate) mod tracking;
+pub(crate) mod work;

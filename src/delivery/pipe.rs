@@ -10,7 +10,10 @@ use std::{
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
-    delivery::stream::{DROPPED_UNREAD, Given, MAX_STREAMS, Pipe, Stream, write_after_end},
+    delivery::{
+        stream::{DROPPED_UNREAD, Given, MAX_STREAMS, Pipe, Stream, write_after_end},
+        work::LocalWork,
+    },
     error::StreamError,
     names::NodeId,
     schedule::{Reservation, WaitList},
@@ -134,6 +137,25 @@ pub(crate) struct Flows {
 }
 
 impl Flows {
+    /// Adds this stream if one of its ends can still write, or has bytes to read.
+    pub(crate) fn survey(&self, work: &mut LocalWork) {
+        let mut is_open = false;
+        let mut moved_bytes = 0;
+        for flow in &self.directions {
+            let state = flow.state.lock();
+            if state.reader == Reader::Reading && (state.end.is_none() || !state.bytes.is_empty()) {
+                is_open = true;
+            }
+            let read_bytes = state.written_bytes - state.bytes.len() as u64;
+            moved_bytes += state.written_bytes + read_bytes;
+        }
+
+        if is_open {
+            work.open_streams += 1;
+            work.stream_bytes += moved_bytes;
+        }
+    }
+
     /// Ends the stream, because the node has stopped.
     pub(crate) fn abort(&self) {
         for flow in &self.directions {

@@ -123,6 +123,10 @@ impl RequestQueue {
         }
     }
 
+    pub(super) fn running(&self) -> usize {
+        self.state.lock().queue.running().requests
+    }
+
     pub(crate) fn change_limits<T>(&self, change: impl FnOnce(&mut Limits) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state.queue.limits);

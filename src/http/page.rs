@@ -146,6 +146,7 @@ impl<'a> Page<'a> {
         let (mark, word, class) = match &self.stage {
             Stage::Started => ("●", "ready", "good"),
             Stage::Joining => ("◌", "joining", "warn"),
+            Stage::Draining => ("○", "leaving", "warn"),
             Stage::Leaving => ("○", "left", "warn"),
             Stage::Failed(_) => ("✕", "failed", "bad"),
             Stage::Stopped => ("✕", "stopped", "bad"),

@@ -213,7 +213,7 @@ impl Watch {
                     checks.member.problem = Some(why.to_string());
                 }
             }
-            Stage::Leaving => checks.member.problem = Some("leaving".to_owned()),
+            Stage::Draining | Stage::Leaving => checks.member.problem = Some("leaving".to_owned()),
             Stage::Failed(why) => checks.reactor.problem = Some(why),
             Stage::Stopped => {
                 checks.reactor.problem = Some("shut down".to_owned());

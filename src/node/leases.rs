@@ -48,7 +48,7 @@ impl Node {
     /// [`LeaseError`]. After an error, this node no longer waits for the lease. A [`campaign`](Self::campaign) keeps its
     /// place in the queue instead.
     pub fn lease(&self, name: &str, timeout: Duration) -> Result<Lease, LeaseError> {
-        self.campaign(name)?.wait(timeout)
+        Campaign::acquire(self.lease_service()?, name, timeout)
     }
 
     /// Waits for the lease `name` in the background, without a timeout. Use it to elect a leader: each candidate

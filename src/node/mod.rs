@@ -11,6 +11,7 @@ mod certificates;
 mod checks;
 mod choice;
 mod denials;
+mod drain;
 mod enrollment;
 mod leases;
 mod sockets;

@@ -6,8 +6,12 @@ use std::{
 };
 
 use crate::{
+    delivery::work::{Admission, Unfinished},
     error::CommandError,
-    node::{Handle, Node},
+    node::{
+        Handle, Node,
+        drain::{Drain, LEAVE_RESERVE, Limits},
+    },
     reactor::commands::LeaveReport,
     sys::{threads, waker::deadline_after},
 };
@@ -38,23 +42,26 @@ pub struct ShutdownReport {
     /// finished, those that wait at their peer for a reader, those to this node itself, and those that a peer of version
     /// 0.1.2 or older has reset.
     pub streams_lost: u64,
+    /// The other work that the node has given up. It also logs a warning unless this is empty.
+    pub unfinished: Unfinished,
 }
 
 /// How a node stops.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum StopMode {
-    /// The node leaves the cluster, and finishes the work in flight.
-    Graceful,
+#[derive(Clone, Copy)]
+enum StopMode<'a> {
+    /// The node finishes its work, and leaves the cluster. [`Drain::finish`] explains `has_jobs`.
+    Graceful {
+        limits: Limits,
+        has_jobs: &'a dyn Fn(bool) -> bool,
+    },
     /// The node tells its peers nothing.
     Abort,
 }
 
 impl Node {
-    /// Leaves the cluster. The node tells all peers that it leaves, and waits for their confirmations. Then it waits
-    /// until open requests are finished, and closes all connections.
+    /// Finishes the node's work and leaves the cluster, as [`shutdown`](Self::shutdown) does, but ends no thread.
     ///
-    /// The node cannot join the cluster again. It keeps running without connections until you shut it down. It stops
-    /// waiting for leases, as in [`shutdown`](Self::shutdown).
+    /// The node cannot join the cluster again. It keeps running without connections until you shut it down.
     ///
     /// # Errors
     ///
@@ -62,39 +69,63 @@ impl Node {
     /// report lists such peers.
     pub fn leave(&self, timeout: Duration) -> Result<LeaveReport, CommandError> {
         let deadline = deadline_after(Instant::now(), timeout);
-        let report = self.handle.announce_leave(timeout)?;
-        self.handle.await_idle(deadline);
+        let shared = &self.handle.shared;
+        if shared.snapshot.is_stopped() {
+            return Err(CommandError::Stopped);
+        }
+
+        let mut drain = Drain::begin(shared, Limits::of(timeout));
+        drain.finish(&|_| false);
+        let mut report = self.handle.announce_leave(time_until(deadline))?;
+        self.handle.await_last_words(deadline);
+        report.unfinished = drain.unfinished();
+        self.handle.warn_of(&report.unfinished);
 
         // Closes the connections. Otherwise, they would stay open, because the reactor keeps running after `leave`.
         let deadline = deadline.max(Instant::now() + DROP_TIMEOUT);
-        let shared = &self.handle.shared;
         shared.send_command(deadline, |reactor, _| reactor.close_all(false))?;
 
         // The node can still ask itself.
         shared.snapshot.registry.stop_requests_by(None);
+        shared.snapshot.registry.admission.set(Admission::OwnNode);
         Ok(report)
     }
 
-    /// Leaves the cluster, waits until open requests are finished, closes all connections and ends all threads.
+    /// Stops the node gracefully, within `timeout`. It refuses new work at once, finishes what it has accepted while it is
+    /// still a full member, and then leaves the cluster and ends its threads.
     ///
-    /// A second call waits for the first one, up to its own `timeout`, and returns the same report. But a second call
-    /// from a handler of this node returns immediately, because the first call is waiting for that handler to end.
+    /// The requests, messages and streams of peers are refused, so that they can go to another node. Handlers work through
+    /// their inboxes, and open streams go on. They can call other nodes, take leases and write state meanwhile. When they are
+    /// done, the program's new calls fail with `Stopped`, and the node delivers what it has sent.
     ///
-    /// Requests that still wait for a connection are sent first, if the connection comes within a quarter of `timeout`
-    /// and within 2.5 s. Messages and requests that are in flight then get about a second to arrive and to be answered.
-    /// Streams that you have finished writing get more time: up to nearly the whole `timeout`, if the peer reads
-    /// slowly.
+    /// All this may use the whole `timeout`, less a second for the leave. The report counts what is left. The node gives up
+    /// earlier only if nothing moves:
     ///
-    /// The node leaves the queues of all leases for which it waits. Drop each [`Lease`](crate::Lease) before this call,
-    /// so that the next node gets it at once. A lease that you still have is lost, but other nodes must wait until it
-    /// expires, because your work may still be running.
+    /// - for a tenth of `timeout`, on open streams and on messages that no handler reads or that the program keeps
+    /// - for a third of `timeout`, on peers that confirm or answer nothing, and on a lease that does not come
     ///
-    /// The whole shutdown takes at most `timeout`. Leaving the cluster takes at most half of this time, and never more
-    /// than 5 s. If there is enough time, the node answers all requests that began before the shutdown. Those for which
-    /// the time is too short do not run. They and later requests get
-    /// [`RequestError::NotConnected`](crate::RequestError::NotConnected), so their callers can ask another node.
+    /// Both times are between a second and a minute.
+    ///
+    /// Campaigns that wait in the background end at once. Drop a leader's [`Lease`](crate::Lease) before this call. A lease that
+    /// you still have at the end is lost, but other nodes must wait until it expires, because your work may still be running.
+    ///
+    /// A second call waits for the first one, up to its own `timeout`, and returns the same report. From a handler of this
+    /// node, a second call returns immediately, and a first one waits for handlers only while one of them returns each second.
     pub fn shutdown(&self, timeout: Duration) -> ShutdownReport {
-        self.handle.shutdown(timeout, StopMode::Graceful)
+        self.shutdown_with_jobs(timeout, &|_| false)
+    }
+
+    /// Also stays a member while `has_jobs` returns true, whose argument is true while the node has accepted work of its own.
+    /// Only the program `nodosum` uses this call.
+    #[doc(hidden)]
+    pub fn shutdown_with_jobs(
+        &self,
+        timeout: Duration,
+        has_jobs: &dyn Fn(bool) -> bool,
+    ) -> ShutdownReport {
+        let limits = Limits::of(timeout);
+        self.handle
+            .shutdown(timeout, StopMode::Graceful { limits, has_jobs })
     }
 
     /// Stops the node immediately, like `kill -9`. The node does not tell its peers that it stops. Use this call to
@@ -113,13 +144,11 @@ impl Handle {
         if let Some(leases) = &self.shared.leases {
             leases.withdraw(WITHDRAW_TIMEOUT.min(timeout / 2));
         }
-        self.shared.apps.deferred.await_empty(halfway);
         self.shared.receipts.flush(&self.shared.node, halfway);
 
         // If a peer does not confirm the leave, the reactor replies only at `deadline`. So this function
         // must wait a little longer than that.
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        let reply_timeout = remaining.saturating_add(DROP_TIMEOUT / 2);
+        let reply_timeout = time_until(deadline).saturating_add(DROP_TIMEOUT / 2);
         let report = self
             .shared
             .await_reply(reply_timeout, move |reactor, now, reply| {
@@ -130,7 +159,7 @@ impl Handle {
     }
 
     /// Ends the node. If another call is already doing this, waits for that call.
-    fn shutdown(&self, timeout: Duration, mode: StopMode) -> ShutdownReport {
+    fn shutdown(&self, timeout: Duration, mode: StopMode<'_>) -> ShutdownReport {
         let now = Instant::now();
         let deadline = deadline_after(now, timeout);
 
@@ -143,73 +172,68 @@ impl Handle {
                 left: self.has_left.load(Relaxed),
                 threads_stuck: vec!["nd-reactor".into()],
                 streams_lost: self.shared.streams_lost.load(Relaxed),
+                unfinished: Unfinished::default(),
             };
         };
         if let Some(report) = &*ended {
             return report.clone();
         }
 
-        let mut left = self.has_left.load(Relaxed);
-        if !left && mode == StopMode::Graceful {
-            left = self
-                .announce_leave(LEAVE_TIMEOUT.min(timeout / 2))
-                .is_ok_and(|report| report.unconfirmed.is_empty());
-        }
-        let report = ShutdownReport {
-            left,
-            threads_stuck: self.stop(deadline, mode),
-            streams_lost: self.shared.streams_lost.load(Relaxed),
+        let mut report = ShutdownReport {
+            left: self.has_left.load(Relaxed),
+            ..ShutdownReport::default()
         };
+        if let StopMode::Graceful { limits, has_jobs } = mode {
+            let mut drain = Drain::begin(&self.shared, limits);
+            drain.finish(has_jobs);
+            if !report.left {
+                report.left = self
+                    .announce_leave(LEAVE_TIMEOUT.min(time_until(deadline) / 2))
+                    .is_ok_and(|leave| leave.unconfirmed.is_empty());
+            }
+            self.await_last_words(deadline);
+            report.unfinished = drain.unfinished();
+        }
+
+        report.threads_stuck = self.stop(deadline, mode);
+        report.streams_lost = self.shared.streams_lost.load(Relaxed);
+        if report.unfinished.unhandled_messages > 0 {
+            // The handlers have gone on until now.
+            report.unfinished.unhandled_messages =
+                self.shared.snapshot.registry.unhandled_messages();
+        }
         *ended = Some(report.clone());
+        drop(ended);
+
+        self.warn_of(&report.unfinished);
         report
     }
 
-    /// Waits until all requests are answered and all messages are acknowledged. Gives up a little before `deadline`, to
-    /// leave time for closing the connections. All connections share the time limit, so the delays of slow peers do not
-    /// add up.
-    fn await_idle(&self, deadline: Instant) {
-        let now = Instant::now();
-        let spare = DROP_TIMEOUT.min(deadline.saturating_duration_since(now) / 2);
-        let soon = now + spare;
-
-        // If a handler shuts down its own node, the request that it is handling cannot finish before this function
-        // returns. So this function waits only a short time.
-        let is_handler = self.shared.apps.workers.is_here();
-        let late = soon.max(deadline - spare);
-        let last = if is_handler { soon } else { late };
-
-        let snapshot = &self.shared.snapshot;
-        snapshot.registry.stop_requests_by(Some(last));
-        self.await_idle_connections(soon, last);
-        if self.shared.apps.loopback.await_idle(last) {
-            // While this node was answering its own requests, their handlers may have sent data to
-            // peers. So this node waits for the connections once more.
-            self.await_idle_connections(Instant::now() + spare, last);
-        }
-
-        // Without a refusal, the callers of waiting requests could not know that it is safe to ask another node.
-        let now = Instant::now();
-        snapshot.registry.stop_requests_by(Some(now));
-        for connection in snapshot.links() {
-            connection.await_refusals(now.min(last) + spare / 2);
+    /// Waits until the peers have the last replies and refusals, and leaves time for closing the connections. All
+    /// connections share the time, so the delays of slow peers do not add up.
+    fn await_last_words(&self, deadline: Instant) {
+        let spare = LEAVE_RESERVE.min(time_until(deadline) / 2);
+        let soon = Instant::now() + spare;
+        for connection in self.shared.snapshot.links() {
+            connection.await_last_words(soon, deadline - spare);
         }
     }
 
-    /// Waits for the work on each connection. `Connection::await_idle` tells which deadline applies to what.
-    fn await_idle_connections(&self, soon: Instant, last: Instant) {
-        for connection in self.shared.snapshot.links() {
-            connection.await_idle(soon.min(last), last);
+    fn warn_of(&self, unfinished: &Unfinished) {
+        if !unfinished.is_empty() {
+            log::warn!(target: "node", node:% = self.shared.node,
+                undelivered_messages = unfinished.undelivered_messages,
+                unhandled_messages = unfinished.unhandled_messages,
+                unanswered_requests = unfinished.unanswered_requests,
+                open_streams = unfinished.open_streams;
+                "stopped with unfinished work");
         }
     }
 
     /// Stops the node and returns the names of the threads that did not end in time.
-    fn stop(&self, deadline: Instant, mode: StopMode) -> Vec<String> {
-        if mode == StopMode::Graceful {
-            self.await_idle(deadline);
-        }
-
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        let silently = mode == StopMode::Abort;
+    fn stop(&self, deadline: Instant, mode: StopMode<'_>) -> Vec<String> {
+        let timeout = time_until(deadline);
+        let silently = matches!(mode, StopMode::Abort);
         // The reactor replies with the names of the connection threads that are stuck. Without a
         // reply, `stuck` starts empty.
         let mut stuck = self
@@ -243,9 +267,17 @@ impl Handle {
     }
 }
 
+fn time_until(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}
+
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shutdown(DROP_TIMEOUT, StopMode::Graceful);
+        let mode = StopMode::Graceful {
+            limits: Limits::of_drop(DROP_TIMEOUT),
+            has_jobs: &|_| false,
+        };
+        self.shutdown(DROP_TIMEOUT, mode);
         log::debug!(target: "node", "node dropped");
     }
 }

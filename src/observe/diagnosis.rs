@@ -74,7 +74,12 @@ impl Facts<'_> {
         }
 
         let mut problems = self.of_certificate();
-        if self.status.leaving {
+        if self.status.leaving && self.status.contact != Err(NoContact::Left) {
+            problems.push(Problem::new(
+                Kind::Left,
+                "this node is finishing its work, and then leaves the cluster",
+            ));
+        } else if self.status.leaving {
             problems.push(Problem::new(Kind::Left, NoContact::Left));
         } else {
             problems.extend(self.of_node());

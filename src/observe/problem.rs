@@ -21,7 +21,7 @@ named! {
     pub enum ProblemKind {
         /// The node has stopped because of an error.
         Failed = "failed",
-        /// The node has left the cluster, or was shut down.
+        /// The node is about to leave the cluster, has left it, or was shut down.
         Left = "left",
         /// The node is still joining, or is not [in contact](crate::Node::contact) with its cluster.
         NoContact = "no_contact",

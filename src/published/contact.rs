@@ -60,7 +60,7 @@ impl Snapshot {
 
     pub(crate) fn standing(&self) -> Standing {
         match self.stage() {
-            Stage::Joining | Stage::Started => {}
+            Stage::Joining | Stage::Started | Stage::Draining => {}
             Stage::Leaving | Stage::Failed(_) | Stage::Stopped => {
                 return Standing::without_contact(NoContact::Left);
             }

@@ -55,6 +55,8 @@ pub(crate) enum Stage {
     Joining,
     /// The node has started.
     Started,
+    /// The node is still a full member, but only finishes the work that it has.
+    Draining,
     /// The node is leaving the cluster.
     Leaving,
     /// The reactor has panicked. The node cannot recover.

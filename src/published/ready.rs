@@ -119,7 +119,7 @@ impl Snapshot {
             match self.stage() {
                 Stage::Failed(why) => return Err(NotReady::Failed(why)),
                 Stage::Stopped => return Err(NotReady::Stopped),
-                Stage::Joining | Stage::Started | Stage::Leaving => {}
+                Stage::Joining | Stage::Started | Stage::Draining | Stage::Leaving => {}
             }
 
             if condition() {

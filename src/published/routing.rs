@@ -160,7 +160,10 @@ impl Snapshot {
 
     /// Returns true if this node is running, and `to` is a member with the status alive or suspect.
     pub(crate) fn may_connect(&self, to: &NodeId) -> bool {
-        if !matches!(self.stage(), Stage::Joining | Stage::Started) {
+        if !matches!(
+            self.stage(),
+            Stage::Joining | Stage::Started | Stage::Draining
+        ) {
             return false;
         }
         self.row(to)

@@ -13,6 +13,7 @@ use crate::{
         events::EventKind,
         queries::{MAX_QUERIES, Slot},
     },
+    delivery::work::Unfinished,
     error::{CommandError, EventError},
     membership,
     names::NodeId,
@@ -39,6 +40,8 @@ pub struct LeaveReport {
     pub confirmed: Vec<NodeId>,
     /// The peers that have not confirmed in time that this node leaves. They learn it later by gossip.
     pub unconfirmed: Vec<NodeId>,
+    /// The work that the node has given up.
+    pub unfinished: Unfinished,
 }
 
 /// A thread that waits until this node has left the cluster.
@@ -91,7 +94,7 @@ impl Reactor {
         }
         let registry = &self.shared.context.registry;
         if self.cluster.swim.is_large() && self.advertised_apps != Some(registry.version()) {
-            let (version, names) = registry.names();
+            let (version, names) = registry.advertised_names();
             self.advertised_apps = Some(version);
             self.cluster.swim.set_apps(names);
         }
@@ -194,15 +197,25 @@ impl Reactor {
         Ok(())
     }
 
+    /// Ends the node's readiness, and tells the program that the stop has begun.
+    pub(crate) fn begin_drain(&mut self) {
+        if matches!(
+            self.shared.snapshot.stage(),
+            Stage::Joining | Stage::Started
+        ) {
+            log::info!(target: "node", node:% = self.shared.node; "leaving");
+            self.shared.snapshot.set_stage(Stage::Draining);
+            self.emit(EventKind::Leaving);
+        }
+    }
+
     /// Starts to leave the cluster. The caller gets the reply when every peer has confirmed, or at the deadline.
     pub(crate) fn leave(&mut self, now: Instant, deadline: Instant, reply: Sender<LeaveReport>) {
         self.leave_waiters.push(LeaveWaiter { deadline, reply });
         if self.cluster.leaving().is_some() {
             return;
         }
-        log::info!(target: "node", node:% = self.shared.node; "leaving");
         self.shared.snapshot.set_stage(Stage::Leaving);
-        self.emit(EventKind::Leaving);
         // The other half of the time is for the confirmations of the leave itself.
         let halfway = now + deadline.saturating_duration_since(now) / 2;
         self.cluster.leave_after_events(now, halfway);
@@ -221,6 +234,7 @@ impl Reactor {
             let _ = waiter.reply.try_send(LeaveReport {
                 confirmed: progress.confirmed.clone(),
                 unconfirmed: progress.unconfirmed.iter().cloned().collect(),
+                unfinished: Unfinished::default(),
             });
             false
         });

@@ -126,7 +126,7 @@ impl Reactor {
         }
 
         // A node that is leaving the cluster must not look ready.
-        if self.cluster.leaving().is_some() || self.shutdown.is_some() {
+        if self.shared.snapshot.registry.is_stopping() || self.shutdown.is_some() {
             return;
         }
 
@@ -183,7 +183,7 @@ impl Shared {
             reaches_quorum: self.leases.as_ref().and_then(|it| it.reaches_quorum()),
             missing: snapshot.missing_members(),
             state_incomplete: snapshot.qualify(snapshot.state.incomplete()),
-            leaving: matches!(stage, Stage::Leaving | Stage::Stopped),
+            leaving: matches!(stage, Stage::Draining | Stage::Leaving | Stage::Stopped),
             members: snapshot.member_counts(),
             connections: ConnectionCounts {
                 established: count_in(&links, ConnectionState::Established),

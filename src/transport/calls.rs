@@ -5,7 +5,7 @@
 //! thread sends the data itself, unless another thread is sending ([`drive`](super::drive)).
 
 use std::{
-    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
@@ -24,6 +24,7 @@ use super::{
     slot::Slot,
 };
 use crate::{
+    delivery::work::Admission,
     error::{DatagramError, RequestError, SendErrorKind},
     names::NodeId,
     schedule::Reservation,
@@ -104,53 +105,19 @@ impl Connection {
         })
     }
 
-    /// Waits until this connection is idle, so that the node can shut down gracefully. There are two
-    /// time limits, and `soon` is the earlier one. The function waits for:
-    ///
-    /// - Acknowledgements of finished raw streams, until `deadline`.
-    /// - Acknowledgements of messages, until `soon`.
-    /// - Replies in both directions, until `soon`. If the peer has reported that it expects replies,
-    ///   the limit is `deadline` instead.
-    ///
-    /// It does not wait for replies to requests that this node sends after the call began.
-    pub(crate) fn await_idle(&self, soon: Instant, deadline: Instant) {
-        let next = self.next_request.load(Relaxed);
-        self.await_condition(
-            deadline,
-            |Session {
-                 phase,
-                 outbox,
-                 is_parked,
-                 ..
-             }| {
-                if !matches!(phase, Phase::InUse | Phase::Draining) {
-                    return true;
-                }
-                if outbox.is_ending() {
-                    return false;
-                }
-                if *is_parked {
-                    return true;
-                }
-
-                let has_answered = outbox.has_answered(next);
-                if clock() < soon {
-                    return has_answered && outbox.is_written_out();
-                }
-                has_answered || outbox.peer_awaits.is_none()
-            },
-        );
-    }
-
-    /// Waits until a peer that knows of this node's leave has got all answers, except those of running handlers.
-    pub(crate) fn await_refusals(&self, deadline: Instant) {
-        self.await_condition(deadline, |Session { phase, outbox, .. }| {
-            let running = (outbox.asked.len() + outbox.answering) as u64;
-            *phase == Phase::Ended || outbox.peer_awaits.is_none_or(|count| count <= running)
-        });
-    }
-
     // ---- errors
+
+    /// Fails if one of the two nodes is stopping, and takes no new message or stream of `app`. The lock is held, so a stop of
+    /// this node waits for everything that passes.
+    fn check_admission(&self, outbox: &Outbox, app: &str) -> Result<(), SendErrorKind> {
+        if outbox.is_peer_stopping && self.is_of_program(app) {
+            return Err(SendErrorKind::NotConnected(self.peer_name()));
+        }
+        if self.context.registry.admission.get() == Admission::Nothing && self.is_of_program(app) {
+            return Err(SendErrorKind::Stopped);
+        }
+        Ok(())
+    }
 
     fn no_application(&self, app: &Arc<str>) -> SendErrorKind {
         SendErrorKind::NoApplication {
@@ -229,6 +196,7 @@ impl Connection {
         }
 
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
+            self.check_admission(outbox, app)?;
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
                 // The peer has refused earlier messages. A caller with a `slot` learns the fate of its own message, so
@@ -271,7 +239,9 @@ impl Connection {
         let error = match outcome {
             Some(Confirmation::Received) => return Ok(()),
             Some(Confirmation::Refused | Confirmation::Dropped) => {
-                self.state.lock().session.outbox.report_one_refused(app);
+                let outbox = &mut self.state.lock().session.outbox;
+                outbox.report_one_refused(app);
+                self.check_admission(outbox, app)?;
                 self.no_application(app)
             }
             Some(Confirmation::Lost) => {
@@ -408,6 +378,7 @@ impl Connection {
         loop {
             let (opened, mut state) =
                 self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
+                    self.check_admission(outbox, app)?;
                     Ok(Some(outbox.open_raw(app, &reservation)))
                 })?;
             let slot = match opened {

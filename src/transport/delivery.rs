@@ -29,6 +29,7 @@ use crate::{
         request::{Answer, PendingRequest, Request},
         request_queue::NotQueued,
         stream::Stream,
+        work::Admission,
     },
     names::NodeId,
     observe::counts::DropReason,
@@ -227,6 +228,16 @@ impl<'a> NodeHost<'a> {
         }
         inbox
     }
+
+    /// Returns the inbox for a new message or stream. A stopping node has none.
+    fn open_inbox(&mut self, app: &str) -> Option<Arc<Inbox>> {
+        self.inbox(app).filter(|inbox| !self.refuses(inbox))
+    }
+
+    fn refuses(&self, inbox: &Inbox) -> bool {
+        let registry = &self.connection.context.registry;
+        registry.restricts(inbox, Admission::OwnNode)
+    }
 }
 
 impl Host for NodeHost<'_> {
@@ -267,7 +278,7 @@ impl Host for NodeHost<'_> {
         if known == Some(registry.version()) {
             return None;
         }
-        Some(registry.names())
+        Some(registry.advertised_names())
     }
 
     fn take_apps(&mut self, names: Vec<String>) {
@@ -277,12 +288,12 @@ impl Host for NodeHost<'_> {
     }
 
     fn open_messages(&mut self, app: &str) -> Option<StreamOrder> {
-        let inbox = self.inbox(app)?;
+        let inbox = self.open_inbox(app)?;
         Some(inbox.message_streams.open(self.connection.peer_name()))
     }
 
     fn take_message(&mut self, app: &str, payload: Cow<'_, [u8]>) -> Taken {
-        let Some(inbox) = self.inbox(app) else {
+        let Some(inbox) = self.open_inbox(app) else {
             return Taken::Unwanted;
         };
 
@@ -332,6 +343,18 @@ impl Host for NodeHost<'_> {
         // one peer could keep all handler threads busy.
         if !outbox.takes_replies(&inbox.name) {
             return Ok(Taken::Later(unit.into_owned()));
+        }
+
+        if self.refuses(&inbox) {
+            inbox.stats.requests_received.fetch_add(1, Relaxed);
+            inbox.stats.drop_for(DropReason::Stopping, 1);
+            connection.push_refusal(
+                outbox,
+                &inbox.name,
+                id,
+                Answer::Refused(Rejection::Stopping),
+            );
+            return Ok(Taken::Yes);
         }
 
         let from = connection.peer_name();
@@ -407,7 +430,7 @@ impl Host for NodeHost<'_> {
     }
 
     fn take_stream(&mut self, app: &str, id: u64) -> Result<(), StreamRefusal> {
-        let inbox = self.inbox(app).ok_or(StreamRefusal::NoApplication)?;
+        let inbox = self.open_inbox(app).ok_or(StreamRefusal::NoApplication)?;
         if !inbox.takes_streams() {
             inbox.stats.drop_for(DropReason::InboxFull, 1);
             return Err(StreamRefusal::Overloaded);
@@ -426,6 +449,15 @@ impl Host for NodeHost<'_> {
 
     fn has_app(&self, app: &str) -> bool {
         self.connection.context.registry.get(app).is_some()
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.connection.context.registry.is_stopping()
+    }
+
+    fn count_refused(&self, app: &str, messages: u64) {
+        self.connection
+            .count_lost(app, DropReason::NoApplication, messages);
     }
 
     fn lose_messages(&self, outbox: &Outbox) -> u64 {

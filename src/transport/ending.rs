@@ -6,7 +6,7 @@
 //!    ([`Notice::Gone`]).
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -86,12 +86,19 @@ impl Connection {
         for lost in outbox.unacknowledged_by_app() {
             // Refused messages were counted at their refusal.
             if !lost.was_refused {
-                let stats = self.context.registry.stats_of(&lost.app);
-                stats.drop_for(DropReason::Unacknowledged, lost.messages);
+                self.count_lost(&lost.app, DropReason::Unacknowledged, lost.messages);
             }
             self.add_loss(lost);
         }
         all
+    }
+
+    pub(super) fn count_lost(&self, app: &str, reason: DropReason, messages: u64) {
+        let registry = &self.context.registry;
+        registry.stats_of(app).drop_for(reason, messages);
+        if self.is_of_program(app) {
+            registry.lost_messages.fetch_add(messages, Relaxed);
+        }
     }
 
     /// Resends the CONNECTION_CLOSE datagram (`state.close_datagram`), in case it was lost. The first call

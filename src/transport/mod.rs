@@ -56,6 +56,7 @@ mod role;
 mod sender;
 mod session;
 mod slot;
+mod stop;
 mod sync;
 pub(crate) mod timer;
 mod tls;

@@ -341,6 +341,9 @@ pub enum Control {
     /// ends this. Older nodes skip this frame.
     #[prost(bool, tag = "55")]
     DelayAcks(bool),
+    /// The sender is stopping, and refuses new messages, requests and streams. Older nodes skip this frame.
+    #[prost(bool, tag = "58")]
+    Stopping(bool),
     /// Offers, fetches and answers of shared state; see [`Hello::shares_state`].
     #[prost(message, boxed, tag = "60")]
     State(Box<StateFrame>),
@@ -432,7 +435,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 55, 60, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 55, 58, 60, 70, 71"
     )]
     body: Option<Control>,
 }
@@ -777,6 +780,7 @@ mod tests {
             Control::Refused(3),
             Control::Withdrawn(1 << 40),
             Control::Unanswered(3),
+            Control::Stopping(true),
             Control::EventClock(EventClock {
                 boot: vec![1; 16],
                 lamport: u64::MAX,

@@ -445,10 +445,10 @@ fn handlers_that_shut_down_a_node_that_is_shutting_down_are_not_waited_for() {
     })
     .unwrap();
     let own = node.clone();
+    let events = node.events();
     app.on_message(1, move |_| {
         begun.send(()).unwrap();
-        let stopped = own.wait_ready(Ready::Peers(1), TIMEOUT);
-        assert_eq!(stopped, Err(NotReady::Stopped));
+        await_event(&events, "leaving", |kind| *kind == EventKind::Leaving);
         own.shutdown(TIMEOUT);
     })
     .unwrap();

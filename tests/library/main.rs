@@ -7,6 +7,7 @@ mod applications;
 mod backpressure;
 #[cfg(unix)]
 mod certificates;
+mod clients;
 mod elections;
 #[cfg(target_os = "linux")]
 mod eviction;
@@ -31,6 +32,9 @@ mod refusals;
 mod requests;
 #[cfg(unix)]
 mod roster;
+mod shutdown;
+#[cfg(target_os = "linux")]
+mod sockets;
 #[cfg(all(feature = "node", unix))]
 mod state;
 mod stream_outages;

@@ -753,6 +753,9 @@ fn a_node_that_shuts_down_answers_what_it_was_asked_before_and_is_asked_nothing_
         .unwrap();
     let to = nodes[1].id();
     let asked = here.request_async(to, vec![5; 1 << 20], TIMEOUT).unwrap();
+    eventually("the request is accepted", || {
+        nodes[1].stats().apps["orders"].requests_received == 1
+    });
     thread::scope(|scope| {
         let shutdown = scope.spawn(|| nodes[1].shutdown(TIMEOUT));
         eventually("nothing more is asked", || {

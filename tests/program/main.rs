@@ -5,6 +5,7 @@ mod bench;
 mod churn;
 mod cli;
 mod commands;
+mod deploys;
 mod documents;
 mod enrollment;
 mod examples;

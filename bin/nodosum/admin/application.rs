@@ -157,6 +157,7 @@ fn try_register(
         let app = app.insert(node.register(&wanted.app)?);
         if accepts(Traffic::Messages) {
             sources.messages = app.messages().clone();
+            app.promise_to_read_messages();
         }
         if accepts(Traffic::Requests) {
             let (sender, receiver) = unbounded();
@@ -292,9 +293,12 @@ impl Writer<'_> {
         self.write(&Reply::DONE, &[])?;
 
         let sweeps = tick(SWEEP_INTERVAL);
+        // A stopping node waits for this message, and so for all that is still in the buffer.
+        let mut unflushed = None;
         while sources.open > 0 {
             if sources.are_empty() {
                 self.output.flush()?;
+                drop(unflushed.take());
             }
             select! {
                 recv(sources.requests) -> request => match request {
@@ -312,7 +316,7 @@ impl Writer<'_> {
                     }
                 },
                 recv(sources.messages) -> message => match message {
-                    Ok(message) => self.write_message(&message)?,
+                    Ok(message) => self.write_message(unflushed.insert(message))?,
                     Err(_) => {
                         sources.messages = never();
                         sources.open -= 1;

@@ -4,9 +4,10 @@
 //! expires. So a stopping node keeps renewing its leases while it goes through two more [phases](Phase), and leaves the
 //! cluster as soon as the last job has exited.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
-use parking_lot::{Condvar, Mutex};
+use nodosum::{Node, ShutdownReport};
+use parking_lot::Mutex;
 
 use crate::print::{Deadline, duration};
 
@@ -30,7 +31,6 @@ pub(super) enum Phase {
 #[derive(Default)]
 pub(super) struct Jobs {
     state: Mutex<State>,
-    ended: Condvar,
 }
 
 #[derive(Default)]
@@ -54,32 +54,38 @@ impl Jobs {
         Some(Job(self))
     }
 
-    /// Ends the jobs, and waits for them up to `leave_timeout`. Returns the time that is left for leaving the cluster.
-    pub(super) fn finish(&self, leave_timeout: Duration) -> Duration {
-        let deadline = Deadline::after(leave_timeout);
-        let jobs = self.enter(Phase::Closed, Duration::ZERO);
-        if jobs == 0 {
-            return leave_timeout;
+    /// Shuts the node down, which waits up to `leave_timeout` for the jobs as for its other work.
+    pub(super) fn shut_down(&self, node: &Node, leave_timeout: Duration) -> ShutdownReport {
+        let mut timeout = leave_timeout;
+        let jobs = self.state.lock().running;
+        if jobs > 0 {
+            log::info!(target: "node", jobs, timeout = duration(leave_timeout).as_str(); "waiting for jobs that hold leases");
+            timeout += MIN_LEAVE_TIME.min(leave_timeout);
         }
 
-        let timeout = duration(leave_timeout);
-        log::info!(target: "node", jobs, timeout = timeout.as_str(); "waiting for jobs that hold leases");
-        self.enter(Phase::Closed, MAX_SIGNAL_SKEW.min(leave_timeout / 4));
-        let jobs = self.enter(Phase::Terminating, deadline.remaining());
+        let skew = Deadline::after(MAX_SIGNAL_SKEW.min(leave_timeout / 4));
+        let halfway = Deadline::after(leave_timeout / 2);
+        let remaining_jobs = Cell::new(jobs);
+        let report = node.shutdown_with_jobs(timeout, &|is_busy| {
+            let mut state = self.state.lock();
+            // A worker may need a lock for its request. But the jobs need time to exit too.
+            if !is_busy || (halfway.is_over() && jobs > 0) {
+                state.phase = if skew.is_over() {
+                    Phase::Terminating
+                } else {
+                    Phase::Closed
+                };
+            }
+            remaining_jobs.set(state.running);
+            state.running > 0
+        });
+
+        let jobs = remaining_jobs.get();
         if jobs > 0 {
             log::warn!(target: "node", jobs;
                 "jobs still run after leave_timeout, so their leases stay taken until they expire");
         }
-        deadline.remaining().max(MIN_LEAVE_TIME.min(leave_timeout))
-    }
-
-    /// Stays in `phase` until all jobs have exited, at most for `timeout`. Returns the number of those that still run.
-    fn enter(&self, phase: Phase, timeout: Duration) -> usize {
-        let mut state = self.state.lock();
-        state.phase = phase;
-        self.ended
-            .wait_while_for(&mut state, |state| state.running > 0, timeout);
-        state.running
+        report
     }
 }
 
@@ -89,6 +95,5 @@ pub(super) struct Job<'a>(&'a Jobs);
 impl Drop for Job<'_> {
     fn drop(&mut self) {
         self.0.state.lock().running -= 1;
-        self.0.ended.notify_all();
     }
 }

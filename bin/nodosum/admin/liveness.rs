@@ -2,7 +2,7 @@
 
 use std::{os::unix::net::UnixStream, time::Duration};
 
-use nodosum::{Node, NotReady, Ready};
+use nodosum::{NoContact, Node, NotReady, Ready};
 
 use super::{socket::is_gone, streams::DISCONNECT_CHECK_INTERVAL};
 use crate::print::Failure;
@@ -31,7 +31,7 @@ pub(super) fn check_membership(node: &Node) -> Result<(), Failure> {
     if has_stopped(node) {
         return Err(stopped());
     }
-    if node.status().leaving {
+    if node.contact() == Err(NoContact::Left) {
         return Err(Failure::unreachable("the node has left the cluster"));
     }
     Ok(())

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use nodosum::{Node, program::spawn_for_app};
+use nodosum::{Node, ShutdownReport, program::spawn_for_app};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
@@ -89,10 +89,9 @@ impl Server {
         })
     }
 
-    /// Ends the jobs of `nodosum lock`, and releases their leases. Call this before the node shuts down. Returns the
-    /// part of `leave_timeout` that is left for that.
-    pub(crate) fn finish_jobs(&self, leave_timeout: Duration) -> Duration {
-        self.shared.jobs.finish(leave_timeout)
+    /// Shuts the node down, and ends the jobs of `nodosum lock` before it leaves.
+    pub(crate) fn shut_down(&self, node: &Node, leave_timeout: Duration) -> ShutdownReport {
+        self.shared.jobs.shut_down(node, leave_timeout)
     }
 
     /// Stops the server and waits for its clients, but not longer than about one second. Shut down the node first, so

@@ -321,7 +321,7 @@ Example:
 The process keeps running until it is stopped. SIGTERM leaves the cluster too; use this command to \
 see which members confirm the leave.")]
     Leave {
-        /// How long to wait for others to confirm
+        /// How long to wait for accepted work, and for others to confirm
         #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]
         timeout: Duration,
         #[command(flatten)]

@@ -62,6 +62,8 @@ pub(crate) fn run(args: &Watch) -> Result<Exit, Failure> {
 fn page(status: &Status) -> String {
     let ready = if status.ready {
         "yes"
+    } else if status.leaving && status.in_contact == Some(true) {
+        "no, it is finishing its work before it leaves"
     } else if status.leaving {
         "no, it has left the cluster"
     } else {

@@ -103,8 +103,7 @@ pub(crate) fn run() -> Result<Exit, Failure> {
 
     upkeep.notify.send("STOPPING=1");
     if exit == Exit::Done {
-        let remaining = server.finish_jobs(leave_timeout);
-        let report = node.shutdown(remaining);
+        let report = server.shut_down(&node, leave_timeout);
         if !report.left {
             log::warn!(target: "node", node:% = node.id(); "left without a confirmation");
         }

@@ -43,12 +43,29 @@ pub struct Campaign {
 
 impl Campaign {
     pub(crate) fn begin(leases: &Arc<Leases>, name: &str) -> Result<Self, LeaseError> {
+        Self::new(leases, name, false)
+    }
+
+    /// See [`Node::lease`](crate::Node::lease). Its campaign is awaited from the start, or a stop could end it at once.
+    pub(crate) fn acquire(
+        leases: &Arc<Leases>,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<Lease, LeaseError> {
+        Self::new(leases, name, true)?.wait(timeout)
+    }
+
+    fn new(leases: &Arc<Leases>, name: &str, is_awaited: bool) -> Result<Self, LeaseError> {
         check_name(name)?;
         let (id, events) = leases.update(|state, now| {
             if state.phase != Phase::Running {
                 return Err(LeaseError::Stopped);
             }
-            Ok(state.claims.begin_campaign(&mut state.core, now, name))
+            let (id, events) = state.claims.begin_campaign(&mut state.core, now, name);
+            if is_awaited {
+                state.claims.note_awaited(now, id);
+            }
+            Ok((id, events))
         })?;
 
         let leases = Arc::clone(leases);
@@ -76,6 +93,12 @@ impl Campaign {
     /// the queue. [`LeaseError::Stopped`] if the node has stopped.
     pub fn wait(&self, timeout: Duration) -> Result<Lease, LeaseError> {
         let deadline = deadline_after(now(), timeout);
+        self.leases
+            .state
+            .lock()
+            .claims
+            .note_awaited(clocks(), self.id);
+
         loop {
             let received = if timeout.is_zero() {
                 self.await_decision()?;

@@ -9,12 +9,13 @@ use std::{
     collections::BTreeMap,
     convert::Infallible,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use crossbeam_channel::{Receiver, Sender};
 
 use super::{CampaignEvent, Lease, Leases, journal::Entry};
-use crate::lease::{ClaimId, Core, Fence, LeaseLoss, Now};
+use crate::lease::{ClaimId, Core, Fence, LeaseLoss, Now, Uptime};
 
 /// A campaign has at most three unread events: the loss of its last lease, the next gain, and its loss. To cause more,
 /// the program would have to take that gain out of the channel and drop it.
@@ -31,6 +32,8 @@ struct Candidate {
     /// The other end of `events`. It is never the last receiver, so dropping it drops no `Lease`.
     unread: Receiver<CampaignEvent>,
     claim: ClaimId,
+    /// When a thread first blocked for this lease. `None` if the campaign only runs in the background.
+    awaited_since: Option<Uptime>,
 }
 
 /// A lease that is held.
@@ -70,6 +73,7 @@ impl Claims {
                 events,
                 unread: receiver.clone(),
                 claim,
+                awaited_since: None,
             },
         );
         self.waiting.insert(claim, id);
@@ -161,11 +165,30 @@ impl Claims {
         }
     }
 
-    /// Ends the campaigns that wait.
-    pub(super) fn withdraw_waiting(&mut self, core: &mut Core, now: Now) {
+    pub(super) fn note_awaited(&mut self, now: Now, id: CampaignId) {
+        if let Some(candidate) = self.campaigns.get_mut(&id) {
+            candidate.awaited_since.get_or_insert(now.uptime);
+        }
+    }
+
+    /// Returns the longest time for which a thread has been waiting for a lease.
+    pub(super) fn longest_wait(&self, now: Now) -> Option<Duration> {
+        self.waiting
+            .values()
+            .filter_map(|id| self.campaigns[id].awaited_for(now))
+            .max()
+    }
+
+    /// Ends the campaigns that wait, except those for which a thread has blocked for less than `max_wait`.
+    pub(super) fn withdraw_waiting(&mut self, core: &mut Core, now: Now, max_wait: Duration) {
         let waiting: Vec<CampaignId> = self.waiting.values().copied().collect();
         for id in waiting {
-            self.end_campaign(core, now, id);
+            if self.campaigns[&id]
+                .awaited_for(now)
+                .is_none_or(|it| it >= max_wait)
+            {
+                self.end_campaign(core, now, id);
+            }
         }
     }
 
@@ -190,6 +213,10 @@ impl Claims {
 }
 
 impl Candidate {
+    fn awaited_for(&self, now: Now) -> Option<Duration> {
+        Some(now.uptime.since(self.awaited_since?))
+    }
+
     fn tell(&self, event: CampaignEvent) {
         let sent = self.events.try_send(event);
         assert!(

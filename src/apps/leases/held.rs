@@ -122,11 +122,12 @@ impl fmt::Debug for Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         self.notice_expiry();
+        let is_stopping = self.leases.context().snapshot.registry.is_stopping();
         self.leases.update(|state, now| {
             state
                 .claims
                 .release(&mut state.core, now, self.claim, &mut state.journal);
-            if state.phase == Phase::Running {
+            if state.phase == Phase::Running && !is_stopping {
                 state
                     .claims
                     .queue_again(&mut state.core, now, self.campaign);

@@ -240,6 +240,21 @@ impl Leases {
         outcome
     }
 
+    /// Returns the longest time for which a thread has been waiting for a lease.
+    pub(crate) fn longest_wait(&self) -> Option<Duration> {
+        self.state.lock().claims.longest_wait(clocks())
+    }
+
+    /// Leaves the queues in which a stopping node only stands by: no thread blocks for the lease, or one has done so for
+    /// `max_wait`. The other leases may be what its handlers need.
+    pub(crate) fn withdraw_standbys(self: &Arc<Self>, max_wait: Duration) {
+        self.update(|state, now| {
+            state
+                .claims
+                .withdraw_waiting(&mut state.core, now, max_wait)
+        });
+    }
+
     /// Leaves all queues, because the node leaves the cluster. Waits at most `timeout` for connections to the voters.
     ///
     /// The leases that the program has received stay, because it may rely on them until they expire.
@@ -248,7 +263,9 @@ impl Leases {
         let unread = self.update(|state, now| {
             if state.phase == Phase::Running {
                 state.phase = Phase::Leaving;
-                state.claims.withdraw_waiting(&mut state.core, now);
+                state
+                    .claims
+                    .withdraw_waiting(&mut state.core, now, Duration::ZERO);
             }
             state.claims.take_unread()
         });

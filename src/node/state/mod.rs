@@ -253,7 +253,7 @@ impl State {
 
     fn check_membership(&self) -> Result<(), StateError> {
         match self.0.snapshot.stage() {
-            Stage::Joining | Stage::Started => Ok(()),
+            Stage::Joining | Stage::Started | Stage::Draining => Ok(()),
             Stage::Leaving => Err(StateError::Left),
             Stage::Failed(_) | Stage::Stopped => Err(StateError::Stopped),
         }

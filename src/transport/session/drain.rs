@@ -80,7 +80,7 @@ impl Session {
     }
 
     fn has_finished_own_work(&self) -> bool {
-        self.outbox.is_written_out() && self.outbox.has_answered(u64::MAX) && !self.has_raws()
+        self.outbox.is_written_out() && self.outbox.has_answered() && !self.has_raws()
     }
 
     #[cold]

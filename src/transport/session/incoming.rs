@@ -24,7 +24,7 @@ use crate::{
     },
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, Hello, MAX_CONTROL_BYTES, MAX_HELLO_BYTES, SyncFrame},
+        control::{Control, Hello, MAX_CONTROL_BYTES, MAX_HELLO_BYTES, MessageAck, SyncFrame},
         framing::{self, Decoder, FramingError, Preamble, RequestHead, StreamKind},
     },
 };
@@ -165,6 +165,13 @@ impl Incoming {
     #[cold]
     fn refuse(&mut self, id: u64, outbox: &mut outbox::Outbox) {
         self.refused = true;
+        // The peer takes all that is unconfirmed for refused, and may send it to another node.
+        if self.delivered > 0 {
+            outbox.push_control(Control::MessageAck(MessageAck {
+                stream: id,
+                count: self.delivered,
+            }));
+        }
         outbox.push_control(Control::Refused(id));
     }
 }
@@ -824,6 +831,7 @@ impl Session {
                 self.outbox.peer_awaits = Some(requests);
                 self.outbox.has_changed = true;
             }
+            (_, Some(Control::Stopping(_))) => self.on_peer_stopping(),
             (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
             (_, Some(Control::Throttle(is_on))) => self.on_throttle(is_on),
             (_, Some(Control::Narrow(narrow))) => self.on_narrow(narrow),

@@ -30,6 +30,7 @@ mod raw_table;
 pub(super) mod send_buffer;
 pub(super) mod send_stream;
 mod silence;
+mod stop;
 pub(super) mod windows;
 pub(super) mod withdrawal;
 
@@ -158,6 +159,9 @@ pub(super) trait Host {
     /// Charges an application for a stream that outlives its connection, until the result is dropped.
     fn keep_stream(&mut self, app: &str, bytes: usize) -> Option<Permit>;
     fn has_app(&self, app: &str) -> bool;
+    fn is_stopping(&self) -> bool;
+    /// Counts messages of this node that the peer has refused.
+    fn count_refused(&self, app: &str, messages: u64);
     /// Counts all unacknowledged messages as lost, and returns their number.
     fn lose_messages(&self, outbox: &Outbox) -> u64;
     fn count_dropped(&self, app: &str, reason: DropReason, count: u64);
@@ -264,6 +268,7 @@ pub(super) struct Session {
     was_in_use: bool,
     eviction: Eviction,
     drain: Drain,
+    has_announced_stop: bool,
     /// True if only the raw streams of the connection are left; see [`silence`].
     pub(super) is_parked: bool,
     /// When [`key_usage`] reaches this number of packets, this node checks whether it needs a new
@@ -322,6 +327,7 @@ impl Session {
             was_in_use: false,
             eviction: Eviction::default(),
             drain: Drain::default(),
+            has_announced_stop: false,
             is_parked: false,
             check_key_at: None,
             resets_seen: 0,
@@ -530,6 +536,7 @@ impl Session {
             self.advance(turn);
         }
 
+        self.announce_stop_if_due(turn.host);
         self.read_streams(turn);
         self.read_datagrams(turn.host);
         self.watch_excess(stats.recv_bytes);

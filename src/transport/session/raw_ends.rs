@@ -103,7 +103,7 @@ impl Session {
     #[cold]
     pub(super) fn on_refused(&mut self, host: &dyn Host, stream: u64) {
         if let Some((app, messages @ 1..)) = self.outbox.messages_in_flight(stream) {
-            host.count_dropped(app, DropReason::NoApplication, messages);
+            host.count_refused(app, messages);
         }
         self.on_done(Done {
             stream,

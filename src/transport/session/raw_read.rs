@@ -180,7 +180,12 @@ impl Session {
 
         if incoming.fin {
             // The peer could not reset the stream if the unread bytes were still on their way.
-            if self.outbox.raws.get(id).is_some_and(RawStream::is_ignored_by_peer) {
+            if self
+                .outbox
+                .raws
+                .get(id)
+                .is_some_and(RawStream::is_ignored_by_peer)
+            {
                 return RawRead::Done(Err(Reset::Code(DROPPED_UNREAD).error().of_read()));
             }
             return RawRead::Done(Ok(0));

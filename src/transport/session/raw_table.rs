@@ -53,6 +53,8 @@ pub(super) struct RawStream {
     pub(super) opener: Opener,
     /// True while the application or its inbox has the stream.
     pub(super) is_held: bool,
+    /// True if the stream was there when this node began to stop.
+    pub(super) is_accepted: bool,
     /// False once this node reads no more.
     pub(super) is_reading: bool,
     /// The bytes that the application has read.
@@ -139,6 +141,16 @@ impl RawTable {
         self.streams.get_mut(&id)
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &RawStream)> {
+        self.streams.iter().map(|(id, stream)| (*id, stream))
+    }
+
+    pub(super) fn mark_accepted(&mut self) {
+        for stream in self.streams.values_mut() {
+            stream.is_accepted = true;
+        }
+    }
+
     /// Returns how many streams an application can open.
     pub(super) fn places(&self) -> usize {
         if self.peer_sends_done {
@@ -182,6 +194,7 @@ impl RawTable {
             app: Arc::clone(app),
             opener,
             is_held: true,
+            is_accepted: false,
             is_reading: true,
             read_bytes: 0,
             has_left_unread: false,

@@ -86,7 +86,7 @@ pub(super) struct SendStream {
     /// The number of bytes of the preamble that QUIC has not taken yet.
     pub(super) preamble_left: usize,
     /// The number of bytes that QUIC has taken.
-    offset: u64,
+    pub(super) offset: u64,
     /// The end of the window that the peer has last named in a `Window` frame.
     pub(super) window_end: Option<u64>,
     /// True while a raw or sync stream is in the outbox's list of turns, or stalled.

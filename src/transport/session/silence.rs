@@ -53,7 +53,7 @@ impl Session {
 
         // Applications cannot send on the new connection while their earlier messages are stuck on this one. Streams hold
         // up nobody, so they get the whole idle timeout.
-        let is_settled = self.outbox.is_written_out() && self.outbox.has_answered(u64::MAX);
+        let is_settled = self.outbox.is_written_out() && self.outbox.has_answered();
         self.is_parked || !is_settled || !self.outbox.had_raws
     }
 

@@ -171,6 +171,10 @@ mod of_two {
         fn lose_messages(&self, outbox: &Outbox) -> u64 {
             outbox.unacknowledged()
         }
+        fn is_stopping(&self) -> bool {
+            false
+        }
+        fn count_refused(&self, _: &str, _: u64) {}
         fn count_dropped(&self, _: &str, _: DropReason, _: u64) {}
     }
 

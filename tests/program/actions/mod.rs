@@ -13,4 +13,5 @@ mod recipes;
 mod running;
 mod socket;
 mod state;
+mod stopping;
 mod watch;

@@ -36,6 +36,11 @@ impl Awaiting {
         self.apps.iter().flat_map(|it| &it.requests)
     }
 
+    /// Returns the number of requests of each application.
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.apps.iter().map(|it| (&*it.app, it.requests.len()))
+    }
+
     pub(crate) fn get(&self, id: u64) -> Option<&Awaited> {
         self.apps
             .iter()

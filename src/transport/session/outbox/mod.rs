@@ -159,6 +159,8 @@ pub(crate) struct Outbox {
     /// The number of replies that the peer still expects from this node. The peer reports this number while this node
     /// is leaving the cluster. `None` if the peer has not reported it.
     pub(crate) peer_awaits: Option<u64>,
+    /// True if the peer has said that it takes no new messages and streams.
+    pub(crate) is_peer_stopping: bool,
     /// The number of threads that wait for room on a raw stream.
     pub(crate) blocked_writers: usize,
     /// True if the outbox or the session's phase has changed. Threads that wait for such a change must then be woken.
@@ -566,10 +568,9 @@ impl Outbox {
             .is_none_or(|stream| stream.is_settled())
     }
 
-    /// Returns true if all requests in both directions have been answered. Of this node's requests,
-    /// only those with an id below `next` count.
-    pub(crate) fn has_answered(&self, next: u64) -> bool {
-        self.requests.iter().all(|it| it.id >= next)
+    /// Returns true if all requests in both directions have been answered.
+    pub(crate) fn has_answered(&self) -> bool {
+        self.requests.is_empty()
             && self.answering == 0
             && self.asked.is_empty()
             && self.peer_awaits.is_none_or(|replies| replies == 0)

@@ -1,0 +1,257 @@
+//! Finishes the work of a node that stops, while it is still a full member.
+//!
+//! Work begets work: a handler sends messages, asks its own node, or hands over to a thread of the program. The node cannot
+//! tell such a thread from one that would call for ever. So it narrows its [`Admission`] in three steps:
+//!
+//! 1. It refuses peers, and waits for the work that it has accepted. The program can do everything meanwhile.
+//! 2. It takes new work only from its handler threads, and waits for what the first step has left behind.
+//! 3. It takes nothing, and waits until its peers have what it has sent.
+//!
+//! All steps share one deadline. Before it, the node gives up only what stands still, and may never move; see [`Limits`].
+//! It polls, so that a running node need not signal the end of each piece of work.
+
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    thread,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    delivery::work::{Admission, LocalWork, Scope, SentWork, Unfinished},
+    reactor::shared::Shared,
+    sys::waker::deadline_after,
+    transport::must_not_wait,
+};
+
+/// The pause between two surveys is a tenth of the time that the stop has taken, within these limits.
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+const MAX_PAUSE: Duration = Duration::from_millis(20);
+
+/// The end of the timeout, which is kept for the leave and the close. They need a few round trips.
+pub(super) const LEAVE_RESERVE: Duration = Duration::from_secs(1);
+
+/// A shorter standstill can be a lost packet or a busy host. The upper limit lets a stop without a real timeout end.
+const MIN_STANDSTILL: Duration = Duration::from_secs(1);
+const MAX_STANDSTILL: Duration = Duration::from_secs(60);
+
+/// How long a stop waits.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Limits {
+    /// For all work together.
+    total: Duration,
+    /// For handlers that finish nothing.
+    handlers: Duration,
+    /// For other nodes that confirm, answer, read or grant nothing. Giving up loses something, so this is generous.
+    stalled: Duration,
+    /// For silent streams and unread channels. Many programs have those at every stop, so this is short.
+    idle: Duration,
+}
+
+impl Limits {
+    pub(super) fn of(timeout: Duration) -> Self {
+        Self {
+            total: timeout - LEAVE_RESERVE.min(timeout / 2),
+            handlers: Duration::MAX,
+            stalled: (timeout / 3).clamp(MIN_STANDSTILL, MAX_STANDSTILL),
+            idle: (timeout / 10).clamp(MIN_STANDSTILL, MAX_STANDSTILL),
+        }
+    }
+
+    /// A program that drops its node is about to drop its streams and channels too.
+    pub(super) fn of_drop(timeout: Duration) -> Self {
+        Self {
+            idle: Duration::ZERO,
+            ..Self::of(timeout)
+        }
+    }
+
+    /// Returns how long `work` may stand still.
+    fn standstill_of(&self, work: &LocalWork) -> Duration {
+        if work.requests + work.busy_handlers > 0 {
+            self.handlers
+        } else if work.blocked_streams > 0 {
+            self.stalled
+        } else if work.items() > 0 {
+            self.idle
+        } else {
+            Duration::ZERO
+        }
+    }
+}
+
+/// Tells for how long a value has been the same.
+struct Standstill<T> {
+    value: T,
+    since: Instant,
+}
+
+impl<T: PartialEq> Standstill<T> {
+    fn new(value: T) -> Self {
+        let since = Instant::now();
+        Self { value, since }
+    }
+
+    fn observe(&mut self, value: T) -> Duration {
+        if value != self.value {
+            *self = Self::new(value);
+        }
+        self.since.elapsed()
+    }
+}
+
+pub(super) struct Drain<'a> {
+    shared: &'a Shared,
+    limits: Limits,
+    started_at: Instant,
+    deadline: Instant,
+    local: Standstill<LocalWork>,
+    /// The messages that the node had lost before it began to stop.
+    lost_before: u64,
+}
+
+impl<'a> Drain<'a> {
+    /// Ends the node's readiness, and refuses the work of peers.
+    pub(super) fn begin(shared: &'a Shared, mut limits: Limits) -> Self {
+        // The caller may itself be the work that the node would wait for.
+        if must_not_wait() {
+            limits.total = Duration::ZERO;
+        } else if shared.apps.workers.is_here() {
+            limits.handlers = MIN_STANDSTILL;
+        }
+
+        let started_at = Instant::now();
+        let deadline = deadline_after(started_at, limits.total);
+        let registry = &shared.snapshot.registry;
+        let lost_before = registry.lost_messages.load(Relaxed);
+
+        registry.begin_stop();
+        registry.stop_requests_by(Some(deadline));
+        shared.apps.loopback.mark_accepted();
+        shared.apps.advertise_apps();
+        if let Some(leases) = &shared.leases {
+            leases.withdraw_standbys(limits.stalled);
+        }
+        // If the reactor has ended, the leave reports that.
+        let _ = shared.send_command(deadline, |reactor, _| reactor.begin_drain());
+
+        Self {
+            shared,
+            limits,
+            started_at,
+            deadline,
+            local: Standstill::new(LocalWork::default()),
+            lost_before,
+        }
+    }
+
+    /// Takes the three steps. The first also lasts while `has_jobs` returns true, which learns whether the node is busy.
+    pub(super) fn finish(&mut self, has_jobs: &dyn Fn(bool) -> bool) {
+        let registry = &self.shared.snapshot.registry;
+
+        self.wait_while(|drain| {
+            let is_busy = drain.awaits_local(Scope::Accepted);
+            has_jobs(is_busy) || is_busy
+        });
+
+        // Work that does not shrink comes from handlers that keep calling themselves.
+        registry.admission.set(Admission::Handlers);
+        let mut fewest = Standstill::new(usize::MAX);
+        self.wait_while(|drain| {
+            let is_busy = drain.awaits_local(Scope::All);
+            let items = fewest.value.min(drain.local.value.items());
+            is_busy && fewest.observe(items) < drain.limits.stalled
+        });
+
+        registry.admission.set(Admission::Nothing);
+        let mut sending = Standstill::new(SentWork::default());
+        self.wait_while(|drain| {
+            let is_busy = drain.awaits_local(Scope::All);
+            let sent = drain.survey_sent();
+            let is_moving = sending.observe(sent) < drain.limits.stalled;
+            // The writer of a stream learns of a slow reader's progress too rarely to judge it.
+            is_busy || sent.has_streams || (is_moving && sent != SentWork::default())
+        });
+
+        // Without a refusal, the callers of what is left could not know that it is safe to ask another node.
+        registry.stop_requests_by(Some(Instant::now()));
+        for inbox in registry.of_program() {
+            inbox.refuse_waiting_streams();
+        }
+    }
+
+    /// Counts what the node gives up if it closes its connections now.
+    pub(super) fn unfinished(&mut self) -> Unfinished {
+        self.deadline = Instant::now();
+        let registry = &self.shared.snapshot.registry;
+        let local = self.survey_local(Scope::All);
+        let sent = self.survey_sent();
+        let lost = registry.lost_messages.load(Relaxed) - self.lost_before;
+
+        Unfinished {
+            undelivered_messages: sent.messages + lost,
+            unhandled_messages: registry.unhandled_messages(),
+            unanswered_requests: (local.requests + sent.requests) as u64,
+            open_streams: local.open_streams as u64,
+        }
+    }
+
+    fn wait_while(&mut self, mut is_busy: impl FnMut(&mut Self) -> bool) {
+        // A survey takes time, and can miss work that moves from one application to another meanwhile.
+        while (0..2).any(|_| is_busy(self)) {
+            let remaining = self.deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() || self.shared.snapshot.is_stopped() {
+                return;
+            }
+
+            self.end_stalled_lease_waits();
+            let pause = (self.started_at.elapsed() / 10).clamp(MIN_PAUSE, MAX_PAUSE);
+            thread::sleep(pause.min(remaining));
+        }
+    }
+
+    fn awaits_local(&mut self, scope: Scope) -> bool {
+        let work = self.survey_local(scope);
+        self.local.observe(work) < self.limits.standstill_of(&work)
+    }
+
+    /// Frees the handlers that wait for a lease in vain. While other work ends, their turn may still come.
+    fn end_stalled_lease_waits(&self) {
+        let Some(leases) = &self.shared.leases else {
+            return;
+        };
+        let stalled = self.limits.stalled;
+        if self.local.since.elapsed() < stalled
+            || leases.longest_wait().is_none_or(|it| it < stalled)
+        {
+            return;
+        }
+
+        // The requests behind them would fail in the same way, and can still go to another node.
+        let registry = &self.shared.snapshot.registry;
+        registry.stop_requests_by(Some(Instant::now()));
+        leases.withdraw_standbys(stalled);
+    }
+
+    fn survey_local(&self, scope: Scope) -> LocalWork {
+        let mut work = LocalWork::default();
+        // Connections come first. They deliver under their locks, so all that they have admitted is in an inbox afterwards.
+        for connection in self.shared.snapshot.links() {
+            connection.survey_local(scope, self.deadline, &mut work);
+        }
+        work.requests += self.shared.queries.unanswered();
+        self.shared.apps.loopback.survey(scope, &mut work);
+        self.shared.snapshot.registry.survey(scope, &mut work);
+        work
+    }
+
+    fn survey_sent(&self) -> SentWork {
+        let mut work = SentWork {
+            requests: self.shared.apps.deferred.count(),
+            ..SentWork::default()
+        };
+        for connection in self.shared.snapshot.links() {
+            connection.survey_sent(self.deadline, &mut work);
+        }
+        work
+    }
+}

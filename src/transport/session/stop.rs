@@ -1,0 +1,85 @@
+//! Tells the peer that this node is stopping, and counts the work that is left on the connection.
+
+use super::{Host, Phase, RawRead, Session, raw_table::Writing};
+use crate::{
+    delivery::work::{LocalWork, Scope, SentWork},
+    wire::{control::Control, framing::StreamKind},
+};
+
+impl Session {
+    /// Sends `Stopping` once, so that the peer's calls fail before they have sent anything.
+    pub(super) fn announce_stop_if_due(&mut self, host: &dyn Host) {
+        let is_up = matches!(self.phase, Phase::Up | Phase::InUse | Phase::Draining);
+        if host.is_stopping() && is_up && !self.has_announced_stop {
+            self.has_announced_stop = true;
+            self.outbox.raws.mark_accepted();
+            self.outbox.push_control(Control::Stopping(true));
+        }
+    }
+
+    #[cold]
+    pub(super) fn on_peer_stopping(&mut self) {
+        self.outbox.is_peer_stopping = true;
+        self.outbox.has_changed = true;
+        self.outbox.dismiss_openers();
+    }
+
+    /// Adds the peer's requests that wait for handler threads, and the open streams.
+    pub(crate) fn survey_local(&mut self, scope: Scope, work: &mut LocalWork) {
+        work.requests += self.outbox.asked.len();
+
+        let counts_all = scope == Scope::All || !self.has_announced_stop;
+        let held: Vec<u64> = self
+            .outbox
+            .raws
+            .iter()
+            .filter(|(_, raw)| raw.is_held && (counts_all || raw.is_accepted))
+            .map(|(id, _)| id)
+            .collect();
+
+        for id in held {
+            let raw = self.outbox.raws.get(id).expect("it was listed just now");
+            let moved_bytes = raw.read_bytes + raw.written_bytes;
+            let may_write = matches!(raw.writing, Writing::Open) && raw.peer_done.is_none();
+            if !may_write && !self.may_read(id) {
+                continue;
+            }
+
+            work.open_streams += 1;
+            work.stream_bytes += moved_bytes;
+            if let Some(sending) = self.outbox.get(id).filter(|it| !it.is_settled()) {
+                work.blocked_streams += 1;
+                work.stream_bytes += sending.offset;
+            }
+        }
+    }
+
+    /// Returns true if bytes are there or may come. Only a peek can tell them from an end that the program has not read.
+    fn may_read(&mut self, id: u64) -> bool {
+        matches!(
+            self.peek_raw(id, &mut [0]),
+            RawRead::Done(Ok(1..)) | RawRead::Wait(_)
+        )
+    }
+
+    /// Adds what the applications for which `counts` is true have sent, and still wait for.
+    pub(crate) fn survey_sent(&self, counts: impl Fn(&str) -> bool, work: &mut SentWork) {
+        use StreamKind::{LargeRequest, Messages, Requests};
+
+        for stream in &self.outbox.streams {
+            let is_call = matches!(stream.kind, Messages | Requests | LargeRequest);
+            if is_call && !stream.is_settled() && counts(&stream.app) {
+                work.messages += stream.unacknowledged();
+                work.queued_bytes += stream.queued_bytes;
+            }
+        }
+        for (app, requests) in self.outbox.requests.counts() {
+            if counts(app) {
+                work.requests += requests;
+            }
+        }
+        if self.outbox.is_ending() {
+            work.has_streams = true;
+        }
+    }
+}

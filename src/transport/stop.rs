@@ -1,0 +1,74 @@
+//! What a stopping node asks of its connections.
+
+use std::time::{Duration, Instant};
+
+use super::{
+    connection::{Connection, Guard, clock},
+    role::{Role, holds_lock},
+    session::Phase,
+};
+use crate::delivery::{
+    inbox::Owner,
+    work::{LocalWork, Scope, SentWork},
+};
+
+/// How long after its deadline a survey still waits for the lock. Only a logger that blocks holds it for so long.
+const LOCK_GRACE: Duration = Duration::from_millis(100);
+
+impl Connection {
+    /// Adds what the program has yet to do for this peer.
+    pub(crate) fn survey_local(&self, scope: Scope, deadline: Instant, work: &mut LocalWork) {
+        if let Some(mut state) = self.lock_if_open(deadline) {
+            Role::Locked.play(|| state.session.survey_local(scope, work));
+        }
+    }
+
+    /// Adds what the program has sent to this peer, and still waits for.
+    pub(crate) fn survey_sent(&self, deadline: Instant, work: &mut SentWork) {
+        if let Some(state) = self.lock_if_open(deadline) {
+            state
+                .session
+                .survey_sent(|app| self.is_of_program(app), work);
+        }
+    }
+
+    fn lock_if_open(&self, deadline: Instant) -> Option<Guard<'_>> {
+        if holds_lock() {
+            return None;
+        }
+        self.state
+            .try_lock_until(deadline + LOCK_GRACE)
+            .filter(|state| !state.is_over())
+    }
+
+    /// Returns false for the library's own applications, which work until the node has left.
+    pub(super) fn is_of_program(&self, app: &str) -> bool {
+        let inbox = self.context.registry.get(app);
+        inbox.is_none_or(|it| it.owner != Owner::Library)
+    }
+
+    /// Waits for the last words of a node that has left.
+    ///
+    /// A peer that knows of the leave counts the replies that it lacks. Those that handlers have given may take until
+    /// `deadline`. What the library itself has sent, such as the release of a lease, may take until `soon`.
+    pub(crate) fn await_last_words(&self, soon: Instant, deadline: Instant) {
+        self.await_condition(deadline, |session| {
+            if !matches!(session.phase, Phase::InUse | Phase::Draining) || session.is_parked {
+                return true;
+            }
+
+            let running = session.outbox.asked.len() as u64;
+            if session
+                .outbox
+                .peer_awaits
+                .is_some_and(|count| count > running)
+            {
+                return false;
+            }
+
+            let mut sent = SentWork::default();
+            session.survey_sent(|app| !self.is_of_program(app), &mut sent);
+            (sent.messages == 0 && sent.requests == 0) || clock() >= soon
+        });
+    }
+}

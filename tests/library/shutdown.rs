@@ -1,0 +1,369 @@
+//! Tests that a stopping node refuses new work, finishes what it has accepted, and gives up only what stands still.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "real nodes and threads run against the real clock; tests panic, in their helpers too"
+)]
+
+use std::{
+    io::{Read as _, Write as _},
+    thread,
+    time::{Duration, Instant},
+};
+
+use nodosum::{
+    App, EventKind, LeaseError, MemberStatus, Node, Profile, QueryFilter, RequestError,
+    SendErrorKind, ShutdownReport,
+    crossbeam_channel::{Receiver, Sender, bounded, unbounded},
+    testing::Cluster,
+};
+
+use kit::{
+    nodes::{await_event, id},
+    wait::{TIMEOUT, eventually, for_a_while},
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// With this timeout, a stop gives nothing up before a wait of the test would fail.
+const AMPLE: Duration = Duration::from_secs(600);
+
+/// The timeout of the stops that give something up. They do so after a third of it at the latest.
+const SHORT: Duration = Duration::from_secs(12);
+
+fn pair() -> (Cluster, [App; 2]) {
+    let cluster = Cluster::start_with(2, |_, builder| {
+        builder
+            .profile(Profile::Lan)
+            .voters(["n1"])
+            .lease_time(2 * SECOND)
+    });
+    let apps = ["n1", "n2"].map(|it| cluster.node(it).register("work").unwrap());
+    (cluster, apps)
+}
+
+/// Receiving blocks until the sender is dropped.
+fn gate() -> (Sender<()>, Receiver<()>) {
+    bounded(0)
+}
+
+/// Runs `meanwhile` after the stop has begun, and checks that the node then leaves with nothing unfinished.
+#[track_caller]
+fn stop_cleanly(node: &Node, meanwhile: impl FnOnce()) {
+    let events = node.events();
+    let node = node.clone();
+    let (done, report) = bounded(1);
+    thread::spawn(move || done.send(node.shutdown(AMPLE)));
+
+    await_event(&events, "leaving", |kind| *kind == EventKind::Leaving);
+    meanwhile();
+
+    let report = report.recv_timeout(TIMEOUT).unwrap();
+    assert!(
+        report.unfinished.is_empty() && report.threads_stuck.is_empty(),
+        "{report:?}"
+    );
+}
+
+#[track_caller]
+fn stop_before_the_deadline(node: &Node) -> ShutdownReport {
+    let began = Instant::now();
+    let report = node.shutdown(SHORT);
+    assert!(
+        began.elapsed() < SHORT - SECOND,
+        "it took all its time: {report:?}"
+    );
+    report
+}
+
+fn await_leave(observer: &Node) {
+    eventually("the leave is known", || {
+        observer
+            .members()
+            .iter()
+            .any(|it| it.status == MemberStatus::Left)
+    });
+}
+
+/// Sends 15 messages, of which the peer's inbox takes 10.
+fn overfill(app: &App, to: &str) {
+    for _ in 0..15 {
+        app.send(&id(to), vec![0; 100_000], TIMEOUT).unwrap();
+    }
+}
+
+#[test]
+fn a_producer_waits_for_a_consumer_that_pauses() {
+    let (cluster, [producer, consumer]) = pair();
+    overfill(&producer, "n2");
+
+    stop_cleanly(cluster.node("n1"), || {
+        for_a_while(2 * SECOND);
+        for _ in 0..15 {
+            consumer.messages().recv_timeout(TIMEOUT).unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_consumer_refuses_new_work_at_once_and_handles_what_it_has_confirmed() {
+    let (cluster, [producer, consumer]) = pair();
+    let n2 = id("n2");
+    let (open, gate) = gate();
+    let (note, handled) = unbounded();
+    consumer.on_request(1, |_| Ok(Vec::new())).unwrap();
+    cluster
+        .node("n2")
+        .on_query("load", |_| Some(Vec::new()))
+        .unwrap();
+    consumer
+        .on_message(1, move |message| {
+            let _ = gate.recv();
+            note.send(message.payload).unwrap();
+        })
+        .unwrap();
+    for _ in 0..20 {
+        producer.send_confirmed(&n2, "early", TIMEOUT).unwrap();
+    }
+
+    stop_cleanly(cluster.node("n2"), || {
+        assert!(!cluster.node("n2").status().ready);
+        assert_eq!(
+            producer.request(&n2, "", TIMEOUT),
+            Err(RequestError::NotConnected(id("n2")))
+        );
+        eventually("it is no replica", || producer.members() == [id("n1")]);
+
+        let refusal = SendErrorKind::NotConnected(id("n2"));
+        assert_eq!(
+            producer.send(&n2, "late", TIMEOUT).unwrap_err().kind,
+            refusal
+        );
+        assert_eq!(producer.open_stream(&n2, TIMEOUT).unwrap_err(), refusal);
+        let mut answers = cluster
+            .node("n1")
+            .query("load", "", QueryFilter::default(), TIMEOUT)
+            .unwrap();
+        assert_eq!(answers.next(), None);
+        assert!(
+            answers
+                .report()
+                .refused
+                .contains(&(id("n2"), "stopping".to_owned()))
+        );
+        drop(open);
+    });
+
+    assert_eq!(handled.len(), 20);
+    await_leave(cluster.node("n1"));
+}
+
+#[test]
+fn a_request_is_finished_by_a_full_member_on_any_thread() {
+    let (cluster, [client, server]) = pair();
+    let node = cluster.node("n2");
+    let (hand_over, requests) = unbounded();
+    server
+        .on_request_later(1, move |_, responder| hand_over.send(responder).unwrap())
+        .unwrap();
+    let audit = node.register("audit").unwrap();
+    let forward = server.clone();
+    audit
+        .on_message(1, move |it| {
+            forward.send(&id("n1"), it.payload, TIMEOUT).unwrap()
+        })
+        .unwrap();
+    let reply = client.request_async(node.id(), "", TIMEOUT).unwrap();
+    let responder = requests.recv_timeout(TIMEOUT).unwrap();
+
+    stop_cleanly(node, || {
+        drop(node.lease("account", TIMEOUT).unwrap());
+        node.state().set("last", "order").unwrap();
+        node.emit_event("sold", "").unwrap();
+        audit.send(node.id(), "entry", TIMEOUT).unwrap();
+        responder.reply(Ok(Vec::new()));
+    });
+
+    assert_eq!(reply.wait(), Ok(Vec::new()));
+    assert_eq!(client.messages().try_recv().unwrap().payload, b"entry");
+}
+
+#[test]
+fn open_streams_go_on_until_they_end() {
+    for caller in 0..2 {
+        let (cluster, apps) = pair();
+        let mut opened = apps[caller].open_stream(&id("n2"), TIMEOUT).unwrap();
+        let mut accepted = apps[1].streams().recv_timeout(TIMEOUT).unwrap();
+
+        stop_cleanly(cluster.node("n2"), || {
+            for_a_while(SECOND / 4);
+            opened.write_all(b"ping").unwrap();
+            accepted.read_exact(&mut [0; 4]).unwrap();
+            accepted.write_all(b"pong").unwrap();
+            opened.read_exact(&mut [0; 4]).unwrap();
+            opened.finish();
+            accepted.finish();
+        });
+    }
+}
+
+#[test]
+fn senders_that_never_pause_neither_hold_up_a_stop_nor_lose_a_message() {
+    let (cluster, apps) = pair();
+    let (note, handled) = unbounded();
+    for app in &apps {
+        let note = note.clone();
+        app.on_message(1, move |_| note.send(()).unwrap()).unwrap();
+    }
+    let [other, stopping] = &apps;
+    let row = &[0; 10_000][..];
+
+    let taken: usize = thread::scope(|scope| {
+        let senders = [
+            scope.spawn(|| {
+                (0..)
+                    .take_while(|_| other.send_confirmed(&id("n2"), row, TIMEOUT).is_ok())
+                    .count()
+            }),
+            scope.spawn(|| {
+                (0..)
+                    .take_while(|_| stopping.send(&id("n1"), row, TIMEOUT).is_ok())
+                    .count()
+            }),
+            scope.spawn(|| {
+                (0..)
+                    .take_while(|_| stopping.send(&id("n2"), row, TIMEOUT).is_ok())
+                    .count()
+            }),
+        ];
+        eventually("messages flow", || handled.len() > 500);
+        stop_cleanly(cluster.node("n2"), || ());
+        senders.into_iter().map(|it| it.join().unwrap()).sum()
+    });
+
+    stop_cleanly(cluster.node("n1"), || ());
+    assert_eq!(handled.len(), taken);
+}
+
+#[test]
+fn what_stands_still_is_given_up_and_counted() {
+    let (cluster, [stopping, other]) = pair();
+    overfill(&stopping, "n2");
+    other.send_confirmed(&id("n1"), "unread", TIMEOUT).unwrap();
+    let _idle = stopping.open_stream(&id("n2"), TIMEOUT).unwrap();
+    let mut accepted = other.streams().recv_timeout(TIMEOUT).unwrap();
+
+    let unfinished = stop_before_the_deadline(cluster.node("n1")).unfinished;
+
+    assert_eq!(unfinished.undelivered_messages, 5);
+    assert_eq!(unfinished.unhandled_messages, 1);
+    assert_eq!(unfinished.open_streams, 1);
+    assert_eq!(stopping.messages().recv().unwrap().payload, b"unread");
+    assert!(accepted.read(&mut [0]).is_err());
+    await_leave(cluster.node("n2"));
+}
+
+#[test]
+fn the_leave_is_announced_although_work_has_used_up_the_time() {
+    let (cluster, [client, server]) = pair();
+    let (hand_over, requests) = unbounded();
+    server
+        .on_request_later(1, move |_, responder| hand_over.send(responder).unwrap())
+        .unwrap();
+    let _reply = client.request_async(&id("n2"), "", TIMEOUT).unwrap();
+    let _responder = requests.recv_timeout(TIMEOUT).unwrap();
+
+    let report = cluster.node("n2").leave(2 * SECOND).unwrap();
+
+    assert_eq!(report.unfinished.unanswered_requests, 1);
+    await_leave(cluster.node("n1"));
+}
+
+#[test]
+fn a_handler_does_not_wait_to_the_end_for_a_lease_that_cannot_come() {
+    let cluster = Cluster::start_with(1, |_, builder| builder.voters(["absent"]));
+    let node = cluster.node("n1");
+    let app = node.register("work").unwrap();
+    let weak = node.downgrade();
+    app.on_request(1, move |_| {
+        let outcome = weak.upgrade().unwrap().lease("account", AMPLE);
+        assert_eq!(outcome.unwrap_err(), LeaseError::Stopped);
+        Ok(Vec::new())
+    })
+    .unwrap();
+    let running = app.request_async(node.id(), "", TIMEOUT).unwrap();
+    let queued = app.request_async(node.id(), "", TIMEOUT).unwrap();
+
+    stop_before_the_deadline(node);
+
+    assert_eq!(running.wait(), Ok(Vec::new()));
+    assert!(!queued.wait().unwrap_err().may_have_run());
+}
+
+#[test]
+fn a_campaign_in_the_background_ends_before_the_work() {
+    let cluster = Cluster::start_with(1, |_, builder| builder.voters(["absent"]));
+    let node = cluster.node("n1");
+    let app = node.register("work").unwrap();
+    app.send(node.id(), "", TIMEOUT).unwrap();
+    let campaign = node.campaign("leader").unwrap();
+
+    stop_cleanly(node, || {
+        assert!(
+            campaign
+                .receiver()
+                .try_recv()
+                .unwrap_err()
+                .is_disconnected()
+        );
+        app.messages().recv().unwrap();
+    });
+}
+
+#[test]
+fn a_handler_that_keeps_calling_itself_is_cut_off() {
+    let cluster = Cluster::start(1);
+    let app = cluster.node("n1").register("ticks").unwrap();
+    let own = app.clone();
+    app.on_message(1, move |_| {
+        for_a_while(SECOND / 100);
+        let _ = own.send(&id("n1"), "", TIMEOUT);
+    })
+    .unwrap();
+    app.send(&id("n1"), "", TIMEOUT).unwrap();
+
+    assert!(
+        stop_before_the_deadline(cluster.node("n1"))
+            .unfinished
+            .is_empty()
+    );
+}
+
+#[test]
+fn messages_to_a_peer_that_has_crashed_are_counted() {
+    let (mut cluster, [producer, consumer]) = pair();
+    overfill(&producer, "n2");
+    let node = cluster.node("n1").clone();
+    let stop = thread::spawn(move || node.shutdown(AMPLE));
+    eventually("it is stopping", || {
+        consumer.members() == [id("n2")] && cluster.node("n1").status().leaving
+    });
+
+    cluster.crash("n2");
+
+    eventually("it has stopped", || stop.is_finished());
+    assert!(stop.join().unwrap().unfinished.undelivered_messages >= 5);
+}
+
+#[test]
+fn two_nodes_that_stop_together_do_not_wait_for_each_other() {
+    let (cluster, apps) = pair();
+    overfill(&apps[0], "n2");
+    overfill(&apps[1], "n1");
+
+    thread::scope(|scope| {
+        for node in cluster.nodes() {
+            scope.spawn(|| stop_before_the_deadline(node));
+        }
+    });
+}

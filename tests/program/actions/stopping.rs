@@ -1,0 +1,97 @@
+//! What becomes of the work of `answer` and `receive` when their node gets SIGTERM.
+
+use std::time::Duration;
+
+use nodosum::RequestError;
+use rustix::process::Signal;
+
+use crate::actions::running::{GATE, Running, await_file, open_gate, program};
+use kit::{
+    nodes::id,
+    processes::{Node, Site},
+    wait::{TIMEOUT, eventually, for_a_while},
+};
+
+fn start<'site>(site: &'site Site, flags: &[&str]) -> Node<'site> {
+    let mut node = site.node("n1").flags(flags);
+    node.start();
+    node
+}
+
+fn terminate(node: &Node<'_>) {
+    node.signal(Signal::TERM);
+    eventually("it is stopping", || {
+        node.json(&["status"])["leaving"] == true
+    });
+}
+
+#[test]
+fn a_worker_has_a_full_member_until_it_has_answered() {
+    let site = Site::new(crate::PROGRAM, "stopping-answer");
+    let mut n1 = start(
+        &site,
+        &[
+            "--leave-timeout",
+            "2m",
+            "--voters",
+            "n1",
+            "--lease-time",
+            "3s",
+        ],
+    );
+    let script = format!("echo begun > begun; {GATE}; echo done");
+    let _answer = Running::script(&n1, &["answer", "job", "--timeout", "10m"], &script).ready();
+    let caller = program(&site, "caller", &n1);
+    let jobs = caller.client("job").unwrap();
+    let reply = jobs.request_async(&id("n1"), "", TIMEOUT).unwrap();
+    await_file(&site, "begun");
+
+    terminate(&n1);
+
+    assert_eq!(
+        jobs.request(&id("n1"), "", TIMEOUT),
+        Err(RequestError::NotConnected(id("n1")))
+    );
+    n1.text(&["state", "set", "last", "order"]);
+    n1.text(&["lock", "account", "--", "true"]);
+    open_gate(&site);
+    assert_eq!(reply.wait().unwrap(), b"done\n");
+    assert!(n1.ended(TIMEOUT).success());
+}
+
+#[test]
+fn a_slow_worker_gets_all_confirmed_messages_or_the_log_counts_them() {
+    for has_time in [true, false] {
+        let site = Site::new(crate::PROGRAM, "stopping-receive");
+        let mut n1 = start(
+            &site,
+            &["--leave-timeout", if has_time { "2m" } else { "1s" }],
+        );
+        let script = format!("{GATE}; head -n 1");
+        let receive =
+            Running::script(&n1, &["receive", "mail", "--timeout", "10m"], &script).ready();
+        let sender = program(&site, "sender", &n1);
+        let mail = sender.client("mail").unwrap();
+        for number in 0..14 {
+            let payload = format!("{number}\n{}", "x".repeat(100_000));
+            mail.send_confirmed(&id("n1"), payload, TIMEOUT).unwrap();
+        }
+
+        n1.signal(Signal::TERM);
+        if has_time {
+            for_a_while(Duration::from_secs(2));
+            open_gate(&site);
+            for number in 0..14 {
+                assert_eq!(receive.line(), number.to_string());
+            }
+        }
+
+        assert!(n1.ended(TIMEOUT).success());
+        open_gate(&site);
+        let has_warned = n1
+            .log()
+            .iter()
+            .any(|it| it.to_string().contains("unhandled_messages"));
+        assert_eq!(has_warned, !has_time);
+    }
+}
