@@ -153,6 +153,9 @@ impl Flows {
         if is_open {
             work.open_streams += 1;
             work.stream_bytes += moved_bytes;
+        } else if self.directions[1].state.lock().end.is_none() {
+            // The receiver has read everything, and may still be storing it.
+            work.held += 1;
         }
     }
 
@@ -214,13 +217,12 @@ impl Half {
     fn await_bytes(&self, deadline: Instant) -> io::Result<MutexGuard<'_, State>> {
         let flow = self.incoming();
         let mut state = flow.state.lock();
-        while state.bytes.is_empty() {
+        while state.bytes.is_empty() && state.reader == Reader::Reading {
             let error = match state.end {
                 Some(End::Finished) => break,
                 Some(End::Reset(code)) => StreamError::Reset { code: Some(code) },
                 Some(End::Refused) => self.refusal(),
                 Some(End::Aborted) => StreamError::Stopped,
-                None if state.reader != Reader::Reading => break,
                 None => {
                     flow.wait(&mut state, deadline)?;
                     continue;

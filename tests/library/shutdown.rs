@@ -208,6 +208,22 @@ fn open_streams_go_on_until_they_end() {
 }
 
 #[test]
+fn an_upload_counts_as_work_until_its_receiver_drops_it() {
+    for caller in 0..2 {
+        let (cluster, apps) = pair();
+        drop(apps[caller].open_stream(&id("n2"), TIMEOUT).unwrap());
+        let mut accepted = apps[1].streams().recv_timeout(TIMEOUT).unwrap();
+        accepted.read_to_end(&mut Vec::new()).unwrap();
+
+        stop_cleanly(cluster.node("n2"), || {
+            for_a_while(SECOND / 4);
+            apps[1].send(&id("n1"), "stored", TIMEOUT).unwrap();
+            drop(accepted);
+        });
+    }
+}
+
+#[test]
 fn senders_that_never_pause_neither_hold_up_a_stop_nor_lose_a_message() {
     let (cluster, apps) = pair();
     let (note, handled) = unbounded();

@@ -14,7 +14,7 @@ use std::{
     thread,
 };
 
-use nodosum::{App, Profile, Stream, StreamError, unversioned::Rng, testing::Cluster};
+use nodosum::{App, Profile, Stream, StreamError, testing::Cluster, unversioned::Rng};
 
 use kit::{
     nodes::id,

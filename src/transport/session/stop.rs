@@ -1,6 +1,9 @@
 //! Tells the peer that this node is stopping, and counts the work that is left on the connection.
 
-use super::{Host, Phase, RawRead, Session, raw_table::Writing};
+use super::{
+    Host, Phase, RawRead, Session,
+    raw_table::{Opener, Writing},
+};
 use crate::{
     delivery::work::{LocalWork, Scope, SentWork},
     wire::{control::Control, framing::StreamKind},
@@ -40,8 +43,14 @@ impl Session {
         for id in held {
             let raw = self.outbox.raws.get(id).expect("it was listed just now");
             let moved_bytes = raw.read_bytes + raw.written_bytes;
-            let may_write = matches!(raw.writing, Writing::Open) && raw.peer_done.is_none();
+            let is_unfinished = matches!(raw.writing, Writing::Open);
+            let is_receiver = raw.opener == Opener::Peer;
+            let may_write = is_unfinished && raw.peer_done.is_none();
             if !may_write && !self.may_read(id) {
+                if is_receiver && is_unfinished {
+                    // The program has read everything, and may still be storing it.
+                    work.held += 1;
+                }
                 continue;
             }
 

@@ -33,7 +33,7 @@ fn a_worker_has_a_full_member_until_it_has_answered() {
         &[
             "--leave-timeout",
             "2m",
-            "--voters",
+            "--voter",
             "n1",
             "--lease-time",
             "3s",
