@@ -84,7 +84,7 @@ pub struct Unfinished {
     pub unhandled_messages: u64,
     /// The requests to and from this node, and the queries to it, that had neither a reply nor a refusal.
     pub unanswered_requests: u64,
-    /// The streams that were still open. Both ends get an error.
+    /// The streams that were still open, or that the program had not taken yet. Their ends get an error.
     pub open_streams: u64,
 }
 

@@ -107,6 +107,8 @@ pub(super) struct Drain<'a> {
     local: Standstill<LocalWork>,
     /// The messages that the node had lost before it began to stop.
     lost_before: u64,
+    /// The accepted streams that the program has never taken.
+    untaken_streams: usize,
 }
 
 impl<'a> Drain<'a> {
@@ -141,6 +143,7 @@ impl<'a> Drain<'a> {
             deadline,
             local: Standstill::new(LocalWork::default()),
             lost_before,
+            untaken_streams: 0,
         }
     }
 
@@ -175,6 +178,7 @@ impl<'a> Drain<'a> {
         // Without a refusal, the callers of what is left could not know that it is safe to ask another node.
         registry.stop_requests_by(Some(Instant::now()));
         for inbox in registry.of_program() {
+            self.untaken_streams += inbox.streams.len();
             inbox.refuse_waiting_streams();
         }
     }
@@ -191,7 +195,7 @@ impl<'a> Drain<'a> {
             undelivered_messages: sent.messages + lost,
             unhandled_messages: registry.unhandled_messages(),
             unanswered_requests: (local.requests + sent.requests) as u64,
-            open_streams: local.open_streams as u64,
+            open_streams: (local.open_streams + self.untaken_streams) as u64,
         }
     }
 

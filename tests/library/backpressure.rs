@@ -147,7 +147,7 @@ fn a_thousand_stalled_streams_hold_little_memory_and_stop_nobody() {
 
 #[test]
 fn a_sender_that_has_dropped_its_streams_learns_that_they_were_refused_or_not_read() {
-    let mut cluster = two_nodes();
+    let cluster = two_nodes();
     let events = cluster.node("n1").events();
     let sender = cluster.node("n1").register("files").unwrap();
     let await_losses = |count: u64, why: &str| {
@@ -188,11 +188,14 @@ fn a_sender_that_has_dropped_its_streams_learns_that_they_were_refused_or_not_re
     download(&receiver);
     eventually("the others wait", || receiver.streams().len() == 3);
     cluster.node("n2").ping(&id("n1"), TIMEOUT).unwrap();
-    cluster.stop("n2");
-    await_losses(3, "shutdown");
+    let _taken_but_unread = accept(&receiver);
+    let report = cluster.node("n2").shutdown(10 * SECOND);
+    assert_eq!(report.unfinished.open_streams, 3);
+    await_losses(2, "no application");
+    await_losses(1, "shutdown");
     assert_eq!(
         dropped(cluster.node("n1"), "files", DropReason::Unacknowledged),
-        3
+        1
     );
 }
 

@@ -224,7 +224,9 @@ impl Bench {
                 let outcome = situation.play(call, &mut ends[side]);
                 assert_eq!(outcome, expected, "seed {seed}, to the {kind}: {script:?}");
             }
-            self.settle();
+            if matches!(call, Call::Shutdown(_) | Call::Drop) {
+                self.settle();
+            }
 
             let own = &mut histories[side];
             match (call, &kernel) {
