@@ -16,8 +16,9 @@ use super::{
 };
 use crate::{
     delivery::{
-        inbox::{Datagram, Inbox, Message},
+        inbox::{Datagram, Inbox, Message, Owner},
         stream::Stream,
+        work::Admission,
     },
     error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
     names::NodeId,
@@ -27,7 +28,8 @@ use crate::{
     wire::framing::is_app_name,
 };
 
-/// An application on a node. [`Node::register`](crate::Node::register) returns it.
+/// An application on a node. [`Node::register`](crate::Node::register) returns it, and
+/// [`Node::client`](crate::Node::client) one that only calls others.
 ///
 /// Applications with the same name on different nodes can send each other messages, requests, datagrams and streams.
 /// Cloning is cheap, and all clones refer to the same application.
@@ -114,16 +116,18 @@ impl App {
     /// Returns an application that can only ask issuers.
     pub(crate) fn certificate_client(context: &Arc<AppContext>) -> Self {
         let registry = &context.snapshot.registry;
-        Self::new(context, registry.inbox(internal::CERTIFICATES, true))
+        Self::new(
+            context,
+            registry.inbox(internal::CERTIFICATES, Owner::Library),
+        )
     }
 
     /// Returns an application that only sends. It gets no data, and other nodes do not learn about it.
-    pub(crate) fn sender(context: &Arc<AppContext>, name: &str) -> Result<Self, RegisterError> {
+    pub(crate) fn client(context: &Arc<AppContext>, name: &str) -> Result<Self, RegisterError> {
         check_name(context, name)?;
-        Ok(Self::new(
-            context,
-            context.snapshot.registry.inbox(name, false),
-        ))
+        let inbox = context.snapshot.registry.inbox(name, Owner::Client);
+        inbox.close();
+        Ok(Self::new(context, inbox))
     }
 
     pub(super) fn context(&self) -> &AppContext {
@@ -148,7 +152,7 @@ impl App {
     }
 
     /// Returns the reachable nodes that have registered an application with this name, including this node. The list is
-    /// sorted by node name.
+    /// sorted by node name. Another node drops out as soon as it begins to stop.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -354,7 +358,12 @@ impl App {
     ) -> Result<T, RequestError> {
         let registry = &self.context().snapshot.registry;
         let mut options = RequestOptions::new(registry, self.inbox(), to, timeout);
-        send(&mut options).inspect_err(|error| options.note_failure(error))
+        let outcome = if registry.restricts(self.inbox(), Admission::Nothing) {
+            Err(RequestError::Stopped)
+        } else {
+            send(&mut options)
+        };
+        outcome.inspect_err(|error| options.note_failure(error))
     }
 
     /// Sends a request and waits for the reply until `options.deadline`. If there is no connection to
@@ -494,6 +503,10 @@ impl App {
     pub fn open_stream(&self, to: &NodeId, timeout: Duration) -> Result<Stream, SendErrorKind> {
         let deadline = deadline_after(now(), timeout);
         let context = self.context();
+        if context.loopback.refuses(self.inbox()) {
+            return Err(SendErrorKind::Stopped);
+        }
+
         let opened = if *to == context.node {
             context.loopback.open_stream(self.inbox(), deadline)
         } else {

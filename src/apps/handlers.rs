@@ -13,11 +13,10 @@ use super::{app::App, workers::catch_panic};
 use crate::{delivery::stream::Stream, error::RequestError};
 use crate::{
     delivery::{
-        inbox::{Inbox, InlineMessages, InlineRequests, Message},
+        inbox::{Inbox, InlineMessages, InlineRequests, Message, Owner},
         request::{Answer, Request, Responder},
     },
     error::RegisterError,
-    sys::waker::now,
 };
 
 /// The maximum number of threads that run one handler of an application.
@@ -45,9 +44,18 @@ impl App {
             while !inbox.is_gone()
                 && let Ok(message) = inbox.messages.recv()
             {
+                inbox.running_handlers.fetch_add(1, Relaxed);
                 catch_panic(inbox, || handler(message));
+                inbox.running_handlers.fetch_sub(1, Relaxed);
             }
         })
+    }
+
+    /// Makes a stop wait for each message until it is dropped, even if the application is closed by then. Only the program
+    /// `nodosum` uses this call.
+    #[doc(hidden)]
+    pub fn promise_to_read_messages(&self) {
+        self.context().snapshot.registry.note_promised(self.inbox());
     }
 
     /// Starts `workers` threads that call `handler` for each received request. So the application handles at most
@@ -149,7 +157,7 @@ impl App {
     /// - [`RegisterError::Thread`] if the system cannot start a thread.
     /// - [`RegisterError::Stopped`] if the node has stopped.
     pub fn limit_queue_time(&self, limit: Duration) -> Result<(), RegisterError> {
-        self.check_running()?;
+        self.check_can_serve()?;
         let queue = Arc::clone(&self.inbox().requests);
         self.inbox().requests.change_limits(|limits| {
             if limits.max_queue_time.is_none() {
@@ -183,7 +191,7 @@ impl App {
         &self,
         handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        self.check_running()?;
+        self.check_can_serve()?;
         if !self
             .inbox()
             .add_inline_requests(self.request_handler(handler))
@@ -205,7 +213,7 @@ impl App {
         &self,
         handler: impl Fn(Message) + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        self.check_running()?;
+        self.check_can_serve()?;
         if !self
             .inbox()
             .add_inline_messages(self.message_handler(handler))
@@ -257,9 +265,8 @@ impl App {
             };
 
             let answer = request.answer_for(catch_panic(&inbox, || handler(request)));
-            if let Answer::Refused(rejection) = answer {
-                inbox.requests.refusals.note(now(), rejection);
-                inbox.requests.refusals.warn_if_due();
+            if let Answer::Refused(_) = answer {
+                inbox.requests.refusals.note_by_handler();
             }
             answer
         })
@@ -277,7 +284,10 @@ impl App {
         })
     }
 
-    fn check_running(&self) -> Result<(), RegisterError> {
+    fn check_can_serve(&self) -> Result<(), RegisterError> {
+        if self.inbox().owner == Owner::Client {
+            return Err(RegisterError::Client(self.name().to_owned()));
+        }
         if self.context().snapshot.is_stopped() {
             return Err(RegisterError::Stopped);
         }
@@ -309,6 +319,7 @@ impl App {
         has_handler: &AtomicBool,
         work: impl Fn(&Inbox) + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
+        self.check_can_serve()?;
         if has_handler.swap(true, Relaxed) {
             return Err(RegisterError::HasHandler(self.name().to_owned()));
         }

@@ -100,7 +100,9 @@ impl App {
     }
 
     fn own_health(&self) -> Health {
-        match self.context().snapshot.registry.get(self.name()) {
+        let registry = &self.context().snapshot.registry;
+        match registry.get(self.name()) {
+            Some(_) if registry.is_stopping() => Health::Gone,
             Some(inbox) if inbox.takes_requests.load(Relaxed) => Health::Good,
             Some(_) | None => Health::Gone,
         }
@@ -246,7 +248,7 @@ impl App {
 /// Returns whether the caller needs the error of an earlier candidate more than that of a later one.
 fn outweighs(earlier: &RequestError, later: &RequestError) -> bool {
     match (earlier, later) {
-        // `App::members` lists the clients too. They would hide that the caller should back off.
+        // `App::members` lists the callers that have registered too. They would hide that the caller should back off.
         (RequestError::Overloaded(_), RequestError::NoHandler { .. }) => true,
         _ => earlier.may_have_run() && !later.may_have_run(),
     }

@@ -20,7 +20,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -35,6 +35,7 @@ use crate::{
         request::{Answer, Request},
         request_queue::RequestQueue,
         stream::Stream,
+        work::{Admission, LocalWork, Scope, SharedAdmission},
     },
     error::RegisterError,
     names::NodeId,
@@ -84,6 +85,10 @@ pub(crate) struct Budget {
 #[derive(Debug, Default)]
 struct BudgetState {
     held: usize,
+    items: usize,
+    /// Those of the items that were there at the last [`Budget::mark_accepted`], which has begun this `epoch`.
+    accepted_items: usize,
+    epoch: u32,
     /// The queue of the waiting connections. Each connection has at most one entry.
     waiting: VecDeque<Waiter>,
 }
@@ -156,9 +161,11 @@ impl Budget {
 
     fn reserve(self: &Arc<Self>, state: &mut BudgetState, bytes: usize) -> Permit {
         state.held += bytes;
+        state.items += 1;
         Permit {
             budget: Arc::clone(self),
             bytes,
+            epoch: state.epoch,
         }
     }
 
@@ -202,9 +209,13 @@ impl Budget {
         }
     }
 
-    fn release(&self, bytes: usize) {
+    fn release(&self, permit: &Permit) {
         let mut state = self.state.lock();
-        state.held -= bytes;
+        state.held -= permit.bytes;
+        state.items -= 1;
+        if permit.epoch != state.epoch {
+            state.accepted_items -= 1;
+        }
 
         // The waiting connections are woken only once the first one's item fits. This check runs each time
         // the application drops an item from the inbox.
@@ -233,6 +244,25 @@ impl Budget {
         }
     }
 
+    fn mark_accepted(&self) {
+        let mut state = self.state.lock();
+        state.epoch += 1;
+        state.accepted_items = state.items;
+    }
+
+    fn items(&self, scope: Scope) -> usize {
+        let state = self.state.lock();
+        match scope {
+            Scope::Accepted => state.accepted_items,
+            Scope::All => state.items,
+        }
+    }
+
+    fn is_blocked(&self) -> bool {
+        let mut state = self.state.lock();
+        state.first_needs().is_some_and(|first| !state.fits(first))
+    }
+
     /// Returns the number of bytes that are in use now.
     pub(crate) fn held(&self) -> usize {
         self.state.lock().held
@@ -244,15 +274,17 @@ impl Budget {
 pub(crate) struct Permit {
     budget: Arc<Budget>,
     bytes: usize,
+    epoch: u32,
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.budget.release(self.bytes);
+        self.budget.release(self);
     }
 }
 
-/// A message from a peer. The message takes up room in the application's inbox until you drop it.
+/// A message from a peer. The message takes up room in the application's inbox until you drop it. So to collect
+/// a batch, keep the payloads, and not the messages.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Message {
@@ -297,11 +329,20 @@ struct Senders {
     datagrams: Sender<Datagram>,
 }
 
+/// Whom an inbox belongs to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Owner {
+    /// An application that the program has registered.
+    Program,
+    /// An application of the program that only calls others. Its inbox is closed from the start.
+    Client,
+    /// A part of this library. The limit [`MAX_APPS`] does not count it, and other nodes do not learn about it.
+    Library,
+}
+
 pub(crate) struct Inbox {
     pub(crate) name: Arc<str>,
-    /// True for an application that is a part of this library. The limit [`MAX_APPS`] does not count
-    /// it, and other nodes do not learn about it.
-    is_internal: bool,
+    pub(crate) owner: Owner,
     pub(crate) message_budget: Arc<Budget>,
     /// Limits this node's own requests to an inline handler, which do not pass through `requests`.
     pub(crate) own_request_budget: Arc<Budget>,
@@ -323,6 +364,8 @@ pub(crate) struct Inbox {
     inline_requests: RwLock<Option<Arc<InlineRequests>>>,
     pub(crate) takes_requests: AtomicBool,
     pub(crate) takes_messages: AtomicBool,
+    /// The number of threads that are in the handler for messages, which may have dropped its message already.
+    pub(crate) running_handlers: AtomicUsize,
     /// True after the inbox was closed.
     is_gone: AtomicBool,
     /// The counters for this application name. If the application is closed and registered again,
@@ -337,10 +380,27 @@ impl Inbox {
         InboxStats {
             messages: self.messages.len(),
             message_bytes: self.message_budget.held(),
+            is_blocked: self.message_budget.is_blocked(),
             streams: self.streams.len(),
             datagrams: self.datagrams.len(),
             capacity_bytes: MAX_INBOX_BYTES,
             ..self.requests.stats()
+        }
+    }
+
+    /// Adds what this application has yet to do. Connections and the loopback count its awaited requests and open streams.
+    fn survey(&self, scope: Scope, work: &mut LocalWork) {
+        let messages = self.message_budget.items(scope);
+        work.held += messages;
+        if scope == Scope::All {
+            work.held += self.streams.len() + self.requests.running();
+        } else if messages == 0 {
+            return;
+        }
+
+        let is_read = self.takes_messages.load(Relaxed) && self.inline_messages().is_none();
+        if (is_read && !self.messages.is_empty()) || self.running_handlers.load(Relaxed) > 0 {
+            work.busy_handlers += 1;
         }
     }
 
@@ -373,9 +433,15 @@ impl Inbox {
         stream.refuse();
     }
 
+    pub(crate) fn refuse_waiting_streams(&self) {
+        for stream in self.streams.try_iter() {
+            self.refuse_stream(stream);
+        }
+    }
+
     /// Closes the inbox, so that it gets no new items. The application can read the messages and
     /// datagrams that are already in the inbox.
-    fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_gone.store(true, Relaxed);
         self.takes_messages.store(false, Relaxed);
         self.takes_requests.store(false, Relaxed);
@@ -384,9 +450,7 @@ impl Inbox {
 
         // Each waiting stream and request refers to its connection, and the connection refers to this inbox. This
         // reference cycle would leak memory. Removing the streams and requests breaks the cycle.
-        for stream in self.streams.try_iter() {
-            self.refuse_stream(stream);
-        }
+        self.refuse_waiting_streams();
         self.requests.close();
 
         // An inline handler is a closure of the application, and can hold a reference to this inbox. This reference
@@ -493,6 +557,11 @@ pub(crate) struct Registry {
     version: AtomicU64,
     /// Increases whenever a peer names its applications.
     version_of_peers: AtomicU64,
+    pub(crate) admission: SharedAdmission,
+    /// The number of the program's messages that peers have refused, or had not confirmed when a connection ended.
+    pub(crate) lost_messages: AtomicU64,
+    /// The budgets of the applications that have promised to read their messages.
+    promised: Mutex<Vec<Weak<Budget>>>,
 }
 
 impl Registry {
@@ -514,14 +583,16 @@ impl Registry {
         Some(Flight::begin(&app.stats, started))
     }
 
-    /// Returns the counters of the application with this name. If no such application is
-    /// registered, returns the counters that all unregistered names share.
+    /// Returns the counters of the application with this name. All names that this node has not used share theirs.
     pub(crate) fn stats_of(&self, app: &str) -> Arc<SharedAppStats> {
         match self.get(app) {
             Some(inbox) => Arc::clone(&inbox.stats),
             // The name can come from a peer. With counters for each name, a peer could fill the
             // memory by inventing names.
-            None => self.stats.of(OTHERS),
+            None => self
+                .stats
+                .known(app)
+                .unwrap_or_else(|| self.stats.of(OTHERS)),
         }
     }
 
@@ -543,7 +614,7 @@ impl Registry {
         clippy::disallowed_methods,
         reason = "the budget limits the bytes of the messages, and each connection the number of its streams"
     )]
-    pub(crate) fn inbox(&self, name: &str, is_internal: bool) -> Arc<Inbox> {
+    pub(crate) fn inbox(&self, name: &str, owner: Owner) -> Arc<Inbox> {
         let (message_sender, messages) = crossbeam_channel::unbounded();
         let (stream_sender, streams) = crossbeam_channel::unbounded();
         let (datagram_sender, datagrams) = crossbeam_channel::bounded(MAX_WAITING_DATAGRAMS);
@@ -556,7 +627,7 @@ impl Registry {
         let stats = self.stats.of(name);
         Arc::new(Inbox {
             name: Arc::from(name),
-            is_internal,
+            owner,
             message_budget: Arc::default(),
             own_request_budget: Arc::default(),
             message_streams: NewestStreams::default(),
@@ -573,6 +644,7 @@ impl Registry {
             inline_requests: RwLock::default(),
             takes_requests: AtomicBool::new(false),
             takes_messages: AtomicBool::new(false),
+            running_handlers: AtomicUsize::new(0),
             is_gone: AtomicBool::new(false),
             stats,
             handler_panics: AtomicU64::new(0),
@@ -584,11 +656,16 @@ impl Registry {
         if apps.contains_key(name) {
             return Err(RegisterError::Taken(name.to_owned()));
         }
-        if apps.values().filter(|inbox| !inbox.is_internal).count() >= MAX_APPS {
+        if apps
+            .values()
+            .filter(|inbox| inbox.owner == Owner::Program)
+            .count()
+            >= MAX_APPS
+        {
             return Err(RegisterError::TooMany(MAX_APPS));
         }
 
-        let inbox = self.inbox(name, false);
+        let inbox = self.inbox(name, Owner::Program);
         apps.insert(name.to_owned(), Arc::clone(&inbox));
         self.version.fetch_add(1, Relaxed);
         Ok(inbox)
@@ -600,10 +677,19 @@ impl Registry {
         let apps = self.apps.read();
         let names = apps
             .iter()
-            .filter(|(_, inbox)| !inbox.is_internal)
+            .filter(|(_, inbox)| inbox.owner == Owner::Program)
             .map(|(name, _)| name.clone())
             .collect();
         (self.version(), names)
+    }
+
+    /// Returns what other nodes learn of [`names`](Self::names). A stopping node names none, so that nobody chooses it.
+    pub(crate) fn advertised_names(&self) -> (u64, Vec<String>) {
+        let (version, names) = self.names();
+        if self.is_stopping() {
+            return (version, Vec::new());
+        }
+        (version, names)
     }
 
     /// Returns a number that increases whenever the list of applications changes. It is never 0.
@@ -626,7 +712,7 @@ impl Registry {
         let mut apps = self.apps.write();
         let inbox = apps
             .entry(name.to_owned())
-            .or_insert_with(|| self.inbox(name, true));
+            .or_insert_with(|| self.inbox(name, Owner::Library));
         Arc::clone(inbox)
     }
 
@@ -648,10 +734,80 @@ impl Registry {
         was_registered
     }
 
+    /// Returns the applications that the program has registered.
+    pub(crate) fn of_program(&self) -> Vec<Arc<Inbox>> {
+        self.apps
+            .read()
+            .values()
+            .filter(|inbox| inbox.owner == Owner::Program)
+            .cloned()
+            .collect()
+    }
+
+    /// Refuses the work of peers from now on, and notes which messages the node has accepted.
+    pub(crate) fn begin_stop(&self) {
+        let apps = self.apps.write();
+        self.admission.set(Admission::OwnNode);
+        self.version.fetch_add(1, Relaxed);
+        drop(apps);
+
+        for inbox in self.of_program() {
+            inbox.message_budget.mark_accepted();
+        }
+    }
+
+    pub(crate) fn note_promised(&self, inbox: &Inbox) {
+        let mut promised = self.promised.lock();
+        promised.retain(|budget| budget.strong_count() > 0);
+        promised.push(Arc::downgrade(&inbox.message_budget));
+    }
+
+    fn promised(&self) -> Vec<Arc<Budget>> {
+        self.promised
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect()
+    }
+
+    /// Adds what the program's applications have yet to do.
+    pub(crate) fn survey(&self, scope: Scope, work: &mut LocalWork) {
+        for inbox in self.of_program() {
+            inbox.survey(scope, work);
+        }
+        for budget in self.promised() {
+            if budget.items(scope) > 0 {
+                work.busy_handlers += 1;
+            }
+        }
+    }
+
+    pub(crate) fn unhandled_messages(&self) -> u64 {
+        let promised = self.promised();
+        let mut messages: usize = promised.iter().map(|it| it.items(Scope::All)).sum();
+        for inbox in self.of_program() {
+            if !promised
+                .iter()
+                .any(|it| Arc::ptr_eq(it, &inbox.message_budget))
+            {
+                messages += inbox.messages.len();
+            }
+        }
+        messages as u64
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.admission.get() != Admission::All
+    }
+
+    /// Returns true if the stop has come as far as `step`. The library's own applications work until the end.
+    pub(crate) fn restricts(&self, inbox: &Inbox, step: Admission) -> bool {
+        self.admission.get() >= step && inbox.owner != Owner::Library
+    }
+
     /// Lets all applications refuse the requests that they cannot answer by `deadline`. `None` ends this.
     pub(crate) fn stop_requests_by(&self, deadline: Option<Instant>) {
-        let inboxes: Vec<Arc<Inbox>> = self.apps.read().values().cloned().collect();
-        for inbox in inboxes {
+        for inbox in self.of_program() {
             inbox.requests.stop_by(deadline);
         }
     }

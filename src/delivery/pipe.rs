@@ -10,7 +10,10 @@ use std::{
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
-    delivery::stream::{Given, MAX_STREAMS, Pipe, Stream, write_after_end},
+    delivery::{
+        stream::{DROPPED_UNREAD, Given, MAX_STREAMS, Pipe, Stream, write_after_end},
+        work::LocalWork,
+    },
     error::StreamError,
     names::NodeId,
     schedule::{Reservation, WaitList},
@@ -83,6 +86,7 @@ struct Flow {
 #[derive(Default)]
 struct State {
     bytes: VecDeque<u8>,
+    written_bytes: u64,
     end: Option<End>,
     reader: Reader,
 }
@@ -133,6 +137,28 @@ pub(crate) struct Flows {
 }
 
 impl Flows {
+    /// Adds this stream if one of its ends can still write, or has bytes to read.
+    pub(crate) fn survey(&self, work: &mut LocalWork) {
+        let mut is_open = false;
+        let mut moved_bytes = 0;
+        for flow in &self.directions {
+            let state = flow.state.lock();
+            if state.reader == Reader::Reading && (state.end.is_none() || !state.bytes.is_empty()) {
+                is_open = true;
+            }
+            let read_bytes = state.written_bytes - state.bytes.len() as u64;
+            moved_bytes += state.written_bytes + read_bytes;
+        }
+
+        if is_open {
+            work.open_streams += 1;
+            work.stream_bytes += moved_bytes;
+        } else if self.directions[1].state.lock().end.is_none() {
+            // The receiver has read everything, and may still be storing it.
+            work.held += 1;
+        }
+    }
+
     /// Ends the stream, because the node has stopped.
     pub(crate) fn abort(&self) {
         for flow in &self.directions {
@@ -180,17 +206,23 @@ impl Half {
         StreamError::refused(StreamRefusal::NoApplication, &self.flows.app)
     }
 
+    /// Returns true if this end has stopped with bytes unread, and has neither written nor finished.
+    fn has_ignored_bytes(&self) -> bool {
+        let has_unread = self.incoming().state.lock().reader == Reader::Stopped;
+        let outgoing = self.outgoing().state.lock();
+        has_unread && outgoing.written_bytes == 0 && outgoing.end.is_none()
+    }
+
     /// Waits until there are bytes to read, or until there will be none.
     fn await_bytes(&self, deadline: Instant) -> io::Result<MutexGuard<'_, State>> {
         let flow = self.incoming();
         let mut state = flow.state.lock();
-        while state.bytes.is_empty() {
+        while state.bytes.is_empty() && state.reader == Reader::Reading {
             let error = match state.end {
                 Some(End::Finished) => break,
                 Some(End::Reset(code)) => StreamError::Reset { code: Some(code) },
                 Some(End::Refused) => self.refusal(),
                 Some(End::Aborted) => StreamError::Stopped,
-                None if state.reader != Reader::Reading => break,
                 None => {
                     flow.wait(&mut state, deadline)?;
                     continue;
@@ -243,6 +275,7 @@ impl Pipe for Half {
             let count = room.min(bytes.as_ref().len());
             if count > 0 {
                 state.bytes.extend(&bytes.as_ref()[..count]);
+                state.written_bytes += count as u64;
                 drop(state);
                 flow.changed.notify_all();
                 return Ok(count);
@@ -251,7 +284,7 @@ impl Pipe for Half {
         }
     }
 
-    fn flush(&self, _: Instant) -> io::Result<()> {
+    fn check(&self) -> io::Result<()> {
         let state = self.outgoing().state.lock();
         match (state.end, state.reader) {
             (Some(End::Aborted), _) => Err(StreamError::Stopped.of_write()),
@@ -313,11 +346,12 @@ impl Pipe for Half {
     }
 
     fn release(&self, abort: Option<u64>) {
+        self.stop();
         match abort {
             Some(code) => self.reset(code),
+            None if self.has_ignored_bytes() => self.reset(DROPPED_UNREAD),
             None => self.finish(),
         }
-        self.stop();
     }
 }
 

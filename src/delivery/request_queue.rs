@@ -123,6 +123,10 @@ impl RequestQueue {
         }
     }
 
+    pub(super) fn running(&self) -> usize {
+        self.state.lock().queue.running().requests
+    }
+
     pub(crate) fn change_limits<T>(&self, change: impl FnOnce(&mut Limits) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state.queue.limits);
@@ -405,9 +409,8 @@ impl Place {
     }
 
     /// Counts that the handler has refused the request.
-    pub(super) fn note_refusal(&self, rejection: Rejection) {
-        self.queue.refusals.note(now(), rejection);
-        self.queue.refusals.warn_if_due();
+    pub(super) fn note_refusal(&self) {
+        self.queue.refusals.note_by_handler();
     }
 
     /// Frees the place of a request that no handler has seen.

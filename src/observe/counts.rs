@@ -151,7 +151,7 @@ named! {
         Expired = "expired",
         /// This node refused a request or a query, because it had waited too long for a handler. Or a handler refused it.
         Overloaded = "overloaded",
-        /// This node refused a request, because it would have stopped before the reply.
+        /// This node refused a request, because it was stopping.
         Stopping = "stopping",
         /// A call that sends a message or opens a stream has failed at its timeout. After `send_confirmed`, the message
         /// may still arrive.
@@ -212,6 +212,8 @@ pub struct InboxStats {
     /// The value can exceed [`capacity_bytes`](Self::capacity_bytes), because an empty inbox accepts a message of any
     /// size.
     pub message_bytes: usize,
+    /// True if a message waits for room. With large messages, that happens long before the inbox is full.
+    pub(crate) is_blocked: bool,
     /// The number of requests that wait for a handler.
     pub requests: usize,
     /// The size in bytes of all requests that wait for a handler. The value can exceed
@@ -452,6 +454,10 @@ impl AppTable {
         let has_room = named < MAX_APPS_COUNTED || all.contains_key(name);
         let name = if has_room { name } else { OTHERS };
         Arc::clone(all.entry(name.to_owned()).or_default())
+    }
+
+    pub(crate) fn known(&self, name: &str) -> Option<Arc<SharedAppStats>> {
+        self.0.lock().get(name).cloned()
     }
 
     pub(crate) fn get(&self) -> BTreeMap<String, AppStats> {

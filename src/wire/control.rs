@@ -134,6 +134,9 @@ pub struct Done {
     /// 0 if an application has had the stream. Otherwise, a [`StreamRefusal`].
     #[prost(uint32, tag = "3")]
     pub refusal: u32,
+    /// True if the application has dropped the stream, and had neither written nor finished. Older nodes skip this field.
+    #[prost(bool, tag = "4")]
+    pub is_abandoned: bool,
 }
 
 /// Why no application gets a raw stream.
@@ -338,6 +341,9 @@ pub enum Control {
     /// ends this. Older nodes skip this frame.
     #[prost(bool, tag = "55")]
     DelayAcks(bool),
+    /// The sender is stopping, and refuses new messages, requests and streams. Older nodes skip this frame.
+    #[prost(bool, tag = "58")]
+    Stopping(bool),
     /// Offers, fetches and answers of shared state; see [`Hello::shares_state`].
     #[prost(message, boxed, tag = "60")]
     State(Box<StateFrame>),
@@ -429,7 +435,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 55, 60, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 55, 58, 60, 70, 71"
     )]
     body: Option<Control>,
 }
@@ -774,6 +780,7 @@ mod tests {
             Control::Refused(3),
             Control::Withdrawn(1 << 40),
             Control::Unanswered(3),
+            Control::Stopping(true),
             Control::EventClock(EventClock {
                 boot: vec![1; 16],
                 lamport: u64::MAX,
