@@ -540,7 +540,7 @@ fn generation(reactor: &Reactor) -> u32 {
 
 #[test]
 fn a_key_that_arrives_long_after_a_restart_with_a_denial_is_still_rotated() {
-    // A node without seeds makes a key of its own at once, and catches up by one generation with each offer.
+    // A node without seeds makes a key of its own at once.
     for has_own_key in [false, true] {
         for delay in [0, 2, 23] {
             let node = nodes(1).remove(0);

@@ -16,9 +16,9 @@
 //! **Limits.** Every member may offer keys, so an offer must not cause damage:
 //!
 //! - A node refuses keys whose generation is above a limit. Without the limit, a single key with the maximum generation
-//!   would prevent all later rotations. Normally, the limit is the generation of the node's newest key plus one.
-//! - An offer with a refused key raises the limit, but only by one, however high the key's generation is. So a node
-//!   that has missed several rotations gets the current key after several merges.
+//!   would prevent all later rotations. The limit is [`MAX_LEAP_GENERATION`], which an honest cluster does not reach. So
+//!   a node catches up in one merge, however many rotations it has missed.
+//! - Beyond that generation, each offer raises the limit by at most one, however high its keys are.
 //! - A merge ignores a floor that would remove all keys.
 //! - A new node has an empty keyring until it creates a key or merges the keyring of a peer. An empty keyring
 //!   accepts generations up to `MAX_FIRST_GENERATION` (about 16 million).
@@ -54,6 +54,12 @@ const MAX_KEYRING_BYTES: usize = 1_024;
 /// The limit is far below `u32::MAX`. Otherwise, a peer could give a joining node a key with the highest possible
 /// generation, and the node could never rotate its keys.
 const MAX_FIRST_GENERATION: u32 = 1 << 24;
+
+/// The highest generation that every keyring accepts at once. With one rotation every minute, a cluster reaches it after
+/// eight years.
+///
+/// It is far below [`MAX_FIRST_GENERATION`], so that a member that leaps here does not lock out all later joiners.
+const MAX_LEAP_GENERATION: u32 = 1 << 22;
 
 const ID_LABEL: &[u8] = b"nodosum group key id v1\0";
 const DIGEST_LABEL: &[u8] = b"nodosum keyring digest v1\0";
@@ -128,8 +134,7 @@ impl Drop for GroupKey {
 pub struct Merged {
     /// True if the keyring has changed. The node must then send its keyring to the other nodes.
     pub changed: bool,
-    /// True if this node refused one of the peer's keys, because the key is too many rotations ahead of
-    /// this node's keys. A node that has missed several rotations needs several merges to catch up.
+    /// True if this node refused one of the peer's keys, because its generation is above the limit.
     pub ahead: bool,
 }
 
@@ -170,9 +175,7 @@ pub struct Keyring {
     floor: Option<Rank>,
     /// The id of the key with which this node encrypts gossip. `None` while `keys` is empty.
     send: Option<KeyId>,
-    /// The highest key generation (rotation number) that this node has seen. A merge refuses keys above
-    /// `seen_generation + 1`, and raises this field by at most one. An empty keyring instead accepts
-    /// any generation up to [`MAX_FIRST_GENERATION`].
+    /// The highest generation that this node has seen, as far as [`limit`](Self::limit) allowed it.
     seen_generation: u32,
     confirmed: BTreeMap<NodeId, Vec<KeyId>>,
 }
@@ -491,7 +494,7 @@ impl Keyring {
         if self.keys.is_empty() {
             MAX_FIRST_GENERATION
         } else {
-            self.seen_generation.saturating_add(1)
+            MAX_LEAP_GENERATION.max(self.seen_generation.saturating_add(1))
         }
     }
 
@@ -677,8 +680,7 @@ mod tests {
     #[test]
     fn merging_does_not_care_about_order_or_repetition() {
         let mut rng = Rng::new(3);
-        // The pool has only two generations of keys, because a merge refuses keys that are too many
-        // generations ahead. The pool is small, so that the random keyrings have keys in common.
+        // The pool is small, so that the random keyrings have keys in common.
         let pool: Vec<GroupKey> = (0..24)
             .map(|i| GroupKey::new(1 + i % 2, [i as u8; 32]))
             .collect();
@@ -690,7 +692,6 @@ mod tests {
             sorted.sort();
             sorted.dedup();
             let mut ring = ring_of(&sorted);
-            ring.seen_generation = 2;
             if ring.keys.len() > 1 && rng.index(3) == 0 {
                 let lowest = ring.keys()[0].id();
                 ring.send = ring.keys().last().map(GroupKey::id);
@@ -701,7 +702,6 @@ mod tests {
         let joined = |one: &Keyring, two: &Keyring| {
             let mut joined = Keyring::new();
             merge(&mut joined, one);
-            joined.seen_generation = 2;
             merge(&mut joined, two);
             joined
         };
@@ -731,7 +731,34 @@ mod tests {
     }
 
     #[test]
-    fn a_generation_gets_ahead_by_one_for_each_offer() {
+    fn a_ring_catches_up_with_years_of_rotations_in_one_merge() {
+        let mut ring = created();
+        let mut others = ring_of(&[GroupKey::new(1_000_000, [9; 32])]);
+        for _ in 0..MAX_KEYS {
+            others.rotate(&random()).unwrap();
+        }
+
+        assert_eq!(merge(&mut ring, &others), CHANGED);
+        assert_eq!(ring.digest(), others.digest());
+        assert_eq!(ring.send_key(), others.send_key());
+    }
+
+    #[test]
+    fn a_member_that_leaps_as_far_as_it_can_stops_neither_rotations_nor_joins() {
+        let mut ring = created();
+        for _ in 0..1_000 {
+            let highest = GroupKey::new(ring.limit(), [9; 32]);
+            assert_eq!(merge(&mut ring, &ring_of(&[highest])), CHANGED);
+        }
+
+        let newest = ring.rotate(&random()).unwrap();
+        let mut joiner = Keyring::new();
+        assert_eq!(merge(&mut joiner, &ring), CHANGED);
+        assert_eq!(joiner.newest(), Some(newest));
+    }
+
+    #[test]
+    fn beyond_the_leap_a_generation_gets_ahead_by_one_for_each_offer() {
         let mut ring = created();
         let jump = ring_of(&[GroupKey::new(u32::MAX, [9; 32])]);
         assert_eq!(
@@ -743,7 +770,7 @@ mod tests {
         );
         assert_eq!(ring.keys().len(), 1);
         // `ring` misses three rotations of `others`. Then `others` removes all keys but the newest.
-        let mut ring = created();
+        let mut ring = ring_of(&[GroupKey::new(MAX_LEAP_GENERATION, [8; 32])]);
         let mut others = ring_of(ring.keys());
         for _ in 0..3 {
             others.rotate(&random()).unwrap();
@@ -817,7 +844,7 @@ mod tests {
 
     #[test]
     fn an_offer_tells_whether_it_is_ahead_and_whether_it_is_the_same_ring() {
-        let ring = created();
+        let ring = ring_of(&[GroupKey::new(MAX_LEAP_GENERATION, [8; 32])]);
         let mut newer = ring_of(ring.keys());
         newer.rotate(&random()).unwrap();
         assert_eq!(offer(&ring).digest(), ring.digest());

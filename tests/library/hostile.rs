@@ -1159,9 +1159,10 @@ fn an_insider_that_rotates_without_end_is_slowed_down() {
     let mut insider = Insider::dial(&lab, "n9", &nodes[0]);
     insider.ask();
     let watch = Watch::begin(&nodes);
-    // Each new key has the next number, as in an honest rotation.
+    // The first key has the highest number that a node accepts at once, and each further one the next.
+    let first = 1 << 22;
     let offers = 64;
-    for generation in 2..2 + offers {
+    for generation in first..first + offers {
         insider.tell(Control::Keyring(keyring(generation, None)));
     }
     insider.ask();
@@ -1172,7 +1173,7 @@ fn an_insider_that_rotates_without_end_is_slowed_down() {
     for node in &nodes {
         let keys = node.keys().unwrap().keys;
         let highest = keys.iter().map(|key| key.generation).max();
-        assert!(highest < Some(2 + offers / 2), "{keys:?}");
+        assert!(highest < Some(first + offers / 2), "{keys:?}");
     }
     // All members still understand each other's gossip.
     watch.end(Some(&insider.name));
