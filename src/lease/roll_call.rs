@@ -3,6 +3,9 @@
 //! A connection proves nothing, because the node at its other end may have no voters, other voters, or a shorter lease time.
 //! But those settings last as long as a process. So this node asks each process of a voter once, and again only while it does
 //! not vote. Membership tells when that process has ended, so a healthy cluster sends nothing at rest.
+//!
+//! Problems follow from what the voters answer, but readiness only from whether they do. A rolling update changes the settings
+//! of one voter at a time, so the first one must become ready while the others still refuse it.
 
 use std::collections::BTreeMap;
 
@@ -64,9 +67,9 @@ impl Call {
 /// The voters as one node sees them. Its readiness and its problems both follow from this.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Attendance {
-    /// True if more than half of the voters vote now.
-    pub has_quorum: bool,
-    /// False if that would not change by waiting for the voters that have just started.
+    /// True if more than half of the voters answer, with a vote or a refusal. One that has just started counts when it votes.
+    pub reaches_quorum: bool,
+    /// True if more than half of the voters vote, or will when their waits after a start are over.
     pub expects_quorum: bool,
     /// The voters that do not vote and are not about to, each with the reason.
     pub missing: BTreeMap<NodeId, VoterState>,
@@ -139,20 +142,25 @@ impl RollCall {
         config: &Config,
         presence: impl Fn(&NodeId) -> Presence,
     ) -> Attendance {
-        let mut voting = 0;
+        let mut answering = 0;
         let mut missing = BTreeMap::new();
         for voter in &config.voters {
-            match self.state_of(now, config, voter, presence(voter)) {
-                Some(VoterState::Voting) => voting += 1,
+            let presence = presence(voter);
+            match self.state_of(now, config, voter, presence) {
+                Some(VoterState::Voting) => answering += 1,
                 None | Some(VoterState::Starting { .. }) => {}
                 Some(state) => {
+                    // A node without voters refuses by having no application that could take the question.
+                    if presence != Presence::Absent && state != VoterState::NoAnswer {
+                        answering += 1;
+                    }
                     missing.insert(voter.clone(), state);
                 }
             }
         }
 
         Attendance {
-            has_quorum: voting >= config.quorum(),
+            reaches_quorum: answering >= config.quorum(),
             expects_quorum: config.voters.len() - missing.len() >= config.quorum(),
             missing,
         }

@@ -1,4 +1,4 @@
-//! Readiness and problems follow from what the voters answer, and the manual's steps keep a job running.
+//! Readiness follows from whether the voters answer, problems from what they answer, and the manual's steps keep a job running.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "a timeout is in real time")]
@@ -63,7 +63,7 @@ fn job_on(node: &Node<'_>) -> Child {
 }
 
 #[test]
-fn an_update_that_loses_the_voters_ends_the_readiness_of_the_last_one_until_it_is_undone() {
+fn an_update_that_loses_the_voters_is_a_problem_of_the_last_one_until_it_is_undone() {
     let site = Site::new(crate::PROGRAM, "voters-lost");
     let [n1, mut n2, mut n3] = voting_three(&site);
 
@@ -78,17 +78,32 @@ fn an_update_that_loses_the_voters_ends_the_readiness_of_the_last_one_until_it_i
     let mut n2 = start(&site, "n2", &[], &n1);
     n1.wait(3, 2, TIMEOUT);
     eventually("n1 has no quorum", || {
-        names(&n1, "no_quorum", "n2: it has no voters") && !is_ready(&n1)
+        names(&n1, "no_quorum", "n2: it has no voters")
     });
 
     stop(&mut n2);
     let _n2 = start(&site, "n2", &["--voter", THREE], &n1);
-    await_voting(&n1);
-    assert_eq!(problem(&n1, "no_quorum"), None);
+    eventually("the problem ends", || problem(&n1, "no_quorum").is_none());
 }
 
 #[test]
-fn a_voter_whose_lease_time_the_others_refuse_is_not_ready() {
+fn the_first_node_that_gets_voters_is_ready_while_the_others_run() {
+    let site = Site::new(crate::PROGRAM, "voters-new");
+    let mut n1 = site.node("n1").flags(&["--profile", "local"]);
+    n1.start();
+    let n2 = start(&site, "n2", &["--voter", THREE], &n1);
+
+    await_voting(&n2);
+    eventually("n2 says why it gets no lease", || {
+        names(&n2, "no_quorum", "n1: it has no voters")
+    });
+
+    stop(&mut n1);
+    eventually("n2 is not ready alone", || !is_ready(&n2));
+}
+
+#[test]
+fn a_voter_whose_lease_time_the_others_refuse_is_ready_and_has_a_problem() {
     let site = Site::new(crate::PROGRAM, "voters-time");
     let [n1, _n2, mut n3] = voting_three(&site);
 
@@ -96,7 +111,7 @@ fn a_voter_whose_lease_time_the_others_refuse_is_not_ready() {
     let n3 = start(&site, "n3", &["--voter", THREE, "--lease-time", "5s"], &n1);
     n3.text(&["wait", "--voting", "--timeout", "60s"]);
     eventually("n3 has no quorum", || names(&n3, "no_quorum", "n1"));
-    assert!(!is_ready(&n3));
+    await_voting(&n3);
 }
 
 #[test]

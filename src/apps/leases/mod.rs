@@ -143,10 +143,10 @@ impl Leases {
         self.state.lock().core.own_state(clocks())
     }
 
-    /// Returns whether a quorum of the voters would vote for this node, or `None` if this node is no voter.
+    /// Returns whether a quorum of the voters answers this node, or `None` if this node is no voter.
     pub(crate) fn reaches_quorum(&self) -> Option<bool> {
         self.own_state()?;
-        Some(self.attendance().has_quorum)
+        Some(self.attendance().reaches_quorum)
     }
 
     pub(crate) fn attendance(&self) -> Attendance {
