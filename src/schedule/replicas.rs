@@ -4,6 +4,9 @@
 //! each peak and falls slowly (peak EWMA). A new replica is taken to need what the others need, plus its round trip. The
 //! latency of one that is not asked fades to the same value, so that each gets another try.
 //!
+//! One quick reply, such as a cache hit, must not attract a whole batch. So a busy replica counts as quicker than the median
+//! replica only as far as the mean of several replies shows.
+//!
 //! A quick failure must not attract requests. So a replica that refuses or times out comes after the others during an
 //! exponential backoff, and then gets one request at a time until it has answered. An error of a handler may be the fault
 //! of the request, so it only doubles the cost.
@@ -37,6 +40,12 @@ const MAX_DOUBLINGS: f64 = 16.0;
 
 /// What is known about a replica that is not asked loses half its weight in this time.
 const HALF_LIFE: Duration = Duration::from_secs(1);
+
+/// The mean latency covers about this many replies. One cache hit among them raises a replica's share of a batch by a seventh.
+const MEAN_OF: u32 = 8;
+
+/// A replica is busy with this many requests in flight. Fewer are a cheap way to find out whether it has become quicker.
+const BUSY: u32 = 2;
 
 /// A replica without a connection counts as if it had this many more requests in flight. So it is dialled only when the
 /// connected ones are busy or slow.
@@ -99,6 +108,9 @@ struct Replica {
     latency: Duration,
     /// How far `latency` can be believed, from 0 to 1.
     weight: f64,
+    /// The moving mean of the latency, and the number of replies in it, up to [`MEAN_OF`].
+    mean: Duration,
+    replies: u32,
     /// How often errors have doubled the cost.
     doublings: f64,
     /// When a request last ended, or when the replica became busy.
@@ -138,10 +150,11 @@ impl Replicas {
             self.typical = typical;
         }
 
+        let median = median_latency(&replicas);
         let mut ranked = Vec::with_capacity(candidates.len());
         for (candidate, replica) in candidates.iter().zip(&replicas) {
             let chance = self.rng.u64() as f64 / u64::MAX as f64;
-            let cost = replica.cost(now, self.typical, candidate.round_trip);
+            let cost = replica.cost(now, self.typical, median, candidate.round_trip);
             ranked.push(Ranked {
                 health: replica.health(now).max(candidate.health),
                 cost: cost * (1.0 + JITTER * chance),
@@ -237,12 +250,25 @@ fn typical_latency(candidates: &[Candidate<'_>], replicas: &[Replica]) -> Option
     Duration::try_from_secs_f64(weights / speeds).ok()
 }
 
+/// Returns the median of the mean latencies, the higher one of two, or zero if no replica has replied.
+fn median_latency(replicas: &[Replica]) -> Duration {
+    let mut means: Vec<Duration> = replicas
+        .iter()
+        .filter(|replica| replica.replies > 0)
+        .map(|replica| replica.mean)
+        .collect();
+    means.sort_unstable();
+    means.get(means.len() / 2).copied().unwrap_or_default()
+}
+
 impl Replica {
     fn new(now: Instant) -> Self {
         Self {
             in_flight: 0,
             latency: Duration::ZERO,
             weight: 0.0,
+            mean: Duration::ZERO,
+            replies: 0,
             doublings: 0.0,
             changed_at: now,
             backoff: None,
@@ -277,6 +303,9 @@ impl Replica {
             took.max((self.latency + took) / 2)
         };
         self.weight = 1.0;
+
+        self.replies = MEAN_OF.min(self.replies + 1);
+        self.mean = (self.mean * (self.replies - 1) + took) / self.replies;
     }
 
     fn note_answered(&mut self) {
@@ -306,8 +335,23 @@ impl Replica {
         self.weight * self.latency.as_secs_f64() + (1.0 - self.weight) * assumed.as_secs_f64()
     }
 
-    fn cost(&self, now: Instant, typical: Duration, round_trip: Option<Duration>) -> f64 {
-        let expected = self.expected_latency(typical + round_trip.unwrap_or_default());
+    /// Returns the lowest latency for which there is enough evidence. `median` stands in for the replies that are lacking.
+    fn proven_latency(&self, median: Duration) -> Duration {
+        let sum = self.mean * self.replies + median * (MEAN_OF - self.replies);
+        median.min(sum / MEAN_OF)
+    }
+
+    fn cost(
+        &self,
+        now: Instant,
+        typical: Duration,
+        median: Duration,
+        round_trip: Option<Duration>,
+    ) -> f64 {
+        let mut expected = self.expected_latency(typical + round_trip.unwrap_or_default());
+        if self.in_flight >= BUSY {
+            expected = expected.max(self.proven_latency(median).as_secs_f64());
+        }
         // A replica that has frozen becomes expensive long before its first request times out.
         let latency = expected.max(self.age(now).max(MIN_LATENCY).as_secs_f64());
 

@@ -232,6 +232,63 @@ fn a_new_replica_of_a_very_quick_service_is_tried_although_it_has_a_round_trip()
     assert!((0..20).any(|_| replicas.order(now + MS, &candidates)[0] == nodes[1]));
 }
 
+/// Returns how many of 72 requests at once go to the first of `count` replicas. Each has taken 500 ms for `slow` requests,
+/// the others at least once. After `pause`, the first has taken 1 ms for `quick` requests.
+fn share_of_batch(count: usize, slow: usize, pause: Duration, quick: usize) -> usize {
+    let mut now = Instant::now();
+    let mut replicas = Replicas::new(1);
+    let nodes: Vec<NodeId> = (0..count).map(|i| id(&format!("n{i}"))).collect();
+    for node in nodes[1..]
+        .iter()
+        .chain(nodes.iter().cycle().take(count * slow))
+    {
+        now = reply(&mut replicas, now, node, 500 * MS);
+    }
+    now += pause;
+    for _ in 0..quick {
+        now = reply(&mut replicas, now, &nodes[0], MS);
+    }
+
+    let candidates: Vec<_> = nodes.iter().map(|it| connected(it, Health::Good)).collect();
+    let mut share = 0;
+    for _ in 0..72 {
+        let best = replicas.order(now, &candidates).remove(0);
+        replicas.begin(now, &best);
+        if best == nodes[0] {
+            share += 1;
+        }
+    }
+    share
+}
+
+/// Returns the time of the reply.
+fn reply(replicas: &mut Replicas, now: Instant, node: &NodeId, took: Duration) -> Instant {
+    replicas.begin(now, node);
+    replicas.end(now + took, node, now, CallEnd::Reply);
+    now + took
+}
+
+#[test]
+fn one_quick_reply_attracts_no_batch() {
+    for count in [2, 3, 6] {
+        for slow in [0, 1, 20] {
+            for pause in [Duration::ZERO, 2_000 * MS] {
+                let share = share_of_batch(count, slow, pause, 1);
+                assert!(
+                    share.abs_diff(72 / count) <= 5,
+                    "{share} to one of {count}, after {slow} slow replies and {pause:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_replica_that_is_quick_again_and_again_gets_most_of_a_batch() {
+    assert!(share_of_batch(3, 0, Duration::ZERO, 8) > 60);
+    assert!(share_of_batch(3, 20, Duration::ZERO, 30) > 60);
+}
+
 fn fail(replicas: &mut Replicas, now: Instant, node: &NodeId) {
     replicas.begin(now, node);
     replicas.end(now, node, now, CallEnd::Failure);
