@@ -36,8 +36,9 @@
 //! connected peer. The node has left when every peer has confirmed or disconnected.
 //!
 //! **Members that are gone.** This node forgets a member when it has been gone for `remember_for`, unless `contact` still
-//! misses it. `Mesh` dials it until then. `Swim` lists it for a day at most, and the [`Roster`] keeps the address of a dead
-//! member for the rest of the time. If the node has a state directory, the roster also survives a restart of the node.
+//! misses it. `Mesh` dials it until then, and while `contact` searches for it. `Swim` lists it for a day at most, and the
+//! [`Roster`] keeps the address of a dead member for the rest of the time.
+//! If the node has a state directory, the roster also survives a restart of the node.
 //!
 //! **Doubts.** If a connection breaks or is silent, the peer may be dead. `Swim` then checks the
 //! peer immediately.
@@ -423,7 +424,7 @@ impl Cluster {
                 let reason = CloseReason::Peer(CloseCode::EVICTED);
                 self.mesh.evict_link(now, connection, reason);
             }
-            Control::Missing(missing) => self.on_missing(connection, missing),
+            Control::Missing(missing) => self.on_missing(connection, &missing),
             Control::Gone(gone) => self.on_gone(now, &gone),
             Control::Drained(_) => self.mesh.handle_drained(now, connection),
             Control::EventClock(clock) => self.swim.handle_event_clock(&peer, &clock),
@@ -455,12 +456,12 @@ impl Cluster {
         self.handle_contact_timeout(now);
         self.announce_if_due(now);
         if self.swim.poll_timeout().is_some_and(|at| at <= now) {
-            self.swim.handle_timeout(now);
+            self.swim.handle_timeout(now, self.contact.losses.counted());
             self.mesh.handle_strain(self.swim.strain());
             self.pass_on(now);
         }
 
-        self.mesh.handle_timeout(now);
+        self.mesh.handle_timeout(now, self.contact.losses.counted());
         self.pass_on(now);
         if let Start::Syncing { until } = self.start
             && until <= now
@@ -484,10 +485,9 @@ impl Cluster {
             self.report_met(&node);
         }
 
-        for node in self.roster.take_expired(now) {
-            if self.swim.member(&node).is_none() {
-                self.mesh.member_forgotten(now, &node);
-            }
+        for node in self.roster.take_expired(now, self.contact.losses.counted()) {
+            self.stop_dialling_if_forgotten(now, &node);
+            self.recount(&node);
         }
 
         if self.roster.is_due(now) {
@@ -513,7 +513,6 @@ impl Cluster {
             self.mesh.member_gone(now, node, has_left);
             if entry.status.is_here() {
                 self.contact.losses.remember(node, entry.status);
-                self.share_missed(node);
             }
         }
     }
@@ -549,17 +548,19 @@ impl Cluster {
         self.flush_and_leave(now, latest);
     }
 
-    /// Declares that a dead member will not come back; see [`Swim::force_leave`]. A member that is only in the roster is
+    /// Declares that a dead member will not come back; see [`Swim::force_leave`]. A member that is no longer listed is
     /// forgotten by this node alone, because the others may not know it.
     ///
     /// # Errors
     ///
     /// [`CommandError`] if the member is unknown or not dead.
     pub fn force_leave(&mut self, now: Instant, node: &NodeId) -> Result<(), CommandError> {
-        if self.swim.member(node).is_some() || !self.roster.is_dead(node) {
+        let is_dialled = self.roster.is_dead(node) || self.contact.search.contains(node);
+        if self.swim.member(node).is_some() || !is_dialled {
             return self.swim.force_leave(node);
         }
         self.roster.forget(node);
+        self.contact.search.remove(node);
         self.mesh.member_forgotten(now, node);
         Ok(())
     }
@@ -578,6 +579,7 @@ impl Cluster {
         is_denied: impl Fn(&[u8; 32]) -> bool,
     ) -> Vec<NodeId> {
         for node in self.roster.expel(&is_denied) {
+            self.contact.search.remove(&node);
             self.mesh.member_forgotten(now, &node);
         }
         let mut denied: Vec<NodeId> = self
@@ -633,7 +635,7 @@ impl Cluster {
         };
         let times = [
             self.swim.poll_timeout(),
-            self.mesh.poll_timeout(),
+            self.mesh.poll_timeout(self.contact.losses.counted()),
             self.roster.poll_timeout(),
             self.pushes.flush_until,
             self.contact.poll_timeout(),
@@ -661,7 +663,9 @@ impl Cluster {
             cluster: me.cluster.clone(),
             node: me.node.clone(),
             incarnation: me.incarnation,
-            entries: self.roster.entries(now, here, certificate),
+            entries: self
+                .roster
+                .entries(now, here, self.contact.losses.counted(), certificate),
         }
     }
 
@@ -738,6 +742,7 @@ impl Cluster {
                     let record = &member.record.record;
                     mesh.member_up(now, node, record.quic_addr, record.boot);
                 }
+                self.note_found(now, node);
                 self.report_if_met(now, node);
             }
             membership::Event::Dead { node, .. } | membership::Event::Left { node, .. } => {
@@ -747,6 +752,7 @@ impl Cluster {
                 }
                 mesh.member_gone(now, node, has_left);
                 if has_left {
+                    self.contact.search.remove(node);
                     self.report_foreign_farewell(node);
                 } else {
                     self.on_loss(now, node);
@@ -754,7 +760,9 @@ impl Cluster {
             }
             membership::Event::Forgotten { node } => {
                 self.pushes.forget(node);
-                mesh.member_forgotten(now, node);
+                if !self.contact.search.contains(node) {
+                    mesh.member_forgotten(now, node);
+                }
                 if let Some((addr, gone_for)) = self.roster.handle_forgotten(now, node) {
                     mesh.member_remembered(now, node, addr, gone_for);
                 }
@@ -769,6 +777,13 @@ impl Cluster {
                 }
             }
             _ => {}
+        }
+    }
+
+    fn stop_dialling_if_forgotten(&mut self, now: Instant, node: &NodeId) {
+        let is_remembered = self.swim.member(node).is_some() || self.roster.is_dead(node);
+        if !is_remembered && !self.contact.search.contains(node) {
+            self.mesh.member_forgotten(now, node);
         }
     }
 

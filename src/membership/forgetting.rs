@@ -5,7 +5,8 @@
 //!
 //! - The tombstone of a member that this node still misses does not expire, because this node may be the one that is
 //!   cut off.
-//! - A full table evicts a tombstone to make room for a living member.
+//! - A full table evicts a tombstone to make room for a living member. A member that is missed still counts then, and is
+//!   still dialled, because the roster has it.
 //!
 //! Nodes do not all forget a member at the same time, so two small lists keep them from undoing each other's work:
 //!
@@ -14,8 +15,8 @@
 //!   the mark in its syncs as if it had, or the peers would send the tombstone every time.
 
 use std::{
-    collections::VecDeque,
-    hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
+    collections::{BTreeSet, VecDeque},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     time::{Duration, Instant},
 };
 
@@ -32,7 +33,7 @@ use super::{
     timer::Timer,
 };
 
-/// How many retired processes a node remembers. They take 32 bytes each. Old records come from nodes that were
+/// How many retired processes a node remembers. They take 40 bytes each. Old records come from nodes that were
 /// paused or cut off, and few are away for longer than it takes so many members to go.
 const MAX_RETIRED: usize = 4_096;
 
@@ -49,9 +50,9 @@ pub(super) struct Retired(VecDeque<Process>);
 
 #[derive(Debug)]
 struct Process {
-    /// The hashes of the member's name, and of the boot id.
+    /// The hash of the member's name.
     node: u64,
-    boot: u64,
+    boot: BootId,
     last_incarnation: u64,
     is_known_gone: bool,
 }
@@ -73,7 +74,7 @@ impl Retired {
     }
 
     fn find(&self, node: &NodeId, boot: BootId) -> Option<&Process> {
-        let key = (hash_of(node), hash_of(boot.0));
+        let key = (hash_of(node), boot);
         self.0
             .iter()
             .rfind(|process| (process.node, process.boot) == key)
@@ -85,34 +86,25 @@ impl Retired {
         }
         self.0.push_back(Process {
             node: hash_of(member.node()),
-            boot: hash_of(member.record.record.boot.0),
+            boot: member.record.record.boot,
             last_incarnation: member.incarnation(),
             is_known_gone: is_known_gone(member),
         });
     }
 }
 
-fn hash_of(value: impl Hash) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+fn hash_of(node: &NodeId) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(node)
 }
 
-/// Returns true if the member has said farewell, or if this node has seen it die and has given up on it.
+/// Returns true if the member has said farewell, or if this node has seen it die.
 fn is_known_gone(member: &Member) -> bool {
-    let is_given_up = !member.is_live() && !member.hearsay && !member.is_missed;
-    member.record.record.left || is_given_up
+    member.record.record.left || (!member.is_live() && !member.hearsay)
 }
 
 impl Swim {
-    /// Says whether this node still misses a dead member, and so keeps its tombstone.
-    pub fn set_missed(&mut self, node: &NodeId, is_missed: bool) {
-        if let Some(member) = self.members.get_mut(node) {
-            member.is_missed = is_missed;
-        }
-    }
-
     /// Handles a member that this node misses no longer. Its tombstone expires now if it is overdue.
     pub fn handle_given_up(&mut self, now: Instant, node: &NodeId) {
-        self.set_missed(node, false);
         if self.members.get(node).is_some_and(|it| !it.is_live()) {
             self.plan_expiry(now, node, self.config.tombstone);
         }
@@ -136,15 +128,32 @@ impl Swim {
         }
     }
 
-    /// Returns true if this node has better evidence than hearsay that a process is gone, even if it has forgotten the member.
-    pub fn knows_gone(&self, node: &NodeId, boot: BootId) -> bool {
-        match self.members.get(node) {
-            Some(member) => member.record.record.boot == boot && is_known_gone(member),
-            None => self
-                .retired
-                .find(node, boot)
-                .is_some_and(|process| process.is_known_gone),
+    /// Returns the processes of a member of whose end this node has better evidence than hearsay, the latest last, even if it
+    /// has forgotten the member. A living member has none.
+    pub fn gone_processes(&self, node: &NodeId) -> Vec<BootId> {
+        let member = self.members.get(node);
+        if member.is_some_and(Member::is_live) {
+            return Vec::new();
         }
+
+        let name = hash_of(node);
+        let mut gone = Vec::new();
+        for process in &self.retired.0 {
+            if process.node == name && process.is_known_gone {
+                gone.push(process.boot);
+            }
+        }
+        if let Some(member) = member
+            && is_known_gone(member)
+        {
+            gone.push(member.record.record.boot);
+        }
+        gone
+    }
+
+    /// Returns true if this node has once forgotten the member while it had this process.
+    pub fn is_retired(&self, node: &NodeId, boot: BootId) -> bool {
+        self.retired.find(node, boot).is_some()
     }
 
     /// Lets the tombstone of a member expire that has been gone for `gone_for`. An expiry that is already planned stays.
@@ -163,8 +172,9 @@ impl Swim {
         self.config.tombstone.saturating_sub(remaining)
     }
 
-    pub(super) fn on_expired(&mut self, now: Instant, node: &NodeId) {
-        if self.members.get(node).is_some_and(|it| !it.is_missed) {
+    pub(super) fn on_expired(&mut self, now: Instant, node: &NodeId, missed: &BTreeSet<NodeId>) {
+        let status = self.members.get(node).map(Member::status);
+        if status == Some(MemberStatus::Left) || !missed.contains(node) {
             self.forget(now, node);
         }
     }
@@ -185,7 +195,7 @@ impl Swim {
             .members
             .iter()
             .filter(|member| !member.is_live() && *member.node() != self.id)
-            .min_by_key(|member| (member.is_missed, member.since))
+            .min_by_key(|member| member.since)
             .map(|member| member.node().clone());
         if let Some(oldest) = oldest {
             self.forget(now, &oldest);

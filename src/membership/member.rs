@@ -135,8 +135,6 @@ pub(super) struct Member {
     /// pass on the tombstone of such a member. Otherwise, nodes that have removed the tombstone would
     /// get it back from each other forever.
     pub(super) hearsay: bool,
-    /// True while this node may be cut off from the member, although it lists the member as dead.
-    pub(super) is_missed: bool,
     /// True if this node has had a TLS handshake with the process whose boot id is in `record`.
     pub(super) is_proven: bool,
 }
@@ -155,7 +153,6 @@ impl Member {
             rare: None,
             past: None,
             hearsay: false,
-            is_missed: false,
             is_proven: false,
         }
     }

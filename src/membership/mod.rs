@@ -832,7 +832,9 @@ impl Swim {
 
     /// Fires the timers that are due. A call that comes much too late counts as a pause of this process. This node then
     /// ends its running probes without a result, and extends all suspicions.
-    pub fn handle_timeout(&mut self, now: Instant) {
+    ///
+    /// The tombstones of the dead members in `missed` stay until [`handle_given_up`](Self::handle_given_up).
+    pub fn handle_timeout(&mut self, now: Instant, missed: &BTreeSet<NodeId>) {
         let looked_at = std::mem::replace(&mut self.looked_at, now);
         if let Some(due) = self.timers.next() {
             // Calculates how late the earliest timer is. Time before the previous call (`looked_at`) does not
@@ -850,11 +852,11 @@ impl Swim {
             let Some(timer) = self.timers.pop_due(now) else {
                 return;
             };
-            self.on_timer(now, timer);
+            self.on_timer(now, timer, missed);
         }
     }
 
-    fn on_timer(&mut self, now: Instant, timer: Timer) {
+    fn on_timer(&mut self, now: Instant, timer: Timer, missed: &BTreeSet<NodeId>) {
         match timer {
             Timer::ProbeEnd(seq) => self.on_probe_failed(now, seq),
             Timer::ProbeDirect(seq) => self.ask_others(now, seq),
@@ -871,7 +873,7 @@ impl Swim {
             Timer::Sign => self.actions.push_back(Action::Sign(self.desired.clone())),
             Timer::Gossip => self.on_gossip_turn(now),
             Timer::Sync => self.on_sync_turn(now),
-            Timer::Expire(node) => self.on_expired(now, &node),
+            Timer::Expire(node) => self.on_expired(now, &node, missed),
             Timer::ForgetEvents(node) => {
                 if self.members.get(&node).is_none() {
                     self.user_events.forget(&node);

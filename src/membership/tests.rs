@@ -123,7 +123,7 @@ impl Bench {
     /// Moves the clock to the time of the next timer and fires that timer.
     fn tick(&mut self) {
         self.now = self.core.poll_timeout().unwrap();
-        self.core.handle_timeout(self.now);
+        self.core.handle_timeout(self.now, &BTreeSet::new());
     }
 
     /// Calls `tick` until the core sends messages that `wanted` accepts. Returns these messages.
@@ -1043,7 +1043,9 @@ fn only_an_answer_after_the_question_ends_a_probe_and_a_fresh_one_overrules_its_
     probe_of(&mut bench, "a");
     let answered = bench.now - Duration::from_millis(1);
     let end = bench.now + bench.core.config().probe_interval;
-    bench.core.handle_timeout(end - Duration::from_millis(500));
+    bench
+        .core
+        .handle_timeout(end - Duration::from_millis(500), &BTreeSet::new());
     bench.core.handle_peer_answered(bench.now, &a, answered);
     bench.now = end - Duration::from_millis(100);
     let fresh = bench.now - Duration::from_millis(800);
@@ -1262,7 +1264,7 @@ fn who_was_at_an_address_before_is_asked_at_once_and_told_of_if_both_live() {
     bench.events();
     bench.actions();
     bench.sent();
-    bench.core.handle_timeout(bench.now);
+    bench.core.handle_timeout(bench.now, &BTreeSet::new());
     let seq = bench
         .sent()
         .into_iter()
@@ -1694,7 +1696,7 @@ fn a_refusal_from_before_a_standstill_shortens_no_suspicion() {
         bench.tell(by, Body::Gossip, vec![Statement::Suspect(accusation)]);
     }
     let (start, now) = (bench.now, bench.now);
-    bench.core.handle_timeout(now);
+    bench.core.handle_timeout(now, &BTreeSet::new());
     while bench.core.member(&id("a")).unwrap().status != MemberStatus::Dead {
         bench.tick();
     }
@@ -1819,7 +1821,7 @@ fn whose_accusations_were_refuted_twice_in_a_minute_is_not_believed_until_later(
     assert!(matches!(sent[0].1.statements[..], [Statement::Suspect(_)]));
     // The core also immediately probes `a`, by datagram and through helpers.
     let now = bench.now;
-    bench.core.handle_timeout(now);
+    bench.core.handle_timeout(now, &BTreeSet::new());
     let bodies = bench.sent().into_iter().map(|(to, m)| (to, m.body));
     let (pings, others): (Vec<_>, Vec<_>) = bodies.partition(|(to, _)| *to == id("a"));
     assert!(matches!(pings[..], [(_, Body::Ping { .. })]), "{pings:?}");
@@ -1907,7 +1909,7 @@ fn a_suspect_is_looked_at_although_a_probe_of_its_earlier_incarnation_was_runnin
     bench.core.on_probe_failed(bench.now, old);
     assert_eq!(bench.core.counters().probes_failed, failed + 1);
     let now = bench.now;
-    bench.core.handle_timeout(now);
+    bench.core.handle_timeout(now, &BTreeSet::new());
     assert!(bench.core.probes.of(&id("a")).is_some_and(|seq| seq != old));
 }
 
@@ -2143,7 +2145,7 @@ fn a_short_pause_delays_a_verdict_in_a_large_cluster_by_one_more_probe() {
     accuse(&mut bench, Statement::Dead, "a");
     bench.tick_until(|body| matches!(body, Body::Ping { .. }));
     bench.now += Duration::from_millis(900);
-    bench.core.handle_timeout(bench.now);
+    bench.core.handle_timeout(bench.now, &BTreeSet::new());
     assert_eq!(bench.core.counters().probes_abandoned, 1);
     let resumed = bench.now;
     while bench.core.counters().deaths == 0 {
@@ -2335,9 +2337,8 @@ fn hearsay_of_a_death_makes_no_witness() {
     ));
 
     for _ in 0..2 {
-        assert!(!bench.core.knows_gone(&id("a"), boot));
-        assert!(bench.core.knows_gone(&id("c"), boot));
-        assert!(!bench.core.knows_gone(&id("c"), BootId([2; 16])));
+        assert_eq!(bench.core.gone_processes(&id("a")), []);
+        assert_eq!(bench.core.gone_processes(&id("c")), [boot]);
         bench.pass(REMEMBER_FOR);
     }
     assert_eq!(bench.core.members().count(), 1);

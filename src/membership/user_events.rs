@@ -690,6 +690,8 @@ impl Swim {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::{
         membership::{
@@ -832,7 +834,9 @@ mod tests {
                 let now = self.now;
                 let due = |core: &&mut Swim| core.poll_timeout().is_some_and(|at| at <= now);
                 let cores = self.cores.values_mut();
-                cores.filter(due).for_each(|core| core.handle_timeout(now));
+                cores
+                    .filter(due)
+                    .for_each(|core| core.handle_timeout(now, &BTreeSet::new()));
             }
             self.now = until;
         }
@@ -1116,7 +1120,7 @@ mod tests {
         left.left = true;
         core.handle_record(now, sign(left));
         now += Config::lan().tombstone;
-        core.handle_timeout(now);
+        core.handle_timeout(now, &BTreeSet::new());
         assert!(core.member(&id("n1")).is_none(), "forgotten");
         core.handle_record(now, own_record(id("n1"), 1, 3));
         let is_new = |core: &mut Swim, origin, number, lamport| {

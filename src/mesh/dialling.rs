@@ -13,8 +13,8 @@
 //! **Slots.** The setting `max_dials` limits the number of dials at the same time. Half of these
 //! slots are reserved for members that are alive and have at most one failed dial. So thousands of
 //! dead members cannot delay the dials of healthy members. Of the other half, the members that are
-//! gone for all that this node knows get only half. So they cannot delay the dials of the members
-//! that it still misses, which heal a partition.
+//! gone share one half. Those that this node still misses, whose dials heal a partition, also have
+//! the rest. The caller names them with each timeout, so only a timeout starts these dials.
 //!
 //! **Dead but connected.** The member table can list a connected peer as dead, for example because
 //! its host was too busy to answer. This node does not dial the peer, but continues to ping it.
@@ -33,6 +33,7 @@
 //! peer has the lower id.
 
 use std::{
+    collections::BTreeSet,
     net::SocketAddr,
     time::{Duration, Instant},
 };
@@ -102,21 +103,15 @@ pub(super) struct Dial {
 pub(super) enum DialClass {
     Fresh,
     Failing,
-    Missed,
     Gone,
     Asked,
+    Missed,
     Seed,
 }
 
 impl DialClass {
-    /// The classes whose dials wait in `Mesh::due`, in the order in which they get a free slot.
-    const PLANNED: [Self; 5] = [
-        Self::Fresh,
-        Self::Failing,
-        Self::Missed,
-        Self::Gone,
-        Self::Asked,
-    ];
+    /// The classes of the peers that may be alive, in the order in which they get a free slot.
+    const LIVING: [Self; 3] = [Self::Fresh, Self::Failing, Self::Asked];
 }
 
 /// How soon this node dials a peer again.
@@ -152,9 +147,7 @@ impl Pace {
 
 impl Peer {
     fn dial_class(&self) -> DialClass {
-        if self.kind == PeerKind::Gone && self.is_missed {
-            DialClass::Missed
-        } else if self.kind == PeerKind::Gone {
+        if self.kind == PeerKind::Gone {
             DialClass::Gone
         } else if self.contact().asked_until.is_some() {
             DialClass::Asked
@@ -316,29 +309,42 @@ impl Mesh {
         }
     }
 
-    /// Returns the time of the earliest planned dial of each `DialClass` that may start another dial now.
-    pub(super) fn next_dials(&self) -> impl Iterator<Item = (DialClass, Instant)> {
-        DialClass::PLANNED
+    /// Returns the time of the earliest planned dial that has a free slot.
+    pub(super) fn next_dial_at(&self, missed: &BTreeSet<NodeId>) -> Option<Instant> {
+        DialClass::LIVING
             .into_iter()
-            .filter_map(|class| Some((class, self.due[class as usize].first()?.0)))
-            .filter(|(class, _)| self.may_start_dial(*class))
+            .chain([DialClass::Gone])
+            .filter_map(|class| self.next_of(class))
+            .chain(self.next_missed(missed))
+            .map(|(at, _)| *at)
+            .min()
     }
 
-    /// Returns the peer that gets the next slot, if a dial is due.
-    fn next_to_dial(&self, now: Instant) -> Option<&NodeId> {
-        let (class, _) = self.next_dials().find(|(_, at)| *at <= now)?;
-        let mut overdue = self.due[class as usize]
-            .iter()
-            .take_while(|(at, _)| *at <= now)
-            .map(|(_, node)| node);
-        if class != DialClass::Gone {
-            return overdue.next();
+    /// Returns the earliest planned dial of a class, if it has a free slot.
+    fn next_of(&self, class: DialClass) -> Option<&(Instant, NodeId)> {
+        let next = self.due[class as usize].first()?;
+        self.may_start_dial(class).then_some(next)
+    }
+
+    fn next_missed(&self, missed: &BTreeSet<NodeId>) -> Option<&(Instant, NodeId)> {
+        if missed.is_empty() || !self.may_start_dial(DialClass::Missed) {
+            return None;
         }
+        self.due[DialClass::Gone as usize]
+            .iter()
+            .find(|(_, node)| missed.contains(node))
+    }
+
+    /// Returns the member that gets the next slot for those that are gone, if a dial is due.
+    fn most_urgent_gone(&self, now: Instant) -> Option<&NodeId> {
+        self.next_of(DialClass::Gone)?;
 
         // A dozen silent hosts keep the slots busy. Those that went last are most likely to be back, and the others get
         // their turns at intervals that grow with their age.
-        overdue
-            .map(|node| (self.peers[node].urgency(now), node))
+        self.due[DialClass::Gone as usize]
+            .iter()
+            .take_while(|(at, _)| *at <= now)
+            .map(|(_, node)| (self.peers[node].urgency(now), node))
             .min_by(|(one, _), (other, _)| other.total_cmp(one))
             .map(|(_, node)| node)
     }
@@ -399,24 +405,40 @@ impl Mesh {
         count >= max + old
     }
 
-    /// Starts the dials that are due, while there are free dial slots.
+    /// Starts the dials of living peers that are due, while there are free dial slots.
     pub(super) fn start_dials(&mut self, now: Instant) {
-        loop {
-            let Some(node) = self.next_to_dial(now).cloned() else {
-                return;
-            };
-
-            self.set_due(&node, None);
-            if !self.wants_dial(now, &node, &self.peers[&node]) {
-                // The dial is no longer wanted. For example, the peer is no longer a near member,
-                // or the application has stopped waiting.
-                self.drop_if_unneeded(&node);
-            } else if self.is_addr_taken(&node) {
-                self.schedule(now, &node, Pace::Slow);
-                self.drop_if_unneeded(&node);
-            } else {
-                self.dial_peer(&node);
+        for class in DialClass::LIVING {
+            while let Some((at, node)) = self.next_of(class)
+                && *at <= now
+            {
+                let node = node.clone();
+                self.start_planned(now, &node, self.peers[&node].dial_class());
             }
+        }
+    }
+
+    /// Does the same for the members that are gone.
+    pub(super) fn start_dials_of_gone(&mut self, now: Instant, missed: &BTreeSet<NodeId>) {
+        while let Some((at, node)) = self.next_missed(missed).cloned()
+            && at <= now
+        {
+            self.start_planned(now, &node, DialClass::Missed);
+        }
+        while let Some(node) = self.most_urgent_gone(now).cloned() {
+            self.start_planned(now, &node, DialClass::Gone);
+        }
+    }
+
+    fn start_planned(&mut self, now: Instant, node: &NodeId, class: DialClass) {
+        self.set_due(node, None);
+        if !self.wants_dial(now, node, &self.peers[node]) {
+            // For example, the peer is no longer a near member, or the application has stopped waiting.
+            self.drop_if_unneeded(node);
+        } else if self.is_addr_taken(node) {
+            self.schedule(now, node, Pace::Slow);
+            self.drop_if_unneeded(node);
+        } else {
+            self.dial_in_class(node, class);
         }
     }
 

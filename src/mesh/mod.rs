@@ -302,9 +302,9 @@ pub struct Mesh {
     /// When to try again to evict connections that were busy.
     evictions_due: Option<Instant>,
     seeds: Seeds,
-    /// The planned dials, ordered by time. There is one set for each [`DialClass`] except `Seed`,
-    /// because the seeds store their own times.
-    due: [BTreeSet<(Instant, NodeId)>; 5],
+    /// The planned dials, ordered by time. There is one set for each [`DialClass`] except `Missed`, whose dials wait
+    /// among those of `Gone`, and `Seed`, because the seeds store their own times.
+    due: [BTreeSet<(Instant, NodeId)>; 4],
     /// The number of dials in progress in each [`DialClass`].
     dialling: [usize; 6],
     stopped: bool,
@@ -450,11 +450,12 @@ impl Mesh {
     }
 
     /// Does all work that is due at `now`. Call this function at the time that
-    /// [`poll_timeout`](Self::poll_timeout) returned.
-    pub fn handle_timeout(&mut self, now: Instant) {
+    /// [`poll_timeout`](Self::poll_timeout) returned. Of the members that are gone, those in `missed` are dialled first.
+    pub fn handle_timeout(&mut self, now: Instant, missed: &BTreeSet<NodeId>) {
         self.seeds_due(now);
         self.retry_evictions(now);
         self.start_dials(now);
+        self.start_dials_of_gone(now, missed);
     }
 
     /// Handles the current scheduling lag, which tells how short of CPU time this node is. While the lag is high,
@@ -490,11 +491,10 @@ impl Mesh {
     }
 
     /// Returns when to call [`handle_timeout`](Self::handle_timeout). Ignores planned dials that wait
-    /// because there are too many dials or connections. They start when another dial or connection
-    /// ends, so they need no timer.
-    pub fn poll_timeout(&self) -> Option<Instant> {
-        self.next_dials()
-            .map(|(_, at)| at)
+    /// because there are too many dials or connections. They become due when another dial or connection ends.
+    pub fn poll_timeout(&self, missed: &BTreeSet<NodeId>) -> Option<Instant> {
+        self.next_dial_at(missed)
+            .into_iter()
             .chain(self.next_seed())
             .chain(self.evictions_due)
             .min()
@@ -504,6 +504,13 @@ impl Mesh {
     /// its process restarts.
     pub fn life(&self, node: &NodeId) -> Option<BootId> {
         self.peers.get(node)?.contact().boot
+    }
+
+    /// Returns true if this node has shaken hands with this process of `node`, and later with another one.
+    pub fn is_superseded(&self, node: &NodeId, boot: BootId) -> bool {
+        self.peers
+            .get(node)
+            .is_some_and(|peer| peer.contact().superseded.contains(&boot))
     }
 
     /// Returns the links to `node`: the open connections that can get new work.

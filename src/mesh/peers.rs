@@ -67,8 +67,6 @@ pub(super) struct Peer {
     pub(super) gone_at: Option<Instant>,
     /// True if the peer left. False if it died.
     pub(super) has_left: bool,
-    /// True if the peer is gone, and this node may be the one that is cut off.
-    pub(super) is_missed: bool,
     /// When this node will dial the peer. `Mesh::due` holds a copy of this time. Only `Mesh::set_due` changes the
     /// field, so that the two always agree.
     pub(super) due: Option<Instant>,
@@ -273,17 +271,6 @@ impl Mesh {
             self.remove_living(now, node);
         }
         self.schedule(now, node, Pace::Backoff);
-    }
-
-    /// Says whether this node still misses a member that is gone, and so dials it before the others that are.
-    pub fn set_missed(&mut self, node: &NodeId, is_missed: bool) {
-        if let Some(peer) = self.peers.get_mut(node)
-            && peer.is_missed != is_missed
-        {
-            peer.is_missed = is_missed;
-            let due = peer.due;
-            self.set_due(node, due);
-        }
     }
 
     /// Counts a member that has come alive, and updates the near members.

@@ -19,6 +19,7 @@ const FULL_THERE: CloseReason = CloseReason::Peer(CloseCode::Duplicate);
 
 struct Story {
     mesh: Mesh,
+    missed: BTreeSet<NodeId>,
     now: Instant,
 }
 
@@ -55,6 +56,7 @@ impl Story {
         let now = epoch();
         Self {
             mesh: Mesh::new(config, id("m"), home("m"), boot(0), 1, now),
+            missed: BTreeSet::new(),
             now,
         }
     }
@@ -101,11 +103,11 @@ impl Story {
     fn pass(&mut self, duration: Duration) {
         let end = self.now + duration;
         let mut turns = 0;
-        while let Some(at) = self.mesh.poll_timeout().filter(|at| *at <= end) {
+        while let Some(at) = self.mesh.poll_timeout(&self.missed).filter(|at| *at <= end) {
             turns += 1;
             assert!(turns < 10_000, "a busy loop");
             self.now = self.now.max(at);
-            self.mesh.handle_timeout(self.now);
+            self.mesh.handle_timeout(self.now, &self.missed);
         }
         self.now = end;
     }
@@ -276,7 +278,7 @@ fn dials_in_flight_are_bounded_and_the_rest_waits_without_a_busy_timer() {
     story.pass(SECOND);
     let dials = story.dials();
     assert_eq!(dials.len(), 8);
-    assert_eq!(story.mesh.poll_timeout(), None);
+    assert_eq!(story.mesh.poll_timeout(&story.missed), None);
     story.down(dials[0].0, CloseReason::Refused);
     assert_eq!(story.dials().len(), 1);
 }
@@ -1761,8 +1763,8 @@ fn all_nodes_together_try_a_seed_every_few_seconds_and_a_node_that_lost_the_othe
                 let error = Err("no such host".to_owned());
                 story.mesh.handle_resolved(story.now, "s:1", error);
             }
-            story.now = story.mesh.poll_timeout().unwrap();
-            story.mesh.handle_timeout(story.now);
+            story.now = story.mesh.poll_timeout(&story.missed).unwrap();
+            story.mesh.handle_timeout(story.now, &story.missed);
         }
         assert!((170..230).contains(&tries), "{tries} with {peers} peers");
         story.actions();
@@ -1805,7 +1807,7 @@ fn a_seed_that_accepts_and_closes_at_once_is_dialled_with_a_growing_backoff() {
         }
         story.events();
         if story.mesh.actions.is_empty() {
-            let due = story.mesh.poll_timeout().unwrap() - story.now;
+            let due = story.mesh.poll_timeout(&story.missed).unwrap() - story.now;
             assert!(due <= 10 * SECOND, "{due:?}");
             story.pass(due);
         }
@@ -1840,7 +1842,7 @@ fn a_node_without_peers_tries_its_seeds_without_end() {
         story
             .mesh
             .handle_resolved(story.now, "s:1", Err("no such host".to_owned()));
-        let due = story.mesh.poll_timeout().unwrap() - story.now;
+        let due = story.mesh.poll_timeout(&story.missed).unwrap() - story.now;
         assert!(due <= 2 * SECOND);
         story.pass(due);
     }
@@ -1960,7 +1962,7 @@ fn a_node_that_leaves_dials_nobody_lets_nobody_in_and_keeps_no_join_waiting() {
     story.down(kept, CloseReason::Idle);
     story.pass(300 * SECOND);
     assert_eq!(story.actions(), []);
-    assert_eq!(story.mesh.poll_timeout(), None);
+    assert_eq!(story.mesh.poll_timeout(&story.missed), None);
     assert_eq!(story.events().len(), 1);
 }
 
@@ -2200,7 +2202,7 @@ fn a_missed_member_is_dialled_while_others_that_are_gone_wait_for_a_slot() {
     let (mut story, busy) = with_many_gone();
     assert_eq!(busy.len(), 2);
     story.remember("z", home("z"), 600 * SECOND);
-    story.mesh.set_missed(&id("z"), true);
+    story.missed.insert(id("z"));
 
     let dial = story.dial_within(DEAD_RETRY);
     assert_eq!(story.mesh.dial_target(dial), Some(&id("z")));
@@ -2221,6 +2223,7 @@ fn the_member_that_went_last_is_dialled_first_and_none_waits_for_ever() {
         for dial in running.drain(..) {
             story.down(dial, CloseReason::Idle);
         }
+        story.pass(Duration::ZERO);
         for (dial, addr) in story.dials() {
             running.push(dial);
             dialled.push(addr);

@@ -218,7 +218,7 @@ impl Builder {
     /// its traffic counters, and reports a dead one as a [problem](Node::problems). A member that has left is forgotten after
     /// that day.
     ///
-    /// Choose a few minutes if new names come and go all day. A partition still heals however long it lasts, because a node
+    /// Choose a few minutes if new names come and go all day. A partition still heals if it lasts longer, because a node
     /// without a majority forgets nobody whom it misses; see [`give_up_after`](Self::give_up_after). The time while this node is
     /// stopped does not count. A member is remembered for at least five probe intervals. Default: a week.
     pub fn remember_for(mut self, duration: Duration) -> Self {
@@ -229,7 +229,8 @@ impl Builder {
     /// Lets a node that has lost half of the members or more give up on each after `duration`, and so regain
     /// [contact](Node::contact) without an operator. The time runs only while some other member answers.
     ///
-    /// The price: two or more nodes that are cut off for longer call themselves a cluster. Leases and
+    /// The price: two or more nodes that are cut off for longer call themselves a cluster. They keep dialling the
+    /// others for a week, however short [`remember_for`](Self::remember_for) is, so the partition still heals. Leases and
     /// [`Node::majority`] are not affected. Ten minutes suit most clusters. Default: the node never gives up.
     pub fn give_up_after(mut self, duration: Duration) -> Self {
         self.mesh.give_up_after = Some(duration);

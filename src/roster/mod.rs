@@ -36,7 +36,7 @@ pub(crate) mod disk;
 mod image;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -110,8 +110,6 @@ impl Last {
 struct Gone {
     last: Last,
     left: bool,
-    /// True while this node may be cut off from the member. The entry does not expire then.
-    is_missed: bool,
     /// How long the member had already been gone at the time `since`, when this entry was created.
     before: Duration,
     since: Instant,
@@ -123,11 +121,12 @@ impl Gone {
         self.before.saturating_add(since)
     }
 
+    fn is_in(&self, missed: &BTreeSet<NodeId>) -> bool {
+        !self.left && missed.contains(&self.last.record().node)
+    }
+
     /// Returns `None` for never.
     fn expires_at(&self, retention: Retention) -> Option<Instant> {
-        if self.is_missed {
-            return None;
-        }
         let remaining = retention.of(self.left).saturating_sub(self.before);
         self.since.checked_add(remaining)
     }
@@ -187,12 +186,9 @@ impl Roster {
         self.insert(now, Last::Heard(Arc::clone(record)), left, before);
     }
 
-    /// Says whether this node still misses a member that is gone.
-    pub fn set_missed(&mut self, node: &NodeId, is_missed: bool) {
-        if let Some(gone) = self.gone.get_mut(node)
-            && gone.is_missed != is_missed
-        {
-            gone.is_missed = is_missed;
+    /// Handles a member that this node misses no longer. Its entry expires now if it is overdue.
+    pub fn handle_given_up(&mut self, node: &NodeId) {
+        if let Some(gone) = self.gone.get(node) {
             let expires_at = gone.expires_at(self.retention);
             self.expire_by(expires_at);
             self.changed = true;
@@ -293,34 +289,37 @@ impl Roster {
         Some(self.save_after + (REFRESH_INTERVAL - SAVE_INTERVAL))
     }
 
-    /// Forgets the members whose entries have expired or have no room, and returns them.
-    pub fn take_expired(&mut self, now: Instant) -> Vec<NodeId> {
+    /// Forgets the members whose entries have expired or have no room, and returns them. The entries of the dead members in
+    /// `missed` stay until [`handle_given_up`](Self::handle_given_up).
+    pub fn take_expired(&mut self, now: Instant, missed: &BTreeSet<NodeId>) -> Vec<NodeId> {
         if self.expire_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
 
         let retention = self.retention;
-        let mut expired =
-            self.remove_where(|gone| gone.expires_at(retention).is_some_and(|at| at <= now));
-        expired.extend(self.remove_surplus(now));
+        let mut expired = self.remove_where(|gone| {
+            !gone.is_in(missed) && gone.expires_at(retention).is_some_and(|at| at <= now)
+        });
+        expired.extend(self.remove_surplus(now, missed));
 
         self.expire_at = self
             .gone
             .values()
+            .filter(|gone| !gone.is_in(missed))
             .filter_map(|gone| gone.expires_at(retention))
             .min();
         expired
     }
 
     /// Keeps the members that are most likely to come back: the missed ones, and then those that have gone last.
-    fn remove_surplus(&mut self, now: Instant) -> Vec<NodeId> {
+    fn remove_surplus(&mut self, now: Instant, missed: &BTreeSet<NodeId>) -> Vec<NodeId> {
         if self.gone.len() <= MAX_ENTRIES {
             return Vec::new();
         }
 
         let mut entries: Vec<_> = self.gone.iter().collect();
         entries.select_nth_unstable_by_key(MAX_ENTRIES, |(_, gone)| {
-            (!gone.is_missed, gone.gone_for(now))
+            (!gone.is_in(missed), gone.gone_for(now))
         });
         let surplus: Vec<NodeId> = entries[MAX_ENTRIES..]
             .iter()
@@ -362,6 +361,7 @@ impl Roster {
         &mut self,
         now: Instant,
         here: impl Iterator<Item = (&'a VerifiedRecord, MemberStatus)>,
+        missed: &BTreeSet<NodeId>,
         certificate: impl Fn(&[u8; 32]) -> Arc<[u8]>,
     ) -> Vec<Entry> {
         self.handle_saved(now);
@@ -377,7 +377,7 @@ impl Roster {
             certificate: certificate(&gone.last.record().certificate),
             status: if gone.left {
                 MemberStatus::Left
-            } else if gone.is_missed {
+            } else if gone.is_in(missed) {
                 MemberStatus::Suspect
             } else {
                 MemberStatus::Dead
@@ -407,7 +407,6 @@ impl Roster {
         let gone = Gone {
             last,
             left,
-            is_missed: false,
             before,
             since: now,
         };
@@ -428,6 +427,7 @@ mod tests {
     const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
     const HOUR: Duration = Duration::from_secs(60 * 60);
     const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+    const NOBODY: &BTreeSet<NodeId> = &BTreeSet::new();
     const RETENTION: Retention = Retention {
         dead: WEEK,
         left: DAY,
@@ -477,7 +477,7 @@ mod tests {
 
     fn saved(roster: &mut Roster, now: Instant) -> Vec<Entry> {
         let none = std::iter::empty();
-        roster.entries(now, none, |_| Arc::from([5; 500]))
+        roster.entries(now, none, NOBODY, |_| Arc::from([5; 500]))
     }
 
     #[test]
@@ -496,12 +496,12 @@ mod tests {
             next.handle_forgotten(now, &lost.record.node),
             Some((lost.record.quic_addr, WEEK / 2))
         );
-        assert_eq!(next.take_expired(now + WEEK / 2 - HOUR), []);
+        assert_eq!(next.take_expired(now + WEEK / 2 - HOUR, NOBODY), []);
         assert_eq!(next.dead().count(), 1);
         let over = now + WEEK / 2;
         assert!(next.poll_timeout().is_some_and(|at| at <= over));
         assert_eq!(
-            next.take_expired(over),
+            next.take_expired(over, NOBODY),
             std::slice::from_ref(&lost.record.node)
         );
         assert!(next.gone.is_empty());
@@ -571,8 +571,8 @@ mod tests {
         assert!(!roster.restore(now, leaver, &entry("n2", MemberStatus::Left, DAY)));
         assert!(roster.restore(now, leaver, &entry("n2", MemberStatus::Left, HOUR)));
 
-        assert_eq!(roster.take_expired(now + DAY - 2 * HOUR), []);
-        assert_eq!(roster.take_expired(now + DAY - HOUR).len(), 1);
+        assert_eq!(roster.take_expired(now + DAY - 2 * HOUR, NOBODY), []);
+        assert_eq!(roster.take_expired(now + DAY - HOUR, NOBODY).len(), 1);
     }
 
     #[test]
@@ -582,15 +582,20 @@ mod tests {
         let lost = record("n2");
         let node = &lost.record.node;
         roster.handle_gone(now, &lost, false);
-        roster.set_missed(node, true);
+        let missed = BTreeSet::from([node.clone()]);
 
         let later = now + 2 * WEEK;
-        assert_eq!(roster.take_expired(later), []);
-        let entry = saved(&mut roster, later).remove(0);
+        assert_eq!(roster.take_expired(later, &missed), []);
+        let entry = roster
+            .entries(later, std::iter::empty(), &missed, |_| Arc::default())
+            .remove(0);
         assert!(Roster::new(RETENTION, later).restore(later, &lost.record, &entry));
 
-        roster.set_missed(node, false);
-        assert_eq!(roster.take_expired(later), std::slice::from_ref(node));
+        roster.handle_given_up(node);
+        assert_eq!(
+            roster.take_expired(later, NOBODY),
+            std::slice::from_ref(node)
+        );
     }
 
     #[test]
@@ -600,7 +605,7 @@ mod tests {
         let missed = record("missed");
         let oldest = record("oldest");
         roster.handle_gone(now, &missed, false);
-        roster.set_missed(&missed.record.node, true);
+        let missed = BTreeSet::from([missed.record.node.clone()]);
         roster.handle_gone(now + HOUR, &oldest, false);
 
         let later = now + 2 * HOUR;
@@ -608,7 +613,7 @@ mod tests {
             roster.handle_gone(later, &record(&format!("n{i}")), false);
         }
         assert_eq!(
-            roster.take_expired(later),
+            roster.take_expired(later, &missed),
             std::slice::from_ref(&oldest.record.node)
         );
         assert_eq!((roster.gone.len(), roster.dropped()), (MAX_ENTRIES, 1));

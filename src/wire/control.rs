@@ -299,7 +299,7 @@ pub enum Control {
     /// The sender has no majority, and misses these processes. Older nodes skip this frame.
     #[prost(message, tag = "24")]
     Missing(Processes),
-    /// The answer to `Missing`: those of the processes that have left, or on which the sender has given up.
+    /// The answer to `Missing`: processes of those members that have left, or on which the sender has given up.
     #[prost(message, tag = "25")]
     Gone(Processes),
     /// The sender has aborted its direction of a raw stream; see [`Hello::aborts_in_band`].

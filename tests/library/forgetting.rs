@@ -70,12 +70,15 @@ fn a_minority_stays_one_after_the_majority_has_forgotten_it_and_then_returns() {
 }
 
 #[test]
-fn a_node_that_was_cut_off_during_a_scale_down_regains_contact() {
+fn a_node_that_was_cut_off_during_an_update_and_a_scale_down_regains_contact() {
     let mut cluster = forgetful(7);
     cluster.partition(&["n3"]);
     cluster.wait_converged();
 
     for name in ["n4", "n5", "n6", "n7"] {
+        cluster.stop(name);
+        cluster.restart(name);
+        cluster.wait_converged();
         cluster.stop(name);
         await_forgotten(cluster.node("n1"), name);
         await_forgotten(cluster.node("n2"), name);

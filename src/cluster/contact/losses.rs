@@ -10,10 +10,11 @@
 //! learns nothing, so that time does not count. Nothing begins a wait anew.
 //!
 //! This node does not forget a member that still counts, however short `remember_for` is. Otherwise, the smaller side of a
-//! partition would become a majority just by waiting, and would stop dialling the other side.
+//! partition would become a majority just by waiting, and would stop dialling the other side. Only this module stores who
+//! counts. The table of members, the roster and the mesh borrow that set when they forget or dial.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -85,8 +86,8 @@ struct Loss {
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Losses {
     missing: BTreeMap<NodeId, Loss>,
-    /// The number of missing members that count towards the majority.
-    counted: usize,
+    /// The missing members that count towards the majority.
+    counted: BTreeSet<NodeId>,
     /// The state of affairs at the last review.
     reviewed_at: Option<Instant>,
     company: Company,
@@ -115,22 +116,14 @@ impl Losses {
         self.missing.contains_key(node)
     }
 
-    /// Returns true if `node` counts towards the majority although it has vanished.
-    fn counts(&self, node: &NodeId) -> bool {
-        self.cause(node).is_some_and(Cause::counts)
+    /// Returns the members that count towards the majority although they have vanished.
+    pub(in crate::cluster) fn counted(&self) -> &BTreeSet<NodeId> {
+        &self.counted
     }
 
-    pub(super) fn counted(&self) -> usize {
-        self.counted
-    }
-
-    /// Returns the members that count, unless a majority answers and this node will soon give up on them anyway.
-    pub(super) fn unresolved(&self) -> impl Iterator<Item = &NodeId> {
-        let has_majority = self.company == Company::Majority;
-        self.missing
-            .iter()
-            .filter(move |(_, loss)| !has_majority && loss.cause.counts())
-            .map(|(node, _)| node)
+    /// Returns true if a majority answered at the last review.
+    pub(super) fn has_majority(&self) -> bool {
+        self.company == Company::Majority
     }
 
     pub(super) fn unaccounted(&self) -> Option<SomeNodes> {
@@ -178,18 +171,15 @@ impl Losses {
     fn insert(&mut self, node: &NodeId, loss: Loss) {
         self.remove(node);
         if loss.cause.counts() {
-            self.counted += 1;
+            self.counted.insert(node.clone());
         }
         self.missing.insert(node.clone(), loss);
         self.needs_review = true;
     }
 
     fn remove(&mut self, node: &NodeId) -> Option<Loss> {
-        let loss = self.missing.remove(node)?;
-        if loss.cause.counts() {
-            self.counted -= 1;
-        }
-        Some(loss)
+        self.counted.remove(node);
+        self.missing.remove(node)
     }
 
     /// Adds a member that a peer takes for living, and of which this node knows no such thing.
@@ -243,15 +233,12 @@ impl Cluster {
     pub(in crate::cluster) fn on_loss(&mut self, now: Instant, node: &NodeId) {
         self.contact.losses.add_death(node);
         self.check_all_paths(now);
-        self.share_missed(node);
     }
 
-    /// Tells the parts that keep and dial a vanished member whether it still counts.
-    pub(in crate::cluster) fn share_missed(&mut self, node: &NodeId) {
-        let is_missed = self.contact.losses.counts(node);
-        self.swim.set_missed(node, is_missed);
-        self.roster.set_missed(node, is_missed);
-        self.mesh.set_missed(node, is_missed);
+    /// Lets a member that has stopped counting be forgotten.
+    fn release(&mut self, now: Instant, node: &NodeId) {
+        self.swim.handle_given_up(now, node);
+        self.roster.handle_given_up(node);
     }
 
     /// Notes the members that a sync lists as living, although this joining node has been told that they are dead, or
@@ -326,16 +313,15 @@ impl Cluster {
             .collect();
         for node in outdated {
             self.contact.losses.set_cause(&node, Cause::Hearsay);
-            self.share_missed(&node);
+            self.roster.handle_given_up(&node);
         }
     }
 
     /// Stops counting a member that a peer knows to be gone. It keeps the time to return that a majority would give it.
     pub(super) fn stop_counting(&mut self, now: Instant, node: &NodeId) {
-        if self.contact.losses.counts(node) {
+        if self.contact.losses.counted.contains(node) {
             self.contact.losses.set_cause(node, Cause::Hearsay);
-            self.share_missed(node);
-            self.swim.handle_given_up(now, node);
+            self.release(now, node);
         }
     }
 
@@ -395,10 +381,13 @@ impl Cluster {
 
         // The pings in flight may yet show that this node is cut off.
         if losses.is_confirmed {
+            // Giving up on the first can make a majority, which then proves nothing about the others.
+            if !overdue.is_empty() && !losses.has_majority() {
+                self.contact.search.add(now, &losses.counted);
+            }
             for member in overdue {
                 self.contact.losses.remove(&member.node);
-                self.share_missed(&member.node);
-                self.swim.handle_given_up(now, &member.node);
+                self.release(now, &member.node);
             }
         }
     }

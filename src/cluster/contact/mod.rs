@@ -8,6 +8,8 @@
 //! - More than half of the members answer on their connections (`hearing`). Members that have vanished without leaving
 //!   still count towards the total, until this node has given up on them (`losses`), or a peer has (`witnesses`).
 //!
+//! A node that has given up without a majority may be wrong, and keeps dialling (`search`).
+//!
 //! A node that knows no other member, and has no seed but itself, is a cluster of one, and is in contact.
 //!
 //! The counts follow each change of a member, so an answer takes the same time in a cluster of any size.
@@ -15,6 +17,7 @@
 mod hearing;
 mod joining;
 mod losses;
+mod search;
 #[cfg(test)]
 mod tests;
 mod witnesses;
@@ -25,6 +28,7 @@ use self::{
     hearing::{Hearing, PING_TIMEOUT},
     joining::Joining,
     losses::Losses,
+    search::Search,
 };
 use super::{Cluster, Start};
 use crate::{
@@ -71,6 +75,7 @@ pub(super) struct Contact {
     pub(super) hearing: Hearing,
     pub(super) joining: Joining,
     pub(super) losses: Losses,
+    pub(super) search: Search,
     /// True if a peer has closed a connection in favour of another process with this node's name, and this node has not
     /// been in contact since.
     pub(super) is_superseded: bool,
@@ -84,6 +89,7 @@ impl Contact {
             self.hearing.poll_timeout(),
             self.joining.poll_timeout(),
             self.losses.poll_timeout(),
+            self.search.poll_timeout(),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -152,7 +158,6 @@ impl Cluster {
     pub(super) fn recount(&mut self, node: &NodeId) {
         self.classify(node);
         self.settle_loss(node);
-        self.share_missed(node);
     }
 
     pub(super) fn handle_contact_timeout(&mut self, now: Instant) {
@@ -163,6 +168,7 @@ impl Cluster {
         self.expire_pings(now);
         self.contact.joining.handle_timeout(now);
         self.contact.losses.handle_timeout(now);
+        self.end_overdue_searches(now);
     }
 
     pub(super) fn has_joined(&self) -> bool {
@@ -175,7 +181,7 @@ impl Cluster {
 
     /// Returns the number of members of which more than half must answer.
     fn counted_members(&self) -> usize {
-        self.swim.live_count() + self.contact.losses.counted()
+        self.swim.live_count() + self.contact.losses.counted().len()
     }
 }
 

@@ -513,20 +513,132 @@ fn a_minority_that_has_given_up_forgets() {
     assert_eq!(node.cluster.roster.dead().count(), 0);
 }
 
-#[test]
-fn a_minority_stops_counting_the_processes_that_a_peer_knows_to_be_gone() {
-    let (mut node, link) = forgetful_minority(None);
-    let mut hear_of = |processes: [(u8, u8); 2]| {
-        let list = processes.map(|(number, boot)| Process {
-            node: name(number).to_string(),
-            boot: vec![boot; 16],
-        });
-        let gone = Control::Gone(Processes { list: list.into() });
-        node.cluster.handle_frame(node.now, link, gone);
-        node.standing().contact
-    };
+fn dialled(node: &Transcript) -> Vec<u8> {
+    let mesh = &node.cluster.mesh;
+    (3..=5)
+        .filter(|it| mesh.peer(&name(*it)).is_some() && mesh.links(&name(*it)).is_empty())
+        .collect()
+}
 
-    assert_eq!(hear_of([(3, 9), (4, 9)]), minority(2, 5));
-    assert_eq!(hear_of([(3, 3), (4, 4)]), Ok(()));
+impl Transcript {
+    /// Ends the connections that are silent, and lets the dials fail that have begun.
+    fn time_out(&mut self) {
+        let mut silent: Vec<_> = self.cluster.peers.keys().copied().collect();
+        silent.retain(|it| !self.answering.contains(it));
+        silent.extend(self.dials.drain(..).map(|(dial, _)| dial));
+        for connection in silent {
+            self.cluster
+                .handle_down(self.now, connection, &CloseReason::Idle);
+        }
+    }
+
+    fn hear_gone(&mut self, link: ConnectionId, gone: &[(u8, u8)]) -> Result<(), NoContact> {
+        let frame = Control::Gone(processes(gone));
+        self.cluster.handle_frame(self.now, link, frame);
+        self.standing().contact
+    }
+
+    fn answer_to(&mut self, link: ConnectionId, missing: &[(u8, u8)]) -> Vec<Control> {
+        let frame = Control::Missing(processes(missing));
+        self.cluster.handle_frame(self.now, link, frame);
+        match self.cluster.poll_action() {
+            Some(Action::Tell { frames, .. }) => frames,
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// Each pair has the number of a member, and that of its process.
+fn processes(pairs: &[(u8, u8)]) -> Processes {
+    let list = pairs.iter().map(|&(number, boot)| Process {
+        node: name(number).to_string(),
+        boot: vec![boot; 16],
+    });
+    Processes {
+        list: list.collect(),
+    }
+}
+
+#[test]
+fn a_minority_dials_whom_it_has_given_up_for_a_week_or_until_a_forced_leave() {
+    let (mut node, _) = forgetful_minority(Some(REMEMBER_FOR * 2));
+    node.time_out();
+    assert!(node.wait(mesh::DEAD_RETRY).has_majority);
+    assert!(!node.dials.is_empty());
+
+    node.cluster.force_leave(node.now, &name(4)).unwrap();
+    node.time_out();
+    assert_eq!(dialled(&node), [3, 5]);
+
+    node.now += search::SEARCH_TIMEOUT;
+    node.wait(TICK);
+    assert!(dialled(&node).is_empty());
+}
+
+#[test]
+fn the_dials_end_when_a_majority_has_returned_but_not_when_new_members_make_one() {
+    for (number, expected) in [(3, vec![]), (9, vec![3, 4, 5])] {
+        let (mut node, _) = forgetful_minority(Some(REMEMBER_FOR * 2));
+        node.time_out();
+        node.connect(8, 1);
+        node.connect(number, 2);
+
+        node.wait(search::LAST_DIALS + TICK);
+        node.time_out();
+        assert_eq!(dialled(&node), expected);
+    }
+}
+
+#[test]
+fn a_minority_stops_counting_and_dialling_whom_a_peer_knows_to_be_gone_also_after_a_restart() {
+    let (mut node, link) = forgetful_minority(None);
+
+    assert_eq!(node.hear_gone(link, &[(3, 3)]), minority(2, 4));
+    assert_eq!(node.hear_gone(link, &[(4, 9)]), Ok(()));
     assert_eq!(node.wait(RECOVERY + TICK * 4).incomplete(), None);
+
+    node.time_out();
+    assert!(dialled(&node).is_empty());
+}
+
+#[test]
+fn the_end_of_an_earlier_process_makes_no_majority() {
+    let (mut node, links) = Transcript::joined(4);
+    let restarted = node.cluster.mesh.allocate();
+    let boot = BootId([44; 16]);
+    node.cluster.handle_up(
+        node.now,
+        restarted,
+        &name(4),
+        boot,
+        Side::Accepted,
+        addr(4),
+        false,
+    );
+    node.cluster
+        .handle_record(node.now, restarted, record(4, 2, 44));
+    for link in [links[1], links[2], restarted] {
+        node.silence(link);
+    }
+    node.await_deaths_without_contact(2);
+
+    assert_eq!(node.hear_gone(links[0], &[(4, 4)]), minority(2, 4));
+    assert_eq!(node.hear_gone(links[0], &[(4, 44)]), Ok(()));
+}
+
+#[test]
+fn only_a_majority_vouches_for_another_process_and_nobody_for_the_living_or_missing() {
+    let (mut node, links) = Transcript::joined(5);
+    node.silence(links[3]);
+    while node.cluster.swim.live_count() == 5 {
+        node.wait(TICK);
+    }
+    let gone = [Control::Gone(processes(&[(5, 5)]))];
+    assert_eq!(node.answer_to(links[0], &[(4, 9), (5, 9), (6, 6)]), gone);
+
+    node.silence(links[1]);
+    node.silence(links[2]);
+    node.await_deaths_without_contact(2);
+    assert_eq!(node.answer_to(links[0], &[(4, 4), (5, 9)]), []);
+    assert_eq!(node.answer_to(links[0], &[(5, 5)]), gone);
 }

@@ -6,12 +6,15 @@
 //!
 //! It proves nothing that a peer does not know a member, or has only heard of its death. That peer may have joined the
 //! smaller side of a partition.
+//!
+//! A member may have restarted before it went, so that the two know different processes of it. A peer with a majority then
+//! answers with the last one that it knows. The node believes that unless it has seen the member return after that process.
 
 use std::time::Instant;
 
 use crate::{
     cluster::Cluster,
-    names::ConnectionId,
+    names::{BootId, ConnectionId, NodeId},
     wire::control::{Control, MAX_PROCESSES, Process, Processes},
 };
 
@@ -21,13 +24,15 @@ const MAX_NAMED: usize = 16 * MAX_PROCESSES;
 impl Cluster {
     /// Names the members that keep this node from a majority.
     pub(in crate::cluster) fn ask_about_missing(&mut self, connection: ConnectionId) {
+        let losses = &self.contact.losses;
+        if losses.has_majority() {
+            return;
+        }
+
         let mut missing = Vec::new();
-        for node in self.contact.losses.unresolved().take(MAX_NAMED) {
+        for node in losses.counted().iter().take(MAX_NAMED) {
             if let Some(boot) = self.roster.last_process(node) {
-                missing.push(Process {
-                    node: node.to_string(),
-                    boot: boot.0.to_vec(),
-                });
+                missing.push(process(node, boot));
             }
         }
 
@@ -37,25 +42,56 @@ impl Cluster {
         }
     }
 
-    pub(in crate::cluster) fn on_missing(&mut self, connection: ConnectionId, missing: Processes) {
-        let mut list = missing.list;
-        list.truncate(MAX_PROCESSES);
-        list.retain(|process| {
-            process
-                .parse()
-                .is_some_and(|(node, boot)| self.swim.knows_gone(&node, boot))
-        });
+    pub(in crate::cluster) fn on_missing(&mut self, connection: ConnectionId, missing: &Processes) {
+        let list: Vec<Process> = missing
+            .list
+            .iter()
+            .take(MAX_PROCESSES)
+            .filter_map(Process::parse)
+            .filter_map(|(node, boot)| Some(process(&node, self.vouch_for(&node, boot)?)))
+            .collect();
 
         if !list.is_empty() {
             self.queue(connection, vec![Control::Gone(Processes { list })]);
         }
     }
 
+    /// Returns the process whose end this node reports to a peer that misses the process `asked`.
+    fn vouch_for(&self, node: &NodeId, asked: BootId) -> Option<BootId> {
+        let losses = &self.contact.losses;
+        if losses.counted().contains(node) {
+            return None;
+        }
+
+        let gone = self.swim.gone_processes(node);
+        if gone.contains(&asked) {
+            return Some(asked);
+        }
+        if !losses.has_majority() {
+            return None;
+        }
+        gone.last().copied()
+    }
+
     pub(in crate::cluster) fn on_gone(&mut self, now: Instant, gone: &Processes) {
-        for (node, boot) in gone.list.iter().filter_map(Process::parse) {
-            if self.roster.last_process(&node) == Some(boot) {
+        for (node, boot) in gone
+            .list
+            .iter()
+            .take(MAX_PROCESSES)
+            .filter_map(Process::parse)
+        {
+            let is_outdated = self.roster.last_process(&node) != Some(boot)
+                && (self.mesh.is_superseded(&node, boot) || self.swim.is_retired(&node, boot));
+            if !is_outdated {
                 self.stop_counting(now, &node);
             }
         }
+    }
+}
+
+fn process(node: &NodeId, boot: BootId) -> Process {
+    Process {
+        node: node.to_string(),
+        boot: boot.0.to_vec(),
     }
 }

@@ -42,7 +42,7 @@ impl Core {
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         match self {
-            Self::Bare(swim) => swim.handle_timeout(now),
+            Self::Bare(swim) => swim.handle_timeout(now, &BTreeSet::new()),
             Self::Whole(cluster) => cluster.handle_timeout(now),
         }
     }

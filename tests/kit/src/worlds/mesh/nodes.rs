@@ -147,14 +147,22 @@ impl Simulation {
     /// Returns the earliest deadline of a mesh, and its node.
     pub(super) fn next_timer(&self) -> Option<(Duration, usize)> {
         let (deadline, node) = (0..self.nodes.len())
-            .filter_map(|node| Some((self.nodes[node].mesh.as_ref()?.poll_timeout()?, node)))
+            .filter_map(|node| {
+                Some((
+                    self.nodes[node]
+                        .mesh
+                        .as_ref()?
+                        .poll_timeout(&BTreeSet::new())?,
+                    node,
+                ))
+            })
             .min()?;
         Some((self.clock.time_of(deadline), node))
     }
 
     pub(super) fn handle_timeout(&mut self, node: usize) {
         let now = self.clock.instant();
-        self.mesh(node).handle_timeout(now);
+        self.mesh(node).handle_timeout(now, &BTreeSet::new());
         self.drive(node);
     }
 

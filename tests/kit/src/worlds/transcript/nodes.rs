@@ -1,7 +1,7 @@
 //! The processes: real membership, and as much of the node around it as it needs.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     iter,
     net::SocketAddr,
     sync::Arc,
@@ -148,7 +148,7 @@ impl Simulation {
 
     pub(super) fn handle_timeout(&mut self, name: &NodeId) -> Verdict {
         let now = self.clock.instant();
-        self.core(name).handle_timeout(now);
+        self.core(name).handle_timeout(now, &BTreeSet::new());
         self.drive(name)
     }
 
