@@ -79,22 +79,41 @@ pub fn forbid_fragments(socket: &UdpSocket) -> io::Result<()> {
 /// can carry less.
 #[cfg(target_os = "linux")]
 pub(crate) fn route_payload_bytes(socket: &UdpSocket) -> Option<usize> {
-    use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
-
     const UDP_HEADER_BYTES: usize = 8;
 
     let peer = socket.peer_addr().ok()?.ip();
     let mtu = if peer.is_ipv6() {
-        ipv6_mtu(socket)
+        get_int(socket, IPPROTO_IPV6, libc::IPV6_MTU)
     } else {
-        ip_mtu(socket)
+        get_int(socket, IPPROTO_IP, libc::IP_MTU)
     };
     let ip_header_bytes = if peer.to_canonical().is_ipv6() {
         40
     } else {
         20
     };
-    (mtu.ok()? as usize).checked_sub(ip_header_bytes + UDP_HEADER_BYTES)
+    (mtu? as usize).checked_sub(ip_header_bytes + UDP_HEADER_BYTES)
+}
+
+#[cfg(target_os = "linux")]
+#[expect(
+    unsafe_code,
+    reason = "rustix bypasses the C library, where the simulator answers"
+)]
+fn get_int(socket: &UdpSocket, level: i32, option: i32) -> Option<i32> {
+    let mut value = 0_i32;
+    let mut length = size_of::<i32>() as libc::socklen_t;
+    // SAFETY: The descriptor is open, and the kernel writes at most `length` bytes to `value`.
+    let result = unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            level,
+            option,
+            (&raw mut value).cast(),
+            &raw mut length,
+        )
+    };
+    (result == 0).then_some(value)
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -12,14 +12,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::{
-    event::{PollFd, Timespec, poll},
-    fd::BorrowedFd,
-    io::Errno,
-};
+use rustix::fd::BorrowedFd;
 
+use super::backend::poll::await_any;
 pub(crate) use super::backend::poll::{Interest, PollSet, Poller, Waker};
-use super::backend::poll::{LONGEST_SLEEP, poll_flags};
 
 /// The reason why a sleep ended.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -127,6 +123,9 @@ pub(crate) fn deadline_after(now: Instant, timeout: Duration) -> Instant {
     now.checked_add(timeout.min(YEARS)).unwrap_or(now)
 }
 
+/// The longest timeout of one `poll`. Some systems take it as milliseconds in 31 bits.
+const LONGEST_SLEEP: Duration = Duration::from_secs(86_400);
+
 /// Sleeps until one of the descriptors is ready, or until `deadline`. The deadline has nanosecond precision on Linux.
 /// Other systems round it up to milliseconds, or to their timer tick. The sleep can end early, for example by a signal.
 pub(crate) fn sleep(
@@ -135,19 +134,9 @@ pub(crate) fn sleep(
     deadline: Option<Instant>,
 ) -> io::Result<()> {
     back_off();
-    let mut polled: Vec<PollFd<'_>> = fds
-        .iter()
-        .map(|(fd, interest)| PollFd::from_borrowed_fd(*fd, poll_flags(*interest)))
-        .collect();
-    // If the timeout is too long for a `Timespec`, the thread sleeps without a timeout.
-    let timeout = deadline
-        .map(|deadline| deadline.saturating_duration_since(now).min(LONGEST_SLEEP))
-        .and_then(|timeout| Timespec::try_from(timeout).ok());
-
-    match poll(&mut polled, timeout.as_ref()) {
-        Ok(_) | Err(Errno::INTR) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+    let timeout =
+        deadline.map(|deadline| deadline.saturating_duration_since(now).min(LONGEST_SLEEP));
+    await_any(fds, timeout)
 }
 
 #[cfg(test)]

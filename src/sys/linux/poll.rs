@@ -1,28 +1,63 @@
 //! Waiting for many sockets on Linux: a [`PollSet`] is an epoll set, and a [`Waker`] is an eventfd.
+//!
+//! The two calls that block go through the C library, which rustix bypasses. So the simulator can take their place.
 
 use std::{
     io,
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd},
+    ptr,
     sync::Arc,
     time::Duration,
 };
 
-use rustix::{
-    event::{EventfdFlags, PollFlags, epoll, eventfd},
-    io::Errno,
-};
+use rustix::event::{EventfdFlags, epoll, eventfd};
 
 use crate::sys::waker::{Woken, back_off};
-
-/// The longest timeout of one `poll`. Linux has no limit.
-pub(crate) const LONGEST_SLEEP: Duration = Duration::MAX;
 
 /// The events of a descriptor that can end a sleep: `IN` (readable), `OUT` (writable), or both.
 pub(crate) use epoll::EventFlags as Interest;
 
-pub(crate) fn poll_flags(interest: Interest) -> PollFlags {
-    // Flags such as "readable" have the same bit values for `poll` and for `epoll`.
-    PollFlags::from_bits_truncate(interest.bits() as _)
+/// Waits until one of the descriptors is ready, or for `timeout`, whose seconds must fit into 31 bits.
+#[expect(unsafe_code, reason = "the C library has no safe wrapper")]
+pub(crate) fn await_any(
+    fds: &[(BorrowedFd<'_>, Interest)],
+    timeout: Option<Duration>,
+) -> io::Result<()> {
+    let mut polled: Vec<libc::pollfd> = fds
+        .iter()
+        .map(|(fd, interest)| libc::pollfd {
+            fd: fd.as_raw_fd(),
+            // Flags such as "readable" have the same bit values for `poll` and for `epoll`.
+            events: interest.bits() as _,
+            revents: 0,
+        })
+        .collect();
+    let timeout = timeout.map(|timeout| {
+        // SAFETY: All zeros are a valid `timespec`. Some systems give it private padding.
+        let mut time: libc::timespec = unsafe { std::mem::zeroed() };
+        time.tv_sec = timeout.as_secs() as _;
+        time.tv_nsec = timeout.subsec_nanos() as _;
+        time
+    });
+    let timeout = timeout.as_ref().map_or(ptr::null(), ptr::from_ref);
+
+    // SAFETY: The list has the given length, and the timeout is null or points to a local variable.
+    let result =
+        unsafe { libc::ppoll(polled.as_mut_ptr(), polled.len() as _, timeout, ptr::null()) };
+    ready_count(result).map(drop)
+}
+
+/// Converts the result of a wait. After a signal, nothing is ready.
+fn ready_count(result: libc::c_int) -> io::Result<usize> {
+    if let Ok(count) = usize::try_from(result) {
+        return Ok(count);
+    }
+
+    let error = io::Error::last_os_error();
+    if error.kind() == io::ErrorKind::Interrupted {
+        return Ok(0);
+    }
+    Err(error)
 }
 
 /// Wakes one thread through an eventfd. If the thread is not sleeping, its next sleep ends immediately.
@@ -68,20 +103,18 @@ impl PollSet {
     /// Sleeps until a descriptor is ready. For each ready descriptor, calls `ready` with the descriptor's key: the
     /// number under which it was added to this set. A socket and a waker can share a key, so `ready` can get the same
     /// key twice. A waker stays ready until the caller resets it with `Waker::clear`.
+    #[expect(unsafe_code, reason = "the C library has no safe wrapper")]
     pub(crate) fn sleep(&self, mut ready: impl FnMut(u64, Woken)) -> io::Result<()> {
         back_off();
-        let mut events = [epoll::Event {
-            flags: epoll::EventFlags::empty(),
-            data: epoll::EventData::new_u64(0),
-        }; MAX_READY];
-        let count = match epoll::wait(&self.0, &mut events[..], None) {
-            Ok(count) => count,
-            Err(Errno::INTR) => 0,
-            Err(error) => return Err(error.into()),
+        let mut events = [libc::epoll_event { events: 0, u64: 0 }; MAX_READY];
+        // SAFETY: The set is open, and `events` has room for `MAX_READY` entries.
+        let result = unsafe {
+            libc::epoll_wait(self.0.as_raw_fd(), events.as_mut_ptr(), MAX_READY as _, -1)
         };
+        let count = ready_count(result)?;
 
         for event in &events[..count] {
-            let data = event.data.u64();
+            let data = event.u64;
             let woken = if data & 1 == 1 {
                 Woken::BY_SOCKET
             } else {

@@ -15,15 +15,12 @@ use std::{
 
 use parking_lot::Mutex;
 use rustix::{
-    event::{PollFd, PollFlags, poll},
+    event::{PollFd, PollFlags, Timespec, poll},
     fd::{BorrowedFd, OwnedFd},
     io::Errno,
 };
 
 use crate::sys::waker::{Woken, back_off};
-
-/// The longest timeout of one `poll`, which takes milliseconds in 31 bits.
-pub(crate) const LONGEST_SLEEP: Duration = Duration::from_secs(86_400);
 
 /// The most datagrams that one [`Waker::clear`] reads. There is rarely more than one.
 const MAX_WAKES: usize = 16;
@@ -31,8 +28,20 @@ const MAX_WAKES: usize = 16;
 /// The events of a descriptor that can end a sleep: `IN` (readable), `OUT` (writable), or both.
 pub(crate) type Interest = PollFlags;
 
-pub(crate) fn poll_flags(interest: Interest) -> PollFlags {
-    interest
+/// Waits until one of the descriptors is ready, or for `timeout`.
+pub(crate) fn await_any(
+    fds: &[(BorrowedFd<'_>, Interest)],
+    timeout: Option<Duration>,
+) -> io::Result<()> {
+    let mut polled: Vec<PollFd<'_>> = fds
+        .iter()
+        .map(|(fd, interest)| PollFd::from_borrowed_fd(*fd, *interest))
+        .collect();
+    let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+    match poll(&mut polled, timeout.as_ref()) {
+        Ok(_) | Err(Errno::INTR) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Loopback can drop datagrams under load on macOS, but a pair of Unix sockets cannot.
