@@ -29,7 +29,7 @@ use crate::{
         shared::{AdvertisedAddrs, Shared},
     },
     sys::{threads, waker::now},
-    transport::{Connection, IDLE_THREADS, QUICHE_VERSION, process_queued},
+    transport::{Connection, IDLE_THREADS, QUICHE_VERSION},
 };
 
 /// How long a caller waits for fresh figures of all connections. A turn takes less, unless its thread has lost the CPU.
@@ -222,7 +222,7 @@ impl Shared {
                 unanswered: queries.unanswered.load(Relaxed),
                 answers_lost: queries.answers_lost.load(Relaxed),
             },
-            transport: transport.counts(),
+            transport: transport.counts(&self.context.config.budgets),
             http_addr: self.http_addr,
             quic_addr: self.advertised.lock().quic,
             certificate: self.issuing.status(self),
@@ -296,7 +296,7 @@ impl Shared {
 
     pub(crate) fn stats(&self) -> Stats {
         let (peers, other_peers) = self.snapshot.peer_stats();
-        let (outbox_bytes, outbox_capacity_bytes) = process_queued();
+        let queued = &self.context.config.budgets.queued;
         let notices = &self.context.notices;
         let commands = &self.commands;
         Stats {
@@ -311,8 +311,8 @@ impl Shared {
                 queue_stats("notices", notices.len(), notices.capacity()),
                 queue_stats("commands", commands.len(), commands.capacity()),
             ],
-            outbox_bytes,
-            outbox_capacity_bytes,
+            outbox_bytes: queued.used(),
+            outbox_capacity_bytes: queued.limit(),
             threads: self.threads(),
             state: self.snapshot.state.stats(),
         }

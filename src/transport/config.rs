@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    Offload, memory, millis,
+    Budgets, Offload, millis,
     session::{narrowing::WIDE_STREAMS, outbox::MAX_LARGE_STREAMS},
 };
 use crate::{
@@ -126,6 +126,8 @@ pub struct Config {
     /// The optional features of the operating system that the node uses. Default: all, except those
     /// in the environment variable `NODOSUM_WITHOUT`.
     pub offload: Offload,
+    /// The memory that the node shares with others. Default: the budgets of this process.
+    pub budgets: Budgets,
 }
 
 /// The maximum value of [`Config::spin`]. Waking a thread takes much less time than this, so longer
@@ -178,6 +180,7 @@ impl Default for Config {
             workers: usize::from(is_without("threads")),
             post_quantum: true,
             offload: Offload::default(),
+            budgets: Budgets::default(),
         }
     }
 }
@@ -212,7 +215,7 @@ impl Config {
     /// Returns the size up to which the window of a stream can grow. Two such streams can stall without throttling
     /// the others.
     pub(super) fn max_stream_window(&self) -> u64 {
-        let allowed = self.max_excess().min(memory::limit() as u64) / 2;
+        let allowed = self.max_excess().min(self.budgets.unread.limit() as u64) / 2;
         allowed.clamp(self.stream_window, MAX_GROWTH * self.stream_window)
     }
 

@@ -81,8 +81,12 @@ pub(crate) enum Counted {
     Folded,
 }
 
+static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
+
 pub(crate) struct Connection {
     pub(crate) id: ConnectionId,
+    /// Unique in the process, while `id` is unique only within one node.
+    pub(super) serial: u64,
     pub(crate) side: Side,
     pub(crate) addr: SocketAddr,
     pub(super) context: Arc<Context>,
@@ -229,6 +233,7 @@ pub(super) fn new(
 
     Ok(Arc::new_cyclic(|me| Connection {
         id,
+        serial: NEXT_SERIAL.fetch_add(1, Relaxed),
         side,
         addr,
         me: Arc::new(Weak::clone(me)),
@@ -292,12 +297,6 @@ impl Connection {
 
     pub(super) fn replier(&self) -> Arc<dyn Replier> {
         Arc::clone(&self.me) as Arc<dyn Replier>
-    }
-
-    /// Returns the memory address of the connection. The address is unique in the process, but `id`
-    /// is unique only within one node.
-    pub(super) fn address(&self) -> usize {
-        std::ptr::from_ref(self).addr()
     }
 
     /// Queues a command for this connection. Returns `false` and drops the command if the queue is

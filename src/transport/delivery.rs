@@ -130,7 +130,7 @@ impl Connection {
 
             done += 1;
             drop(state);
-            let role = Role::Inline(Some(self.address()));
+            let role = Role::Inline(Some(self.serial));
             state = match role.play(|| effect.run(now, is_measured)) {
                 Some((inbox, id, answer)) => self.reply_at_once(&inbox.name, id, answer),
                 None => self.state.lock(),

@@ -131,7 +131,7 @@ impl Connection {
         self.note_use();
         // If the caller is an inline handler of this connection, there is nothing to do. Its thread sends the data
         // later, together with the results of the other handlers.
-        if Role::current() == Role::Inline(Some(self.address())) {
+        if Role::current() == Role::Inline(Some(self.serial)) {
             return;
         }
 

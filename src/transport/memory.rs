@@ -1,75 +1,113 @@
-//! Limits the memory that the whole process spends on filling paths with a long round trip.
+//! Limits the memory that all connections of a process spend together.
 //!
-//! Such a path needs megabytes in flight. The sender keeps them until they are acknowledged, and the receiver keeps
-//! them if its application stops reading. Each of the two has a [`Budget`], and so do the streams that wait for a reader.
-//! Nobody waits for a budget: while it is used up, connections work with smaller windows.
+//! Senders wait while the [`Budget`] of the send queues is used up.
+//!
+//! A path with a long round trip also needs megabytes in flight. The sender keeps them until they are acknowledged, and the
+//! receiver keeps them if its application stops reading. Each of the two has a budget, and so do the streams that wait for a
+//! reader. Nobody waits for these three: while one is used up, connections work with smaller windows.
 
 use std::sync::{
-    LazyLock,
+    Arc, LazyLock,
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
 use crate::sys::group;
 
+/// Enough for 16 of the largest messages.
+const MAX_QUEUED_BYTES: usize = 256 << 20;
+
 /// Enough to fill 10 Gbit/s at a round trip of 50 ms.
-const MAX_BUDGET_BYTES: usize = 128 << 20;
+const MAX_WINDOW_BYTES: usize = 128 << 20;
 
-static LIMIT: LazyLock<usize> = LazyLock::new(|| limit_for(group::memory()));
-
-/// The bytes that quiche holds for sending; see [`send_buffer`](super::session::send_buffer).
-pub(super) static SENDING: Budget = Budget::new();
-
-/// The unread bytes that quiche holds beyond the first window of each stream; see
-/// [`windows`](super::session::windows).
-pub(super) static UNREAD: Budget = Budget::new();
-
-/// The bytes on the streams that applications have not begun to read; see [`narrowing`](super::session::narrowing).
-pub(super) static UNTOUCHED: Budget = Budget::new();
-
-/// Returns the size of each budget in bytes.
-pub(super) fn limit() -> usize {
-    *LIMIT
+/// The budgets of a process. Clones share them, and the default is those of this process.
+#[derive(Debug, Clone)]
+pub struct Budgets {
+    /// The bytes that wait in send queues.
+    pub queued: Arc<Budget>,
+    /// The bytes that quiche holds for sending; see [`send_buffer`](super::session::send_buffer).
+    pub(super) sending: Arc<Budget>,
+    /// The unread bytes that quiche holds beyond the first window of each stream; see
+    /// [`windows`](super::session::windows).
+    pub(super) unread: Arc<Budget>,
+    /// The bytes on the streams that applications have not begun to read; see [`narrowing`](super::session::narrowing).
+    pub(super) untouched: Arc<Budget>,
 }
 
-fn limit_for(container_bytes: Option<usize>) -> usize {
-    match container_bytes {
-        Some(bytes) => MAX_BUDGET_BYTES.min(bytes / 16),
-        None => MAX_BUDGET_BYTES,
+impl Default for Budgets {
+    fn default() -> Self {
+        static OF_PROCESS: LazyLock<Budgets> = LazyLock::new(|| Budgets::new(group::memory()));
+        OF_PROCESS.clone()
     }
 }
 
-#[derive(Debug)]
-pub(super) struct Budget {
-    used: AtomicUsize,
-}
-
-impl Budget {
-    const fn new() -> Self {
+impl Budgets {
+    /// Creates the budgets of a process whose container has this much memory.
+    pub fn new(container_bytes: Option<usize>) -> Self {
+        let bytes = container_bytes.unwrap_or(usize::MAX);
+        let window_bytes = MAX_WINDOW_BYTES.min(bytes / 16);
         Self {
-            used: AtomicUsize::new(0),
+            queued: Budget::new(MAX_QUEUED_BYTES.min(bytes / 4)),
+            sending: Budget::new(window_bytes),
+            unread: Budget::new(window_bytes),
+            untouched: Budget::new(window_bytes / 2),
         }
     }
 
-    pub(super) fn used(&self) -> usize {
+    /// Returns the bytes that are charged to all budgets together.
+    pub fn used(&self) -> usize {
+        self.queued.used() + self.sending.used() + self.unread.used() + self.untouched.used()
+    }
+}
+
+/// A number of bytes that connections share.
+#[derive(Debug)]
+pub struct Budget {
+    used: AtomicUsize,
+    limit: usize,
+}
+
+impl Budget {
+    fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self {
+            used: AtomicUsize::new(0),
+            limit,
+        })
+    }
+
+    /// Returns the bytes that are charged now. They can exceed the limit.
+    pub fn used(&self) -> usize {
         self.used.load(Relaxed)
     }
 
+    /// Returns the size of the budget in bytes.
+    pub fn limit(&self) -> usize {
+        self.limit
+    }
+
     pub(super) fn is_used_up(&self) -> bool {
-        self.used() > limit()
+        self.used() > self.limit
+    }
+
+    pub(super) fn add(&self, bytes: usize) {
+        self.used.fetch_add(bytes, Relaxed);
+    }
+
+    pub(super) fn release(&self, bytes: usize) {
+        self.used.fetch_sub(bytes, Relaxed);
     }
 }
 
 /// The share of one connection in a budget. Dropping it gives the share back.
 #[derive(Debug)]
 pub(super) struct Charge {
-    budget: &'static Budget,
+    pub(super) budget: Arc<Budget>,
     bytes: AtomicUsize,
 }
 
 impl Charge {
-    pub(super) fn on(budget: &'static Budget) -> Self {
+    pub(super) fn on(budget: &Arc<Budget>) -> Self {
         Self {
-            budget,
+            budget: Arc::clone(budget),
             bytes: AtomicUsize::new(0),
         }
     }
@@ -79,7 +117,7 @@ impl Charge {
     }
 
     pub(super) fn add(&self, bytes: usize) {
-        self.budget.used.fetch_add(bytes, Relaxed);
+        self.budget.add(bytes);
         self.bytes.fetch_add(bytes, Relaxed);
     }
 
@@ -88,7 +126,7 @@ impl Charge {
         let (Ok(before) | Err(before)) = self
             .bytes
             .fetch_update(Relaxed, Relaxed, |held| Some(held.saturating_sub(bytes)));
-        self.budget.used.fetch_sub(before.min(bytes), Relaxed);
+        self.budget.release(before.min(bytes));
     }
 
     pub(super) fn release_all(&self) {
@@ -108,28 +146,40 @@ mod tests {
 
     #[test]
     fn a_budget_follows_the_limit_of_the_container() {
-        assert_eq!(limit_for(Some(256 << 20)), 16 << 20);
-        assert_eq!(limit_for(Some(usize::MAX)), MAX_BUDGET_BYTES);
-        assert_eq!(limit_for(None), MAX_BUDGET_BYTES);
+        let small = Budgets::new(Some(256 << 20));
+        assert_eq!(small.queued.limit(), 64 << 20);
+        assert_eq!(small.unread.limit(), 16 << 20);
+
+        let unlimited = Budgets::new(None);
+        assert_eq!(unlimited.queued.limit(), MAX_QUEUED_BYTES);
+        assert_eq!(unlimited.unread.limit(), MAX_WINDOW_BYTES);
+    }
+
+    #[test]
+    fn the_nodes_of_a_process_share_their_budgets() {
+        assert!(Arc::ptr_eq(
+            &Budgets::default().queued,
+            &Budgets::default().queued
+        ));
     }
 
     #[test]
     fn a_budget_is_used_up_until_charges_are_dropped() {
-        static BUDGET: Budget = Budget::new();
-        let all = Charge::on(&BUDGET);
-        all.add(limit());
-        assert!(!BUDGET.is_used_up());
+        let budget = Budget::new(100);
+        let all = Charge::on(&budget);
+        all.add(100);
+        assert!(!budget.is_used_up());
 
-        let more = Charge::on(&BUDGET);
+        let more = Charge::on(&budget);
         more.add(1);
-        assert!(BUDGET.is_used_up());
+        assert!(budget.is_used_up());
 
         drop(more);
-        assert!(!BUDGET.is_used_up());
+        assert!(!budget.is_used_up());
 
         // quiche drops the last pieces of a connection after its end has released them.
         all.release_all();
         all.release(1);
-        assert_eq!(BUDGET.used.load(Relaxed), 0);
+        assert_eq!(budget.used.load(Relaxed), 0);
     }
 }

@@ -83,10 +83,11 @@ pub(crate) use connection::{Connection, Counted};
 pub(crate) use endpoint::Endpoint;
 pub(crate) use enrollment::ask_for_certificate;
 pub(crate) use history::History;
+pub use memory::{Budget, Budgets};
 pub(crate) use quic::{QUICHE_VERSION, quic_config};
 pub(crate) use requests::{Callback, RequestOptions, SentRequest};
 pub(crate) use role::{holds_lock, must_not_wait, run_inline};
-pub(crate) use session::send_stream::{Unit, process_queued};
+pub(crate) use session::send_stream::Unit;
 use session::withdrawal::Withdrawal;
 pub(crate) use workers::IDLE_THREADS;
 
@@ -123,9 +124,9 @@ pub(crate) struct Counters {
 
 impl Counters {
     /// Returns the current values of the counters for the public API.
-    pub(crate) fn counts(&self) -> TransportCounts {
+    pub(crate) fn counts(&self, budgets: &Budgets) -> TransportCounts {
         TransportCounts {
-            buffered_bytes: process_queued().0 as u64,
+            buffered_bytes: budgets.queued.used() as u64,
             ..*self.counts.lock()
         }
     }

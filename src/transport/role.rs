@@ -8,8 +8,8 @@ pub(super) enum Role {
     /// The thread may block. It belongs to the application, or it runs a handler that is not inline.
     Free,
     /// The thread runs an inline handler, or other code that must not wait. If a connection has called
-    /// the handler, the value is the memory address of that `Connection`.
-    Inline(Option<usize>),
+    /// the handler, the value is the serial number of that `Connection`.
+    Inline(Option<u64>),
     /// The thread holds the lock of a connection. Only two kinds of application code can run now: a
     /// logger that quiche calls, and the `Drop` of a buffer that the application gave to a stream.
     Locked,

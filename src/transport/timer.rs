@@ -103,8 +103,8 @@ impl Precision {
 const MAX_SLEEP: Duration = Duration::from_secs(365 * 86_400);
 
 /// The connections whose deadlines the timer will check, sorted by the time of the check. Several
-/// checks can have the same time, so the key also contains the connection's memory address.
-type Looks = BTreeMap<(Time, usize), Arc<Connection>>;
+/// checks can have the same time, so the key also contains the connection's serial number.
+type Looks = BTreeMap<(Time, u64), Arc<Connection>>;
 
 #[derive(Default)]
 struct State {
@@ -135,7 +135,7 @@ impl Timer {
             return;
         }
         let mut state = self.lock();
-        let key = (connection.due.look_at(), connection.address());
+        let key = (connection.due.look_at(), connection.serial);
         if let Some(connection) = state.looks.remove(&key) {
             self.plan(&mut state, connection);
         }
@@ -146,7 +146,7 @@ impl Timer {
             return;
         }
         let at = connection.due.plan();
-        state.looks.insert((at, connection.address()), connection);
+        state.looks.insert((at, connection.serial), connection);
         if state.sleeps_until.is_some_and(|until| at < until) {
             state.sleeps_until = None;
             self.wake.notify_one();

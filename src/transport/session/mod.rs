@@ -294,7 +294,7 @@ impl Session {
             probe: start.probe,
             phase: Phase::Handshaking,
             reason: None,
-            outbox: Outbox::new(start.side == Side::Dialed, config.max_message_bytes),
+            outbox: Outbox::new(start.side == Side::Dialed, config),
             peer: None,
             peer_boot: None,
             notices: VecDeque::new(),
@@ -326,7 +326,7 @@ impl Session {
             check_key_at: None,
             resets_seen: 0,
             black_hole: BlackHole::default(),
-            windows: Windows::default(),
+            windows: Windows::new(&config.budgets),
             pace: Pace::default(),
         }
     }

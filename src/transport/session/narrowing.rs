@@ -17,12 +17,9 @@
 use std::collections::BTreeMap;
 
 use super::Session;
-use crate::{
-    transport::memory::{self, UNTOUCHED},
-    wire::{
-        control::{Control, Narrow},
-        framing::StreamKind,
-    },
+use crate::wire::{
+    control::{Control, Narrow},
+    framing::StreamKind,
 };
 
 /// The number of raw streams that can stall with their whole initial window.
@@ -80,7 +77,8 @@ impl Session {
         self.windows.untouched.add(untouched);
 
         let wide = WIDE_STREAMS * window as usize;
-        let of_process = halvings(UNTOUCHED.used(), memory::limit() / 2);
+        let budget = &self.config.budgets.untouched;
+        let of_process = halvings(budget.used(), budget.limit());
         let narrowing = Narrowing {
             untouched: narrowed(window, halvings(begun + untouched, wide).max(of_process)),
             begun: narrowed(window, halvings(begun, wide)),

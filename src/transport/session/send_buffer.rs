@@ -19,7 +19,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::transport::{
-    memory::{Charge, SENDING},
+    memory::{Budgets, Charge},
     quic::Quic,
 };
 
@@ -52,16 +52,20 @@ pub(super) struct SendBuffer {
 
 impl Default for SendBuffer {
     fn default() -> Self {
+        Self::new(&Budgets::default())
+    }
+}
+
+impl SendBuffer {
+    pub(super) fn new(budgets: &Budgets) -> Self {
         Self {
-            held: Arc::new(Charge::on(&SENDING)),
+            held: Arc::new(Charge::on(&budgets.sending)),
             limit: MIN_BYTES,
             has_small_call: false,
             small_until: None,
         }
     }
-}
 
-impl SendBuffer {
     pub(super) fn note_small_call(&mut self) {
         self.has_small_call = true;
     }
@@ -80,7 +84,7 @@ impl SendBuffer {
             Some(_) => MIN_SMALL_BYTES,
             None => MIN_BYTES,
         };
-        if self.held.bytes() < self.limit / 2 || SENDING.is_used_up() {
+        if self.held.bytes() < self.limit / 2 || self.held.budget.is_used_up() {
             return;
         }
         let Some(path) = quic.path_stats().next() else {

@@ -6,7 +6,7 @@ use std::{
     collections::VecDeque,
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     sync::{
-        Arc, LazyLock,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Instant,
@@ -18,8 +18,7 @@ use super::withdrawal::Line;
 use crate::{
     delivery::request_queue::Pause,
     schedule::Flow,
-    sys::group,
-    transport::{buffers, slot::Slot},
+    transport::{Budget, Budgets, buffers, slot::Slot},
     wire::framing::{self, Preamble, StreamKind},
 };
 
@@ -43,14 +42,6 @@ const MAX_TAIL_BYTES: usize = 16 * 1_024;
 /// so an acknowledgement of earlier ones is still to come, and ends the wait.
 const GATHER_AFTER_MESSAGES: u64 = 2_048;
 const GATHERED_BYTES: usize = 1_024;
-
-/// The maximum number of bytes that may wait to be sent on all connections of the process together. This is 256 MiB, or
-/// a quarter of the container's memory limit if that is less.
-static MAX_PROCESS_QUEUED_BYTES: LazyLock<usize> =
-    LazyLock::new(|| group::memory().map_or(256 << 20, |all| (all / 4).min(256 << 20)));
-
-/// The number of bytes that wait to be sent on all connections of the process.
-static PROCESS_QUEUED: AtomicUsize = AtomicUsize::new(0);
 
 /// What became of a message. A thread that has sent the message and wants a confirmation waits for this result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +72,8 @@ pub(super) struct SendStream {
     /// bytes, so that it rarely has to grow.
     last_tail_bytes: usize,
     pub(super) queued_bytes: usize,
+    /// The budget of the process, against which `queued_bytes` count.
+    pub(super) budget: Arc<Budget>,
     /// For a raw stream, the sum of `queued_bytes` over the raw streams of its application.
     pub(super) app_queued_bytes: Option<Arc<AtomicUsize>>,
     /// The number of bytes of the preamble that QUIC has not taken yet.
@@ -122,7 +115,7 @@ pub(super) struct SendStream {
 impl SendStream {
     /// Prepares this node's direction of a stream that the peer has opened. This direction needs no preamble (the
     /// header that names the kind of the stream), because the peer has already sent one.
-    pub(super) fn answer(id: u64, kind: StreamKind, app: &Arc<str>) -> Self {
+    pub(super) fn answer(id: u64, kind: StreamKind, app: &Arc<str>, budgets: &Budgets) -> Self {
         Self {
             id,
             kind,
@@ -132,6 +125,7 @@ impl SendStream {
             tail: Vec::new(),
             last_tail_bytes: 0,
             queued_bytes: 0,
+            budget: Arc::clone(&budgets.queued),
             app_queued_bytes: None,
             preamble_left: 0,
             offset: 0,
@@ -154,8 +148,8 @@ impl SendStream {
     }
 
     /// Opens a stream and queues its preamble, which names the kind of the stream and the application.
-    pub(super) fn open(id: u64, kind: StreamKind, app: &Arc<str>) -> Self {
-        let mut stream = Self::answer(id, kind, app);
+    pub(super) fn open(id: u64, kind: StreamKind, app: &Arc<str>, budgets: &Budgets) -> Self {
+        let mut stream = Self::answer(id, kind, app, budgets);
         let app = app.to_string();
         stream.push(Preamble { kind, app }.encode());
         stream.preamble_left = stream.queued_bytes;
@@ -254,7 +248,7 @@ impl SendStream {
     pub(super) fn fits_process(&self, bytes: usize) -> bool {
         self.queued_bytes + bytes <= MAX_SMALL_BYTES
             || self.flow == Flow::Urgent
-            || fits_process(bytes)
+            || fits_process(&self.budget, bytes)
     }
 
     fn seal_tail(&mut self) {
@@ -280,7 +274,7 @@ impl SendStream {
         if let Some(of_app) = &self.app_queued_bytes {
             of_app.fetch_add(bytes, Relaxed);
         }
-        PROCESS_QUEUED.fetch_add(bytes, Relaxed);
+        self.budget.add(bytes);
     }
 
     pub(super) fn taken(&mut self, bytes: usize) {
@@ -288,7 +282,7 @@ impl SendStream {
         if let Some(of_app) = &self.app_queued_bytes {
             of_app.fetch_sub(bytes, Relaxed);
         }
-        PROCESS_QUEUED.fetch_sub(bytes, Relaxed);
+        self.budget.release(bytes);
         if self.queued_bytes <= MAX_QUEUED_BYTES {
             self.pause = None;
         }
@@ -407,13 +401,8 @@ impl<'a> Unit<'a> {
     }
 }
 
-/// Returns the number of bytes that wait to be sent on all connections of this process. Also returns the
-/// limit for this number.
-pub(crate) fn process_queued() -> (usize, usize) {
-    (PROCESS_QUEUED.load(Relaxed), *MAX_PROCESS_QUEUED_BYTES)
-}
-
-pub(super) fn fits_process(bytes: usize) -> bool {
-    let all = PROCESS_QUEUED.load(Relaxed);
-    all < MAX_QUEUED_BYTES || all + bytes <= *MAX_PROCESS_QUEUED_BYTES
+/// Returns whether the send queues of the process, whose budget is `queued`, have room for `bytes` more.
+pub(super) fn fits_process(queued: &Budget, bytes: usize) -> bool {
+    let all = queued.used();
+    all < MAX_QUEUED_BYTES || all + bytes <= queued.limit()
 }

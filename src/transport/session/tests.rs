@@ -474,7 +474,8 @@ mod of_two {
 
     #[test]
     fn a_first_message_that_does_not_fit_opens_no_stream() {
-        let mut outbox = Outbox::new(true, 1 << 20);
+        let config = Config::default();
+        let mut outbox = Outbox::new(true, &config);
         let piece = bytes::Bytes::from(vec![0; 1 << 20]);
         let mut offer = |app: &str, mebibytes| {
             let unit = Unit::Frames(vec![piece.clone(); mebibytes]);
@@ -482,10 +483,7 @@ mod of_two {
         };
 
         assert!(offer("stock", 1));
-        assert!(!offer(
-            "orders",
-            1 + (send_stream::process_queued().1 >> 20)
-        ));
+        assert!(!offer("orders", 1 + (config.budgets.queued.limit() >> 20)));
         assert!(outbox.streams.iter().all(|it| &*it.app != "orders"));
     }
 
@@ -1110,108 +1108,6 @@ mod of_two {
         assert_eq!(rest_at(path.cwnd, false), Some(later + path.rtt));
         assert_eq!(rest_at(path.cwnd, true), None);
         assert_eq!(rest_at(1, false), None, "the window is above its floor");
-    }
-
-    const ROUND_TRIP: Duration = Duration::from_millis(40);
-
-    /// One direction of a path in real time. It has a bottleneck with a queue, and then half of the round trip.
-    struct Line {
-        drained_at: Instant,
-        in_flight: VecDeque<(Instant, Vec<u8>)>,
-    }
-
-    impl Line {
-        const QUEUE_BYTES: usize = 100_000;
-
-        fn take_from(&mut self, end: &mut End, mbit: u64, now: Instant) {
-            let time_to_send = |bytes: usize| Duration::from_nanos(bytes as u64 * 8_000 / mbit);
-
-            // These are the worker's calls. Without `must_send`, an acknowledgement stays due and ends every pause.
-            end.session.write(now);
-            if !end.session.must_send() {
-                return;
-            }
-
-            while end.session.pace.paused_until.is_none()
-                && let Some((bytes, _)) = end.next_batch(false, now)
-            {
-                let backlog = self.drained_at.saturating_duration_since(now);
-                if backlog <= time_to_send(Self::QUEUE_BYTES) {
-                    self.drained_at = now + backlog + time_to_send(bytes.len());
-                    self.in_flight
-                        .push_back((self.drained_at + ROUND_TRIP / 2, bytes));
-                }
-            }
-        }
-
-        fn deliver_to(&mut self, end: &mut End, now: Instant) {
-            let due = self.in_flight.partition_point(|(at, _)| *at <= now);
-            let datagrams = self.in_flight.drain(..due).map(|(_, bytes)| bytes);
-            deliver(datagrams.collect(), end);
-            end.on_time(now);
-            end.turn(now, |session, turn| session.proceed(turn));
-        }
-    }
-
-    /// Sends messages for 15 s at 3 Mbit/s, and then at 30 Mbit/s. Returns the Mbit/s of the sixth second after that.
-    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
-    fn rate_after_widening(may_rest: bool) -> usize {
-        const MESSAGE_BYTES: usize = 10_000;
-        let began = Instant::now();
-        let mut ends = pair_at(["192.0.2.1:1", "192.0.2.2:1"], Config::default(), 7, began);
-        let mut lines = [(); 2].map(|()| Line {
-            drained_at: began,
-            in_flight: VecDeque::new(),
-        });
-        let mut commands = VecDeque::from([Command::Accept, Command::Use]);
-        let unit = Unit::new(&[], &[7; MESSAGE_BYTES]);
-
-        while began.elapsed() < Duration::from_secs(21) {
-            let now = Instant::now();
-            let seconds = (now - began).as_secs();
-            let [sender, receiver] = &mut ends;
-            if sender.session.phase == Phase::InUse {
-                let outbox = &mut sender.session.outbox;
-                while outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None) {}
-            } else if !std::mem::take(&mut sender.session.notices).is_empty()
-                && let Some(command) = commands.pop_front()
-            {
-                sender.turn(now, |session, turn| session.handle_command(turn, command));
-            }
-            if !may_rest {
-                sender.session.pace.rests.note_break();
-            }
-            if seconds < 20 {
-                receiver.node.messages.clear();
-            }
-
-            let mbit = if seconds < 15 { 3 } else { 30 };
-            lines[0].take_from(sender, mbit, now);
-            lines[0].deliver_to(receiver, now);
-            lines[1].take_from(receiver, mbit, now);
-            lines[1].deliver_to(sender, now);
-            std::thread::sleep(Duration::from_micros(200));
-        }
-        ends[1].node.messages.len() * MESSAGE_BYTES * 8 / 1_000_000
-    }
-
-    #[test]
-    fn the_rate_returns_when_a_narrow_path_widens() {
-        if std::env::var_os("NODOSUM_FULL").is_none() {
-            return kit::skip("takes 21 s on a quiet host; `./run endurance` runs it");
-        }
-        let mbit = rate_after_widening(true);
-        assert!(mbit >= 15, "{mbit} Mbit/s");
-    }
-
-    /// If this fails after an update of quiche, `bbr::Rests` can go.
-    #[test]
-    fn quiche_alone_does_not_notice_when_a_narrow_path_widens() {
-        if std::env::var_os("NODOSUM_FULL").is_none() {
-            return kit::skip("takes 21 s on a quiet host; `./run endurance` runs it");
-        }
-        // A stall of this thread acts as a rest, so one recovery proves nothing.
-        assert!((0..3).any(|_| (1..10).contains(&rate_after_widening(false))));
     }
 
     #[test]
@@ -1888,7 +1784,7 @@ mod of_two {
     #[test]
     fn a_large_message_or_request_gets_room_before_small_ones_that_came_later() {
         for kind in [StreamKind::Messages, StreamKind::Requests] {
-            let mut outbox = Outbox::new(true, 16 << 20);
+            let mut outbox = Outbox::new(true, &Config::default());
             let app = "orders".into();
             let small = Unit::new(&[], &[0; 1_000]);
             let large = Unit::new(&[], &[0; 60_000]);

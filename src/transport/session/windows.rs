@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 use super::{CONTROL, Session, narrowing::Narrowing};
 use crate::{
-    transport::memory::{Charge, UNREAD, UNTOUCHED},
+    transport::memory::{Budgets, Charge},
     wire::{
         control::{Control, Window},
         framing::StreamKind,
@@ -46,20 +46,18 @@ pub(super) struct Windows {
     pub(super) narrowed: BTreeMap<String, Narrowing>,
 }
 
-impl Default for Windows {
-    fn default() -> Self {
+impl Windows {
+    pub(super) fn new(budgets: &Budgets) -> Self {
         Self {
             measured_at_bytes: 0,
             held_bytes: 0,
-            excess: Charge::on(&UNREAD),
-            untouched: Charge::on(&UNTOUCHED),
+            excess: Charge::on(&budgets.unread),
+            untouched: Charge::on(&budgets.untouched),
             is_throttling: false,
             narrowed: BTreeMap::new(),
         }
     }
-}
 
-impl Windows {
     /// Gives the memory back to the process, because the connection has ended.
     pub(super) fn release(&mut self) {
         self.excess.release_all();
@@ -133,7 +131,8 @@ impl Session {
         self.windows.excess.release_all();
         self.windows.excess.add(excess);
 
-        let must_throttle = excess as u64 > self.config.max_excess() || UNREAD.is_used_up();
+        let must_throttle =
+            excess as u64 > self.config.max_excess() || self.config.budgets.unread.is_used_up();
         if must_throttle != self.windows.is_throttling {
             self.windows.is_throttling = must_throttle;
             if must_throttle {

@@ -32,7 +32,7 @@ impl Outbox {
     /// an empty stream, so the peer could see that stream last, and take it for [the newer one](crate::delivery::order).
     #[cold]
     pub(super) fn offer_first_message(&mut self, app: &Arc<str>, unit: &Unit<'_>) -> bool {
-        let trial = SendStream::open(self.next_uni, StreamKind::Messages, app);
+        let trial = SendStream::open(self.next_uni, StreamKind::Messages, app, &self.budgets);
         if !trial.fits_process(unit.bytes()) {
             return false;
         }

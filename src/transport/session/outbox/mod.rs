@@ -44,7 +44,7 @@ use super::{
 use crate::{
     delivery::inbox::MAX_APPS,
     schedule::{Claim, Congestion, Reservation, Shares, WaitList},
-    transport::{quic::DATAGRAM_QUEUE, requests::Awaited, slot::Slot},
+    transport::{Budgets, Config, quic::DATAGRAM_QUEUE, requests::Awaited, slot::Slot},
     wire::{
         control::{Control, Window},
         framing::{self, StreamKind},
@@ -111,6 +111,7 @@ pub(crate) struct Outbox {
     /// The unanswered large requests that have their own streams. The key is the id of the request.
     pub(super) large: BTreeMap<u64, LargeRequest>,
     max_message_bytes: usize,
+    budgets: Budgets,
     /// The aborts of streams that QUIC has not taken yet.
     pub(super) aborts: Vec<Abort>,
     /// Datagrams that applications want to send.
@@ -166,7 +167,7 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    pub(crate) fn new(is_dialer: bool, max_message_bytes: usize) -> Self {
+    pub(crate) fn new(is_dialer: bool, config: &Config) -> Self {
         Self {
             is_dialer,
             // The dialling node (the QUIC client) opens streams with even ids, and the other node with odd ids.
@@ -174,7 +175,9 @@ impl Outbox {
             // because the control stream has the id 0.
             next_uni: if is_dialer { 2 } else { 3 },
             next_bidi: if is_dialer { 4 } else { 1 },
-            max_message_bytes,
+            max_message_bytes: config.max_message_bytes,
+            budgets: config.budgets.clone(),
+            send_buffer: SendBuffer::new(&config.budgets),
             max_datagram: MIN_ROOM_BYTES,
             ..Self::default()
         }
@@ -204,9 +207,9 @@ impl Outbox {
     fn find_or_add(&mut self, id: u64, kind: StreamKind) -> &mut SendStream {
         let at = index(&self.streams, id).unwrap_or_else(|_| {
             if self.is_ours(id) {
-                self.add(SendStream::open(id, kind, &Arc::default()))
+                self.add(SendStream::open(id, kind, &Arc::default(), &self.budgets))
             } else {
-                self.add(SendStream::answer(id, kind, &Arc::default()))
+                self.add(SendStream::answer(id, kind, &Arc::default(), &self.budgets))
             }
         });
         &mut self.streams[at]
@@ -266,7 +269,7 @@ impl Outbox {
             // room while a closed application still has busy streams.
             self.make_place();
             let id = take_id(&mut self.next_uni);
-            self.add(SendStream::open(id, kind, app))
+            self.add(SendStream::open(id, kind, app, &self.budgets))
         });
         &mut self.streams[at]
     }
@@ -400,7 +403,7 @@ impl Outbox {
             self.send_buffer.note_small_call();
         }
         if self.goes_alone(kind, bytes) {
-            let fits = fits_process(bytes);
+            let fits = fits_process(&self.budgets.queued, bytes);
             if fits {
                 self.push_alone(kind, app, unit, request);
             }
@@ -468,7 +471,7 @@ impl Outbox {
             StreamKind::LargeReply
         };
 
-        let mut stream = SendStream::open(id, kind, app);
+        let mut stream = SendStream::open(id, kind, app, &self.budgets);
         stream.unit_bytes = unit.bytes();
         stream.unit_id = request;
         stream.push_unit(unit, request);

@@ -60,7 +60,10 @@ impl Outbox {
 
         self.openers.leave(reservation);
         let id = take_id(&mut self.next_bidi);
-        self.add_raw(SendStream::open(id, StreamKind::Raw, app), Opener::ThisNode);
+        self.add_raw(
+            SendStream::open(id, StreamKind::Raw, app, &self.budgets),
+            Opener::ThisNode,
+        );
         self.give_turn(id);
         Ok(id)
     }
@@ -94,7 +97,7 @@ impl Outbox {
 
     /// Adds a stream that the peer has opened, so that this node can send on it.
     pub(crate) fn adopt_raw(&mut self, id: u64, app: &str) {
-        let stream = SendStream::answer(id, StreamKind::Raw, &app.into());
+        let stream = SendStream::answer(id, StreamKind::Raw, &app.into(), &self.budgets);
         self.add_raw(stream, Opener::Peer);
     }
 
@@ -285,7 +288,7 @@ impl Outbox {
 /// Returns how many bytes may wait on a raw stream whose writer brings `wanted` more. It is never 0, so a writer can always
 /// go on once its own stream has moved.
 fn max_queued_bytes(stream: &SendStream, wanted: usize) -> usize {
-    if !fits_process(wanted) {
+    if !fits_process(&stream.budget, wanted) {
         return MAX_SMALL_BYTES;
     }
 

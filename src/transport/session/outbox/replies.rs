@@ -71,7 +71,7 @@ impl Outbox {
     /// this peer still gets an answer when other peers have used up the memory.
     #[cold]
     pub(crate) fn has_room_for_no_handler(&mut self, app: &Arc<str>, bytes: usize) -> bool {
-        let max = if fits_process(bytes) {
+        let max = if fits_process(&self.budgets.queued, bytes) {
             MAX_QUEUED_BYTES
         } else {
             MAX_QUEUED_BYTES / 16
@@ -88,11 +88,12 @@ mod tests {
     #![expect(clippy::disallowed_methods, reason = "some time is as good as another")]
 
     use super::*;
+    use crate::transport::Config;
 
     #[test]
     fn a_peer_that_takes_no_replies_is_waited_for_once_and_one_that_others_crowd_out_always() {
         let app: Arc<str> = "app".into();
-        let mut outbox = Outbox::new(true, 16 << 20);
+        let mut outbox = Outbox::new(true, &Config::default());
         assert!(outbox.takes_replies(&app) && outbox.is_written_out());
         let now = Instant::now();
         let later = now + STUCK_AFTER;
