@@ -11,6 +11,7 @@ usage: ./run bench sim [OPTIONS]
   --state         play shared state instead of membership
   --credentials   play years of certificates instead of membership
   --load          play overloaded services, links and replicas instead of membership
+  --transport     play messages, requests and streams over real QUIC instead of membership
   --aftermath     play membership with and without churn, and compare what remains
   --seeds N       seeds to play (default 2000)
   --from SEED     the first of them (default 1)
@@ -39,6 +40,7 @@ pub(crate) enum WorldName {
     State,
     Credentials,
     Load,
+    Transport,
     Aftermath,
 }
 
@@ -69,6 +71,7 @@ impl Arguments {
                 "--leases" => arguments.choose(WorldName::Leases)?,
                 "--state" => arguments.choose(WorldName::State)?,
                 "--load" => arguments.choose(WorldName::Load)?,
+                "--transport" => arguments.choose(WorldName::Transport)?,
                 "--aftermath" => arguments.choose(WorldName::Aftermath)?,
                 "--credentials" => arguments.choose(WorldName::Credentials)?,
                 "--seeds" => arguments.seeds = Some(number(&value()?)?),
@@ -96,7 +99,7 @@ impl Arguments {
     fn choose(&mut self, world: WorldName) -> Result<(), String> {
         if self.world != WorldName::Cluster {
             return Err(
-                "choose one of --leases, --state, --credentials, --load and --aftermath".into(),
+                "choose one of --leases, --state, --credentials, --load, --transport and --aftermath".into(),
             );
         }
         self.world = world;
@@ -134,6 +137,7 @@ impl Arguments {
             (WorldName::Leases, _) => " --leases".into(),
             (WorldName::State, _) => " --state".into(),
             (WorldName::Load, _) => " --load".into(),
+            (WorldName::Transport, _) => " --transport".into(),
             (WorldName::Aftermath, _) => " --aftermath".into(),
             (WorldName::Credentials, _) => " --credentials".into(),
         };

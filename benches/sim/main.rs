@@ -13,6 +13,13 @@
 )]
 
 mod arguments;
+#[cfg(all(
+    target_os = "linux",
+    target_env = "gnu",
+    target_pointer_width = "64",
+    not(feature = "portable")
+))]
+mod interpose;
 mod search;
 mod summary;
 
@@ -68,6 +75,25 @@ fn run(arguments: &Arguments) -> Result<ExitCode, String> {
         WorldName::Load => drive(&LoadWorld, arguments),
         WorldName::Aftermath => drive(&AftermathWorld, arguments),
         WorldName::Credentials => drive(&CredentialsWorld, arguments),
+        #[cfg(all(
+            target_os = "linux",
+            target_env = "gnu",
+            target_pointer_width = "64",
+            not(feature = "portable")
+        ))]
+        WorldName::Transport => {
+            let world = kit::worlds::transport::TransportWorld::new(&["--transport"]);
+            drive(&world, arguments)
+        }
+        #[cfg(not(all(
+            target_os = "linux",
+            target_env = "gnu",
+            target_pointer_width = "64",
+            not(feature = "portable")
+        )))]
+        WorldName::Transport => {
+            Err("--transport needs 64-bit Linux with glibc, without the feature `portable`".into())
+        }
     }
 }
 

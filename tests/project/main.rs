@@ -3,6 +3,7 @@
 mod architecture;
 mod dependencies;
 mod import_graph;
+mod interposition;
 mod report;
 mod run_script;
 mod skips;

@@ -5,3 +5,10 @@ mod experiments;
 mod fuzz;
 mod mesh;
 mod swim_scenarios;
+#[cfg(all(
+    target_os = "linux",
+    target_env = "gnu",
+    target_pointer_width = "64",
+    not(feature = "portable")
+))]
+mod transport;

@@ -1,4 +1,5 @@
-//! The simulated worlds. Each runs real cores of nodosum on the clock and the network of [`crate::sim`].
+//! The simulated worlds. Each runs real cores of nodosum on the clock and the network of [`crate::sim`]. Only `transport`
+//! runs whole nodes, on a kernel of its own.
 
 pub(crate) mod arena;
 pub mod cluster;
@@ -9,3 +10,5 @@ pub mod mesh;
 mod random;
 pub mod state;
 pub mod transcript;
+#[cfg(target_os = "linux")]
+pub mod transport;

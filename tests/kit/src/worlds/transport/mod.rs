@@ -1,0 +1,105 @@
+//! Plays whole nodes, with their threads, QUIC and TLS, on a simulated [`kernel`].
+//!
+//! One node, the *hub*, has up to a dozen peers. A seed draws their [settings and paths](setup), some [`programs`] between the hub
+//! and a peer, and some [`faults`]. Programs use only the public interface, and check its promises as they go. When all have
+//! ended, the nodes must be [as good as new](aftermath).
+//!
+//! Each run has a [`process`] of its own, because the library and its dependencies have static variables.
+
+mod aftermath;
+mod faults;
+pub mod kernel;
+pub mod nodes;
+mod process;
+mod programs;
+mod scene;
+mod setup;
+
+use std::thread;
+
+use nodosum::unversioned::Rng;
+
+use self::{faults::Fault, scene::Scene, setup::Setup};
+use crate::sim::{Coverage, Group, Outcome, Seeded, World};
+
+/// A script numbers the programs first, and then the faults. So the shrinker removes both.
+const MAX_PROGRAMS: usize = 4;
+const MAX_FAULTS: usize = 3;
+
+pub struct TransportWorld {
+    arguments: Vec<String>,
+}
+
+impl TransportWorld {
+    /// `arguments` must lead this program to this call again. In a process that was started so, the call plays one script,
+    /// and exits.
+    pub fn new(arguments: &[&str]) -> Self {
+        process::serve_if_child(play);
+        Self {
+            arguments: arguments.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+impl World for TransportWorld {
+    type Script = Seeded;
+
+    const NAME: &'static str = "transport";
+    const COVERAGE: Coverage = Coverage {
+        min_seeds: 300,
+        required: &[
+            (
+                Group::Transitions,
+                &["duplicate", "evicted", "idle", "shutdown"],
+            ),
+            (
+                Group::Faults,
+                &["queue overflowed", "packet too large", "send queues full"],
+            ),
+            (
+                Group::Applied,
+                &[
+                    "lost messages are reported",
+                    "lost streams are reported",
+                    "did not run",
+                    "a large message gets its turn",
+                    "a stream outlives an outage",
+                    "unread bytes are bounded",
+                    "packets leave in batches",
+                    "as good as new",
+                ],
+            ),
+        ],
+    };
+
+    fn generate(&self, seed: u64) -> Seeded {
+        Seeded::new(seed, MAX_PROGRAMS + MAX_FAULTS)
+    }
+
+    fn run(&self, script: &Seeded, verbose: bool) -> Outcome {
+        process::play_in_child(&self.arguments, script, verbose)
+    }
+}
+
+fn play(script: &Seeded) {
+    let setup = Setup::draw(&mut Rng::new(script.seed));
+    let faults = (MAX_PROGRAMS..MAX_PROGRAMS + MAX_FAULTS)
+        .filter_map(|number| Fault::draw(&mut script.fault_rng(number)?, &setup))
+        .collect();
+    let scene = &Scene::start(setup, faults);
+
+    thread::scope(|scope| {
+        let mut actors = Vec::new();
+        for number in 0..MAX_PROGRAMS {
+            if let Some(rng) = script.fault_rng(number) {
+                actors.push(scope.spawn(move || programs::play(scene, number, rng)));
+            }
+        }
+        for fault in &scene.faults {
+            actors.push(scope.spawn(|| fault.play(scene)));
+        }
+        scene.watch_until(|| actors.iter().all(|it| it.is_finished()));
+    });
+
+    aftermath::check(scene);
+}

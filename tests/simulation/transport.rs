@@ -1,0 +1,109 @@
+//! Tests whole nodes on the simulated kernel: with random scripts, and in single situations.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "a test that cannot set its scene has failed"
+)]
+
+#[path = "../../benches/sim/interpose.rs"]
+mod interpose;
+
+use std::{
+    io::{Read as _, Write as _},
+    thread,
+    time::Duration,
+};
+
+use kit::{
+    sim::{
+        World as _,
+        campaign::{self, Plan},
+        play,
+    },
+    worlds::transport::{
+        TransportWorld,
+        kernel::{self, network, now},
+        nodes::{self, LONG},
+    },
+};
+use nodosum::{App, Node, NodeId, Stream, transport::Config};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[test]
+fn random_programs_get_what_is_promised_and_a_seed_repeats() {
+    let world = TransportWorld::new(&[
+        "--exact",
+        "transport::random_programs_get_what_is_promised_and_a_seed_repeats",
+    ]);
+
+    let report = campaign::run(&world, &Plan::new(1..41), &|_| {});
+    assert!(
+        report.violations.is_empty(),
+        "{:#?}\nreplay one with ./run bench sim --transport --seed SEED, and shrink it with --shrink",
+        report.violations
+    );
+
+    let [first, second] =
+        [(); 2].map(|()| [1, 2, 3].map(|seed| play(&world, &world.generate(seed), false).trace));
+    assert_eq!(first, second);
+    assert_ne!(first[0], first[1]);
+}
+
+/// An application that sends from host 0 to host 1.
+struct Pair {
+    sender: App,
+    receiver: App,
+    to: NodeId,
+    nodes: [Node; 2],
+}
+
+impl Pair {
+    fn start(config: &Config) -> Self {
+        let nodes = nodes::pair([0, 1], || config.clone());
+        Self {
+            sender: nodes[0].register("test").unwrap(),
+            receiver: nodes[1].register("test").unwrap(),
+            to: nodes[1].id().clone(),
+            nodes,
+        }
+    }
+}
+
+/// If this passes without `bbr::Rests` after an update of quiche, those can go.
+#[test]
+fn the_rate_returns_when_a_narrow_path_widens() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            network::change_both(0, 1, |link| {
+                link.delay = Duration::from_millis(20);
+                link.mbit = 3;
+                link.queue_bytes = 100_000;
+            });
+            let pair = Pair::start(&Config::default());
+            let mut writer = pair.sender.open_stream(&pair.to, LONG).unwrap();
+
+            thread::scope(|scope| {
+                scope.spawn(move || while writer.write_all(&[0; 1 << 16]).is_ok() {});
+                let reader = pair.receiver.streams().recv_timeout(LONG).unwrap();
+                read_for(&reader, 15 * SECOND);
+                network::change_both(0, 1, |link| link.mbit = 30);
+                read_for(&reader, 5 * SECOND);
+
+                let mbit = read_for(&reader, SECOND) * 8 / 1_000_000;
+                assert!(mbit >= 15, "{mbit} Mbit/s");
+            });
+            assert_eq!(pair.nodes[0].peers().len(), 1);
+        });
+    });
+}
+
+fn read_for(mut stream: &Stream, time: Duration) -> usize {
+    let deadline = now() + time;
+    let mut buffer = [0; 1 << 16];
+    let mut bytes = 0;
+    while now() < deadline {
+        bytes += stream.read(&mut buffer).unwrap();
+    }
+    bytes
+}
