@@ -14,7 +14,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{Domain, Protocol, Socket, Type};
 
 pub(crate) use super::backend::udp::{
-    accept, gather, is_gso_error, receive, send, set_gso_segment, wake_readers,
+    accept, gather, is_gso_error, is_too_large, receive, send, set_gso_segment, wake_readers,
 };
 pub use super::socket_options::forbid_fragments;
 pub(crate) use super::socket_options::route_payload_bytes;

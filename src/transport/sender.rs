@@ -9,6 +9,9 @@ use std::{
 
 use crate::sys::udp::{self, BoundSocket};
 
+/// If a path shrinks, each datagram of a batch causes an ICMP message, and each of those can fail one send.
+const MAX_ICMP_ERRORS: usize = udp::MAX_SEGMENTS;
+
 /// The socket that a connection uses.
 #[derive(Debug)]
 pub(super) enum Path {
@@ -32,6 +35,18 @@ impl Path {
             #[cfg(feature = "testing")]
             Self::Gated(..) => Ok(bytes.len()),
         }
+    }
+
+    /// Sends again after "too large", because that may be a router's ICMP message about an earlier datagram. The kernel
+    /// reports such a message once, in place of the next send. An error that stays is about these bytes.
+    fn send_despite_icmp(&self, bytes: &[u8]) -> io::Result<usize> {
+        for _ in 0..MAX_ICMP_ERRORS {
+            match self.send(bytes) {
+                Err(error) if udp::is_too_large(&error) => {}
+                outcome => return outcome,
+            }
+        }
+        self.send(bytes)
     }
 
     pub(super) fn own(&self) -> Option<&UdpSocket> {
@@ -118,7 +133,7 @@ impl Sender {
             };
 
             let piece = &rest[..length];
-            let error = path.send(piece).err();
+            let error = path.send_despite_icmp(piece).err();
             let is_refused_here = error.as_ref().is_some_and(udp::is_gso_error);
             match error.as_ref().map(io::Error::kind) {
                 Some(io::ErrorKind::Interrupted) => continue,

@@ -107,3 +107,26 @@ fn read_for(mut stream: &Stream, time: Duration) -> usize {
     }
     bytes
 }
+
+#[test]
+fn packets_leave_in_batches_although_a_router_or_the_own_host_refuses_large_ones() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            network::change_both(0, 1, |link| link.host_mtu = 9_001);
+            let pair = Pair::start(&Config::default());
+
+            for (host_mtu, router_mtu) in [(9_001, 1_500), (9_001, 1_400), (1_300, 1_400)] {
+                network::change_both(0, 1, |link| {
+                    link.host_mtu = host_mtu;
+                    link.router_mtu = router_mtu;
+                });
+                nodes::transfer(&pair.sender, &pair.to, &pair.receiver, 2 << 20);
+                let traffic = network::take_traffic(0, 1);
+                assert!(
+                    traffic.packets > 2 * traffic.system_calls,
+                    "{host_mtu}, {router_mtu}: {traffic:?}"
+                );
+            }
+        });
+    });
+}

@@ -232,6 +232,11 @@ pub(crate) fn wake_readers(socket: &UdpSocket) {
     let _ = SockRef::from(socket).shutdown(Shutdown::Read);
 }
 
+/// Returns true if this datagram was too large for the network device, or an earlier one for a router.
+pub(crate) fn is_too_large(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(libc::EMSGSIZE)
+}
+
 /// Returns true if GSO may be the reason why a send has failed: either the network device has no checksum offload, or
 /// the segments exceed the path MTU.
 pub(crate) fn is_gso_error(error: &io::Error) -> bool {

@@ -39,6 +39,11 @@ pub(crate) fn gather(_socket: &UdpSocket) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+/// Returns false. Without GSO, such an error costs only one datagram.
+pub(crate) fn is_too_large(_error: &io::Error) -> bool {
+    false
+}
+
 pub(crate) fn is_gso_error(_error: &io::Error) -> bool {
     false
 }
