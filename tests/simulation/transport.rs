@@ -130,3 +130,73 @@ fn packets_leave_in_batches_although_a_router_or_the_own_host_refuses_large_ones
         });
     });
 }
+
+/// Cuts the path while a stream is busy in both directions. Returns both ends, each with 500 kB to read.
+fn busy_stream_in_an_outage(pair: &Pair, cuts: &[[network::Host; 2]]) -> [Stream; 2] {
+    let ends = [
+        pair.sender.open_stream(&pair.to, LONG).unwrap(),
+        pair.receiver.streams().recv_timeout(LONG).unwrap(),
+    ];
+    for [from, to] in cuts {
+        network::change(*from, *to, |link| link.is_down = true);
+    }
+    for mut end in &ends {
+        end.write_all(&vec![0; 500_000]).unwrap();
+        end.finish();
+    }
+    ends
+}
+
+fn keeping_streams() -> Config {
+    Config {
+        keep_streams_for: Some(120 * SECOND),
+        ..Config::default()
+    }
+}
+
+#[test]
+fn a_busy_stream_goes_on_soon_after_an_outage_in_either_direction() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            for cuts in [&[[0, 1], [1, 0]][..], &[[0, 1]], &[[1, 0]]] {
+                let pair = Pair::start(&keeping_streams());
+                let ends = busy_stream_in_an_outage(&pair, cuts);
+                thread::sleep(20 * SECOND);
+                assert!(
+                    pair.nodes.iter().all(|it| it.peers().is_empty()),
+                    "{cuts:?}: only the stream waits"
+                );
+                thread::sleep(70 * SECOND);
+
+                network::change_both(0, 1, |link| link.is_down = false);
+                let back_at = now();
+                for mut end in &ends {
+                    assert_eq!(end.read_to_end(&mut Vec::new()).unwrap(), 500_000);
+                }
+                assert!(
+                    now() - back_at < 5 * SECOND,
+                    "{cuts:?}: {:?}",
+                    now() - back_at
+                );
+            }
+        });
+    });
+}
+
+#[test]
+fn copies_of_a_probe_keep_no_stream_beyond_its_time() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let pair = Pair::start(&keeping_streams());
+            let began_at = now();
+            for mut end in busy_stream_in_an_outage(&pair, &[[0, 1]]) {
+                end.read_to_end(&mut Vec::new()).unwrap_err();
+            }
+            assert!(
+                (119..125).contains(&(now() - began_at).as_secs()),
+                "{:?}",
+                now() - began_at
+            );
+        });
+    });
+}

@@ -16,7 +16,7 @@ use std::{
 
 use crossbeam_channel::Sender;
 
-use super::{Phase, Session, Turn};
+use super::{LastProbe, Phase, Session, Turn};
 use crate::{
     observe::rows::{ConnectionInfo, Doubt, Side},
     transport::{Notice, millis},
@@ -75,6 +75,7 @@ pub(super) struct Health {
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
     silence: Silence,
+    pub(super) last_probe: LastProbe,
 }
 
 /// A health ping that the peer has not answered yet.
@@ -107,6 +108,7 @@ impl Health {
             missed_total: 0,
             is_doubtful: false,
             silence: Silence::default(),
+            last_probe: LastProbe::None,
         }
     }
 
@@ -122,6 +124,11 @@ impl Health {
         self.missed = 0;
         self.pings.retain(|_, ping| ping.waiter.is_some());
         self.asked_at = now;
+    }
+
+    /// Returns true if a ping has gone unanswered since the last answer.
+    pub(super) fn has_missed(&self) -> bool {
+        self.missed > 0
     }
 
     /// Returns true if a caller waits for the answer to a ping.
@@ -239,6 +246,9 @@ impl Session {
         if self.health.pings.values().any(|ping| ping.waiter.is_none()) {
             self.health.missed += 1;
             self.health.missed_total += 1;
+            self.health
+                .last_probe
+                .note_missed_ping(self.config.ping_interval, now);
             if self.health.missed == PINGS_MISSED {
                 self.doubt(Doubt::Unanswered);
             }
@@ -331,6 +341,7 @@ impl Session {
         let took = now.saturating_duration_since(sent_at);
         self.health.last_ping = Some(took);
         self.health.missed = 0;
+        self.health.last_probe = LastProbe::None;
         if pong.interval_ms > 0 {
             let interval = Duration::from_millis(pong.interval_ms);
             self.health.peer_interval = interval.max(self.config.ping_interval);

@@ -19,6 +19,7 @@ mod eviction;
 mod handshake;
 mod health;
 mod incoming;
+mod last_probe;
 pub(super) mod narrowing;
 pub(super) mod outbox;
 mod pace;
@@ -54,6 +55,7 @@ use self::{
     eviction::Eviction,
     health::Health,
     incoming::Incoming,
+    last_probe::LastProbe,
     outbox::{CONTROL, Outbox},
     pace::Pace,
     peer_clock::PeerClock,
@@ -389,11 +391,16 @@ impl Session {
             to: self.local,
         };
 
+        // The copy of a probe is no sign that the connection works. Asking quiche for each datagram would be slow.
+        let received = self.health.has_missed().then(|| self.quic.stats().recv);
+
         // The result can be ignored. If an error ends the connection, the QUIC library stores that error itself. All
         // other errors do not matter.
         let _ = self.quic.recv(datagram, info);
         if !is_reset {
-            self.health.heard(now);
+            if received.is_none_or(|before| self.quic.stats().recv > before) {
+                self.health.heard(now);
+            }
         } else if !self.quic.is_closed() {
             // The datagram looks like a stateless reset, but its token is wrong. Either it is forged, or the
             // peer has restarted with a new private key, which changes its tokens. So this node treats it only
@@ -622,6 +629,9 @@ impl Session {
         self.pace.expect_repairs(now);
         self.pace.must_send = true;
         self.note_silence();
+        if self.config.keep_streams_for.is_some() {
+            self.health.last_probe = LastProbe::Expected;
+        }
         // The timeout may mean that the path MTU has shrunk (a black hole). This call makes QUIC probe the path MTU
         // again, and send small datagrams meanwhile. Otherwise, QUIC would retransmit the lost data forever in
         // datagrams that are too large.

@@ -260,6 +260,15 @@ impl Session {
             self.close_quic(code);
         }
 
+        if !self.is_closing()
+            && let Some(bytes) = self.health.last_probe.fill(buffer, now)
+        {
+            return Batch {
+                is_last: false,
+                ..Batch::last(bytes)
+            };
+        }
+
         let sizes = self.packet_sizes();
         let is_searching = sizes.probe > sizes.full;
         // QUIC probes only in a packet without an acknowledgement, and a probe must begin its batch. So the first packet
@@ -317,6 +326,12 @@ impl Session {
             batch.is_last = true;
         }
 
+        // A larger datagram tests the path MTU, and may never arrive.
+        if batch.segment <= sizes.full {
+            self.health
+                .last_probe
+                .note_sent(&buffer[..batch.segment], now);
+        }
         self.black_hole.note_sent(batch.bytes, batch.segment);
         batch
     }
