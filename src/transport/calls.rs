@@ -85,23 +85,49 @@ impl Connection {
         Ok((taken?, state))
     }
 
-    /// Waits until the earlier connections to this peer have sent the application's older data of this `kind`. If the
-    /// data consists of messages, the peer must also have acknowledged them. So new data on this connection cannot
-    /// overtake older data. Returns `false` if `deadline` passes first.
-    pub(super) fn await_predecessor(
-        &self,
-        kind: StreamKind,
-        app: &Arc<str>,
-        deadline: Instant,
-    ) -> bool {
+    /// Waits until the earlier connections to this peer have sent the application's older requests, so that new ones cannot
+    /// overtake them. Returns `false` if `deadline` passes first.
+    pub(super) fn await_earlier_requests(&self, app: &Arc<str>, deadline: Instant) -> bool {
         let replaced = self.history.lock().replaced.clone();
         replaced.iter().filter_map(Weak::upgrade).all(|connection| {
             connection.await_condition(deadline, |session| {
-                session.phase == Phase::Ended
-                    || session.is_parked
-                    || session.outbox.has_written_out(kind, app)
+                !has_backlog(session, StreamKind::Requests, app)
             })
         })
+    }
+
+    /// Keeps a message behind those that the application has sent on earlier connections to this peer. Returns true if it has
+    /// joined them there, and false once the peer has acknowledged them all.
+    fn join_backlog(
+        &self,
+        app: &Arc<str>,
+        unit: &Unit<'_>,
+        deadline: Instant,
+        slot: Option<&Arc<Slot<Confirmation>>>,
+    ) -> Result<bool, SendErrorKind> {
+        let replaced = self.history.lock().replaced.clone();
+        for earlier in replaced.iter().filter_map(Weak::upgrade) {
+            let outcome = earlier.await_session(deadline, |session| {
+                if !has_backlog(session, StreamKind::Messages, app) {
+                    return Some(false);
+                }
+                if session.extends_backlogs() && session.outbox.extend_backlog(app, unit) {
+                    return Some(true);
+                }
+                None
+            });
+
+            let (has_joined, mut state) =
+                outcome.ok_or_else(|| SendErrorKind::Timeout(self.peer_name()))?;
+            if has_joined {
+                if let Some(slot) = slot {
+                    state.session.outbox.confirm(app, slot);
+                }
+                earlier.send_queued(state);
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Waits until this connection is idle, so that the node can shut down gracefully. There are two
@@ -224,8 +250,8 @@ impl Connection {
         reservation: &Reservation,
         slot: Option<&Arc<Slot<Confirmation>>>,
     ) -> Sent<Guard<'_>> {
-        if !self.await_predecessor(StreamKind::Messages, app, deadline) {
-            return Err(SendErrorKind::Timeout(self.peer_name()).into());
+        if self.join_backlog(app, unit, deadline, slot)? {
+            return Ok(self.state.lock());
         }
 
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
@@ -475,4 +501,11 @@ impl Connection {
         let room = state.map_or(MIN_ROOM_BYTES, |state| state.session.outbox.max_datagram);
         room.saturating_sub(1 + app.len())
     }
+}
+
+/// Returns true if a replaced connection still has data of this `kind` that newer data of `app` must follow.
+fn has_backlog(session: &mut Session, kind: StreamKind, app: &Arc<str>) -> bool {
+    session.phase != Phase::Ended
+        && !session.is_parked
+        && !session.outbox.has_written_out(kind, app)
 }

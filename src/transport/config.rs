@@ -54,9 +54,9 @@ pub struct Config {
     /// streams without a time limit, as long as the peer answers. Once it has no work, it waits this long for the peer
     /// to confirm that. Default: 10 s.
     ///
-    /// The messages and requests of an application stay in order. A new message waits until the
-    /// peer has received the earlier messages on the older connection. A new request waits until
-    /// the earlier requests have been sent on the older connection.
+    /// The messages and requests of an application stay in order. New messages use the new connection once the peer has
+    /// received the earlier ones. While its inbox is full, up to 1 MiB of them still go to the older connection, and the rest waits.
+    /// A new request waits until the earlier requests have been sent on the older connection.
     pub drain_timeout: Duration,
     /// The maximum size of a UDP payload that this node sends. Default: 16,376 bytes. Values from 1,200 to 65,507 are
     /// allowed. But whatever the value, the QUIC library quiche never makes a datagram larger than 16,383 bytes.

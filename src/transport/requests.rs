@@ -120,7 +120,7 @@ impl Connection {
         let app = &options.app.name;
         self.check_size(payload.len()).map_err(RequestError::from)?;
         let late = |peer| options.late(peer);
-        if !self.await_predecessor(StreamKind::Requests, app, options.deadline) {
+        if !self.await_earlier_requests(app, options.deadline) {
             return Err(late(self.peer_name()).into());
         }
 

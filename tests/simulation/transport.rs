@@ -26,7 +26,7 @@ use kit::{
         nodes::{self, LONG},
     },
 };
-use nodosum::{App, Node, NodeId, Stream, transport::Config};
+use nodosum::{App, ConnectionState, Node, NodeId, Stream, transport::Config};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -197,6 +197,99 @@ fn copies_of_a_probe_keep_no_stream_beyond_its_time() {
                 "{:?}",
                 now() - began_at
             );
+        });
+    });
+}
+
+/// 1,200 of these are more than an inbox holds.
+fn message(number: u32) -> Vec<u8> {
+    number.to_be_bytes().repeat(250)
+}
+
+fn has_replaced_connection(node: &Node) -> bool {
+    node.connections()
+        .iter()
+        .any(|it| it.state == ConnectionState::Draining)
+}
+
+/// Returns a pair whose connection was taken for a long path, and then replaced while 1,200 messages were unread.
+fn replaced_with_a_backlog(config: &Config) -> Pair {
+    network::change_both(0, 1, |link| link.delay = Duration::from_millis(5));
+    let pair = Pair::start(config);
+    network::change_both(0, 1, |link| *link = network::Link::default());
+
+    for number in 0..1_200 {
+        pair.sender.send(&pair.to, message(number), LONG).unwrap();
+    }
+    thread::sleep(8 * SECOND);
+    assert!(has_replaced_connection(&pair.nodes[0]));
+    pair
+}
+
+#[test]
+fn messages_join_their_backlog_however_often_the_connection_is_replaced() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let pair = replaced_with_a_backlog(&Config {
+                max_packets: 32_768,
+                ..Config::default()
+            });
+            let bulk = pair.nodes.each_ref().map(|it| it.register("bulk").unwrap());
+            bulk[1].on_request(1, |_| Ok(Vec::new())).unwrap();
+
+            // The requests wear out the keys of the later connections.
+            for number in 1_200..1_230 {
+                bulk[0].request(&pair.to, vec![0; 200_000], LONG).unwrap();
+                pair.sender.send(&pair.to, message(number), SECOND).unwrap();
+                thread::sleep(SECOND);
+            }
+            assert!(
+                pair.nodes[0]
+                    .closed_connections()
+                    .iter()
+                    .any(|it| it.sent_bytes > 2_000_000)
+            );
+
+            thread::scope(|scope| {
+                scope.spawn(|| {
+                    pair.sender
+                        .send_confirmed(&pair.to, message(1_230), LONG)
+                        .unwrap()
+                });
+                thread::sleep(SECOND);
+                for number in 0..=1_230 {
+                    assert_eq!(
+                        pair.receiver.messages().recv_timeout(LONG).unwrap().payload,
+                        message(number)
+                    );
+                }
+            });
+            pair.sender.flush(&pair.to, SECOND).unwrap();
+        });
+    });
+}
+
+#[test]
+fn a_sender_that_keeps_the_inbox_full_leaves_the_replaced_connection() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let pair = replaced_with_a_backlog(&Config::default());
+            thread::scope(|scope| {
+                scope.spawn(|| {
+                    for number in 1_200..3_000 {
+                        pair.sender.send(&pair.to, message(number), LONG).unwrap();
+                        thread::sleep(Duration::from_millis(1));
+                    }
+                    assert!(!has_replaced_connection(&pair.nodes[0]));
+                });
+                for number in 0..3_000 {
+                    assert_eq!(
+                        pair.receiver.messages().recv_timeout(LONG).unwrap().payload,
+                        message(number)
+                    );
+                    thread::sleep(Duration::from_millis(1));
+                }
+            });
         });
     });
 }

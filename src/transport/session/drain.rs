@@ -5,6 +5,9 @@
 //!
 //! No deadline ends work while the peer answers. The only deadline is for a connection without any work, whose peer
 //! does not say `Drained`, for example because it has not learned that the connection is replaced.
+//!
+//! Messages must stay in order, so an application cannot use the next connection while some of its messages wait here. If the
+//! peer answers a ping and they still wait, its inbox is full, and that can last. Further messages then join this *backlog*.
 
 use std::time::{Duration, Instant};
 
@@ -38,6 +41,8 @@ pub(super) struct Drain {
     peer: PeerDrained,
     /// The number of messages, requests and replies that had arrived at the last check.
     units_seen: usize,
+    /// True once the peer has answered a ping during the drain.
+    is_answered: bool,
 }
 
 impl Drain {
@@ -70,6 +75,21 @@ impl Session {
         // Restarts the health pings, which are more frequent while draining. New messages to the peer are
         // held back until this connection is drained or closed, so a dead peer must be detected quickly.
         self.health.begin_anew(turn.now);
+        if self.outbox.unacknowledged() > 0 {
+            self.ping_now(turn.now);
+        }
+    }
+
+    pub(super) fn note_answer_in_drain(&mut self) {
+        if self.phase == Phase::Draining {
+            self.drain.is_answered = true;
+            self.outbox.has_changed = true;
+        }
+    }
+
+    /// Returns true if messages may join their backlog. They must not follow it onto a connection that seems broken.
+    pub(crate) fn extends_backlogs(&self) -> bool {
+        self.drain.is_answered && !self.health.has_missed() && !self.is_over()
     }
 
     /// Returns true if applications would lose something if the connection ended now, as far as this node can see.

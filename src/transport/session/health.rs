@@ -337,6 +337,7 @@ impl Session {
         }
         self.note_round_trip();
         self.check_distance(now);
+        self.note_answer_in_drain();
 
         let took = now.saturating_duration_since(sent_at);
         self.health.last_ping = Some(took);

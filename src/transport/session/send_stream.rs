@@ -105,6 +105,8 @@ pub(super) struct SendStream {
     /// messages that the peer has acknowledged.
     pub(super) sent: u64,
     pub(super) acknowledged: u64,
+    /// How many more bytes of messages the stream takes after its connection is replaced.
+    pub(super) backlog_room: usize,
     /// The threads that wait for the outcome of a message. Each entry has the number of the message on this stream,
     /// counted from 1, and the slot in which the thread gets the outcome.
     pub(super) confirmations: Vec<(u64, Arc<Slot<Confirmation>>)>,
@@ -142,6 +144,7 @@ impl SendStream {
             unit_id: None,
             sent: 0,
             acknowledged: 0,
+            backlog_room: MAX_QUEUED_BYTES,
             confirmations: Vec::new(),
             stopped: None,
         }

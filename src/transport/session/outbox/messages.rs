@@ -41,6 +41,29 @@ impl Outbox {
         true
     }
 
+    /// Queues a message behind those that wait on this replaced connection. Returns false if there is no room.
+    ///
+    /// The backlog must end, however busy its senders are. So it takes one more full queue at most, and nothing after the
+    /// first message that it has turned away.
+    #[cold]
+    pub(crate) fn extend_backlog(&mut self, app: &Arc<str>, unit: &Unit<'_>) -> bool {
+        let Some(stream) = self.existing(StreamKind::Messages, app) else {
+            return false;
+        };
+        let bytes = unit.bytes();
+        if bytes >= stream.backlog_room || !stream.has_room(bytes) || !stream.fits_process(bytes) {
+            stream.backlog_room = 0;
+            return false;
+        }
+
+        let before = stream.queued_bytes;
+        stream.push_unit(unit, None);
+        stream.backlog_room = stream
+            .backlog_room
+            .saturating_sub(stream.queued_bytes - before);
+        true
+    }
+
     /// Returns the stream of the application's messages, but only if the peer has refused that stream. The peer does so
     /// if it has no such application.
     fn refused(&mut self, app: &Arc<str>) -> Option<&mut SendStream> {
