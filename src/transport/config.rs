@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    Offload, memory, millis,
+    Budgets, Offload, millis,
     session::{narrowing::WIDE_STREAMS, outbox::MAX_LARGE_STREAMS},
 };
 use crate::{
@@ -54,9 +54,9 @@ pub struct Config {
     /// streams without a time limit, as long as the peer answers. Once it has no work, it waits this long for the peer
     /// to confirm that. Default: 10 s.
     ///
-    /// The messages and requests of an application stay in order. A new message waits until the
-    /// peer has received the earlier messages on the older connection. A new request waits until
-    /// the earlier requests have been sent on the older connection.
+    /// The messages and requests of an application stay in order. New messages use the new connection once the peer has
+    /// received the earlier ones. While its inbox is full, up to 1 MiB of them still go to the older connection, and the rest waits.
+    /// A new request waits until the earlier requests have been sent on the older connection.
     pub drain_timeout: Duration,
     /// The maximum size of a UDP payload that this node sends. Default: 16,376 bytes. Values from 1,200 to 65,507 are
     /// allowed. But whatever the value, the QUIC library quiche never makes a datagram larger than 16,383 bytes.
@@ -126,6 +126,8 @@ pub struct Config {
     /// The optional features of the operating system that the node uses. Default: all, except those
     /// in the environment variable `NODOSUM_WITHOUT`.
     pub offload: Offload,
+    /// The memory that the node shares with others. Default: the budgets of this process.
+    pub budgets: Budgets,
 }
 
 /// The maximum value of [`Config::spin`]. Waking a thread takes much less time than this, so longer
@@ -178,6 +180,7 @@ impl Default for Config {
             workers: usize::from(is_without("threads")),
             post_quantum: true,
             offload: Offload::default(),
+            budgets: Budgets::default(),
         }
     }
 }
@@ -212,7 +215,7 @@ impl Config {
     /// Returns the size up to which the window of a stream can grow. Two such streams can stall without throttling
     /// the others.
     pub(super) fn max_stream_window(&self) -> u64 {
-        let allowed = self.max_excess().min(memory::limit() as u64) / 2;
+        let allowed = self.max_excess().min(self.budgets.unread.limit() as u64) / 2;
         allowed.clamp(self.stream_window, MAX_GROWTH * self.stream_window)
     }
 
