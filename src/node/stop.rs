@@ -234,14 +234,14 @@ impl Handle {
     fn stop(&self, deadline: Instant, mode: StopMode<'_>) -> Vec<String> {
         let timeout = time_until(deadline);
         let silently = matches!(mode, StopMode::Abort);
-        // The reactor replies with the names of the connection threads that are stuck. Without a
-        // reply, `stuck` starts empty.
-        let mut stuck = self
+        let connection_threads = self
             .shared
             .await_reply(timeout, move |reactor, now, reply| {
                 reactor.shut_down(now, silently, reply)
             })
             .unwrap_or_default();
+
+        let mut stuck = Vec::new();
         let reactor = self.reactor.lock().take();
         if let Some(reactor) = reactor {
             stuck.extend(threads::join_by(reactor, deadline));
@@ -258,10 +258,18 @@ impl Handle {
         // directory.
         stuck.extend(self.shared.writer.await_end(deadline));
 
-        // The HTTP server ends last, so that health checks can see that the node is stopping.
+        // The HTTP server ends only now, so that health checks can see that the node is stopping.
         #[cfg(feature = "http")]
         if let Some(http) = self.http.lock().take() {
             stuck.extend(http.stop(deadline));
+        }
+
+        // These come last, so that an inline handler that hangs takes no time from the others.
+        for thread in connection_threads {
+            if let Some(name) = threads::join_by(thread, deadline) {
+                log::warn!(target: "node", thread = name.as_str(); "a connection thread did not end");
+                stuck.push(name);
+            }
         }
         stuck
     }

@@ -20,6 +20,7 @@ use crate::{
     observe::rows::MemberStatus,
     published::Stage,
     reactor::Reactor,
+    sys::threads,
 };
 
 /// The maximum time that one turn of the reactor's loop spends on each of its two queues: calls from other threads, and
@@ -53,8 +54,8 @@ pub(super) struct LeaveWaiter {
 /// A shutdown in progress.
 pub(super) struct Shutdown {
     pub(super) deadline: Instant,
-    /// Gets the names of the connection threads that were still running at the end.
-    pub(super) reply: Sender<Vec<String>>,
+    /// Gets the connection threads that the reactor has not joined.
+    pub(super) reply: Sender<Vec<threads::Handle>>,
 }
 
 impl Reactor {
@@ -240,10 +241,15 @@ impl Reactor {
         });
     }
 
-    /// Closes every connection and then ends the reactor thread. The reply contains the names of the connection threads
-    /// that have not ended in time. If `silently` is true, this node tells its peers nothing, like a process that was
+    /// Closes every connection and then ends the reactor thread. The reply contains the connection threads that
+    /// may still run. If `silently` is true, this node tells its peers nothing, like a process that was
     /// killed.
-    pub(crate) fn shut_down(&mut self, now: Instant, silently: bool, reply: Sender<Vec<String>>) {
+    pub(crate) fn shut_down(
+        &mut self,
+        now: Instant,
+        silently: bool,
+        reply: Sender<Vec<threads::Handle>>,
+    ) {
         log::debug!(target: "node", node:% = self.shared.node; "closing connections");
         self.endpoint.stop_accepting();
         self.cluster.mesh.stop();

@@ -358,12 +358,8 @@ impl Reactor {
     }
 
     fn end(&self) {
-        let stuck = self.endpoint.end();
-        if !stuck.is_empty() {
-            log::warn!(target: "node", threads = stuck.len(); "connection threads did not end");
-        }
         if let Some(shutdown) = &self.shutdown {
-            let _ = shutdown.reply.try_send(stuck);
+            let _ = shutdown.reply.try_send(self.endpoint.take_threads());
         }
         for link in self.shared.snapshot.links() {
             self.shared.snapshot.remove_link(link.id);

@@ -35,7 +35,7 @@ use crate::{
     observe::rows::Side,
     strain::Strain,
     sys::{
-        random_bytes,
+        random_bytes, threads,
         udp::{self, BoundSocket, Listener},
     },
     transport::{
@@ -705,16 +705,11 @@ impl Endpoint {
         }
     }
 
-    /// Waits briefly for the shared worker threads to end. Returns the names of all connection threads that have not
-    /// ended. The shutdown report contains these names.
-    pub(crate) fn end(&self) -> Vec<String> {
-        let mut stuck = Vec::new();
-        for connection in self.connections() {
-            if let Some(worker) = &*connection.worker.lock() {
-                stuck.extend(worker.thread().name().map(str::to_owned));
-            }
-        }
-        stuck.extend(self.workers.end());
-        stuck
+    /// Hands over the connection threads that nobody has joined yet, so that a shutdown can wait for them.
+    pub(crate) fn take_threads(&self) -> Vec<threads::Handle> {
+        self.connections()
+            .filter_map(|connection| connection.worker.lock().take())
+            .chain(self.workers.take_threads())
+            .collect()
     }
 }

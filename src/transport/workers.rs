@@ -21,7 +21,6 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
@@ -34,9 +33,6 @@ use crate::{
     },
     wire::close::CloseReason,
 };
-
-/// When a node ends, it waits at most this long for the worker threads that serve several connections.
-const END_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The number of threads that unused connections share if `Config::workers` is 0. They mostly do
 /// handshakes. With two threads, a slow signature check delays only half of the handshakes.
@@ -89,15 +85,11 @@ impl Workers {
             .expect("there is at least one worker")
     }
 
-    /// Waits at most [`END_TIMEOUT`] for the threads to end. Returns the names of the threads that still run. A thread
-    /// ends by itself soon after it has no connections left.
-    pub(super) fn end(&self) -> Vec<String> {
-        let deadline = Instant::now() + END_TIMEOUT;
+    /// Hands over the threads. A thread ends by itself soon after it has no connections left.
+    pub(super) fn take_threads(&self) -> impl Iterator<Item = threads::Handle> {
         self.0
             .iter()
             .filter_map(|it| it.served.lock().thread.take())
-            .filter_map(|thread| threads::join_by(thread, deadline))
-            .collect()
     }
 }
 

@@ -33,6 +33,7 @@ mod requests;
 #[cfg(unix)]
 mod roster;
 mod shutdown;
+mod slow_threads;
 #[cfg(target_os = "linux")]
 mod sockets;
 #[cfg(all(feature = "node", unix))]
