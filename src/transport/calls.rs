@@ -110,17 +110,20 @@ impl Connection {
         for earlier in replaced.iter().filter_map(Weak::upgrade) {
             let outcome = earlier.await_session(deadline, |session| {
                 if !has_backlog(session, StreamKind::Messages, app) {
-                    return Some(false);
+                    return Some(Ok(false));
+                }
+                if let Err(refusal) = self.check_admission(&session.outbox, app) {
+                    return Some(Err(refusal));
                 }
                 if session.extends_backlogs() && session.outbox.extend_backlog(app, unit) {
-                    return Some(true);
+                    return Some(Ok(true));
                 }
                 None
             });
 
             let (has_joined, mut state) =
                 outcome.ok_or_else(|| SendErrorKind::Timeout(self.peer_name()))?;
-            if has_joined {
+            if has_joined? {
                 if let Some(slot) = slot {
                     state.session.outbox.confirm(app, slot);
                 }
