@@ -270,10 +270,9 @@ fn the_compiler_of_tests_optimises_only_libraries_and_calls_the_wrapper_of_the_u
     let compile = |package: &str, kind: &str| {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci/lib/rustc-for-tests");
         let output = Command::new(script)
-            .args(["rustc", kind, "-C", "incremental=/a b", "-C", "opt-level=2"])
+            .args(["rustc", kind, "-C", "opt-level=2"])
             .env("CARGO_PKG_NAME", package)
             .env("USERS_RUSTC_WRAPPER", "echo")
-            .env_remove("CARGO_INCREMENTAL")
             .output();
         String::from_utf8(output.unwrap().stdout).unwrap()
     };
