@@ -104,7 +104,7 @@ pub(crate) struct Run {
     /// Memory for the shared state of others; the default is at most a quarter of the container's
     #[arg(long, value_name = "MIB", default_value = default_state_capacity())]
     pub(crate) state_capacity: u16,
-    /// Time limit for finishing work and leaving the cluster at shutdown
+    /// Time limit for finishing work and leaving
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = leave_timeout)]
     pub(crate) leave_timeout: Duration,
     /// What to log, as in RUST_LOG
