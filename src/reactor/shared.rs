@@ -134,6 +134,10 @@ impl Shared {
         let deadline = deadline_after(Instant::now(), timeout);
         let (reply, answer) = crossbeam_channel::bounded(1);
         self.send_command(deadline, |reactor, now| command(reactor, now, reply))?;
+        if is_here && answer.is_empty() {
+            // The channel would yield the CPU before it looks at the deadline, which takes long on a busy host.
+            return Err(CommandError::Timeout(timeout));
+        }
         answer.recv_deadline(deadline).map_err(|error| match error {
             RecvTimeoutError::Timeout => CommandError::Timeout(timeout),
             RecvTimeoutError::Disconnected => CommandError::Stopped,
