@@ -277,6 +277,18 @@ pub(crate) struct Permit {
     epoch: u32,
 }
 
+impl Permit {
+    fn without_room(&self) -> Self {
+        let mut state = self.budget.state.lock();
+        let mut permit = self.budget.reserve(&mut state, 0);
+        if self.epoch != state.epoch {
+            permit.epoch = self.epoch;
+            state.accepted_items += 1;
+        }
+        permit
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         self.budget.release(self);
@@ -292,7 +304,7 @@ pub struct Message {
     pub from: NodeId,
     /// The payload of the message.
     pub payload: Vec<u8>,
-    _permit: Permit,
+    permit: Permit,
 }
 
 /// A datagram from a peer. Datagrams can get lost and can arrive in any order, but no datagram
@@ -311,8 +323,15 @@ impl Message {
         Self {
             from,
             payload,
-            _permit: permit,
+            permit,
         }
+    }
+
+    /// Returns an empty message that takes no room, but for which a stop waits as for this one. Only the program `nodosum`
+    /// uses this call.
+    #[doc(hidden)]
+    pub fn placeholder(&self) -> Self {
+        Self::new(self.from.clone(), Vec::new(), self.permit.without_room())
     }
 }
 
@@ -753,6 +772,9 @@ impl Registry {
 
         for inbox in self.of_program() {
             inbox.message_budget.mark_accepted();
+        }
+        for budget in self.promised() {
+            budget.mark_accepted();
         }
     }
 

@@ -198,7 +198,7 @@ impl Reactor {
     }
 
     /// Ends the node's readiness, and tells the program that the stop has begun.
-    pub(crate) fn begin_drain(&mut self) {
+    pub(crate) fn begin_drain(&self) {
         if matches!(
             self.shared.snapshot.stage(),
             Stage::Joining | Stage::Started

@@ -39,6 +39,7 @@ pub(super) fn run(args: &Answer) -> Result<Exit, Failure> {
                 WhenBusy::Wait => NonZeroU16::new(args.parallel),
                 WhenBusy::Refuse => None,
             },
+            confirm_messages: false,
             senders: senders(&args.senders)?,
         }),
         program: Program {

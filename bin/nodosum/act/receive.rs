@@ -11,12 +11,13 @@ use serde::Serialize;
 use super::{
     child::{Job, Kind, Origin, Outcome, Output, Program},
     event_loop::{Event, EventLoop, Reading, Settings},
+    link::Connection,
     senders,
 };
 use crate::{
     admin::{
         Command, Reply,
-        protocol::{Registration, Traffic},
+        protocol::{AppCommand, Registration, Traffic},
     },
     args::{
         Admin,
@@ -46,14 +47,15 @@ fn without_last_newline(row: &Row) -> String {
 }
 
 pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
+    let is_printing = args.each.command.is_empty();
     let request = Command::Register(Registration {
         app: args.app.name().to_owned(),
         accept: [Traffic::Messages].into(),
         parallel: None,
+        confirm_messages: !is_printing,
         senders: senders(&args.senders)?,
     });
     let mut events = for_each(&args.read.admin, request, &args.each, Reading::WhileRoom)?;
-    let is_printing = args.each.command.is_empty();
     let mut layout = args.read.layout;
 
     let mut outcome = Ok(Exit::Done);
@@ -74,18 +76,33 @@ pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
                     print(&render_one(layout, &COLUMNS, &row))?;
                     layout.no_header = true;
                 }
-                Reply::Message { from, .. } => {
+                Reply::Message { id, from, .. } => {
                     let origin = Origin {
                         kind: Kind::Message,
                         name: args.app.name().to_owned(),
                         from,
                     };
-                    start(&mut events, origin, payload);
+                    let job = Job {
+                        input: payload,
+                        origin: Some(origin.clone()),
+                    };
+                    let connection = events
+                        .connection()
+                        .expect("a reply has a connection")
+                        .clone();
+                    events.start(
+                        Run {
+                            origin,
+                            connection,
+                            id,
+                        },
+                        job,
+                    );
                 }
                 Reply::Refused { from } => warn_of_refusal(&from),
                 _ => {}
             },
-            Some(Event::Finished(origin, outcome)) => warn_if_failed(&origin, &outcome),
+            Some(Event::Finished(run, outcome)) => run.finish(&outcome),
             Some(Event::Abandoned) => {
                 let failure = Failure::failed("stopped before all messages were handled");
                 outcome = Err(failure.hint("--stop-timeout gives them more time"));
@@ -97,13 +114,35 @@ pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
     }
 }
 
+/// The run of the command for one message.
+struct Run {
+    origin: Origin,
+    connection: Connection,
+    /// `None` if the node is too old to wait for the run when it stops.
+    id: Option<u64>,
+}
+
+impl Run {
+    fn finish(self, outcome: &Outcome) {
+        warn_if_failed(&self.origin, outcome);
+        if let Some(id) = self.id {
+            let reply = AppCommand::Reply {
+                id,
+                payload_bytes: 0,
+                error: None,
+            };
+            self.connection.send(&reply, &[]);
+        }
+    }
+}
+
 /// Returns the loop of a command that runs a program for each thing that `request` brings.
-pub(super) fn for_each(
+pub(super) fn for_each<T>(
     admin: &Admin,
     request: Command,
     each: &ForEach,
     reading: Reading,
-) -> Result<EventLoop<Origin>, Failure> {
+) -> Result<EventLoop<T>, Failure> {
     EventLoop::new(Settings {
         admin,
         request,

@@ -47,6 +47,9 @@ const HANDOVER_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_QUERIES: usize = 256;
 const TOO_MANY_QUERIES: &str = "busy: too many queries are waiting";
 
+/// The most messages whose confirmation the node waits for, which is far more than a socket holds. It forgets older ones.
+const MAX_UNCONFIRMED: usize = 65_536;
+
 /// How often the writer looks for calls whose senders have stopped waiting.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -66,6 +69,7 @@ pub(super) fn serve(
         node,
         registration,
         open: Mutex::default(),
+        unconfirmed: Mutex::default(),
         last_line: OnceLock::new(),
     };
     thread::scope(|scope| {
@@ -214,6 +218,8 @@ struct Session<'a> {
     registration: Registration,
     /// The calls that the client has got, by their ids.
     open: Mutex<BTreeMap<u64, Open>>,
+    /// The placeholders of the messages that the client has yet to confirm, by their ids.
+    unconfirmed: Mutex<BTreeMap<u64, Message>>,
     /// What the writer says when its sources have ended. If the reader has not set it, the node has stopped.
     last_line: OnceLock<Reply>,
 }
@@ -246,6 +252,7 @@ impl Session<'_> {
                     error,
                 } => {
                     let payload = read_payload(reader, payload_bytes)?;
+                    self.unconfirmed.lock().remove(&id);
                     // The id is unknown if the call was cancelled meanwhile.
                     let call = self.open.lock().remove(&id);
                     if let Some(call) = call {
@@ -382,10 +389,26 @@ impl Writer<'_> {
             return self.write(&Reply::Refused { from }, &[]);
         }
         let line = Reply::Message {
+            id: self.expect_confirmation(message),
             from,
             payload_bytes: message.payload.len() as u64,
         };
         self.write(&line, &message.payload)
+    }
+
+    /// Returns the id with which the client confirms the message, if it does that.
+    fn expect_confirmation(&mut self, message: &Message) -> Option<u64> {
+        if !self.session.registration.confirm_messages {
+            return None;
+        }
+
+        let mut unconfirmed = self.session.unconfirmed.lock();
+        if unconfirmed.len() >= MAX_UNCONFIRMED {
+            unconfirmed.pop_first();
+        }
+        self.last_id += 1;
+        unconfirmed.insert(self.last_id, message.placeholder());
+        Some(self.last_id)
     }
 
     /// Frees the room of calls that nobody waits for. Otherwise a client that skips replies would fill its inbox.

@@ -252,6 +252,11 @@ fn absence(node: &Node, peer: &NodeId) -> Failure {
         Err(error) => return error.into(),
     };
 
+    // Only a stopping peer gives this error over a connection.
+    if found.membership.status.is_here() && node.peers().iter().any(|it| it.node == *peer) {
+        return Failure::failed(format!("{peer} is stopping, and takes no new work"));
+    }
+
     let mut message = format!(
         "no connection to {peer}, which is {}",
         found.membership.status

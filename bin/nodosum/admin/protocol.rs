@@ -202,6 +202,9 @@ pub(crate) struct Registration {
     /// How many requests the client works on at once. The others wait in the node, which protects them from overload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) parallel: Option<NonZeroU16>,
+    /// True if the client replies to each message when it has handled it. A stopping node waits for that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) confirm_messages: bool,
     #[serde(flatten)]
     pub(crate) senders: Senders,
 }

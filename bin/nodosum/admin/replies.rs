@@ -97,6 +97,9 @@ pub(crate) enum Reply {
     Query(Call),
     /// The bytes of the payload follow this line.
     Message {
+        /// Set if the node expects a reply.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        id: Option<u64>,
         from: NodeId,
         payload_bytes: u64,
     },

@@ -60,6 +60,21 @@ fn a_worker_has_a_full_member_until_it_has_answered() {
 }
 
 #[test]
+fn a_node_stays_until_the_command_for_its_last_message_has_exited() {
+    let site = Site::new(crate::PROGRAM, "stopping-command");
+    let mut n1 = start(&site, &["--leave-timeout", "2m"]);
+    let _receive = Running::script(&n1, &["receive", "mail", "--timeout", "10m"], GATE).ready();
+    n1.text(&["send", "--to", "n1", "--app", "mail", "hello"]);
+
+    terminate(&n1);
+    for_a_while(Duration::from_millis(500));
+
+    n1.text(&["state", "set", "last", "mail"]);
+    open_gate(&site);
+    assert!(n1.ended(TIMEOUT).success());
+}
+
+#[test]
 fn a_slow_worker_gets_all_confirmed_messages_or_the_log_counts_them() {
     for has_time in [true, false] {
         let site = Site::new(crate::PROGRAM, "stopping-receive");
