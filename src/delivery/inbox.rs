@@ -22,6 +22,7 @@ use std::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
+    thread::{self, ThreadId},
     time::{Duration, Instant},
 };
 
@@ -89,6 +90,8 @@ struct BudgetState {
     /// Those of the items that were there at the last [`Budget::mark_accepted`], which has begun this `epoch`.
     accepted_items: usize,
     epoch: u32,
+    /// The thread that has last dropped an item.
+    reader: Option<ThreadId>,
     /// The queue of the waiting connections. Each connection has at most one entry.
     waiting: VecDeque<Waiter>,
 }
@@ -213,6 +216,7 @@ impl Budget {
         let mut state = self.state.lock();
         state.held -= permit.bytes;
         state.items -= 1;
+        state.reader = Some(thread::current().id());
         if permit.epoch != state.epoch {
             state.accepted_items -= 1;
         }
@@ -417,9 +421,24 @@ impl Inbox {
             return;
         }
 
+        if self.is_worked_on() {
+            work.is_in_use = true;
+        }
+
         let is_read = self.takes_messages.load(Relaxed) && self.inline_messages().is_none();
         if (is_read && !self.messages.is_empty()) || self.running_handlers.load(Relaxed) > 0 {
             work.busy_handlers += 1;
+        }
+    }
+
+    /// Returns true if a message is probably in the hands of another thread. A stop must not wait long for its own caller.
+    fn is_worked_on(&self) -> bool {
+        let waiting = self.messages.len();
+        let budget = self.message_budget.state.lock();
+        match budget.reader {
+            _ if budget.items <= waiting => false,
+            Some(reader) => reader != thread::current().id(),
+            None => waiting > 0,
         }
     }
 
@@ -805,17 +824,16 @@ impl Registry {
     }
 
     pub(crate) fn unhandled_messages(&self) -> u64 {
-        let promised = self.promised();
-        let mut messages: usize = promised.iter().map(|it| it.items(Scope::All)).sum();
+        let mut budgets = self.promised();
         for inbox in self.of_program() {
-            if !promised
+            if !budgets
                 .iter()
                 .any(|it| Arc::ptr_eq(it, &inbox.message_budget))
             {
-                messages += inbox.messages.len();
+                budgets.push(Arc::clone(&inbox.message_budget));
             }
         }
-        messages as u64
+        budgets.iter().map(|it| it.items(Scope::All) as u64).sum()
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

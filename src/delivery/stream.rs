@@ -60,8 +60,8 @@ pub(crate) trait Pipe: Send + Sync {
     /// Waits until the pipe has room for at least one byte. Returns the number of bytes that the
     /// pipe has taken.
     fn write(&self, bytes: Given<'_>, deadline: Instant) -> io::Result<usize>;
-    /// Fails if the stream was refused, or has lost its connection.
-    fn check(&self) -> io::Result<()>;
+    /// Never waits. Fails if the stream was refused, or has lost its connection.
+    fn flush(&self) -> io::Result<()>;
     /// Ends the sending direction. The pipe first sends all written bytes.
     fn finish(&self);
     /// Waits until the other end reads no more. Fails unless it has read all bytes of this finished direction.
@@ -367,7 +367,7 @@ impl Write for &Stream {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.shared.pipe.check()
+        self.shared.pipe.flush()
     }
 }
 

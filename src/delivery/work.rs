@@ -51,8 +51,8 @@ pub(crate) struct LocalWork {
     /// What waits in channels, or is in the hands of the program. The node cannot see whether anybody works on it.
     pub(crate) held: usize,
     pub(crate) open_streams: usize,
-    /// Those of the open streams whose bytes wait for the peer.
-    pub(crate) blocked_streams: usize,
+    /// True if some of the held things or open streams are evidently in use, although they may stand still for a while.
+    pub(crate) is_in_use: bool,
     /// The bytes that have moved on the open streams so far.
     pub(crate) stream_bytes: u64,
 }
@@ -72,6 +72,8 @@ pub(crate) struct SentWork {
     pub(crate) queued_bytes: usize,
     /// True while a finished stream has not reached its peer.
     pub(crate) has_streams: bool,
+    /// True while bytes that the program has flushed wait for room at their peer.
+    pub(crate) has_flushed_bytes: bool,
 }
 
 /// The work that a node has given up when it stopped; see [`Node::shutdown`](crate::Node::shutdown).
@@ -80,7 +82,8 @@ pub(crate) struct SentWork {
 pub struct Unfinished {
     /// The messages of this node that were in flight during the stop, and that their peers have not confirmed.
     pub undelivered_messages: u64,
-    /// The messages that are still in this node's inboxes. You can read them from [`App::messages`](crate::App::messages).
+    /// The messages that are still in this node's inboxes, or that the program has taken and not dropped. You can read
+    /// the former from [`App::messages`](crate::App::messages).
     pub unhandled_messages: u64,
     /// The requests to and from this node, and the queries to it, that had neither a reply nor a refusal.
     pub unanswered_requests: u64,

@@ -41,7 +41,7 @@ pub(super) struct Limits {
     total: Duration,
     /// For handlers that finish nothing.
     handlers: Duration,
-    /// For other nodes that confirm, answer, read or grant nothing. Giving up loses something, so this is generous.
+    /// For peers, leases and threads of the program that make no progress. Giving up loses something, so this is generous.
     stalled: Duration,
     /// For silent streams and unread channels. Many programs have those at every stop, so this is short.
     idle: Duration,
@@ -69,7 +69,7 @@ impl Limits {
     fn standstill_of(&self, work: &LocalWork) -> Duration {
         if work.requests + work.busy_handlers > 0 {
             self.handlers
-        } else if work.blocked_streams > 0 {
+        } else if work.is_in_use {
             self.stalled
         } else if work.items() > 0 {
             self.idle

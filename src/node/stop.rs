@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    delivery::work::{Admission, Unfinished},
+    delivery::work::{Admission, SentWork, Unfinished},
     error::CommandError,
     node::{
         Handle, Node,
@@ -21,6 +21,10 @@ pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum time for the shutdown that begins when the last clone of a [`Node`] is dropped.
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// That time if a stream has flushed bytes left. A program that flushes and returns from `main` expects them to arrive, as
+/// they would on a socket. This is enough for a full queue and a reader of 50 kB a second.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum time that a node that leaves waits for connections to the voters, to tell them that it wants no lease.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -101,16 +105,17 @@ impl Node {
     /// All this may use the whole `timeout`, less a second for the leave. The report counts what is left. The node gives up
     /// earlier only if nothing moves:
     ///
-    /// - for a tenth of `timeout`, on open streams and on messages that no handler reads or that the program keeps
-    /// - for a third of `timeout`, on peers that confirm or answer nothing, and on a lease that does not come
+    /// - for a tenth of `timeout`, on silent streams, unread channels, and messages that the calling thread has not dropped
+    /// - for a third of `timeout`, on peers, leases, half-closed streams, and other threads that work through a channel
     ///
     /// Both times are between a second and a minute.
     ///
     /// Campaigns that wait in the background end at once. Drop a leader's [`Lease`](crate::Lease) before this call. A lease that
     /// you still have at the end is lost, but other nodes must wait until it expires, because your work may still be running.
     ///
-    /// A second call waits for the first one, up to its own `timeout`, and returns the same report. From a handler of this
-    /// node, a second call returns immediately, and a first one waits for handlers only while one of them returns each second.
+    /// A second call waits for the first one, up to its own `timeout`, and returns the same report. If it gives up, its
+    /// report only names `nd-reactor` as stuck. From a handler of this node,
+    /// a second call returns immediately, and a first one waits for handlers only while one of them returns each second.
     pub fn shutdown(&self, timeout: Duration) -> ShutdownReport {
         self.shutdown_with_jobs(timeout, &|_| false)
     }
@@ -273,11 +278,22 @@ fn time_until(deadline: Instant) -> Duration {
 
 impl Drop for Handle {
     fn drop(&mut self) {
+        let mut sent = SentWork::default();
+        let now = Instant::now();
+        for connection in self.shared.snapshot.links() {
+            connection.survey_sent(now, &mut sent);
+        }
+        let timeout = if sent.has_flushed_bytes {
+            LINGER_TIMEOUT
+        } else {
+            DROP_TIMEOUT
+        };
+
         let mode = StopMode::Graceful {
-            limits: Limits::of_drop(DROP_TIMEOUT),
+            limits: Limits::of_drop(timeout),
             has_jobs: &|_| false,
         };
-        self.shutdown(DROP_TIMEOUT, mode);
+        self.shutdown(timeout, mode);
         log::debug!(target: "node", "node dropped");
     }
 }

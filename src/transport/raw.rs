@@ -76,7 +76,7 @@ impl RawPipe {
         StreamError::Disconnected { peer, reason }.of_write()
     }
 
-    fn check_connected(&self, session: &Session) -> io::Result<()> {
+    fn check(&self, session: &Session) -> io::Result<()> {
         match session.phase {
             Phase::Ended => Err(self.ended(session)),
             _ => Ok(()),
@@ -199,19 +199,20 @@ impl Pipe for RawPipe {
     fn write(&self, bytes: Given<'_>, deadline: Instant) -> io::Result<usize> {
         let connection = self.connection()?;
         let (count, state) = self.await_outbox(deadline, Outbox::await_raw_room, |session| {
-            self.check_connected(session)?;
+            self.check(session)?;
             session.outbox.write_raw(self.id, bytes)
         })?;
         connection.send_written(state, count);
         Ok(count)
     }
 
-    fn check(&self) -> io::Result<()> {
-        let session = &self.lock()?.session;
+    fn flush(&self) -> io::Result<()> {
+        let session = &mut self.lock()?.session;
+        session.outbox.note_flushed(self.id);
         if let Some(refusal) = session.outbox.refusal_of(self.id) {
             return Err(refusal.of_write());
         }
-        self.check_connected(session)
+        self.check(session)
     }
 
     fn confirm(&self, deadline: Instant) -> io::Result<()> {
@@ -219,7 +220,7 @@ impl Pipe for RawPipe {
             if let Some(outcome) = session.outbox.confirmation_of(self.id) {
                 return outcome.map(Some);
             }
-            self.check_connected(session)?;
+            self.check(session)?;
             Ok(None)
         });
         confirmed.map(drop)

@@ -19,7 +19,7 @@ use nodosum::{
 };
 
 use kit::{
-    nodes::{await_event, id},
+    nodes::{Lab, await_event, id},
     wait::{TIMEOUT, eventually, for_a_while},
 };
 
@@ -277,6 +277,60 @@ fn what_stands_still_is_given_up_and_counted() {
     assert_eq!(stopping.messages().recv().unwrap().payload, b"unread");
     assert!(accepted.read(&mut [0]).is_err());
     await_leave(cluster.node("n2"));
+}
+
+#[test]
+fn a_message_that_the_program_still_has_is_counted() {
+    let cluster = Cluster::start(1);
+    let node = cluster.node("n1");
+    let app = node.register("work").unwrap();
+    app.send(node.id(), "quit", TIMEOUT).unwrap();
+    let _message = app.messages().recv().unwrap();
+
+    assert_eq!(
+        stop_before_the_deadline(node).unfinished.unhandled_messages,
+        1
+    );
+}
+
+#[test]
+fn a_busy_channel_and_a_half_closed_stream_get_a_third_of_the_timeout() {
+    let (cluster, [first, second]) = pair();
+    for _ in 0..2 {
+        first.send(&id("n1"), "job", TIMEOUT).unwrap();
+    }
+    let _job = first.messages().recv().unwrap();
+    let question = second.open_stream(&id("n2"), TIMEOUT).unwrap();
+    question.finish();
+    let mut accepted = second.streams().recv().unwrap();
+    accepted.read_to_end(&mut Vec::new()).unwrap();
+
+    thread::scope(|scope| {
+        for node in cluster.nodes() {
+            scope.spawn(|| {
+                let began = Instant::now();
+                node.shutdown(6 * SECOND);
+                assert!(began.elapsed() >= 2 * SECOND);
+            });
+        }
+    });
+}
+
+#[test]
+fn a_dropped_node_delivers_what_was_flushed_to_a_reader_that_pauses() {
+    let mut nodes = Lab::new("linger").start(2);
+    let [reader, writer] = [0, 1].map(|it| nodes[it].register("files").unwrap());
+    let mut stream = writer.open_stream(nodes[0].id(), TIMEOUT).unwrap();
+    stream.write_all(&vec![0; 900_000]).unwrap();
+    stream.flush().unwrap();
+    drop(stream);
+
+    thread::scope(|scope| {
+        scope.spawn(|| nodes.truncate(1));
+        for_a_while(2 * SECOND);
+        let mut accepted = reader.streams().recv_timeout(TIMEOUT).unwrap();
+        assert_eq!(accepted.read_to_end(&mut Vec::new()).unwrap(), 900_000);
+    });
 }
 
 #[test]

@@ -63,6 +63,8 @@ pub(super) struct RawStream {
     pub(super) has_left_unread: bool,
     pub(super) writing: Writing,
     pub(super) written_bytes: u64,
+    /// True if the application has flushed since its last write.
+    pub(super) is_flushed: bool,
     /// Set once the peer reads no more.
     pub(super) peer_done: Option<Done>,
     /// The threads that wait for that.
@@ -200,6 +202,7 @@ impl RawTable {
             has_left_unread: false,
             writing: Writing::Open,
             written_bytes: 0,
+            is_flushed: false,
             peer_done: None,
             confirmers: Vec::new(),
             leftover: None,

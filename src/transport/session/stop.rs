@@ -45,6 +45,7 @@ impl Session {
             let moved_bytes = raw.read_bytes + raw.written_bytes;
             let is_unfinished = matches!(raw.writing, Writing::Open);
             let is_receiver = raw.opener == Opener::Peer;
+            let is_half_closed = !raw.is_reading || raw.peer_done.is_some();
             let may_write = is_unfinished && raw.peer_done.is_none();
             if !may_write && !self.may_read(id) {
                 if is_receiver && is_unfinished {
@@ -56,8 +57,12 @@ impl Session {
 
             work.open_streams += 1;
             work.stream_bytes += moved_bytes;
+            if is_half_closed {
+                // One end has read a whole question, and is probably working on the answer.
+                work.is_in_use = true;
+            }
             if let Some(sending) = self.outbox.get(id).filter(|it| !it.is_settled()) {
-                work.blocked_streams += 1;
+                work.is_in_use = true;
                 work.stream_bytes += sending.offset;
             }
         }
@@ -80,6 +85,15 @@ impl Session {
             if is_call && !stream.is_settled() && counts(&stream.app) {
                 work.messages += stream.unacknowledged();
                 work.queued_bytes += stream.queued_bytes;
+            }
+            if !stream.is_settled()
+                && self
+                    .outbox
+                    .raws
+                    .get(stream.id)
+                    .is_some_and(|it| it.is_flushed)
+            {
+                work.has_flushed_bytes = true;
             }
         }
         for (app, requests) in self.outbox.requests.counts() {

@@ -179,8 +179,15 @@ impl Outbox {
             bytes => stream.push_bytes(&bytes.as_ref()[..room]),
         }
         raw.written_bytes += room as u64;
+        raw.is_flushed = false;
         self.give_turn(id);
         Ok(Some(room))
+    }
+
+    pub(crate) fn note_flushed(&mut self, id: u64) {
+        if let Some(raw) = self.raws.get_mut(id) {
+            raw.is_flushed = true;
+        }
     }
 
     /// Returns a slot that is filled when a write to the stream is worth another try. Each stream wakes only its own
