@@ -47,6 +47,8 @@ use crate::{
 /// A thread that waits for a connection also repeats its request to the reactor at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+pub(crate) const REACTOR_THREAD: &str = "nd-reactor";
+
 /// The current stage of a node, from its start to its end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum Stage {

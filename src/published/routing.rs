@@ -4,10 +4,11 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
+    thread,
     time::{Duration, Instant},
 };
 
-use super::{POLL_INTERVAL, Snapshot, Stage};
+use super::{POLL_INTERVAL, REACTOR_THREAD, Snapshot, Stage};
 use crate::{
     error::SendErrorKind,
     names::{ConnectionId, NodeId},
@@ -130,6 +131,10 @@ impl Snapshot {
     ) -> Result<Arc<Connection>, SendErrorKind> {
         if let Some(connection) = self.peer(to) {
             return Ok(connection);
+        }
+        // A logger can send from the reactor's thread, which would have to make the connection or give the peer up.
+        if thread::current().name() == Some(REACTOR_THREAD) {
+            return self.connection(to);
         }
 
         let mut ask_at = now();

@@ -177,7 +177,7 @@ pub(crate) struct Reactor {
 }
 
 /// The name of the reactor thread.
-pub(crate) const THREAD: &str = "nd-reactor";
+pub(crate) const THREAD: &str = crate::published::REACTOR_THREAD;
 
 /// Runs the reactor until the node stops. Then tells all waiting threads that the node has stopped, even after a panic.
 pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>) {

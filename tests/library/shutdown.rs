@@ -167,7 +167,7 @@ fn a_request_is_finished_by_a_full_member_on_any_thread() {
         .on_request_later(1, move |_, responder| hand_over.send(responder).unwrap())
         .unwrap();
     let audit = node.register("audit").unwrap();
-    let forward = server.clone();
+    let forward = node.client("work").unwrap();
     audit
         .on_message(1, move |it| {
             forward.send(&id("n1"), it.payload, TIMEOUT).unwrap()
