@@ -214,6 +214,14 @@ impl Bench {
             }
             script.push((side, call));
 
+            // On a socket, all written bytes have arrived by now. The row for `shutdown(Read)` covers those that come later.
+            let unread = situation.peer.written - situation.own.read;
+            if matches!(call, Call::Shutdown(Shutdown::Read)) && unread > 0 {
+                let end = streams[0][side].as_ref().unwrap();
+                end.set_waiting(true);
+                end.peek(&mut [0]).unwrap();
+            }
+
             let kernel = situation.play(call, &mut sockets[side]);
             let mut expected = kernel.clone();
             if let Some((row, outcome)) = situation.difference(call, &kernel) {
