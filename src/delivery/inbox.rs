@@ -22,6 +22,7 @@ use std::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
+    thread::{self, ThreadId},
     time::{Duration, Instant},
 };
 
@@ -89,6 +90,8 @@ struct BudgetState {
     /// Those of the items that were there at the last [`Budget::mark_accepted`], which has begun this `epoch`.
     accepted_items: usize,
     epoch: u32,
+    /// The thread that has last dropped an item.
+    reader: Option<ThreadId>,
     /// The queue of the waiting connections. Each connection has at most one entry.
     waiting: VecDeque<Waiter>,
 }
@@ -213,6 +216,7 @@ impl Budget {
         let mut state = self.state.lock();
         state.held -= permit.bytes;
         state.items -= 1;
+        state.reader = Some(thread::current().id());
         if permit.epoch != state.epoch {
             state.accepted_items -= 1;
         }
@@ -277,6 +281,18 @@ pub(crate) struct Permit {
     epoch: u32,
 }
 
+impl Permit {
+    fn without_room(&self) -> Self {
+        let mut state = self.budget.state.lock();
+        let mut permit = self.budget.reserve(&mut state, 0);
+        if self.epoch != state.epoch {
+            permit.epoch = self.epoch;
+            state.accepted_items += 1;
+        }
+        permit
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         self.budget.release(self);
@@ -292,7 +308,7 @@ pub struct Message {
     pub from: NodeId,
     /// The payload of the message.
     pub payload: Vec<u8>,
-    _permit: Permit,
+    permit: Permit,
 }
 
 /// A datagram from a peer. Datagrams can get lost and can arrive in any order, but no datagram
@@ -311,8 +327,15 @@ impl Message {
         Self {
             from,
             payload,
-            _permit: permit,
+            permit,
         }
+    }
+
+    /// Returns an empty message that takes no room, but for which a stop waits as for this one. Only the program `nodosum`
+    /// uses this call.
+    #[doc(hidden)]
+    pub fn placeholder(&self) -> Self {
+        Self::new(self.from.clone(), Vec::new(), self.permit.without_room())
     }
 }
 
@@ -398,9 +421,24 @@ impl Inbox {
             return;
         }
 
+        if self.is_worked_on() {
+            work.is_in_use = true;
+        }
+
         let is_read = self.takes_messages.load(Relaxed) && self.inline_messages().is_none();
         if (is_read && !self.messages.is_empty()) || self.running_handlers.load(Relaxed) > 0 {
             work.busy_handlers += 1;
+        }
+    }
+
+    /// Returns true if a message is probably in the hands of another thread. A stop must not wait long for its own caller.
+    fn is_worked_on(&self) -> bool {
+        let waiting = self.messages.len();
+        let budget = self.message_budget.state.lock();
+        match budget.reader {
+            _ if budget.items <= waiting => false,
+            Some(reader) => reader != thread::current().id(),
+            None => waiting > 0,
         }
     }
 
@@ -754,6 +792,9 @@ impl Registry {
         for inbox in self.of_program() {
             inbox.message_budget.mark_accepted();
         }
+        for budget in self.promised() {
+            budget.mark_accepted();
+        }
     }
 
     pub(crate) fn note_promised(&self, inbox: &Inbox) {
@@ -783,17 +824,16 @@ impl Registry {
     }
 
     pub(crate) fn unhandled_messages(&self) -> u64 {
-        let promised = self.promised();
-        let mut messages: usize = promised.iter().map(|it| it.items(Scope::All)).sum();
+        let mut budgets = self.promised();
         for inbox in self.of_program() {
-            if !promised
+            if !budgets
                 .iter()
                 .any(|it| Arc::ptr_eq(it, &inbox.message_budget))
             {
-                messages += inbox.messages.len();
+                budgets.push(Arc::clone(&inbox.message_budget));
             }
         }
-        messages as u64
+        budgets.iter().map(|it| it.items(Scope::All) as u64).sum()
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
