@@ -12,9 +12,11 @@
 //!
 //! **Slots.** The setting `max_dials` limits the number of dials at the same time. Half of these
 //! slots are reserved for members that are alive and have at most one failed dial. So thousands of
-//! dead members cannot delay the dials of healthy members. Of the other half, the members that are
-//! gone share one half. Those that this node still misses, whose dials heal a partition, also have
-//! the rest. The caller names them with each timeout, so only a timeout starts these dials.
+//! dead members cannot delay the dials of healthy members. The other half is for *doubtful* peers.
+//! The members that this node still misses get up to half of that first, because their dials heal
+//! a partition. Then come failing peers and hints, and last all members that are gone, again with
+//! up to half. The caller names the missed members with each timeout, so only a timeout starts
+//! doubtful dials.
 //!
 //! **Dead but connected.** The member table can list a connected peer as dead, for example because
 //! its host was too busy to answer. This node does not dial the peer, but continues to ping it.
@@ -110,8 +112,8 @@ pub(super) enum DialClass {
 }
 
 impl DialClass {
-    /// The classes of the peers that may be alive, in the order in which they get a free slot.
-    const LIVING: [Self; 3] = [Self::Fresh, Self::Failing, Self::Asked];
+    /// The classes that have a set of planned dials in `Mesh::due`.
+    const PLANNED: [Self; 4] = [Self::Fresh, Self::Failing, Self::Gone, Self::Asked];
 }
 
 /// How soon this node dials a peer again.
@@ -311,9 +313,8 @@ impl Mesh {
 
     /// Returns the time of the earliest planned dial that has a free slot.
     pub(super) fn next_dial_at(&self, missed: &BTreeSet<NodeId>) -> Option<Instant> {
-        DialClass::LIVING
+        DialClass::PLANNED
             .into_iter()
-            .chain([DialClass::Gone])
             .filter_map(|class| self.next_of(class))
             .chain(self.next_missed(missed))
             .map(|(at, _)| *at)
@@ -405,28 +406,36 @@ impl Mesh {
         count >= max + old
     }
 
-    /// Starts the dials of living peers that are due, while there are free dial slots.
+    /// Starts the dials of healthy peers that are due, while there are free dial slots.
     pub(super) fn start_dials(&mut self, now: Instant) {
-        for class in DialClass::LIVING {
-            while let Some((at, node)) = self.next_of(class)
-                && *at <= now
-            {
-                let node = node.clone();
-                self.start_planned(now, &node, self.peers[&node].dial_class());
-            }
-        }
+        while self.start_next(now, DialClass::Fresh) || self.start_next(now, DialClass::Asked) {}
     }
 
-    /// Does the same for the members that are gone.
-    pub(super) fn start_dials_of_gone(&mut self, now: Instant, missed: &BTreeSet<NodeId>) {
+    /// Does the same for the doubtful peers.
+    pub(super) fn start_doubtful_dials(&mut self, now: Instant, missed: &BTreeSet<NodeId>) {
+        // A busy host has only one slot for them, and the dead must not keep it from the living.
+        if self.dials_in_flight(DialClass::Failing) == 0 {
+            self.start_next(now, DialClass::Failing);
+        }
+
         while let Some((at, node)) = self.next_missed(missed).cloned()
             && at <= now
         {
             self.start_planned(now, &node, DialClass::Missed);
         }
+        while self.start_next(now, DialClass::Failing) {}
         while let Some(node) = self.most_urgent_gone(now).cloned() {
             self.start_planned(now, &node, DialClass::Gone);
         }
+    }
+
+    /// Returns false if no dial of this class is due, or if it has no free slot.
+    fn start_next(&mut self, now: Instant, class: DialClass) -> bool {
+        let Some((_, node)) = self.next_of(class).filter(|(at, _)| *at <= now).cloned() else {
+            return false;
+        };
+        self.start_planned(now, &node, self.peers[&node].dial_class());
+        true
     }
 
     fn start_planned(&mut self, now: Instant, node: &NodeId, class: DialClass) {

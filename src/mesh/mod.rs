@@ -455,7 +455,7 @@ impl Mesh {
         self.seeds_due(now);
         self.retry_evictions(now);
         self.start_dials(now);
-        self.start_dials_of_gone(now, missed);
+        self.start_doubtful_dials(now, missed);
     }
 
     /// Handles the current scheduling lag, which tells how short of CPU time this node is. While the lag is high,

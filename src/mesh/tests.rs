@@ -2209,6 +2209,33 @@ fn a_missed_member_is_dialled_while_others_that_are_gone_wait_for_a_slot() {
 }
 
 #[test]
+fn dozens_of_stale_hints_and_of_missed_members_share_the_slots() {
+    let mut story = Story::new();
+    for number in 0..40 {
+        let hint = id(&format!("stale{number}"));
+        story
+            .mesh
+            .handle_hint(story.now, &hint, addr(1_000 + number));
+
+        let missed = format!("missed{number}");
+        story.remember(&missed, addr(2_000 + number), 600 * SECOND);
+        story.missed.insert(id(&missed));
+    }
+    story.pass(DEAD_RETRY);
+
+    let mut running = story.dials();
+    for _ in 0..5 {
+        for (dial, _) in running {
+            story.down(dial, CloseReason::Idle);
+            story.pass(SECOND);
+        }
+        running = story.dials();
+        let hints = running.iter().filter(|(_, to)| to.port() < 2_000).count();
+        assert_eq!((hints, running.len()), (2, 4));
+    }
+}
+
+#[test]
 fn the_member_that_went_last_is_dialled_first_and_none_waits_for_ever() {
     let (mut story, busy) = with_many_gone();
     story.remember("z", home("z"), Duration::ZERO);
