@@ -1,10 +1,11 @@
 //! Plays each seed with and without a trigger, and checks that the trigger leaves nothing behind.
 //!
-//! [`SETTLING`] after the nodes agree again, one of them is cut off while no seed can be found. After that has healed, the run
-//! waits as long once more, and for twice a short `remember_for`. It then watches the cluster at rest. Compared with the run
-//! without the trigger:
+//! As soon as the nodes agree again, one of them is cut off while no seed can be found. Nodes that give up and forget quickly
+//! are then split in halves, for longer than both take. After each partition, all must be one cluster and in contact in the
+//! promised time, without an operator. The run then waits for [`SETTLING`], and for twice a short `remember_for`, and watches
+//! the cluster at rest. Compared with the run without the trigger:
 //!
-//! 1. The partition heals at most [`HEALING_TOLERANCE`] later.
+//! 1. The first partition heals at most [`HEALING_TOLERANCE`] later.
 //! 2. The nodes have the same problems.
 //! 3. They send at most a tenth more datagrams, and no more entries in syncs.
 //! 4. They remember and dial no more members.
@@ -27,6 +28,9 @@ use crate::sim::{Coverage, Group, Outcome, Tally, World};
 
 /// Long enough for the pauses between the dials of dead members to be at their maximum.
 const PARTITION: Duration = Duration::from_secs(45);
+
+/// Long enough to declare the other side dead, give up on it, and forget it.
+const LONG_PARTITION: Duration = Duration::from_secs(90);
 
 /// The end of a partition can fall anywhere in the pause between two dials, or in a dial.
 const HEALING_TOLERANCE: Duration = mesh::DEAD_RETRY.saturating_add(HANDSHAKE_TIMEOUT);
@@ -52,7 +56,12 @@ impl World for AftermathWorld {
             (Group::Transitions, &["forgotten"]),
             (
                 Group::Applied,
-                &["same_aftermath", "same_syncs", "all_is_forgotten"],
+                &[
+                    "same_aftermath",
+                    "same_syncs",
+                    "all_is_forgotten",
+                    "contact_returns",
+                ],
             ),
         ],
     };
@@ -97,11 +106,17 @@ impl Simulation {
     fn play_aftermath(&mut self) -> Option<Aftermath> {
         self.run_until(self.script.faults_end);
         self.await_agreement()?;
-        self.run_for(SETTLING);
 
         let core = self.core();
         let (last, others) = core.split_last()?;
         let healed_after = self.heal_without_seeds(&[*last], others, PARTITION);
+        self.await_contact(&core);
+
+        if self.forgets_in_time() && self.script.give_up_after().is_some() {
+            let (left, right) = core.split_at(core.len() / 2);
+            self.heal_without_seeds(left, right, LONG_PARTITION);
+            self.await_contact(&core);
+        }
 
         self.run_for(SETTLING);
         if self.forgets_in_time() {

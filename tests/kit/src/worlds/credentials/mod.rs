@@ -62,6 +62,7 @@ const REQUIRED_COUNTS: &[&str] = &[
     "reported_saves",
     "restarts",
     "rotations",
+    "starts_alone",
     "stolen_cas",
     "unsaved",
     "unusable_replies",

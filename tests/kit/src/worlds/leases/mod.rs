@@ -4,11 +4,12 @@
 //! delays and busy names.
 //!
 //! Seven seeds of eight play a `storm`, in which leases must stay safe. The eighth plays the mild faults of `steady`,
-//! under which they must also be granted quickly, and never be lost.
+//! under which they must also be granted quickly, and never be lost. Each seed then plays a `rollout` of new settings.
 
 // Public because it is kept whole, with the parts that the simulation does not call.
 pub mod first_version;
 mod process;
+mod rollout;
 mod steady;
 mod storm;
 
@@ -39,6 +40,7 @@ const REQUIRED_COUNTS: &[&str] = &[
     "reboots",
     "released",
     "rolling_cuts",
+    "rollouts",
     "sent",
     "slewed",
     "steady_busy_leases",
@@ -71,11 +73,13 @@ impl World for LeasesWorld {
     }
 
     fn run(&self, script: &Seeded, verbose: bool) -> Outcome {
-        if is_steady(script.seed) {
+        let mut outcome = if is_steady(script.seed) {
             steady::play(script, verbose)
         } else {
             storm::play(script, verbose)
-        }
+        };
+        rollout::play(script.seed, &mut outcome);
+        outcome
     }
 }
 

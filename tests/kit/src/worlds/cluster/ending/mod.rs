@@ -6,10 +6,12 @@
 //! 4. One node asks for `links` to all others. A cluster that is too large for a full mesh also loses some members and
 //!    gets them back. Each time, it must soon be in one piece again.
 //! 5. Some clusters are then split by a `partition`, which must heal in the promised time.
+//! 6. In the end, all nodes must be in `contact`.
 //!
-//! The last three steps need a cluster without permanent faults.
+//! The last four steps need a cluster without permanent faults.
 
 mod agreement;
+mod contact;
 mod events;
 mod links;
 mod partition;
@@ -47,6 +49,12 @@ impl Simulation {
         }
         if !self.has_failed() {
             self.split_and_heal();
+        }
+        if !self.has_failed() {
+            // The operator of the first step does not help old nodes that have lost half of their members.
+            let mut nodes = self.core();
+            nodes.retain(|node| !self.script.is_old(*node));
+            self.await_contact(&nodes);
         }
         Some(recovery)
     }

@@ -53,8 +53,8 @@ pub(crate) fn generate(seed: u64, sizes: Option<&RangeInclusive<usize>>) -> Scri
         acts,
     };
 
-    // With `give_up_after` too, both sides of a partition could forget each other, and only a seed would unite them.
-    if script.give_up_after().is_none() && seed % 5 != 2 {
+    // Nodes that give up and nodes that do not each have a short memory in some scripts.
+    if !matches!(seed % 5, 0 | 2) {
         script.remember_for = script.tombstone;
     }
     script

@@ -1,9 +1,10 @@
 //! Creates the scripts of the [aftermath](crate::worlds::cluster::AftermathWorld): a few nodes that stay, and a trigger.
 //!
 //! Each trigger has churn, in which nodes with new names come and go. One of the nodes that stay may also stall, be cut
-//! off, or restart.
+//! off, or restart. In two seeds of seven, the cluster instead moves on while that node is cut off: it is updated, and
+//! then scaled down.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use nodosum::unversioned::Rng;
 
@@ -27,7 +28,10 @@ impl Script {
 pub(crate) fn generate_trigger(seed: u64) -> Script {
     let mut rng = Rng::new(seed ^ SALT);
     let lasting = 3 + rng.index(3);
-    let passing = if rng.one_in(25) {
+    let moves_on = seed % 7 >= 5;
+    let passing = if moves_on {
+        lasting + rng.index(3)
+    } else if rng.one_in(25) {
         60
     } else {
         rng.pick(&[3, 4, 6, 8, 12])
@@ -38,18 +42,21 @@ pub(crate) fn generate_trigger(seed: u64) -> Script {
     for node in 0..lasting {
         acts.push(start(rng.millis(0..2_000), node));
     }
-    acts.extend(draw_churn(&mut rng, lasting, nodes));
 
-    let victim = rng.index(lasting);
-    let churn_ends = last_change(&acts);
     let mut certificates_expire = false;
-    match rng.below(4) {
-        0 => {}
-        1 => acts.push(draw_absence(&mut rng, Kind::Pause { node: victim })),
-        2 => acts.extend(draw_outage(&mut rng, victim, nodes)),
-        _ => {
-            certificates_expire = true;
-            acts.push(draw_restart(&mut rng, victim, churn_ends));
+    if moves_on {
+        acts.extend(draw_moving_on(&mut rng, lasting, nodes));
+    } else {
+        acts.extend(draw_churn(&mut rng, lasting, nodes));
+        let victim = rng.index(lasting);
+        match rng.below(4) {
+            0 => {}
+            1 => acts.push(during(draw_absence(&mut rng), Kind::Pause { node: victim })),
+            2 => acts.extend(outage(draw_absence(&mut rng), victim, nodes)),
+            _ => {
+                certificates_expire = true;
+                acts.push(draw_restart(&mut rng, victim, last_change(&acts)));
+            }
         }
     }
 
@@ -104,14 +111,73 @@ fn draw_churn(rng: &mut Rng, lasting: usize, nodes: usize) -> Vec<Act> {
     acts
 }
 
-/// Begins during the churn, and mostly lasts longer than a short `remember_for`.
-fn draw_absence(rng: &mut Rng, kind: Kind) -> Act {
-    let at = TRIGGER_BEGINS + rng.millis(5_000..20_000);
-    let until = Some(at + rng.millis(10_000..90_000));
-    Act { at, until, kind }
+/// At least half of the members restart and leave while the last of those that stay is away. Some clusters have two hundred
+/// restarts behind them by then.
+fn draw_moving_on(rng: &mut Rng, lasting: usize, nodes: usize) -> Vec<Act> {
+    let victim = lasting - 1;
+    let workers = lasting..nodes;
+    let mut acts: Vec<Act> = workers
+        .clone()
+        .map(|node| start(TRIGGER_BEGINS, node))
+        .collect();
+
+    if rng.one_in(8) {
+        for node in (0..nodes).cycle().take(200) {
+            acts.push(draw_update(rng, node, last_change(&acts)));
+        }
+    }
+
+    // If the others that stay restart too, none of them has met the processes that the victim misses.
+    let cut_at = last_change(&acts) + rng.millis(5_000..10_000);
+    let also_updated = 0..rng.pick(&[0, victim]);
+    for node in workers.clone().chain(also_updated) {
+        acts.push(draw_update(rng, node, last_change(&acts).max(cut_at)));
+    }
+
+    for node in workers {
+        let at = last_change(&acts) + rng.millis(3_000..6_000);
+        let memory = Memory::Lost;
+        acts.push(Act::without_end(at, Kind::Leave { node, memory }));
+    }
+    if rng.one_in(3) {
+        let at = last_change(&acts) + rng.millis(0..20_000);
+        let stop = Kind::Stop {
+            node: victim,
+            memory: Memory::Kept,
+        };
+        acts.push(during(at..at + Duration::from_secs(1), stop));
+    }
+
+    let back_at = last_change(&acts) + rng.millis(5_000..60_000);
+    acts.extend(outage(cut_at..back_at, victim, nodes));
+    acts
 }
 
-fn draw_outage(rng: &mut Rng, victim: usize, nodes: usize) -> [Act; 2] {
+/// One step of a rolling update, a few seconds after the time `after`.
+fn draw_update(rng: &mut Rng, node: usize, after: Duration) -> Act {
+    let at = after + rng.millis(2_000..4_000);
+    let memory = rng.pick(&[Memory::Kept, Memory::Lost]);
+    during(
+        at..at + rng.millis(500..1_500),
+        Kind::Leave { node, memory },
+    )
+}
+
+/// Begins during the churn, and mostly lasts longer than a short `remember_for`.
+fn draw_absence(rng: &mut Rng) -> Range<Duration> {
+    let at = TRIGGER_BEGINS + rng.millis(5_000..20_000);
+    at..at + rng.millis(10_000..90_000)
+}
+
+fn during(time: Range<Duration>, kind: Kind) -> Act {
+    Act {
+        at: time.start,
+        until: Some(time.end),
+        kind,
+    }
+}
+
+fn outage(time: Range<Duration>, victim: usize, nodes: usize) -> [Act; 2] {
     let alone = Hosts::of([victim]);
     let others = Hosts::of((0..nodes).filter(|node| *node != victim));
     let block = |from: &Hosts, to: &Hosts| Kind::Link {
@@ -120,7 +186,7 @@ fn draw_outage(rng: &mut Rng, victim: usize, nodes: usize) -> [Act; 2] {
         fault: LinkFault::Block,
     };
 
-    let outbound = draw_absence(rng, block(&alone, &others));
+    let outbound = during(time, block(&alone, &others));
     let inbound = Act {
         kind: block(&others, &alone),
         ..outbound

@@ -1,10 +1,12 @@
 //! Simulates a few minutes of a company whose sites have CAs of their own, with the real tables, keyrings and timers.
 //!
 //! Hosts crash at any moment, and their disks fill up or hang. The operator denies nodes and intermediate CAs, and replaces
-//! the root by cross-signing. Denied nodes keep running and dialling. What must hold:
+//! the root by cross-signing. Denied nodes keep running and dialling. Some clusters have hundreds of rotations behind them,
+//! and some hosts start before their network does, and so make a key of their own. What must hold:
 //!
 //! - A denial is refused, or the denied nodes end up without connections, and without the key that encrypts gossip.
 //! - No member closes the connection to another one, and in the end all are connected and have replaced the root.
+//! - A node has the keys of a peer within [`KEYS_WITHIN`], and in the end all members encrypt with the same key.
 //! - Rotations end, and there are no more of them than starts and reloads can explain.
 //! - A save that is late is reported, and is made up for when the disk works again.
 //!
@@ -49,6 +51,8 @@ const TICK: Duration = Duration::from_millis(200);
 const SETTLING: Duration = Duration::from_secs(130);
 const QUIET: Duration = Duration::from_secs(50);
 
+const KEYS_WITHIN: Duration = Duration::from_secs(2);
+
 /// In each tick, two hosts that need a handshake have one with a chance of one in so many.
 const TICKS_PER_DIAL: u64 = 8;
 
@@ -69,6 +73,8 @@ pub(super) struct Sites<'a> {
     /// The starts and reloads that may each cause a rotation.
     causes: u64,
     rotations: u64,
+    /// The rotations from before the run, until the first host to start has made up for them.
+    past_rotations: u64,
     rotated_at: Instant,
     outcome: &'a mut Outcome,
     verbose: bool,
@@ -102,6 +108,7 @@ impl<'a> Sites<'a> {
         }
 
         Self {
+            past_rotations: rng.pick(&[0, 0, 150, 600]),
             rng,
             began: now,
             now,
@@ -143,7 +150,7 @@ impl<'a> Sites<'a> {
                 self.step_host(index)?;
             }
             self.dial();
-            self.exchange_keys();
+            self.exchange_keys()?;
             self.advance_rotation();
         }
         Ok(())
@@ -190,7 +197,17 @@ impl<'a> Sites<'a> {
     fn start(&mut self, index: usize) {
         self.log(format_args!("{} starts", self.hosts[index].name));
         let host = &mut self.hosts[index];
-        host.process = Some(Process::start(host, &mut self.rng));
+        let mut process = Process::start(host, &mut self.rng);
+        for _ in 0..std::mem::take(&mut self.past_rotations) {
+            process.rotate(self.now, &mut self.rng);
+        }
+        if self.rng.one_in(4) {
+            process.rotate(self.now, &mut self.rng);
+            self.outcome.tally.count("starts_alone");
+        }
+        process.keyring.select(std::iter::empty());
+
+        host.process = Some(process);
         host.reloads_at = None;
         if !host.list.is_empty() {
             self.causes += 1;
@@ -287,7 +304,7 @@ impl<'a> Sites<'a> {
         }
     }
 
-    fn exchange_keys(&mut self) {
+    fn exchange_keys(&mut self) -> Verdict {
         let mut offers = Vec::new();
         for (index, host) in self.hosts.iter().enumerate() {
             for (peer, link) in host.process.iter().flat_map(|it| &it.links) {
@@ -303,8 +320,16 @@ impl<'a> Sites<'a> {
             let sender = self.hosts[peer].name.clone();
             let host = &mut self.hosts[index];
             let process = host.process.as_mut().unwrap();
-            if process.merge(self.now, &offer) {
-                process.links.get_mut(&peer).unwrap().received = version;
+            let has_caught_up = process.merge(self.now, &offer);
+            let link = process.links.get_mut(&peer).unwrap();
+            if has_caught_up {
+                link.received = version;
+                link.lags_since = None;
+            } else if self.now > *link.lags_since.get_or_insert(self.now) + KEYS_WITHIN {
+                return Err(format!(
+                    "{} lacks the keys of {sender} after {KEYS_WITHIN:?}",
+                    host.name
+                ));
             }
             process.keyring.confirm(&sender, &offer.ids());
             host.known_keys.extend(offer.ids());
@@ -316,6 +341,7 @@ impl<'a> Sites<'a> {
             let connected = process.links.keys().map(|peer| &names[*peer]);
             process.keyring.select(connected);
         }
+        Ok(())
     }
 
     fn check_closed(&mut self, index: usize, peer: usize) -> Verdict {
@@ -359,6 +385,14 @@ impl<'a> Sites<'a> {
                     return Err(format!("the denied {} has the key of {name}", peer.name));
                 }
             }
+        }
+
+        let send_keys: BTreeSet<_> = self
+            .processes()
+            .map(|process| process.keyring.send_key().map(GroupKey::id))
+            .collect();
+        if send_keys.len() > 1 {
+            return Err(format!("the members encrypt with {} keys", send_keys.len()));
         }
         self.outcome.tally.applied("members_stay_together");
         Ok(())

@@ -55,6 +55,8 @@ pub(super) struct Link {
     pub(super) chain: Vec<Vec<u8>>,
     /// The version of the peer's keyring that has arrived.
     pub(super) received: u64,
+    /// Since when this process refuses the peer's newest key.
+    pub(super) lags_since: Option<Instant>,
 }
 
 impl Process {
@@ -83,7 +85,14 @@ impl Process {
         if !self.table.learn_intermediates(&chain[1..]).is_empty() {
             self.writer.save(now, self.table.intermediates());
         }
-        self.links.insert(peer, Link { chain, received: 0 });
+        self.links.insert(
+            peer,
+            Link {
+                chain,
+                received: 0,
+                lags_since: None,
+            },
+        );
     }
 
     #[expect(deprecated, reason = "ring has no other generator that a seed repeats")]
