@@ -308,7 +308,14 @@ impl Swim {
 
         if is_doubtful {
             self.ask_at_once(now, &node);
-        } else if !self.probes.is_probing(&node) && self.may_check(now, &node) {
+        } else {
+            self.start_check(now, node);
+        }
+    }
+
+    /// Probes `node` outside the regular order, unless a probe of it or too many checks are running.
+    pub(super) fn start_check(&mut self, now: Instant, node: NodeId) {
+        if !self.probes.is_probing(&node) && self.may_check(now, &node) {
             self.start_probe(now, node, Purpose::Check);
         }
     }

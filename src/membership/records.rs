@@ -602,6 +602,12 @@ impl Swim {
         if !past.is_conflict_reported {
             past.is_conflict_reported = true;
             self.events.push_back(name_conflict(claim));
+
+            // Gossip alone may have put a process that has ended in place of the living one. In a large cluster, its
+            // regular probe can be minutes away.
+            if !member.is_proven {
+                self.start_check(now, claim.node.clone());
+            }
         }
         self.report_rival(record);
         false
