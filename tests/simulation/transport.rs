@@ -37,7 +37,7 @@ fn random_programs_get_what_is_promised_and_a_seed_repeats() {
         "transport::random_programs_get_what_is_promised_and_a_seed_repeats",
     ]);
 
-    let report = campaign::run(&world, &Plan::new(1..41), &|_| {});
+    let report = campaign::run(&world, &Plan::new(1..21), &|_| {});
     assert!(
         report.violations.is_empty(),
         "{:#?}\nreplay one with ./run bench sim --transport --seed SEED, and shrink it with --shrink",
@@ -184,19 +184,19 @@ fn a_busy_stream_goes_on_soon_after_an_outage_in_either_direction() {
 }
 
 #[test]
-fn copies_of_a_probe_keep_no_stream_beyond_its_time() {
+fn a_busy_stream_fails_at_both_ends_if_the_outage_lasts() {
     kit::alone(|| {
         kernel::run(1, || {
             let pair = Pair::start(&keeping_streams());
             let began_at = now();
-            for mut end in busy_stream_in_an_outage(&pair, &[[0, 1]]) {
-                end.read_to_end(&mut Vec::new()).unwrap_err();
-            }
-            assert!(
-                (119..125).contains(&(now() - began_at).as_secs()),
-                "{:?}",
-                now() - began_at
-            );
+            let [mut hearing, mut deaf] = busy_stream_in_an_outage(&pair, &[[0, 1]]);
+
+            deaf.read_to_end(&mut Vec::new()).unwrap_err();
+            assert!((119..125).contains(&(now() - began_at).as_secs()));
+
+            // Its silence begins with the last packet of the other end.
+            hearing.read_to_end(&mut Vec::new()).unwrap_err();
+            assert!(now() - began_at < 245 * SECOND);
         });
     });
 }

@@ -26,7 +26,7 @@ const REST_TIMEOUT: Duration = Duration::from_secs(150);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// On a fast path, this many transfers end that time early.
-const MAX_TRANSFERS: usize = 100;
+const MAX_TRANSFERS: u32 = 100;
 
 const TRANSFER_BYTES: usize = 512 << 10;
 const TWINS: [Host; 2] = [100, 101];
@@ -108,8 +108,7 @@ fn compare_with_twins(scene: &Scene, peer: Host) {
     network::change(TWINS[0], TWINS[1], |link| *link = there);
     network::change(TWINS[1], TWINS[0], |link| *link = back);
     let twins = nodes::pair(TWINS, || scene.setup.config());
-    let fresh = Meter::new(TWINS, &twins[0], &twins[1]).measure();
-    twins.iter().for_each(Node::abort);
+    let twin_meter = Meter::new(TWINS, &twins[0], &twins[1]);
 
     // Pacing leaves little to batch on a long path.
     let expects_batches =
@@ -125,12 +124,18 @@ fn compare_with_twins(scene: &Scene, peer: Host) {
         &scene.member(peer).node,
     );
     let deadline = now() + RECOVERY_TIMEOUT;
+    let mut twin_time = Duration::ZERO;
     for transfers in 1.. {
+        // The twins go on too, because slow start makes their first transfer faster than a short queue allows for long.
+        let fresh = twin_meter.measure();
+        twin_time += fresh.time;
+
         let cost = meter.measure();
-        let is_fast = cost.time <= 2 * fresh.time + 4 * there.delay;
+        let is_fast = cost.time <= 2 * twin_time / transfers + 4 * there.delay;
         let is_lean = cost.traffic.packets <= fresh.traffic.packets.max(SMALLEST_PACKETS) * 5 / 4;
         let has_batches = cost.traffic.packets > cost.traffic.system_calls;
         if is_fast && is_lean && (has_batches || !expects_batches) {
+            twins.iter().for_each(Node::abort);
             return;
         }
         assert!(
