@@ -1,10 +1,15 @@
-//! Readers stop for good while their writers have more. The receiver holds no more than SECURITY says for a connection.
+//! Readers stop for good while their writers have more. The receiver holds no more than SECURITY says for a connection, and a
+//! further stream of the same application still moves.
 
-use std::{io::Read as _, thread, time::Duration};
+use std::{
+    io::{Read as _, Write as _},
+    thread,
+    time::Duration,
+};
 
 use nodosum::{Bytes, unversioned::Rng};
 
-use super::{PROMPT, Program, count, payload};
+use super::{LONG, PROMPT, Program, count, now, payload};
 use crate::{sim::Group, worlds::random::Draw as _};
 
 /// 1,024 stalled streams hold about 192 initial windows.
@@ -21,8 +26,10 @@ pub(super) fn play(program: &Program<'_>, rng: &mut Rng) {
 
     let mut streams = Vec::new();
     let mut written = 0;
+    let mut is_connected = true;
     for _ in 0..total_bytes / window {
         let Some([writer, mut reader]) = program.connect() else {
+            is_connected = false;
             break;
         };
 
@@ -52,7 +59,27 @@ pub(super) fn play(program: &Program<'_>, rng: &mut Rng) {
             streams.len()
         );
     }
+
+    if is_connected {
+        move_another_stream(program);
+    }
     for [writer, _] in &streams {
         writer.reset(0);
     }
+}
+
+fn move_another_stream(program: &Program<'_>) {
+    let Some([mut writer, mut reader]) = program.connect() else {
+        return;
+    };
+
+    // Beside many streams that are begun, its window can be as narrow as 1 KiB for each round trip.
+    let content = payload::make(1, 30_000);
+    let began_at = now();
+    reader.set_read_timeout(Some(LONG));
+    thread::scope(|scope| {
+        scope.spawn(|| program.expect(writer.write_all(&content)));
+        program.expect(reader.read_exact(&mut vec![0; content.len()]));
+    });
+    program.expect_prompt("a stream that is read moves", began_at);
 }
