@@ -293,3 +293,35 @@ fn a_sender_that_keeps_the_inbox_full_leaves_the_replaced_connection() {
         });
     });
 }
+
+#[test]
+fn a_path_that_shrinks_during_the_search_for_its_mtu_ends_with_the_right_size() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            for shrinks_after_ms in (60..240).step_by(20) {
+                println!("the path shrinks after {shrinks_after_ms} ms");
+                network::change_both(0, 1, |link| link.router_mtu = 1_400);
+                let pair = Pair::start(&Config::default());
+                let ends = [
+                    pair.sender.open_stream(&pair.to, LONG).unwrap(),
+                    pair.receiver.streams().recv_timeout(LONG).unwrap(),
+                ];
+                // An end begins its search when its application first sends.
+                (&ends[1]).write_all(&[0]).unwrap();
+                thread::sleep(Duration::from_millis(shrinks_after_ms));
+
+                network::change_both(0, 1, |link| link.router_mtu = 1_300);
+                for mut end in &ends {
+                    end.write_all(&[0; 100_000]).unwrap();
+                }
+                for mut end in &ends {
+                    end.set_read_timeout(Some(2 * SECOND));
+                    end.read_exact(&mut [0; 100_000]).unwrap();
+                }
+
+                thread::sleep(5 * SECOND);
+                assert_eq!(pair.nodes[0].connections()[0].mtu_bytes, 1_272);
+            }
+        });
+    });
+}

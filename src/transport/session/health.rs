@@ -131,6 +131,11 @@ impl Health {
         self.missed > 0
     }
 
+    /// Returns true if no packet has arrived since QUIC's timeout last expired.
+    pub(super) fn is_timeout_unanswered(&self, path: &quiche::PathStats) -> bool {
+        path.recv == self.silence.received_packets
+    }
+
     /// Returns true if a caller waits for the answer to a ping.
     pub(super) fn is_awaited(&self) -> bool {
         self.pings.values().any(|ping| ping.waiter.is_some())

@@ -345,9 +345,17 @@ impl Session {
             return Sizes::without_probe(MIN_DATAGRAM_BYTES);
         }
 
-        let path = self.quic.path_stats().next();
+        let Some(path) = self.quic.path_stats().next() else {
+            return Sizes::without_probe(MIN_DATAGRAM_BYTES);
+        };
+
+        // Until its search ends, quiche trusts a size that has passed once. If the path has shrunk since, only a smaller
+        // packet gets the acknowledgement that lets the search go on.
+        if path.pmtu > MIN_DATAGRAM_BYTES && self.health.is_timeout_unanswered(&path) {
+            return Sizes::without_probe(MIN_DATAGRAM_BYTES);
+        }
         Sizes {
-            full: path.map_or(MIN_DATAGRAM_BYTES, |path| path.pmtu),
+            full: path.pmtu,
             probe: MAX_DATAGRAM_BYTES,
         }
     }
