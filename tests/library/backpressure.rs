@@ -201,6 +201,7 @@ fn a_sender_that_has_dropped_its_streams_learns_that_they_were_refused_or_not_re
 
 #[test]
 fn a_shutdown_ends_in_time_beside_a_reader_that_never_reads_and_counts_what_it_cuts_off() {
+    kit::crowd::avoid();
     let cluster = two_nodes();
     let [sender, receiver] = register(&cluster, "files");
     upload(&sender, &id("n2"), 7, TIMEOUT).unwrap();
