@@ -12,8 +12,6 @@
 //! dozens of busy peers, this saves context switches. But a worker also runs *inline* handlers, which are functions of
 //! applications. While an inline handler runs, all other connections of its worker must wait.
 
-#![expect(clippy::disallowed_methods, reason = "sleeps begin by the real clock")]
-
 use std::{
     collections::BTreeMap,
     io,

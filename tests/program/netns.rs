@@ -5,7 +5,6 @@
 //! skipped. No packet leaves the namespaces, because the bridge is in a namespace too.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-#![expect(clippy::print_stderr, reason = "how long it took is worth reading")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
 use std::{

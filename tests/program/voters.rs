@@ -1,7 +1,6 @@
 //! Readiness follows from whether the voters answer, problems from what they answer, and the manual's steps keep a job running.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-#![expect(clippy::disallowed_methods, reason = "a timeout is in real time")]
 
 use std::{fs, process::Child, time::Duration};
 
