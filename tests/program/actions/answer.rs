@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},
-    os::unix::net::UnixListener,
+    os::unix::net::{SocketAddr, UnixListener},
     process::Output,
     time::Duration,
 };
@@ -145,6 +145,9 @@ fn a_query_fails_with_a_node_that_is_named_or_that_strict_demands() {
 #[test]
 fn a_script_reaches_a_relative_socket_from_another_directory() {
     let site = Site::new(crate::PROGRAM, "cd");
+    if SocketAddr::from_pathname(site.path("n1.sock")).is_err() {
+        return kit::skip("the path of the checkout is too long for the address of a socket");
+    }
     let mut n1 = site.node("n1");
     n1.add_flags(&["--profile", "local", "--voter", "n1"]);
     n1.start();
