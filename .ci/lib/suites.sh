@@ -84,7 +84,7 @@ await_suites() {
     for suite in "$@"; do
         pid=${suites#*" $suite:"}
         if await_limited "${pid%% *}"; then
-            say "-- $suite: ok, after $(($(now) - begun)) s"
+            say "-- $suite: ok"
         else
             cat "$logs/$suite.log" >&2
             say "-- $suite: FAILED"
