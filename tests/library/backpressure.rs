@@ -223,6 +223,7 @@ fn a_shutdown_ends_in_time_beside_a_reader_that_never_reads_and_counts_what_it_c
 
 #[test]
 fn a_large_message_and_a_large_broadcast_get_their_turn_among_small_messages() {
+    kit::crowd::avoid();
     let cluster = two_nodes();
     let [sender, receiver] = register(&cluster, "log");
     let to = id("n2");

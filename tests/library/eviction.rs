@@ -180,40 +180,44 @@ fn beyond_the_hard_limit_the_caller_learns_the_limit() {
     if !has_many_descriptors() {
         return;
     }
-    let members = start("hard-limit", 68, 6);
-    let here = &members[0];
-    eventually("only persistent connections and a few more", || {
-        here.node.peers().len() <= 6
-    });
+    kit::crowd::avoid();
+    // So many nodes would hold up the timer thread, which all tests of a process share.
+    kit::alone(|| {
+        let members = start("hard-limit", 68, 6);
+        let here = &members[0];
+        eventually("only persistent connections and a few more", || {
+            here.node.peers().len() <= 6
+        });
 
-    // Every connection becomes busy, the permanent ones first.
-    let mut others: Vec<&Member> = members[1..].iter().collect();
-    let far = on_demand(here, &members);
-    others.sort_by_key(|it| far.iter().any(|far| far.id() == it.id()));
-    let (served, beyond) = others.split_at(64);
-    let mut streams: Vec<_> = served.iter().map(|to| open_stream(here, to)).collect();
-    eventually("the idle connections are gone", || {
-        beyond.iter().all(|it| !is_connected(here, it))
-    });
+        // Every connection becomes busy, the permanent ones first.
+        let mut others: Vec<&Member> = members[1..].iter().collect();
+        let far = on_demand(here, &members);
+        others.sort_by_key(|it| far.iter().any(|far| far.id() == it.id()));
+        let (served, beyond) = others.split_at(64);
+        let mut streams: Vec<_> = served.iter().map(|to| open_stream(here, to)).collect();
+        eventually("the idle connections are gone", || {
+            beyond.iter().all(|it| !is_connected(here, it))
+        });
 
-    let peer = beyond[0].id().clone();
-    let error = here.work.open_stream(&peer, SECOND / 5).unwrap_err();
-    assert!(error.to_string().contains("hard limit of 64"), "{error}");
-    assert_eq!(error, SendErrorKind::TooManyConnections { peer, max: 64 });
-    eventually("a caller at the other end learns it too", || {
-        let error = beyond[1]
-            .echo
-            .request(here.id(), "", SECOND / 2)
-            .unwrap_err();
-        assert!(!error.may_have_run(), "{error}");
-        error == RequestError::PeerFull(here.id().clone())
-    });
-    assert_eq!(here.node.peers().len(), 64);
+        let peer = beyond[0].id().clone();
+        let error = here.work.open_stream(&peer, SECOND / 5).unwrap_err();
+        assert!(error.to_string().contains("hard limit of 64"), "{error}");
+        assert_eq!(error, SendErrorKind::TooManyConnections { peer, max: 64 });
+        eventually("a caller at the other end learns it too", || {
+            let error = beyond[1]
+                .echo
+                .request(here.id(), "", SECOND / 2)
+                .unwrap_err();
+            assert!(!error.may_have_run(), "{error}");
+            error == RequestError::PeerFull(here.id().clone())
+        });
+        assert_eq!(here.node.peers().len(), 64);
 
-    streams.truncate(60);
-    here.echo.request(beyond[0].id(), "", TIMEOUT).unwrap();
-    beyond[1].echo.request(here.id(), "", TIMEOUT).unwrap();
-    members.iter().for_each(|member| member.node.abort());
+        streams.truncate(60);
+        here.echo.request(beyond[0].id(), "", TIMEOUT).unwrap();
+        beyond[1].echo.request(here.id(), "", TIMEOUT).unwrap();
+        members.iter().for_each(|member| member.node.abort());
+    });
 }
 
 #[test]

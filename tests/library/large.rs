@@ -249,30 +249,33 @@ fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
         return;
     }
     kit::crowd::avoid();
-    let lab = Lab::new("thousands");
-    // There are many more members than connections, so each connection soon gives way to the next ones.
-    let lan = |builder: Builder| builder.profile(Profile::Lan).workers(1);
-    let nodes = start_with(&lab, 80, |builder| lan(builder).max_connections(12));
-    let (node, app) = &nodes[9];
-    let all: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id().clone()).collect();
-    let (sender, replies) = crossbeam_channel::unbounded();
-    for (number, to) in all.iter().cycle().take(2_000).enumerate() {
-        let sender = sender.clone();
-        let then = move |reply| sender.send((number, reply)).unwrap();
-        app.request_then(to, number.to_string(), TIMEOUT, then)
-            .unwrap();
-    }
-    drop(sender);
-    let mut answered = BTreeSet::new();
-    while let Ok((number, reply)) = replies.recv_timeout(TIMEOUT) {
-        assert_eq!(reply.unwrap(), number.to_string().as_bytes());
-        assert!(answered.insert(number));
-    }
-    assert_eq!(answered.len(), 2_000);
-    let delivery = app.broadcast(b"news", TIMEOUT);
-    assert_eq!((delivery.ok.len(), delivery.failed), (79, Vec::new()));
-    assert_eq!(node.status().members.alive, 80);
-    nodes.into_iter().for_each(|(node, _)| node.abort());
+    // So many nodes would hold up the timer thread, which all tests of a process share.
+    kit::alone(|| {
+        let lab = Lab::new("thousands");
+        // There are many more members than connections, so each connection soon gives way to the next ones.
+        let lan = |builder: Builder| builder.profile(Profile::Lan).workers(1);
+        let nodes = start_with(&lab, 80, |builder| lan(builder).max_connections(12));
+        let (node, app) = &nodes[9];
+        let all: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id().clone()).collect();
+        let (sender, replies) = crossbeam_channel::unbounded();
+        for (number, to) in all.iter().cycle().take(2_000).enumerate() {
+            let sender = sender.clone();
+            let then = move |reply| sender.send((number, reply)).unwrap();
+            app.request_then(to, number.to_string(), TIMEOUT, then)
+                .unwrap();
+        }
+        drop(sender);
+        let mut answered = BTreeSet::new();
+        while let Ok((number, reply)) = replies.recv_timeout(TIMEOUT) {
+            assert_eq!(reply.unwrap(), number.to_string().as_bytes());
+            assert!(answered.insert(number));
+        }
+        assert_eq!(answered.len(), 2_000);
+        let delivery = app.broadcast(b"news", TIMEOUT);
+        assert_eq!((delivery.ok.len(), delivery.failed), (79, Vec::new()));
+        assert_eq!(node.status().members.alive, 80);
+        nodes.into_iter().for_each(|(node, _)| node.abort());
+    });
 }
 
 #[test]

@@ -1,14 +1,15 @@
 //! Counts the packets that calls take, because each costs a system call at both ends.
 //!
 //! A busy host makes timers fire and threads pause, which adds packets. So a test repeats its measurement until one
-//! attempt keeps to the limit. Without the mechanism under test, none does.
+//! attempt keeps to the limit. Without the mechanism under test, none does. If no attempt of a whole minute got the CPU promptly,
+//! the test cannot tell, and says so.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
     reason = "real nodes and threads run against the real clock; tests panic, in their helpers too"
 )]
 
-use std::{thread, time::Duration};
+use std::{fs, thread, time::Duration};
 
 use nodosum::{App, EventKind, Node, NodeId, transport::Config};
 
@@ -59,11 +60,14 @@ impl Pair {
     #[track_caller]
     fn assert_packets(&self, max: f64, mut round: impl FnMut()) {
         const ROUNDS: u32 = 40;
+        let mut least_wait = Duration::MAX;
         let outcome = retry(TIMEOUT, || {
             let before = self.packets();
+            let waited = time_without_cpu();
             for _ in 0..ROUNDS {
                 round();
             }
+            least_wait = least_wait.min(time_without_cpu() - waited);
 
             let each = (self.packets() - before) as f64 / f64::from(ROUNDS);
             if each > max {
@@ -71,8 +75,18 @@ impl Pair {
             }
             Ok(())
         });
+        if outcome.is_err() && least_wait > ROUNDS * MILLISECOND {
+            return kit::skip("this host is too busy for timers of a few milliseconds");
+        }
         assert_eq!(outcome, Ok(()), "more than {max} packets a round");
     }
+}
+
+/// Returns how long this thread has waited for a CPU so far, or zero if the system does not say.
+fn time_without_cpu() -> Duration {
+    let stats = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    let nanoseconds = stats.split(' ').nth(1).map_or(0, |it| it.parse().unwrap());
+    Duration::from_nanos(nanoseconds)
 }
 
 #[test]

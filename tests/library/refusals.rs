@@ -900,9 +900,11 @@ fn a_node_that_dials_itself_learns_it_and_stops() {
     assert_eq!(established, 0);
     let honest = lab.builder("n9").seed(addr.to_string()).start().unwrap();
     witness.assert_heard_nobody_but(&honest);
-    let rows = witness.node.connections();
-    assert_eq!(rows.len(), 1, "{rows:?}");
-    assert_eq!(rows[0].state, ConnectionState::Established);
+    // A further dial of the seed may be in flight.
+    eventually("only the honest node is connected", || {
+        let rows = witness.node.connections();
+        rows.len() == 1 && rows[0].state == ConnectionState::Established
+    });
 }
 
 // ---- the start of a node
