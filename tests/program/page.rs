@@ -127,7 +127,8 @@ fn document(browser: &str, http: SocketAddr, path: &str) -> String {
     let (document, log) = browse(browser, &args);
     let complaints: Vec<&str> = log
         .lines()
-        .filter(|line| line.contains(":CONSOLE"))
+        // The browser's own pages complain too, for example on a host without a network.
+        .filter(|line| line.contains(":CONSOLE") && !line.contains("source: chrome://"))
         .collect();
     assert!(complaints.is_empty(), "{complaints:#?}");
     assert!(document.contains("</html>"), "{document}\n{log}");
