@@ -1,6 +1,7 @@
 //! Inboxes and streams, through which applications receive data from connections.
 
 pub(crate) mod inbox;
+pub(crate) mod memory;
 pub(crate) mod order;
 pub(crate) mod pipe;
 pub(crate) mod refusals;

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | Which request runs next, and which is refused? | [`Queue`] |
 //! | Which bytes leave next on a connection? | [`Shares`] and [`Congestion`] |
+//! | How much may a stream buffer? | `buffers` |
 //! | Which sender gets room next? | `WaitList` |
 //! | Which replica is asked next? | [`Replicas`] |
 //!
 //! All are pure: they take the time as an argument, and know no thread or lock.
 
+pub(crate) mod buffers;
 mod congestion;
 mod overload;
 mod queue;

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use super::{
-    Budgets, Offload, millis,
-    session::{narrowing::WIDE_STREAMS, outbox::MAX_LARGE_STREAMS},
-};
+use super::{Budgets, Offload, millis, session::outbox::MAX_LARGE_STREAMS};
 use crate::{
     delivery::{inbox::MAX_APPS, stream::MAX_STREAMS},
     sys::{is_without, udp},
@@ -74,14 +71,14 @@ pub struct Config {
     ///
     /// While the reader keeps up, the window grows until it fills the path. It grows to at most 32 times this size, and
     /// only as far as [`connection_window`](Self::connection_window) has room to spare. If too many bytes are unread on
-    /// the connection or in the process, all streams return to the initial window until applications read again.
+    /// the connection or in the process, windows shrink, above all those of the streams whose readers pause.
     pub stream_window: u64,
     /// The flow-control window of a connection: the maximum number of unread bytes from the peer on all streams
     /// together. Default: 400 MiB.
     ///
-    /// It must have room for 204 initial windows, which applications can leave unread. quiche renews the window
-    /// only while less than half of it is unread. So from 408 times [`stream_window`](Self::stream_window) on, an
-    /// application that does not read never blocks another one. What exceeds that is for windows that grow.
+    /// It must have room for 204 initial windows. quiche renews the window only while less than half of it is unread. So the
+    /// streams share a third of it, and the rest of that half is for what is in flight, and for the initial windows that
+    /// each application keeps. Change it in proportion with [`stream_window`](Self::stream_window).
     pub connection_window: u64,
     /// The maximum number of bidirectional streams that a peer can have open at the same time.
     /// Default: 33,792, which is 1,024 for each application and as many for the node itself.
@@ -148,8 +145,9 @@ const MAX_SETTING: u64 = (1 << 30) - 1;
 /// The maximum value of [`Config::connection_window`], and the largest number that QUIC can encode.
 const MAX_CONNECTION_WINDOW: u64 = (1 << 62) - 1;
 
-/// The number of initial windows that applications can leave unread on one connection. Further streams get narrower ones.
-const STALLING_STREAMS: u64 = (2 * (MAX_APPS + WIDE_STREAMS) + MAX_LARGE_STREAMS) as u64;
+/// The initial windows for which a connection must have room. Each application can leave its messages, its requests and a few
+/// streams unread, whatever the others do.
+const STALLING_STREAMS: u64 = (6 * MAX_APPS + MAX_LARGE_STREAMS) as u64;
 
 /// By how much the window of a stream can grow. The default of 16 MiB fills 800 Mbit/s at a round trip of 80 ms,
 /// because quiche renews a window only when half of it is used.
@@ -205,17 +203,14 @@ impl Config {
         (STALLING_STREAMS + 4).saturating_mul(self.stream_window)
     }
 
-    /// Returns how many bytes may be unread beyond the initial windows, before the peer is throttled. This is a third
-    /// of the spare room, because what the peer has queued and what it sends in the next round trip still arrive.
-    pub(super) fn max_excess(&self) -> u64 {
-        let renewable = self.connection_window / 2;
-        renewable.saturating_sub(self.min_connection_window()) / 3
+    /// Returns the budget for the unread bytes of one connection.
+    pub(super) fn max_unread_bytes(&self) -> usize {
+        usize::try_from(self.connection_window / 3).unwrap_or(usize::MAX)
     }
 
-    /// Returns the size up to which the window of a stream can grow. Two such streams can stall without throttling
-    /// the others.
+    /// Returns the size up to which the window of a stream can grow. Two such streams fit into the first quarter of a budget.
     pub(super) fn max_stream_window(&self) -> u64 {
-        let allowed = self.max_excess().min(self.budgets.unread.limit() as u64) / 2;
+        let allowed = self.max_unread_bytes().min(self.budgets.unread.limit()) as u64 / 8;
         allowed.clamp(self.stream_window, MAX_GROWTH * self.stream_window)
     }
 

@@ -46,7 +46,6 @@ pub(crate) mod endpoint;
 mod enrollment;
 pub(crate) mod gate;
 mod history;
-mod memory;
 mod quic;
 mod raw;
 mod reader;
@@ -84,7 +83,6 @@ pub(crate) use connection::{Connection, Counted};
 pub(crate) use endpoint::Endpoint;
 pub(crate) use enrollment::ask_for_certificate;
 pub(crate) use history::History;
-pub use memory::{Budget, Budgets};
 pub(crate) use quic::{QUICHE_VERSION, quic_config};
 pub(crate) use requests::{Callback, RequestOptions, SentRequest};
 pub(crate) use role::{holds_lock, must_not_wait, run_inline};
@@ -92,7 +90,6 @@ pub(crate) use session::send_stream::Unit;
 use session::withdrawal::Withdrawal;
 pub(crate) use workers::IDLE_THREADS;
 
-pub use crate::sys::udp::Offload;
 use crate::{
     delivery::inbox::Registry,
     error::StreamError,
@@ -107,6 +104,10 @@ use crate::{
         close::{CloseCode, CloseReason},
         control::{Control, Pong, SyncFrame},
     },
+};
+pub use crate::{
+    delivery::memory::{Budget, Budgets},
+    sys::udp::Offload,
 };
 
 /// The counters of the transport.

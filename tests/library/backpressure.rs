@@ -121,7 +121,7 @@ fn a_thousand_stalled_streams_hold_little_memory_and_stop_nobody() {
             .unwrap()
             .write_all(&FILE)
             .unwrap();
-        // Bytes that are in flight escape the narrowing, and these windows are too small to allow for that.
+        // Bytes that are in flight escape a smaller window, and these windows are too small to allow for that.
         assert_eq!(shell.request(&to, "there?", TIMEOUT).unwrap(), b"there?");
     }
     let connections = cluster.node("n2").connections();

@@ -242,7 +242,7 @@ fn windows_grow_on_a_long_path_and_64_streams_that_stall_after_that_block_nobody
         received()
     );
 
-    // The first stream has stalled with a large window, and the last one with a throttled window.
+    // The first stream has stalled with a large window, and the last one with a small one.
     for (opened, mut accepted) in [stalled.remove(0), stalled.pop().unwrap()] {
         opened.finish();
         let mut rest = Vec::new();

@@ -259,7 +259,7 @@ impl Session {
             }
         }
         self.find_missed_ends();
-        self.refresh_excess();
+        self.refresh_unread();
         self.ping_now(now);
     }
 

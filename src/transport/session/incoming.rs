@@ -97,6 +97,10 @@ impl Incoming {
                 .is_some_and(|preamble| preamble.kind == kind)
     }
 
+    pub(super) fn kind(&self) -> Option<StreamKind> {
+        self.preamble.as_ref().map(|preamble| preamble.kind)
+    }
+
     pub(super) fn app(&self) -> &str {
         self.preamble.as_ref().map_or("", |preamble| &preamble.app)
     }
@@ -327,7 +331,13 @@ impl Session {
 
         let mut incoming = incoming.unwrap_or_else(Incoming::unopened);
         match self.read(turn, piece, id, &mut incoming)? {
-            Reading::Waiting => self.put_back(turn.host, id, incoming),
+            Reading::Waiting => {
+                // The reader of a raw stream is its application.
+                if !incoming.is(StreamKind::Raw) {
+                    incoming.progress.note_waiting();
+                }
+                self.put_back(turn.host, id, incoming)
+            }
             Reading::Stalled => {
                 self.stalled.insert(id);
                 self.put_back(turn.host, id, incoming)
@@ -438,7 +448,7 @@ impl Session {
             let length = match read_quic(&mut self.quic, id, piece) {
                 Ok((length, fin)) => {
                     incoming.fin = fin;
-                    incoming.progress.read_bytes += length as u64;
+                    incoming.progress.note_taken(length);
                     length
                 }
                 Err(quiche::Error::Done) => return Ok(Reading::Waiting),
@@ -498,8 +508,7 @@ impl Session {
                 self.acks.note_unit(unit.len());
             }
 
-            let kind = incoming.preamble.as_ref().map(|preamble| preamble.kind);
-            if incoming.frames > 1 && kind.is_some_and(StreamKind::is_single) {
+            if incoming.frames > 1 && incoming.kind().is_some_and(StreamKind::is_single) {
                 return Err(protocol(FramingError::TooLarge));
             }
 
@@ -834,7 +843,7 @@ impl Session {
             (_, Some(Control::Stopping(_))) => self.on_peer_stopping(),
             (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
             (_, Some(Control::Throttle(is_on))) => self.on_throttle(is_on),
-            (_, Some(Control::Narrow(narrow))) => self.on_narrow(narrow),
+            (_, Some(Control::Narrow(narrow))) => self.on_narrow(&narrow),
             (_, Some(Control::Window(window))) => self.outbox.set_window(&window),
             (_, Some(frame @ Control::Drained(_))) => {
                 self.drain.on_peer_drained();

@@ -20,7 +20,6 @@ mod handshake;
 mod health;
 mod incoming;
 mod last_probe;
-pub(super) mod narrowing;
 pub(super) mod outbox;
 mod pace;
 mod peer_clock;
@@ -32,7 +31,8 @@ pub(super) mod send_buffer;
 pub(super) mod send_stream;
 mod silence;
 mod stop;
-pub(super) mod windows;
+mod window_frames;
+mod windows;
 pub(super) mod withdrawal;
 
 use std::{
@@ -546,7 +546,7 @@ impl Session {
         self.announce_stop_if_due(turn.host);
         self.read_streams(turn);
         self.read_datagrams(turn.host);
-        self.watch_excess(stats.recv_bytes);
+        self.watch_unread(stats.recv_bytes);
         self.limit_enrollment(stats.recv_bytes);
 
         // Sends the list of this node's applications if it is new to the peer. The list must wait until the handshake

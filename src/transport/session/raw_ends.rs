@@ -75,7 +75,7 @@ impl Session {
             return self.outbox.raws.peer_may_open(app);
         }
 
-        // An older peer cannot be narrowed, so more of its streams could fill the window of the connection.
+        // An older peer knows no smaller windows, so more of its streams could fill the window of the connection.
         let open = self
             .incoming()
             .filter(|(id, it)| self.is_theirs(*id) && it.is_open_raw() && !it.refused);

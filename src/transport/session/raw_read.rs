@@ -155,7 +155,6 @@ impl Session {
         if incoming.refused {
             return RawRead::Done(Ok(0));
         }
-        incoming.progress.is_begun = true;
 
         match incoming.reset {
             // The frame with the code is on its way.
@@ -193,7 +192,7 @@ impl Session {
 
         match read_quic(&mut self.quic, id, buffer) {
             Ok((count, false)) => {
-                incoming.progress.read_bytes += count as u64;
+                incoming.progress.note_taken(count);
                 self.read_bytes += count as u64;
                 if self.read_bytes >= self.config.stream_window / 4 {
                     self.pace.must_send = true;
@@ -217,6 +216,7 @@ impl Session {
                 if self.read_bytes > 0 {
                     self.pace.must_send = true;
                 }
+                incoming.progress.note_waiting();
                 return incoming.wait();
             }
             // This node has opened the stream, but has not sent anything on it yet. So QUIC does not

@@ -18,9 +18,9 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::transport::{
-    memory::{Budgets, Charge},
-    quic::Quic,
+use crate::{
+    delivery::memory::{Budgets, Charge},
+    transport::quic::Quic,
 };
 
 /// Every connection may have this much, even while the budget of the process is used up.

@@ -1,6 +1,6 @@
 //! One stream on which this node sends, and the data that waits on it.
 //!
-//! There is a limit for the bytes that wait on one stream. Another limit applies to the whole process.
+//! How much may wait follows [the rule for sending](crate::schedule::buffers).
 
 use std::{
     collections::VecDeque,
@@ -16,8 +16,8 @@ use bytes::Bytes;
 
 use super::withdrawal::Line;
 use crate::{
-    delivery::request_queue::Pause,
-    schedule::Flow,
+    delivery::{request_queue::Pause, stream::MAX_STREAMS},
+    schedule::{Flow, buffers::queue_limit},
     transport::{Budget, Budgets, buffers, slot::Slot},
     wire::framing::{self, Preamble, StreamKind},
 };
@@ -73,9 +73,9 @@ pub(super) struct SendStream {
     last_tail_bytes: usize,
     pub(super) queued_bytes: usize,
     /// The budget of the process, against which `queued_bytes` count.
-    pub(super) budget: Arc<Budget>,
+    budget: Arc<Budget>,
     /// For a raw stream, the sum of `queued_bytes` over the raw streams of its application.
-    pub(super) app_queued_bytes: Option<Arc<AtomicUsize>>,
+    app_queued_bytes: Option<Arc<AtomicUsize>>,
     /// The number of bytes of the preamble that QUIC has not taken yet.
     pub(super) preamble_left: usize,
     /// The number of bytes that QUIC has taken.
@@ -232,26 +232,41 @@ impl SendStream {
         }
     }
 
-    /// Returns whether the stream has room for `bytes` more bytes. An empty stream always has room.
-    ///
-    /// Streams for replies have more room than other streams. So a handler thread rarely has to wait to
-    /// queue its reply, and can go on to the next request.
-    pub(super) fn has_room(&self, bytes: usize) -> bool {
-        // A stream with at most `little` queued bytes counts as empty, and accepts any size. `little` is
-        // never 0, because even a new stream has its preamble (the stream's header) queued.
-        let (little, max) = match self.kind {
-            StreamKind::Replies => (MAX_QUEUED_BYTES, MAX_AT_ONCE_BYTES),
-            _ => (2 + framing::MAX_NAME_BYTES, MAX_QUEUED_BYTES),
+    /// Returns how many bytes may wait on this stream now. It is never 0, so a sender can always go on once its own stream has
+    /// moved.
+    pub(super) fn limit(&self) -> usize {
+        if self.flow == Flow::Urgent {
+            return MAX_QUEUED_BYTES;
+        }
+
+        let share = self.budget.share().unwrap_or_else(|| self.budget.free());
+        let limit = match &self.app_queued_bytes {
+            Some(of_app) => {
+                queue_limit(share, of_app.load(Relaxed) - self.queued_bytes, MAX_STREAMS)
+            }
+            None => share.max(MAX_SMALL_BYTES),
         };
-        self.queued_bytes <= little || self.queued_bytes + bytes <= max
+        limit.min(MAX_QUEUED_BYTES)
     }
 
-    /// Returns whether the limit of the process allows `bytes` more bytes on this stream. Urgent and small traffic is
-    /// exempt, so that it goes on when slow peers have used the memory up.
-    pub(super) fn fits_process(&self, bytes: usize) -> bool {
-        self.queued_bytes + bytes <= MAX_SMALL_BYTES
-            || self.flow == Flow::Urgent
-            || fits_process(&self.budget, bytes)
+    /// Returns whether the stream has room for a message, request or reply of this size.
+    ///
+    /// An empty stream may exceed its limit, because a unit cannot be split. So may a stream of replies, because their
+    /// requests have run already.
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
+        let needed = self.queued_bytes + bytes;
+        if needed <= MAX_SMALL_BYTES || needed <= self.limit() {
+            return true;
+        }
+
+        let is_exempt = match self.kind {
+            StreamKind::Replies => {
+                self.queued_bytes <= MAX_QUEUED_BYTES || needed <= MAX_AT_ONCE_BYTES
+            }
+            // Even a new stream has its preamble queued.
+            _ => self.queued_bytes <= 2 + framing::MAX_NAME_BYTES,
+        };
+        is_exempt && may_exceed_share(&self.budget, needed)
     }
 
     fn seal_tail(&mut self) {
@@ -404,8 +419,8 @@ impl<'a> Unit<'a> {
     }
 }
 
-/// Returns whether the send queues of the process, whose budget is `queued`, have room for `bytes` more.
-pub(super) fn fits_process(queued: &Budget, bytes: usize) -> bool {
-    let all = queued.used();
-    all < MAX_QUEUED_BYTES || all + bytes <= queued.limit()
+/// Returns whether the budget `queued` allows a queue of `bytes` that exceeds its share. An eighth of what is free stays for
+/// smaller ones. If next to nothing waits in the process, any size is allowed, so that no unit is too large for ever.
+pub(super) fn may_exceed_share(queued: &Budget, bytes: usize) -> bool {
+    queued.used() < MAX_QUEUED_BYTES || bytes <= queued.free() / 8 * 7
 }

@@ -1754,32 +1754,47 @@ mod of_two {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
-    fn a_narrowed_stream_flows_although_its_reader_waits_before_the_peer_knows_it() {
+    fn a_stream_with_a_small_window_flows_although_its_reader_waits_before_the_peer_knows_it() {
         let now = Instant::now();
-        let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
-        let narrowing = narrowing::Narrowing {
-            untouched: 1_024,
-            begun: 100_000,
+        let config = Config {
+            stream_window: 16 << 10,
+            budgets: crate::transport::Budgets::new(Some(0)),
+            ..Config::default()
         };
-        ends[0]
-            .session
-            .windows
-            .narrowed
-            .insert("orders".to_owned(), narrowing);
-        ends[1]
-            .session
-            .outbox
-            .narrow_windows
-            .insert("orders".to_owned(), narrowing.untouched);
+        let mut ends = pair_with(config, 7, now);
+        settle(&mut ends, now);
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Use)
+        });
+        settle(&mut ends, now);
+
+        // The application has a backlog, and the process no memory.
+        for _ in 0..4 {
+            let id = open_stream(&mut ends[0]);
+            for _ in 0..16 {
+                exchange(&mut ends, now);
+                ends[1]
+                    .session
+                    .outbox
+                    .write_raw(id, Given::Borrowed(&[7; 1_000]))
+                    .unwrap();
+            }
+        }
 
         let id = open_stream(&mut ends[0]);
         assert!(read_on(&mut ends[0], id).is_none());
         exchange(&mut ends, now);
-        let outbox = &mut ends[1].session.outbox;
-        outbox.write_raw(id, Given::Borrowed(&[7; 5_000])).unwrap();
-        outbox.finish_raw(id);
+        for _ in 0..2 {
+            let written = ends[1]
+                .session
+                .outbox
+                .write_raw(id, Given::Borrowed(&[7; 1_000]));
+            assert_eq!(written.unwrap(), Some(1_000));
+            exchange(&mut ends, now);
+        }
+        ends[1].session.outbox.finish_raw(id);
         exchange(&mut ends, now);
-        assert!(read_on(&mut ends[0], id).is_none(), "the window is narrow");
+        assert!(read_on(&mut ends[0], id).is_none(), "the window is small");
 
         exchange(&mut ends, now);
         assert!(matches!(read_on(&mut ends[0], id), Some(Ok(()))));

@@ -33,7 +33,7 @@ impl Outbox {
     #[cold]
     pub(super) fn offer_first_message(&mut self, app: &Arc<str>, unit: &Unit<'_>) -> bool {
         let trial = SendStream::open(self.next_uni, StreamKind::Messages, app, &self.budgets);
-        if !trial.fits_process(unit.bytes()) {
+        if !trial.has_room(unit.bytes()) {
             return false;
         }
 
@@ -51,7 +51,7 @@ impl Outbox {
             return false;
         };
         let bytes = unit.bytes();
-        if bytes >= stream.backlog_room || !stream.has_room(bytes) || !stream.fits_process(bytes) {
+        if bytes >= stream.backlog_room || !stream.has_room(bytes) {
             stream.backlog_room = 0;
             return false;
         }

@@ -37,9 +37,8 @@ use super::{
     pace::MIN_ROOM_BYTES,
     raw_table::RawTable,
     send_buffer::SendBuffer,
-    send_stream::{
-        Confirmation, MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream, Unit, fits_process,
-    },
+    send_stream::{Confirmation, MAX_SMALL_BYTES, SendStream, Unit, may_exceed_share},
+    window_frames::FirstWindows,
 };
 use crate::{
     delivery::inbox::MAX_APPS,
@@ -55,7 +54,7 @@ use crate::{
 /// If more bytes wait, this node closes the connection, because the peer probably does not read them.
 pub(crate) const MAX_CONTROL_QUEUED_BYTES: usize = 256 << 10;
 
-/// All raw streams can end or be narrowed at the same moment. So for each of them, this many more bytes may wait on the
+/// All raw streams can end or get a new window at the same moment. So for each of them, this many more bytes may wait on the
 /// control stream.
 const CONTROL_BYTES_PER_RAW: usize = 128;
 
@@ -131,10 +130,8 @@ pub(crate) struct Outbox {
     pub(super) aborts_replies: bool,
     pub(super) raws: RawTable,
     pub(super) send_buffer: SendBuffer,
-    /// The window of every stream while the peer throttles this node; see [`windows`](super::windows).
-    pub(super) throttled_window: Option<u64>,
-    /// The first window of the raw streams of each application that the peer has narrowed.
-    pub(super) narrow_windows: BTreeMap<String, u64>,
+    /// What the peer allows besides QUIC's windows.
+    pub(super) first_windows: FirstWindows,
     /// The streams in which a request has lately timed out unsent, by their ids.
     pub(super) congested: BTreeMap<u64, Congestion>,
     shares: Shares,
@@ -374,8 +371,7 @@ impl Outbox {
 
         let mut may_go = ahead == 0 || self.goes_alone(kind, unit.bytes());
         if !may_go && let Some(stream) = self.existing(kind, app) {
-            may_go =
-                stream.queued_bytes + needed <= MAX_QUEUED_BYTES && stream.fits_process(needed);
+            may_go = stream.queued_bytes + needed <= stream.limit();
             stream.is_awaited = true;
         }
 
@@ -405,7 +401,7 @@ impl Outbox {
             self.send_buffer.note_small_call();
         }
         if self.goes_alone(kind, bytes) {
-            let fits = fits_process(&self.budgets.queued, bytes);
+            let fits = may_exceed_share(&self.budgets.queued, bytes);
             if fits {
                 self.push_alone(kind, app, unit, request);
             }
@@ -417,7 +413,7 @@ impl Outbox {
             None if kind == StreamKind::Messages => return self.offer_first_message(app, unit),
             None => self.app(kind, app),
         };
-        let has_room = stream.fits_process(bytes) && stream.has_room(bytes);
+        let has_room = stream.has_room(bytes);
         if has_room {
             stream.push_unit(unit, request);
         } else {

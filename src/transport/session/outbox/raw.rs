@@ -1,10 +1,6 @@
 //! Opens, fills and finishes the *raw* streams, on which applications send plain bytes.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use super::{Outbox, find, take_id};
 use crate::{
@@ -15,7 +11,7 @@ use crate::{
         buffers,
         session::{
             raw_table::{MAX_STREAMS_OF_OLD_PEER, Opener, RawStream, Writing},
-            send_stream::{MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream, fits_process},
+            send_stream::{MAX_SMALL_BYTES, SendStream},
         },
         slot::Slot,
     },
@@ -27,11 +23,6 @@ use crate::{
 
 /// The error code with which this node aborts a stream that one of the two nodes has refused.
 pub(in super::super) const NOBODY_TAKES_IT: u64 = 1;
-
-/// While the raw streams of one application have queued this much on a connection, each of them may queue only
-/// [`MIN_QUEUE_BYTES`]. So stalled streams do not use up the memory of the process, and do not stop each other.
-const MAX_APP_QUEUED_BYTES: usize = 32 << 20;
-const MIN_QUEUE_BYTES: usize = 16 << 10;
 
 impl Outbox {
     /// Returns how many streams an application can have open to the peer.
@@ -168,7 +159,8 @@ impl Outbox {
         }
 
         let wanted = bytes.as_ref().len().min(framing::MAX_FRAME_BYTES);
-        let room = max_queued_bytes(stream, wanted)
+        let room = stream
+            .limit()
             .saturating_sub(stream.queued_bytes)
             .min(wanted);
         if room == 0 {
@@ -290,18 +282,4 @@ impl Outbox {
         }
         self.raws.is_ending()
     }
-}
-
-/// Returns how many bytes may wait on a raw stream whose writer brings `wanted` more. It is never 0, so a writer can always
-/// go on once its own stream has moved.
-fn max_queued_bytes(stream: &SendStream, wanted: usize) -> usize {
-    if !fits_process(&stream.budget, wanted) {
-        return MAX_SMALL_BYTES;
-    }
-
-    let of_app = stream.app_queued_bytes.as_ref();
-    if of_app.is_some_and(|bytes| bytes.load(Relaxed) >= MAX_APP_QUEUED_BYTES) {
-        return MIN_QUEUE_BYTES;
-    }
-    MAX_QUEUED_BYTES
 }

@@ -11,7 +11,7 @@ use std::{
 use super::Outbox;
 use crate::{
     delivery::request_queue::Pause,
-    transport::session::send_stream::{MAX_QUEUED_BYTES, Unit, fits_process},
+    transport::session::send_stream::{MAX_QUEUED_BYTES, Unit},
     wire::framing::StreamKind,
 };
 
@@ -32,7 +32,7 @@ impl Outbox {
         let Some(stream) = self.existing(StreamKind::Replies, app) else {
             return true;
         };
-        let has_room = stream.queued_bytes <= MAX_QUEUED_BYTES && stream.fits_process(0);
+        let has_room = stream.queued_bytes <= stream.limit();
         if !has_room {
             stream.is_awaited = true;
         }
@@ -71,13 +71,10 @@ impl Outbox {
     /// this peer still gets an answer when other peers have used up the memory.
     #[cold]
     pub(crate) fn has_room_for_no_handler(&mut self, app: &Arc<str>, bytes: usize) -> bool {
-        let max = if fits_process(&self.budgets.queued, bytes) {
-            MAX_QUEUED_BYTES
-        } else {
-            MAX_QUEUED_BYTES / 16
-        };
         match self.existing(StreamKind::Replies, app) {
-            Some(stream) => stream.queued_bytes + bytes <= max,
+            Some(stream) => {
+                stream.queued_bytes + bytes <= stream.limit().max(MAX_QUEUED_BYTES / 16)
+            }
             None => self.make_place(),
         }
     }

@@ -1,13 +1,11 @@
 //! Moves the waiting data to QUIC, in the order that [`Shares`](crate::schedule::Shares) decides.
 
-use std::collections::BTreeMap;
-
 use super::{CONTROL, Outbox, PRIORITY, find, takes_turns};
 use crate::{
     schedule::{Claim, Flow},
     transport::{
         quic::Quic,
-        session::send_stream::{MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream},
+        session::send_stream::{MAX_QUEUED_BYTES, MAX_SMALL_BYTES},
     },
     wire::framing::StreamKind,
 };
@@ -216,7 +214,7 @@ impl Outbox {
         if is_bulk && self.send_buffer.is_full() {
             return Step::Full;
         }
-        if let Some(window) = window_of(stream, self.throttled_window, &self.narrow_windows) {
+        if let Some(window) = self.first_windows.of(stream.kind, &stream.app) {
             capacity = capacity.min(stream.room_in(window));
         }
 
@@ -275,18 +273,5 @@ impl Outbox {
             self.remove(id);
         }
         if has_more { Step::More } else { Step::Done }
-    }
-}
-
-/// Returns the first window of a stream, if the peer has set one besides QUIC's; see [`windows`](super::super::windows).
-fn window_of(
-    stream: &SendStream,
-    throttled: Option<u64>,
-    narrow: &BTreeMap<String, u64>,
-) -> Option<u64> {
-    match stream.kind {
-        StreamKind::Control => None,
-        StreamKind::Raw => narrow.get(&*stream.app).copied().or(throttled),
-        _ => throttled,
     }
 }

@@ -1,36 +1,30 @@
-//! Limits the memory that all connections of a process spend together.
+//! Counts the bytes that all streams of a process buffer together.
 //!
-//! Senders wait while the [`Budget`] of the send queues is used up.
-//!
-//! A path with a long round trip also needs megabytes in flight. The sender keeps them until they are acknowledged, and the
-//! receiver keeps them if its application stops reading. Each of the two has a budget, and so do the streams that wait for a
-//! reader. Nobody waits for these three: while one is used up, connections work with smaller windows.
+//! Bytes pass three buffers: they wait in a send queue, are in flight, and wait for their reader. Each has a [`Budget`]. A paused
+//! reader can hold on to the first and the last for ever, so [`buffers`] divides those two.
 
 use std::sync::{
     Arc, LazyLock,
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use crate::sys::group;
+use crate::{schedule::buffers, sys::group};
 
 /// Enough for 16 of the largest messages.
-const MAX_QUEUED_BYTES: usize = 256 << 20;
+const MAX_WAITING_BYTES: usize = 256 << 20;
 
 /// Enough to fill 10 Gbit/s at a round trip of 50 ms.
-const MAX_WINDOW_BYTES: usize = 128 << 20;
+const MAX_IN_FLIGHT_BYTES: usize = 128 << 20;
 
 /// The budgets of a process. Clones share them, and the default is those of this process.
 #[derive(Debug, Clone)]
 pub struct Budgets {
     /// The bytes that wait in send queues.
     pub queued: Arc<Budget>,
-    /// The bytes that quiche holds for sending; see [`send_buffer`](super::session::send_buffer).
-    pub(super) sending: Arc<Budget>,
-    /// The unread bytes that quiche holds beyond the first window of each stream; see
-    /// [`windows`](super::session::windows).
-    pub(super) unread: Arc<Budget>,
-    /// The bytes on the streams that applications have not begun to read; see [`narrowing`](super::session::narrowing).
-    pub(super) untouched: Arc<Budget>,
+    /// The bytes that quiche holds until the peer acknowledges them.
+    pub sending: Arc<Budget>,
+    /// The bytes that have arrived on streams, and that nobody has read yet.
+    pub unread: Arc<Budget>,
 }
 
 impl Default for Budgets {
@@ -44,18 +38,17 @@ impl Budgets {
     /// Creates the budgets of a process whose container has this much memory.
     pub fn new(container_bytes: Option<usize>) -> Self {
         let bytes = container_bytes.unwrap_or(usize::MAX);
-        let window_bytes = MAX_WINDOW_BYTES.min(bytes / 16);
+        let waiting_bytes = MAX_WAITING_BYTES.min(bytes / 4);
         Self {
-            queued: Budget::new(MAX_QUEUED_BYTES.min(bytes / 4)),
-            sending: Budget::new(window_bytes),
-            unread: Budget::new(window_bytes),
-            untouched: Budget::new(window_bytes / 2),
+            queued: Budget::new(waiting_bytes),
+            sending: Budget::new(MAX_IN_FLIGHT_BYTES.min(bytes / 16)),
+            unread: Budget::new(waiting_bytes),
         }
     }
 
     /// Returns the bytes that are charged to all budgets together.
     pub fn used(&self) -> usize {
-        self.queued.used() + self.sending.used() + self.unread.used() + self.untouched.used()
+        self.queued.used() + self.sending.used() + self.unread.used()
     }
 }
 
@@ -84,53 +77,71 @@ impl Budget {
         self.limit
     }
 
-    pub(super) fn is_used_up(&self) -> bool {
+    pub(crate) fn free(&self) -> usize {
+        self.limit.saturating_sub(self.used())
+    }
+
+    /// Returns how much one buffer may hold now; see [`buffers::share`].
+    pub(crate) fn share(&self) -> Option<usize> {
+        buffers::share(self.limit, self.used())
+    }
+
+    pub(crate) fn is_used_up(&self) -> bool {
         self.used() > self.limit
     }
 
-    pub(super) fn add(&self, bytes: usize) {
+    pub(crate) fn add(&self, bytes: usize) {
         self.used.fetch_add(bytes, Relaxed);
     }
 
-    pub(super) fn release(&self, bytes: usize) {
+    pub(crate) fn release(&self, bytes: usize) {
         self.used.fetch_sub(bytes, Relaxed);
     }
 }
 
-/// The share of one connection in a budget. Dropping it gives the share back.
+/// What one connection or application has taken from a budget. Dropping it gives that back.
 #[derive(Debug)]
-pub(super) struct Charge {
-    pub(super) budget: Arc<Budget>,
+pub(crate) struct Charge {
+    pub(crate) budget: Arc<Budget>,
     bytes: AtomicUsize,
 }
 
 impl Charge {
-    pub(super) fn on(budget: &Arc<Budget>) -> Self {
+    pub(crate) fn on(budget: &Arc<Budget>) -> Self {
         Self {
             budget: Arc::clone(budget),
             bytes: AtomicUsize::new(0),
         }
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Relaxed)
     }
 
-    pub(super) fn add(&self, bytes: usize) {
+    pub(crate) fn add(&self, bytes: usize) {
         self.budget.add(bytes);
         self.bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Gives back `bytes`, but no more than the share has.
-    pub(super) fn release(&self, bytes: usize) {
+    /// Gives back `bytes`, but no more than was taken.
+    pub(crate) fn release(&self, bytes: usize) {
         let (Ok(before) | Err(before)) = self
             .bytes
             .fetch_update(Relaxed, Relaxed, |held| Some(held.saturating_sub(bytes)));
         self.budget.release(before.min(bytes));
     }
 
-    pub(super) fn release_all(&self) {
-        self.release(usize::MAX);
+    pub(crate) fn set(&self, bytes: usize) {
+        let before = self.bytes.swap(bytes, Relaxed);
+        if bytes > before {
+            self.budget.add(bytes - before);
+        } else {
+            self.budget.release(before - bytes);
+        }
+    }
+
+    pub(crate) fn release_all(&self) {
+        self.set(0);
     }
 }
 
@@ -148,11 +159,11 @@ mod tests {
     fn a_budget_follows_the_limit_of_the_container() {
         let small = Budgets::new(Some(256 << 20));
         assert_eq!(small.queued.limit(), 64 << 20);
-        assert_eq!(small.unread.limit(), 16 << 20);
+        assert_eq!(small.unread.limit(), 64 << 20);
 
         let unlimited = Budgets::new(None);
-        assert_eq!(unlimited.queued.limit(), MAX_QUEUED_BYTES);
-        assert_eq!(unlimited.unread.limit(), MAX_WINDOW_BYTES);
+        assert_eq!(unlimited.queued.limit(), MAX_WAITING_BYTES);
+        assert_eq!(unlimited.sending.limit(), MAX_IN_FLIGHT_BYTES);
     }
 
     #[test]

@@ -1,0 +1,124 @@
+//! Divides a budget of memory among buffers, so that those which stand still leave room for those which move.
+//!
+//! Both directions use the same [`share`]: what one buffer may hold shrinks as the budget fills.
+//!
+//! - **Sending.** What an application sends to one peer may queue up to the share; see [`queue_limit`].
+//! - **Receiving.** A stream whose reader keeps up may have the share unread, and any other a small part of it; see
+//!   [`window`].
+//!
+//! A switch gives each queue a fixed fraction of its free memory. That relies on queues which drain. Here, a buffer can stand
+//! still for ever, and a few hundred fixed fractions would leave nothing. A share that is halved step by step lasts longer:
+//! twice as many stalled buffers take only one more step.
+
+/// The share is halved each time that another of this many parts of the budget is used.
+const STEPS: usize = 16;
+
+/// Each stream may always buffer this much, which is about one packet. So none depends on another one to move.
+const MIN_BYTES: usize = 1 << 10;
+
+/// A stream whose reader does not keep up gets this part of the share. Beside a thousand such streams, the share is then
+/// still several megabytes.
+const PAUSED_PART: usize = 256;
+
+/// The window that a reader earns with each byte. So a header earns next to nothing, but a download gets from the smallest
+/// window to a megabyte in two round trips.
+const EARNED_PER_BYTE: usize = 32;
+
+/// The most that the streams of one application queue for one peer, however empty the budget is.
+const MAX_APP_QUEUE_BYTES: usize = 32 << 20;
+
+/// Returns how much one buffer may hold while `used` bytes of a budget are taken. Returns `None` within the first quarter,
+/// where nobody has to save.
+pub(crate) fn share(budget: usize, used: usize) -> Option<usize> {
+    let quarter = budget / 4;
+    let beyond = used.checked_sub(quarter)?;
+    if used >= budget {
+        return Some(0);
+    }
+
+    let halvings = beyond / budget.div_ceil(STEPS);
+    Some((quarter >> halvings).min(budget - used))
+}
+
+/// Returns the smaller of two shares.
+pub(crate) fn smaller_share(first: Option<usize>, second: Option<usize>) -> Option<usize> {
+    first.into_iter().chain(second).min()
+}
+
+/// Returns how many unread bytes a stream may have. `kept_up_bytes` is what its reader had read when it last had to wait for
+/// more, or 0 if it has paused since.
+pub(crate) fn window(share: usize, kept_up_bytes: u64) -> usize {
+    let earned = usize::try_from(kept_up_bytes)
+        .unwrap_or(usize::MAX)
+        .saturating_mul(EARNED_PER_BYTE);
+    earned.clamp(share / PAUSED_PART, share).max(MIN_BYTES)
+}
+
+/// Returns true if an application has left so much of one peer's streams unread that their windows may fall below the
+/// initial one. Until then, it does not pay for the pauses of others.
+pub(crate) fn has_backlog(unread_bytes: usize, initial_window: usize) -> bool {
+    unread_bytes > 2 * initial_window
+}
+
+/// Returns how many bytes may wait on a stream, while `others_bytes` wait on the application's other streams to that peer.
+/// If those have taken the whole share, it still gets its part as one of `max_streams`.
+pub(crate) fn queue_limit(share: usize, others_bytes: usize, max_streams: usize) -> usize {
+    let of_app = share.min(MAX_APP_QUEUE_BYTES);
+    let own_part = (of_app / max_streams).max(MIN_BYTES);
+    of_app.saturating_sub(others_bytes).max(own_part)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BUDGET: usize = 256 << 20;
+    const INITIAL_WINDOW: usize = 512 << 10;
+
+    #[test]
+    fn the_share_begins_at_a_quarter_is_halved_with_each_sixteenth_and_ends_with_the_budget() {
+        let shares = [63, 64, 79, 80, 128, 255, 256, 999].map(|mib| share(BUDGET, mib << 20));
+        let kib = [65_536, 65_536, 32_768, 4_096, 32, 0, 0].map(|kib| Some(kib << 10));
+        assert_eq!(shares[0], None);
+        assert_eq!(shares[1..], kib);
+
+        assert_eq!(share(BUDGET, BUDGET - 1), Some(1));
+        assert_eq!(share(0, 0), Some(0));
+        assert_eq!(share(usize::MAX, usize::MAX - 1), Some(1));
+    }
+
+    /// Returns what streams hold if they fill their windows one after the other, which is the worst order.
+    fn unread_bytes(streams: usize, kept_up_bytes: u64) -> usize {
+        let mut used = 0;
+        for _ in 0..streams {
+            let window = share(BUDGET, used).map_or(usize::MAX, |it| window(it, kept_up_bytes));
+            used += window.min(INITIAL_WINDOW);
+        }
+        used
+    }
+
+    #[test]
+    fn beside_thousands_of_readers_that_stop_after_a_header_another_one_fills_a_long_path() {
+        let share = share(BUDGET, unread_bytes(4_000, 16)).unwrap();
+        assert!(window(share, 1 << 20) >= 2 << 20, "{share}");
+    }
+
+    #[test]
+    fn readers_that_keep_up_and_then_stop_stay_within_the_budget_and_a_packet_each() {
+        assert!(unread_bytes(10_000, u64::MAX) <= BUDGET + 10_000 * MIN_BYTES);
+        assert_eq!(window(0, u64::MAX), MIN_BYTES);
+    }
+
+    #[test]
+    fn all_streams_to_dozens_of_peers_can_stall_without_using_up_the_budget() {
+        let mut used = 0;
+        for _peer in 0..50 {
+            let before = used;
+            for _stream in 0..1_024 {
+                let share = share(BUDGET, used).unwrap_or(BUDGET);
+                used += queue_limit(share, used - before, 1_024).min(1 << 20);
+            }
+        }
+        assert!(BUDGET - used > 20 << 20, "{used}");
+    }
+}
