@@ -381,7 +381,18 @@ impl Loopback {
             }
         };
 
-        let (flows, [here, there]) = pair(&self.node, &from.name, place);
+        // The snapshot owns the inbox in which the stream waits.
+        let snapshot = Arc::downgrade(&self.snapshot);
+        let app = Arc::clone(&from.name);
+        let (flows, [here, there]) = pair(&self.node, &from.name, place, move || {
+            if let Some(snapshot) = snapshot.upgrade() {
+                *snapshot
+                    .refused_own_streams
+                    .lock()
+                    .entry(Arc::clone(&app))
+                    .or_default() += 1;
+            }
+        });
         let mut streams = self.streams.lock();
         streams.retain(|other| other.strong_count() > 0);
         streams.push(Arc::downgrade(&flows));

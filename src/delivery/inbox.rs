@@ -31,6 +31,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{
     delivery::{
+        memory::Budgets,
         order::NewestStreams,
         pipe::OwnStreams,
         request::{Answer, Request},
@@ -674,7 +675,7 @@ impl Registry {
             replicas: OnceLock::new(),
             streams,
             leftover_streams: Arc::default(),
-            own_streams: Arc::default(),
+            own_streams: OwnStreams::new(&Budgets::default()),
             datagrams,
             dropped_datagrams: AtomicU64::new(0),
             senders: RwLock::new(Some(senders)),

@@ -1,4 +1,6 @@
 //! A stream between two applications on the same node. Its bytes stay in memory.
+//!
+//! It has the places and the windows of a stream between two nodes, except that no window needs to grow.
 
 use std::{
     collections::VecDeque,
@@ -11,67 +13,71 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
     delivery::{
+        memory::{Budgets, Charge},
         stream::{DROPPED_UNREAD, Given, MAX_STREAMS, Pipe, Stream, write_after_end},
         work::LocalWork,
     },
     error::StreamError,
     names::NodeId,
-    schedule::{Reservation, WaitList},
+    schedule::{Places, Reservation, buffers},
     wire::control::StreamRefusal,
 };
 
 /// The maximum number of unread bytes in each direction. A stream to another node has the same limit by default.
 const MAX_UNREAD_BYTES: usize = 512 << 10;
 
-/// So many streams of an application get [`MAX_UNREAD_BYTES`]. The more there are beyond that, the less a new one gets.
-const WIDE_STREAMS: usize = 64;
-
-/// Counts the streams that one application has to its own node.
-#[derive(Default)]
+/// Counts the streams that one application has to its own node, and their unread bytes.
 pub(crate) struct OwnStreams {
-    state: Mutex<Places>,
+    places: Mutex<Places<()>>,
     freed: Condvar,
-}
-
-#[derive(Default)]
-struct Places {
-    taken: usize,
-    wait_list: WaitList<()>,
+    unread: Charge,
 }
 
 /// The place of one stream. Dropping it frees the place.
 pub(crate) struct Place {
     streams: Arc<OwnStreams>,
-    max_unread_bytes: usize,
 }
 
 impl OwnStreams {
+    pub(crate) fn new(budgets: &Budgets) -> Arc<Self> {
+        Arc::new(Self {
+            places: Mutex::default(),
+            freed: Condvar::new(),
+            unread: Charge::on(&budgets.unread),
+        })
+    }
+
     /// Waits until the application may have another stream. Returns `None` at `deadline`.
     pub(crate) fn await_place(
         self: &Arc<Self>,
         reservation: &Reservation,
         deadline: Instant,
     ) -> Option<Place> {
-        let mut places = self.state.lock();
-        while places.wait_list.ahead(&(), reservation) + places.taken >= MAX_STREAMS {
-            places.wait_list.join(&(), reservation, 1, ());
+        let mut places = self.places.lock();
+        while places.take(&(), MAX_STREAMS, reservation).is_err() {
             if self.freed.wait_until(&mut places, deadline).timed_out() {
                 return None;
             }
         }
 
-        places.wait_list.leave(reservation);
-        places.taken += 1;
         Some(Place {
             streams: Arc::clone(self),
-            max_unread_bytes: MAX_UNREAD_BYTES * WIDE_STREAMS / places.taken.max(WIDE_STREAMS),
         })
+    }
+
+    fn window(&self, kept_up_bytes: u64) -> usize {
+        match self.unread.budget.share() {
+            Some(share) if buffers::has_backlog(self.unread.bytes(), MAX_UNREAD_BYTES) => {
+                buffers::window(share, kept_up_bytes).min(MAX_UNREAD_BYTES)
+            }
+            Some(_) | None => MAX_UNREAD_BYTES,
+        }
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.streams.state.lock().taken -= 1;
+        self.streams.places.lock().give_back(&());
         self.streams.freed.notify_all();
     }
 }
@@ -87,6 +93,8 @@ struct Flow {
 struct State {
     bytes: VecDeque<u8>,
     written_bytes: u64,
+    /// What was written when the reader last wanted more than was there.
+    kept_up_bytes: u64,
     end: Option<End>,
     reader: Reader,
 }
@@ -113,6 +121,14 @@ enum Reader {
     Refused,
 }
 
+impl State {
+    fn note_wanted(&mut self, bytes: usize) {
+        if bytes > self.bytes.len() {
+            self.kept_up_bytes = self.written_bytes;
+        }
+    }
+}
+
 impl Flow {
     fn change(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.state.lock());
@@ -134,6 +150,8 @@ pub(crate) struct Flows {
     directions: [Flow; 2],
     app: Arc<str>,
     place: Place,
+    /// Reports that no application has taken the stream.
+    on_refusal: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Flows {
@@ -177,11 +195,17 @@ impl Flows {
 }
 
 /// Creates an in-memory stream from `node` to itself. Returns the shared state and the two ends.
-pub(crate) fn pair(node: &NodeId, app: &Arc<str>, place: Place) -> (Arc<Flows>, [Stream; 2]) {
+pub(crate) fn pair(
+    node: &NodeId,
+    app: &Arc<str>,
+    place: Place,
+    on_refusal: impl Fn() + Send + Sync + 'static,
+) -> (Arc<Flows>, [Stream; 2]) {
     let flows = Arc::new(Flows {
         directions: Default::default(),
         app: Arc::clone(app),
         place,
+        on_refusal: Box::new(on_refusal),
     });
     let ends = [0, 1].map(|side| {
         Stream::new(Arc::new(Half {
@@ -207,6 +231,15 @@ impl Half {
 
     fn incoming(&self) -> &Flow {
         &self.flows.directions[1 - self.side]
+    }
+
+    fn streams(&self) -> &OwnStreams {
+        &self.flows.place.streams
+    }
+
+    fn discard(&self, state: &mut State) {
+        self.streams().unread.release(state.bytes.len());
+        state.bytes = VecDeque::new();
     }
 
     fn refusal(&self) -> StreamError {
@@ -248,7 +281,9 @@ impl Pipe for Half {
 
     fn read(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
         let mut state = self.await_bytes(deadline)?;
+        state.note_wanted(buffer.len());
         let count = state.bytes.read(buffer)?;
+        self.streams().unread.release(count);
         if count == 0 && state.reader == Reader::Reading {
             state.reader = Reader::HasAll;
         }
@@ -260,6 +295,8 @@ impl Pipe for Half {
 
     fn peek(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
         let mut state = self.await_bytes(deadline)?;
+        state.note_wanted(buffer.len());
+        self.incoming().changed.notify_all();
         let mut bytes: &[u8] = state.bytes.make_contiguous();
         bytes.read(buffer)
     }
@@ -278,10 +315,14 @@ impl Pipe for Half {
                 (None, Reader::Reading) => {}
             }
 
-            let room = self.flows.place.max_unread_bytes - state.bytes.len();
+            let room = self
+                .streams()
+                .window(state.kept_up_bytes)
+                .saturating_sub(state.bytes.len());
             let count = room.min(bytes.as_ref().len());
             if count > 0 {
                 state.bytes.extend(&bytes.as_ref()[..count]);
+                self.streams().unread.add(count);
                 state.written_bytes += count as u64;
                 drop(state);
                 flow.changed.notify_all();
@@ -325,7 +366,7 @@ impl Pipe for Half {
         self.outgoing().change(|state| {
             let is_read_to_end = state.end.is_some() && state.bytes.is_empty();
             if !is_read_to_end {
-                state.bytes.clear();
+                self.discard(state);
                 state.end = Some(End::Reset(code));
             }
         });
@@ -340,11 +381,12 @@ impl Pipe for Half {
                     Reader::Stopped
                 };
             }
-            state.bytes = VecDeque::new();
+            self.discard(state);
         });
     }
 
     fn refuse(&self) {
+        (self.flows.on_refusal)();
         self.incoming()
             .change(|state| state.reader = Reader::Refused);
         self.outgoing().change(|state| {
@@ -374,9 +416,38 @@ mod tests {
     use crate::sys::waker::now;
 
     fn open() -> (Arc<Flows>, [Stream; 2]) {
-        let streams = Arc::new(OwnStreams::default());
+        open_among(&OwnStreams::new(&Budgets::new(None)))
+    }
+
+    fn open_among(streams: &Arc<OwnStreams>) -> (Arc<Flows>, [Stream; 2]) {
         let place = streams.await_place(&Reservation::default(), now());
-        pair(&"n1".parse().unwrap(), &"files".into(), place.unwrap())
+        pair(
+            &"n1".parse().unwrap(),
+            &"files".into(),
+            place.unwrap(),
+            || (),
+        )
+    }
+
+    #[test]
+    fn unread_streams_keep_to_the_budget_and_spare_other_applications_and_readers() {
+        let budgets = Budgets::new(Some(64 << 20));
+        let [busy, other] = [(); 2].map(|()| OwnStreams::new(&budgets));
+        let mut file = vec![0; MAX_UNREAD_BYTES];
+
+        let stalled: Vec<_> = (0..200).map(|_| open_among(&busy).1).collect();
+        for [writer, _] in &stalled {
+            assert!((&*writer).write(&file).unwrap() > 0);
+        }
+        assert!(budgets.unread.used() < budgets.unread.limit() / 2);
+        assert_eq!(open_among(&other).1[0].write(&file).unwrap(), file.len());
+
+        let [mut writer, mut reader] = stalled[199].each_ref();
+        let small = reader.read(&mut file).unwrap();
+        assert!(writer.write(&file).unwrap() > 10 * small);
+
+        drop(stalled);
+        assert_eq!(budgets.used(), 0);
     }
 
     #[test]

@@ -21,7 +21,10 @@ use crate::{
     names::{BootId, ConnectionId, NodeId},
     observe::counts::DropReason,
     reactor::{Reactor, rate_limit::Rate},
-    wire::{close::CloseReason, control::Control},
+    wire::{
+        close::CloseReason,
+        control::{Control, StreamRefusal},
+    },
 };
 
 /// The first protocol version with the frame `GaveUp`.
@@ -167,9 +170,30 @@ impl Reactor {
         self.shared.streams_lost.fetch_add(streams, Relaxed);
 
         let link = self.endpoint.connection(connection);
-        let Some(node) = link.and_then(|link| link.peer().cloned()) else {
-            return;
-        };
+        if let Some(node) = link.and_then(|link| link.peer().cloned()) {
+            self.report_lost_streams(now, node, app, streams, cause);
+        }
+    }
+
+    /// Reports the streams to this node itself that no application has taken. Their inbox has counted them as dropped.
+    pub(super) fn report_refused_own_streams(&mut self, now: Instant) {
+        let refused = std::mem::take(&mut *self.shared.snapshot.refused_own_streams.lock());
+        for (app, streams) in refused {
+            self.shared.streams_lost.fetch_add(streams, Relaxed);
+            let node = self.shared.context.node.clone();
+            let cause = StreamError::refused(StreamRefusal::NoApplication, &app);
+            self.report_lost_streams(now, node, &app, streams, &cause);
+        }
+    }
+
+    fn report_lost_streams(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        app: &str,
+        streams: u64,
+        cause: &StreamError,
+    ) {
         if self.limiters.lost_stream_lines.try_acquire_for(now, &node) {
             log::warn!(target: "transport", peer:% = node, app, streams, reason:% = cause;
                 "streams may not have arrived whole");

@@ -308,6 +308,7 @@ impl Reactor {
             self.serve_far_members(now);
             self.on_time(now);
             self.replicate(now);
+            self.report_refused_own_streams(now);
             self.report_contact(now);
             self.publish();
 

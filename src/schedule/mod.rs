@@ -5,7 +5,7 @@
 //! | Which request runs next, and which is refused? | [`Queue`] |
 //! | Which bytes leave next on a connection? | [`Shares`] and [`Congestion`] |
 //! | How much may a stream buffer? | `buffers` |
-//! | Which sender gets room next? | `WaitList` |
+//! | Which sender gets room next? | `WaitList` and `Places` |
 //! | Which replica is asked next? | [`Replicas`] |
 //!
 //! All are pure: they take the time as an argument, and know no thread or lock.
@@ -13,13 +13,13 @@
 pub(crate) mod buffers;
 mod congestion;
 mod overload;
+mod places;
 mod queue;
 mod replicas;
 mod shares;
 mod timing;
 mod wait_list;
 
-pub(crate) use self::wait_list::{Reservation, WaitList};
 pub use self::{
     congestion::Congestion,
     overload::RunEnd,
@@ -27,6 +27,10 @@ pub use self::{
     replicas::{CallEnd, Candidate, Health, Replicas},
     shares::{Claim, Flow, Shares},
     timing::Timing,
+};
+pub(crate) use self::{
+    places::Places,
+    wait_list::{Reservation, WaitList},
 };
 
 #[cfg(test)]

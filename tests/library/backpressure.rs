@@ -200,6 +200,29 @@ fn a_sender_that_has_dropped_its_streams_learns_that_they_were_refused_or_not_re
 }
 
 #[test]
+fn a_node_reports_the_streams_to_itself_that_nobody_has_taken() {
+    let cluster = Cluster::start(1);
+    let node = cluster.node("n1");
+    let events = node.events();
+    let files = node.register("files").unwrap();
+    for number in 0..2 {
+        upload(&files, node.id(), number, TIMEOUT).unwrap();
+    }
+    assert_eq!(download(&files), 0);
+
+    drop(files);
+    await_event(
+        &events,
+        "report of the loss",
+        |kind| matches!(kind, EventKind::StreamsLost { node, streams: 1, .. } if *node == id("n1")),
+    );
+
+    let backup = node.register("backup").unwrap();
+    upload(&backup, node.id(), 2, TIMEOUT).unwrap();
+    assert_eq!(node.shutdown(5 * SECOND).streams_lost, 2);
+}
+
+#[test]
 fn a_shutdown_ends_in_time_beside_a_reader_that_never_reads_and_counts_what_it_cuts_off() {
     kit::crowd::avoid();
     let cluster = two_nodes();

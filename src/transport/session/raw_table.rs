@@ -22,6 +22,7 @@ use crate::{
         stream::MAX_STREAMS,
     },
     error::StreamError,
+    schedule::{Places, Reservation},
     transport::slot::Slot,
     wire::control::{Done, StreamRefusal},
 };
@@ -105,19 +106,11 @@ impl RawStream {
 /// The raw streams of one application.
 #[derive(Debug, Default)]
 struct AppStreams {
-    ours: usize,
+    all: usize,
+    /// Those that the peer has opened.
     theirs: usize,
     /// The bytes that wait in the outbox on all of them.
     queued_bytes: Arc<AtomicUsize>,
-}
-
-impl AppStreams {
-    fn count_of(&mut self, opener: Opener) -> &mut usize {
-        match opener {
-            Opener::ThisNode => &mut self.ours,
-            Opener::Peer => &mut self.theirs,
-        }
-    }
 }
 
 #[derive(Debug, Default)]
@@ -126,6 +119,8 @@ pub(super) struct RawTable {
     pub(super) peer_sends_done: bool,
     streams: BTreeMap<u64, RawStream>,
     apps: BTreeMap<Arc<str>, AppStreams>,
+    /// The places of the streams that this node opens. Each call that waits has its own slot, because they can be very many.
+    pub(super) places: Places<Arc<str>, Arc<Slot<()>>>,
     /// The frames that have overtaken the first bytes of their streams.
     early: BTreeMap<u64, Done>,
     /// The highest number of streams so far.
@@ -154,7 +149,7 @@ impl RawTable {
     }
 
     /// Returns how many streams an application can open.
-    pub(super) fn places(&self) -> usize {
+    pub(super) fn max_places(&self) -> usize {
         if self.peer_sends_done {
             MAX_STREAMS
         } else {
@@ -162,15 +157,17 @@ impl RawTable {
         }
     }
 
-    /// Returns how many of the places of `app` are taken.
-    pub(super) fn taken_places(&self, app: &str) -> usize {
+    pub(super) fn take_place(
+        &mut self,
+        app: &Arc<str>,
+        max: usize,
+        reservation: &Reservation,
+    ) -> Result<(), Arc<Slot<()>>> {
         if self.peer_sends_done {
-            return self.apps.get(app).map_or(0, |it| it.ours);
+            self.places.take(app, max, reservation)
+        } else {
+            self.places.take(&Arc::default(), max, reservation)
         }
-        self.streams
-            .values()
-            .filter(|it| it.opener == Opener::ThisNode && it.is_held)
-            .count()
     }
 
     /// Returns false if the peer has more streams to `app` than an honest one would. That is twice its places, because a
@@ -211,7 +208,10 @@ impl RawTable {
         self.most_streams = self.most_streams.max(self.streams.len());
 
         let of_app = self.apps.entry(Arc::clone(app)).or_default();
-        *of_app.count_of(opener) += 1;
+        of_app.all += 1;
+        if opener == Opener::Peer {
+            of_app.theirs += 1;
+        }
         Arc::clone(&of_app.queued_bytes)
     }
 
@@ -222,6 +222,9 @@ impl RawTable {
         };
         stream.is_held = false;
         stream.leftover = None;
+        if !self.peer_sends_done && stream.opener == Opener::ThisNode {
+            self.places.give_back(&Arc::default());
+        }
         if stream.peer_done.is_some() {
             self.remove(id);
         }
@@ -328,8 +331,13 @@ impl RawTable {
             .apps
             .get_mut(&stream.app)
             .expect("`add` has counted it");
-        *of_app.count_of(stream.opener) -= 1;
-        if of_app.ours + of_app.theirs == 0 {
+        of_app.all -= 1;
+        if stream.opener == Opener::Peer {
+            of_app.theirs -= 1;
+        } else if self.peer_sends_done {
+            self.places.give_back(&stream.app);
+        }
+        if of_app.all == 0 {
             self.apps.remove(&stream.app);
         }
     }

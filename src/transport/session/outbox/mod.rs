@@ -43,7 +43,7 @@ use super::{
 use crate::{
     delivery::inbox::MAX_APPS,
     schedule::{Claim, Congestion, Reservation, Shares, WaitList},
-    transport::{Budgets, Config, quic::DATAGRAM_QUEUE, requests::Awaited, slot::Slot},
+    transport::{Budgets, Config, quic::DATAGRAM_QUEUE, requests::Awaited},
     wire::{
         control::{Control, Window},
         framing::{self, StreamKind},
@@ -137,8 +137,6 @@ pub(crate) struct Outbox {
     shares: Shares,
     /// The calls that wait for room for a message or a request of an application.
     wait_list: WaitList<(StreamKind, Arc<str>)>,
-    /// The calls that wait for a place for a raw stream. Each has its own slot, because they can be very many.
-    openers: WaitList<Arc<str>, Arc<Slot<()>>>,
     /// A scratch buffer in which [`write`](Self::write) sorts the streams. Reusing it saves an allocation per call.
     claims: Vec<Claim>,
     /// True if the connection has ever had a raw stream.

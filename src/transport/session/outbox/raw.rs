@@ -1,6 +1,6 @@
 //! Opens, fills and finishes the *raw* streams, on which applications send plain bytes.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{io, sync::Arc};
 
 use super::{Outbox, find, take_id};
 use crate::{
@@ -27,7 +27,7 @@ pub(in super::super) const NOBODY_TAKES_IT: u64 = 1;
 impl Outbox {
     /// Returns how many streams an application can have open to the peer.
     pub(crate) fn max_raws(&self) -> usize {
-        self.raws.places()
+        self.raws.max_places()
     }
 
     /// Opens a stream on which an application sends plain bytes, and returns its id. If the application has no place for it
@@ -37,19 +37,8 @@ impl Outbox {
         app: &Arc<str>,
         reservation: &Reservation,
     ) -> Result<u64, Arc<Slot<()>>> {
-        // With an older peer, all applications wait for the same places.
-        let key = if self.raws.peer_sends_done {
-            Arc::clone(app)
-        } else {
-            Arc::default()
-        };
-        if self.openers.ahead(&key, reservation) >= self.free_places(app) {
-            let slot = Arc::new(Slot::default());
-            self.openers.join(&key, reservation, 1, Arc::clone(&slot));
-            return Err(slot);
-        }
-
-        self.openers.leave(reservation);
+        self.raws
+            .take_place(app, self.usable_places(), reservation)?;
         let id = take_id(&mut self.next_bidi);
         self.add_raw(
             SendStream::open(id, StreamKind::Raw, app, &self.budgets),
@@ -59,31 +48,26 @@ impl Outbox {
         Ok(id)
     }
 
-    fn free_places(&self, app: &str) -> usize {
+    fn usable_places(&self) -> usize {
         // With an older peer, a dropped stream frees its place while it still waits for QUIC. Such streams must not pile up.
         if !self.raws.peer_sends_done && self.waiting_raws() >= MAX_STREAMS_OF_OLD_PEER {
             return 0;
         }
-        self.raws
-            .places()
-            .saturating_sub(self.raws.taken_places(app))
+        self.raws.max_places()
     }
 
     /// Wakes as many of the calls that wait to open a stream as there are free places.
     pub(crate) fn wake_openers(&self) {
-        let mut free: BTreeMap<&str, usize> = BTreeMap::new();
-        for (app, slot) in self.openers.waiters() {
-            let places = free.entry(app).or_insert_with(|| self.free_places(app));
-            if *places > 0 {
-                *places -= 1;
-                slot.fill(());
-            }
+        if self.raws.places.is_awaited() {
+            self.raws
+                .places
+                .wake_next(self.usable_places(), |slot| slot.fill(()));
         }
     }
 
     /// Wakes all calls that wait to open a stream, because they need another connection.
     pub(crate) fn dismiss_openers(&self) {
-        self.openers.waiters().for_each(|(_, slot)| slot.fill(()));
+        self.raws.places.wake_next(usize::MAX, |slot| slot.fill(()));
     }
 
     /// Adds a stream that the peer has opened, so that this node can send on it.

@@ -68,7 +68,7 @@ impl Outbox {
 
         self.send_buffer.resize(quic);
         self.write_streams(quic, &mut written);
-        if !self.openers.is_empty() && !self.raws.peer_sends_done {
+        if !self.raws.peer_sends_done {
             self.wake_openers();
         }
         written
