@@ -72,14 +72,14 @@ impl Connection {
         mut take: impl FnMut(&mut Outbox) -> Result<Option<T>, E>,
     ) -> Result<(T, Guard<'_>), Rejected<E>> {
         let taken = self.await_session(deadline, |session| match session.phase {
-            Phase::Handshaking | Phase::Hello | Phase::Ready | Phase::Up => None,
             Phase::InUse if self.is_replaced() => Some(Err(Rejected::Gone)),
             Phase::InUse if session.is_paused() => None,
             Phase::InUse => take(&mut session.outbox)
                 .map_err(Rejected::Failed)
                 .transpose(),
-            Phase::Ended if must_not_wait() => Some(Err(E::from(self.lost(session, "")).into())),
-            Phase::Draining | Phase::Ended => Some(Err(Rejected::Gone)),
+            Phase::Ended(_) if must_not_wait() => Some(Err(E::from(self.lost(session, "")).into())),
+            Phase::Draining(_) | Phase::Ended(_) => Some(Err(Rejected::Gone)),
+            _ => None,
         });
 
         let (taken, state) = taken.ok_or_else(|| late(self.peer_name()))?;
@@ -159,8 +159,8 @@ impl Connection {
     /// connection has not ended, the error contains the text `otherwise` instead.
     fn lost(&self, session: &Session, otherwise: &str) -> SendErrorKind {
         let reason = session
-            .reason
-            .as_ref()
+            .phase
+            .reason()
             .map_or_else(|| otherwise.to_owned(), ToString::to_string);
         let peer = self.peer_name();
         SendErrorKind::Disconnected { peer, reason }
@@ -345,7 +345,7 @@ impl Connection {
                 }));
             }
 
-            if session.phase == Phase::Ended {
+            if session.phase.has_ended() {
                 return Some(Ok(()));
             }
 
@@ -353,7 +353,7 @@ impl Connection {
             // connection reports each refused message only once (`count` is the number of unreported ones).
             // Otherwise, a later `flush` could not succeed on the new connection.
             let refused = session.outbox.report_refused(app);
-            if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
+            if refused.is_some_and(|count| count > 0 || !session.phase.is_draining()) {
                 return Some(Err(self.no_application(app)));
             }
 
@@ -451,7 +451,7 @@ impl Connection {
 
         // The reactor publishes a connection as soon as it has chosen it, and the session may learn that a moment later.
         // Until then, the datagram waits in QUIC's queue at the peer.
-        if matches!(state.session.phase, Phase::Draining | Phase::Ended) {
+        if matches!(state.session.phase, Phase::Draining(_) | Phase::Ended(_)) {
             return Err(DatagramError::NotConnected(self.peer_name()));
         }
         if !state.session.outbox.push_datagram(datagram) {
@@ -479,7 +479,7 @@ impl Connection {
 
 /// Returns true if a replaced connection still has data of this `kind` that newer data of `app` must follow.
 fn has_backlog(session: &mut Session, kind: StreamKind, app: &Arc<str>) -> bool {
-    session.phase != Phase::Ended
-        && !session.is_parked
+    !session.phase.has_ended()
+        && !session.phase.is_parked()
         && !session.outbox.has_written_out(kind, app)
 }

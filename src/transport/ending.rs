@@ -14,7 +14,7 @@ use super::{
     Connection, Notice,
     connection::{State, clock},
     drive::RETRY_AFTER,
-    session::{Phase, outbox::Outbox},
+    session::outbox::Outbox,
     timer::Precision,
 };
 use crate::{
@@ -37,7 +37,7 @@ impl Connection {
         self.contain(|| {
             let mut state = self.state.lock();
             let now = clock();
-            if state.session.phase == Phase::Ended {
+            if state.session.phase.has_ended() {
                 return;
             }
 

@@ -17,10 +17,7 @@ use parking_lot::Mutex;
 
 use super::{
     Connection,
-    session::{
-        Phase,
-        outbox::{MAX_REFUSALS, Undelivered},
-    },
+    session::outbox::{MAX_REFUSALS, Undelivered},
 };
 use crate::observe::rows::ConnectionState;
 
@@ -79,7 +76,7 @@ impl Connection {
     /// false at `deadline`.
     fn await_acknowledged(&self, deadline: Instant) -> bool {
         self.await_condition(deadline, |session| {
-            session.phase == Phase::Ended || session.outbox.unacknowledged() == 0
+            session.phase.has_ended() || session.outbox.unacknowledged() == 0
         })
     }
 

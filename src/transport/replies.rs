@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     connection::{Connection, Guard, State, clock},
-    session::{Phase, Session, outbox::Outbox, send_stream::Unit},
+    session::{Session, outbox::Outbox, send_stream::Unit},
 };
 use crate::{
     delivery::request::{Answer, Replier},
@@ -73,7 +73,7 @@ impl Connection {
         let mut state = self.state.lock();
         let Session { phase, outbox, .. } = &mut state.session;
         outbox.answering = outbox.answering.saturating_sub(1);
-        let is_open = *phase != Phase::Ended;
+        let is_open = !phase.has_ended();
         if is_open && outbox.offer(StreamKind::Replies, app, &unit, Some(id)) {
             return state;
         }
@@ -98,7 +98,7 @@ impl Connection {
         if !matches!(answer, Answer::Reply(_)) {
             let mut state = State::enter(&self.state)?;
             let Session { phase, outbox, .. } = &mut state.session;
-            if outbox.asked.remove(&id) && *phase != Phase::Ended {
+            if outbox.asked.remove(&id) && !phase.has_ended() {
                 self.push_refusal(outbox, app, id, answer);
             }
             return Some(state);
@@ -117,7 +117,7 @@ impl Connection {
                 return Some(Replied::Unwanted);
             }
 
-            if *phase == Phase::Ended {
+            if phase.has_ended() {
                 return Some(Replied::Dropped);
             }
             if outbox.offer(StreamKind::Replies, app, &unit, Some(id)) {

@@ -53,7 +53,9 @@ impl Connection {
     /// `deadline`. What the library itself has sent, such as the release of a lease, may take until `soon`.
     pub(crate) fn await_last_words(&self, soon: Instant, deadline: Instant) {
         self.await_condition(deadline, |session| {
-            if !matches!(session.phase, Phase::InUse | Phase::Draining) || session.is_parked {
+            if !matches!(session.phase, Phase::InUse | Phase::Draining(_))
+                || session.phase.is_parked()
+            {
                 return true;
             }
 

@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Phase, Session, acks::ACK_AFTER};
+use super::{Session, acks::ACK_AFTER};
 use crate::{
     transport::MIN_DATAGRAM_BYTES,
     wire::control::{Control, MessageAck},
@@ -54,7 +54,7 @@ impl Session {
     /// Notes that a thread is about to wait for confirmations. The caller must then send what the outbox holds.
     pub(crate) fn await_confirmations(&mut self, now: Instant) {
         self.confirmations.awaited_at = Some(now);
-        if self.confirmations.peer_may_delay && self.phase != Phase::Ended {
+        if self.confirmations.peer_may_delay && !self.phase.has_ended() {
             self.confirmations.peer_may_delay = false;
             self.outbox.push_control(Control::DelayAcks(false));
         }
@@ -81,7 +81,7 @@ impl Session {
         let may_wait = self.confirmations.may_delay
             && now < due_at
             && self.confirmations.messages < MAX_UNCONFIRMED
-            && self.phase == Phase::InUse;
+            && self.phase.is_in_use();
         let has_ride = self.outbox.control_bytes() > 0;
         if !may_wait || has_ride {
             self.confirm();

@@ -22,9 +22,8 @@ use crate::wire::{
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// When the peer's frame `Drained` has arrived.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum PeerDrained {
-    #[default]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PeerDrained {
     NotYet,
     /// Before this node had sent its own. The peer may not have seen this node's newest streams, so it must be the one
     /// that closes.
@@ -33,44 +32,47 @@ enum PeerDrained {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Drain {
+pub(crate) struct Drain {
     /// How long the connection stays without work and without the peer's `Drained`.
     timeout: Duration,
+    /// The end of that time. `None` while there is work.
+    pub(super) deadline: Option<Instant>,
+    /// Set if the connection is [parked](super::silence).
+    pub(super) parked_for: Option<CloseReason>,
     /// True if this node has queued the frame `Drained`.
     is_drained: bool,
-    peer: PeerDrained,
     /// The number of messages, requests and replies that had arrived at the last check.
     units_seen: usize,
     /// True once the peer has answered a ping during the drain.
     is_answered: bool,
 }
 
-impl Drain {
+impl Session {
     pub(super) fn on_peer_drained(&mut self) {
-        self.peer = if self.is_drained {
-            PeerDrained::Last
-        } else {
-            PeerDrained::First
+        self.peer_drained = match &self.phase {
+            Phase::Draining(drain) if drain.is_drained => PeerDrained::Last,
+            _ => PeerDrained::First,
         };
     }
 
     /// Returns true if the peer has said that all its work on this connection is finished.
     pub(super) fn has_peer_finished(&self) -> bool {
-        self.peer != PeerDrained::NotYet
+        self.peer_drained != PeerDrained::NotYet
     }
-}
 
-impl Session {
     #[cold]
     pub(super) fn begin_drain(&mut self, turn: &Turn<'_>) {
         // Only the node with the lower name can be sure that the connection is unused, because it sends USE.
         let is_lower = Some(&turn.host.hello().node) < self.peer.as_ref();
-        self.drain.timeout = if self.phase == Phase::Up && is_lower {
+        let timeout = if matches!(self.phase, Phase::Up) && is_lower {
             self.config.drain_timeout.min(UNUSED_TIMEOUT)
         } else {
             self.config.drain_timeout
         };
-        self.enter(Phase::Draining);
+        self.enter(Phase::Draining(Drain {
+            timeout,
+            ..Drain::default()
+        }));
 
         // Restarts the health pings, which are more frequent while draining. New messages to the peer are
         // held back until this connection is drained or closed, so a dead peer must be detected quickly.
@@ -81,15 +83,16 @@ impl Session {
     }
 
     pub(super) fn note_answer_in_drain(&mut self) {
-        if self.phase == Phase::Draining {
-            self.drain.is_answered = true;
+        if let Phase::Draining(drain) = &mut self.phase {
+            drain.is_answered = true;
             self.outbox.has_changed = true;
         }
     }
 
     /// Returns true if messages may join their backlog. They must not follow it onto a connection that seems broken.
     pub(crate) fn extends_backlogs(&self) -> bool {
-        self.drain.is_answered && !self.health.has_missed() && !self.is_over()
+        let is_answered = matches!(&self.phase, Phase::Draining(drain) if drain.is_answered);
+        is_answered && !self.health.has_missed() && !self.is_over()
     }
 
     /// Returns true if applications would lose something if the connection ended now, as far as this node can see.
@@ -106,28 +109,31 @@ impl Session {
     #[cold]
     pub(super) fn continue_drain(&mut self, now: Instant) {
         // The reactor no longer answers the syncs of a parked connection.
-        let is_finished = self.has_finished_own_work() && (self.is_parked || self.syncs() == 0);
-        if is_finished && !self.drain.is_drained {
-            self.drain.is_drained = true;
+        let is_finished =
+            self.has_finished_own_work() && (self.phase.is_parked() || self.syncs() == 0);
+        // This node cannot see whether the peer's application still reads a raw stream, or has opened one during an outage.
+        let may_have_work =
+            self.has_work_in_flight() || self.outbox.had_raws || self.phase.is_parked();
+        let units = self.incoming().map(|(_, it)| it.units_of_apps()).sum();
+        let Phase::Draining(drain) = &mut self.phase else {
+            return;
+        };
+
+        if is_finished && !drain.is_drained {
+            drain.is_drained = true;
             self.outbox.push_control(Control::Drained(true));
             self.outbox.has_changed = true;
         }
 
-        let units = self.incoming().map(|(_, it)| it.units_of_apps()).sum();
-        if units != self.drain.units_seen {
-            self.drain.units_seen = units;
-            self.deadline = None;
+        if may_have_work {
+            drain.deadline = None;
+        } else if drain.deadline.is_none() || units != drain.units_seen {
+            drain.deadline = Some(now + drain.timeout);
         }
+        drain.units_seen = units;
 
-        // This node cannot see whether the peer's application still reads a raw stream, or has opened one during an outage.
-        if self.has_work_in_flight() || self.outbox.had_raws || self.is_parked {
-            self.deadline = None;
-        } else {
-            self.deadline.get_or_insert(now + self.drain.timeout);
-        }
-
-        let is_done = is_finished && self.drain.peer == PeerDrained::Last;
-        if is_done || self.is_late(now) {
+        let is_done = is_finished && self.peer_drained == PeerDrained::Last;
+        if is_done || self.phase.is_late(now) {
             self.close_drained();
         }
     }

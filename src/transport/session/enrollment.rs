@@ -1,26 +1,15 @@
 //! Serves a connection on which somebody asks for a certificate.
 //!
 //! The client chooses this kind of connection by its ALPN. TLS then also accepts a join token or an expired
-//! certificate, so the client must never become a peer. The session stays in the phase `Hello`, where it reads only the
+//! certificate, so the client must never become a peer. The session stays in the phase `Enrolling`, where it reads only the
 //! control stream, and takes one request there. It counts as an unfinished handshake, and ends at that deadline.
 
-use super::{Host, Refusal, Session, protocol, refusal};
-use crate::{
-    observe::rows::Side,
-    transport::{Notice, quic::ENROLLMENT_ALPN},
-    trust,
-    wire::{close::CloseCode, control::Control, framing::FramingError},
-};
+use super::{Host, Phase, Refusal, Session, refusal};
+use crate::{observe::rows::Side, transport::quic::ENROLLMENT_ALPN, trust, wire::close::CloseCode};
 
 /// The maximum number of bytes that the client may send. A handshake and a request with retransmissions need far fewer.
 /// QUIC's flow control is made for members, and would let a client fill much memory.
 const MAX_RECEIVED_BYTES: u64 = 64 * 1_024;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Enrollment {
-    AwaitingRequest,
-    Asked,
-}
 
 impl Session {
     pub(super) fn is_for_enrollment(&self) -> bool {
@@ -48,20 +37,8 @@ impl Session {
         Ok(())
     }
 
-    #[cold]
-    pub(super) fn take_enrollment(&mut self, frame: Option<Control>) -> Result<(), Refusal> {
-        match (self.enrollment, frame) {
-            (Some(Enrollment::AwaitingRequest), Some(Control::Enroll(request))) => {
-                self.enrollment = Some(Enrollment::Asked);
-                self.notices.push_back(Notice::Enroll { request });
-                Ok(())
-            }
-            _ => Err(protocol(FramingError::Preamble)),
-        }
-    }
-
     pub(super) fn limit_enrollment(&mut self, received_bytes: u64) {
-        if self.enrollment.is_some() && received_bytes > MAX_RECEIVED_BYTES {
+        if matches!(self.phase, Phase::Enrolling { .. }) && received_bytes > MAX_RECEIVED_BYTES {
             self.close(CloseCode::Overloaded);
         }
     }

@@ -13,7 +13,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Phase, Session};
+use super::Session;
 use crate::{transport::Notice, wire::control::Control};
 
 /// A connection that was dialled for a waiting call counts as busy until its first use, but at most for this long.
@@ -87,6 +87,6 @@ impl Session {
     fn may_be_evicted(&self, now: Instant) -> bool {
         let is_unused = self.pace.app_sent_at.is_none();
         let is_reserved = is_unused && self.eviction.reserved_until.is_some_and(|at| now < at);
-        self.phase == Phase::InUse && !is_reserved && !self.has_work_in_flight()
+        self.phase.is_in_use() && !is_reserved && !self.has_work_in_flight()
     }
 }

@@ -8,9 +8,7 @@
 
 use std::time::Instant;
 
-use super::{
-    CONTROL, Enrollment, Host, PeerClock, Phase, Refusal, Session, Turn, protocol, refusal,
-};
+use super::{CONTROL, Host, PeerClock, Phase, Refusal, Session, Turn, protocol, refusal};
 use crate::{
     names::NodeId,
     observe::rows::Side,
@@ -27,37 +25,37 @@ impl Session {
     /// Checks the peer's certificate as soon as the TLS handshake has ended. If this node opened the
     /// connection, it then sends its own name in the frame HELLO.
     #[cold]
-    pub(super) fn advance(&mut self, turn: &Turn<'_>) {
-        let is_checked = self.refusal.is_some() || self.closing.is_some();
-        if is_checked || !self.quic.is_established() {
+    pub(super) fn advance(&mut self, turn: &Turn<'_>, deadline: Instant) {
+        if self.closing.is_some() || !self.quic.is_established() {
             return;
         }
 
+        self.phase = match self.greet(turn.host, deadline) {
+            Ok(phase) => phase,
+            Err(refusal) => Phase::Handshaking {
+                deadline,
+                refusal: Some(refusal),
+            },
+        };
+    }
+
+    /// Returns the phase that follows the TLS handshake.
+    fn greet(&mut self, host: &dyn Host, deadline: Instant) -> Result<Phase, Refusal> {
         if self.is_for_enrollment() {
-            match self.check_enrollee(turn.host) {
-                Ok(()) => {
-                    self.enrollment = Some(Enrollment::AwaitingRequest);
-                    self.phase = Phase::Hello;
-                }
-                Err(refusal) => self.refusal = Some(refusal),
-            }
-            return;
+            self.check_enrollee(host)?;
+            return Ok(Phase::Enrolling {
+                deadline,
+                has_asked: false,
+            });
         }
 
-        match self.check_certificate(turn.host) {
-            Ok(peer) => {
-                self.peer = Some(peer);
-                self.phase = Phase::Hello;
-                if self.side == Side::Dialed {
-                    let hello = turn.host.hello();
-                    self.outbox.push_control(Control::Hello(hello.into()));
-                    self.expect(CONTROL, StreamKind::Control, "", MAX_HELLO_BYTES);
-                }
-            }
-            // Does not close the connection yet. The peer first needs the last packets of the TLS handshake.
-            // Without these packets, the peer may be unable to decrypt the packet that closes the connection.
-            Err(refusal) => self.refusal = Some(refusal),
+        self.peer = Some(self.check_certificate(host)?);
+        if self.side == Side::Dialed {
+            self.outbox
+                .push_control(Control::Hello(host.hello().into()));
+            self.expect(CONTROL, StreamKind::Control, "", MAX_HELLO_BYTES);
         }
+        Ok(Phase::Hello { deadline })
     }
 
     /// Closes the connection if this node has refused the peer's certificate.
@@ -65,7 +63,9 @@ impl Session {
     /// The caller must first send the last packets of the TLS handshake. The peer needs them to decrypt the
     /// packet that closes the connection.
     pub(crate) fn refuse_certificate(&mut self) {
-        if let Some(Refusal { code, reason }) = self.refusal.take() {
+        if let Phase::Handshaking { refusal, .. } = &mut self.phase
+            && let Some(Refusal { code, reason }) = refusal.take()
+        {
             self.close_for(code, reason);
         }
     }
@@ -104,10 +104,42 @@ impl Session {
         }
     }
 
+    /// Handles a control frame that arrives before the connection is up. Each phase allows only one kind.
+    #[cold]
+    pub(super) fn take_handshake_frame(
+        &mut self,
+        turn: &Turn<'_>,
+        frame: Option<Control>,
+    ) -> Result<(), Refusal> {
+        match (&mut self.phase, frame) {
+            (&mut Phase::Hello { deadline }, Some(Control::Hello(hello))) => {
+                let hello =
+                    Hello::from_wire(hello).map_err(|_| protocol(FramingError::Preamble))?;
+                self.take_hello(turn, hello, deadline)?;
+            }
+            (Phase::Ready { hello, .. }, Some(Control::Ready(_))) => {
+                let hello = Hello::clone(hello);
+                self.come_up(turn.now);
+                self.report_up(hello);
+            }
+            (Phase::Enrolling { has_asked, .. }, Some(Control::Enroll(request))) if !*has_asked => {
+                *has_asked = true;
+                self.notices.push_back(Notice::Enroll { request });
+            }
+            _ => return Err(protocol(FramingError::Preamble)),
+        }
+        Ok(())
+    }
+
     /// Checks the peer's HELLO frame, which contains the peer's name. The dialling node then reports
     /// the connection to its reactor. The accepting node answers with its own HELLO.
     #[cold]
-    pub(super) fn take_hello(&mut self, turn: &Turn<'_>, hello: Hello) -> Result<(), Refusal> {
+    fn take_hello(
+        &mut self,
+        turn: &Turn<'_>,
+        hello: Hello,
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
         self.check_hello(&turn.host.hello(), &hello)?;
         if self.side == Side::Accepted {
             check_room(turn.host, &hello)?;
@@ -123,25 +155,15 @@ impl Session {
             self.clock_started_at = Some(turn.now);
         }
 
-        self.phase = Phase::Ready;
         if self.side == Side::Dialed {
+            self.phase = Phase::Approving { deadline };
             self.report_up(hello);
         } else {
             let own = turn.host.hello();
             self.outbox.push_control(Control::Hello(own.into()));
-            self.greeted = Some(hello);
+            let hello = Box::new(hello);
+            self.phase = Phase::Ready { deadline, hello };
         }
-        Ok(())
-    }
-
-    /// Handles READY, the last frame of the handshake.
-    #[cold]
-    pub(super) fn take_ready(&mut self, turn: &Turn<'_>) -> Result<(), Refusal> {
-        let Some(hello) = self.greeted.take() else {
-            return Err(protocol(FramingError::Preamble));
-        };
-        self.come_up(turn.now);
-        self.report_up(hello);
         Ok(())
     }
 
@@ -175,7 +197,7 @@ impl Session {
     /// second call, or if the peer has dialled.
     #[cold]
     pub(super) fn accept(&mut self, now: Instant) {
-        if self.phase == Phase::Ready && self.side == Side::Dialed {
+        if matches!(self.phase, Phase::Approving { .. }) {
             self.outbox.push_control(Control::Ready(true));
             self.come_up(now);
         }
@@ -183,6 +205,7 @@ impl Session {
 
     #[cold]
     fn come_up(&mut self, now: Instant) {
+        let left = self.phase.deadline().unwrap_or(now).duration_since(now);
         self.phase = Phase::Up;
         self.up_at = Some(now);
         self.peer_clock = PeerClock::new(now);
@@ -194,7 +217,6 @@ impl Session {
         if tls::has_key_limit(&mut self.quic) {
             self.check_key_at = Some(self.config.max_packets / 32);
         }
-        let left = self.deadline.take().unwrap_or(now).duration_since(now);
         let took = self.config.dial_timeout.saturating_sub(left);
         self.counters.handshakes.lock().add(took);
         self.health.begin_anew(now);

@@ -16,7 +16,7 @@ use std::{
 
 use crossbeam_channel::Sender;
 
-use super::{LastProbe, Phase, Session, Turn};
+use super::{LastProbe, Session, Turn};
 use crate::{
     observe::rows::{ConnectionInfo, Doubt, Side},
     transport::{Notice, millis},
@@ -172,7 +172,7 @@ impl Session {
     /// - The cluster considers the peer dead.
     /// - A new connection replaces this one, and callers may be waiting for this one to deliver its remaining data.
     pub(super) fn is_watched(&self) -> bool {
-        self.phase == Phase::Draining || self.health.is_doubtful
+        self.phase.is_draining() || self.health.is_doubtful
     }
 
     /// Returns the time between two health pings on this connection. `stretched` is the node-wide

@@ -11,8 +11,8 @@
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use super::{
-    CONTROL, Host, MAX_KEPT_NOTICES, Phase, Refusal, Session, Taken, Turn, outbox, protocol,
-    raw_read::Reset, refusal, windows::Progress,
+    CONTROL, Host, MAX_KEPT_NOTICES, Phase, Refusal, Session, Taken, Turn, drain::Drain, outbox,
+    protocol, raw_read::Reset, refusal, windows::Progress,
 };
 use crate::{
     delivery::{order::StreamOrder, request::Answer},
@@ -24,7 +24,7 @@ use crate::{
     },
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, Hello, MAX_CONTROL_BYTES, MAX_HELLO_BYTES, MessageAck, SyncFrame},
+        control::{Control, MAX_CONTROL_BYTES, MAX_HELLO_BYTES, MessageAck, SyncFrame},
         framing::{self, Decoder, FramingError, Preamble, RequestHead, StreamKind},
     },
 };
@@ -227,7 +227,7 @@ impl Session {
     }
 
     pub(super) fn read_streams(&mut self, turn: &mut Turn<'_>) {
-        if self.phase == Phase::Handshaking {
+        if matches!(self.phase, Phase::Handshaking { .. }) {
             return;
         }
 
@@ -281,21 +281,24 @@ impl Session {
         match self.phase {
             // Once the peer has closed, whatever still waits would be lost.
             Phase::InUse => host.has_chosen() || self.quic.peer_error().is_some(),
-            Phase::Draining => true,
-            Phase::Handshaking | Phase::Hello | Phase::Ready | Phase::Up | Phase::Ended => false,
+            Phase::Draining(_) => true,
+            _ => false,
         }
     }
 
     /// Reads a stream. Does nothing if it is too early to read this stream, for example during the handshake.
     fn visit(&mut self, turn: &mut Turn<'_>, piece: &mut [u8], id: u64) -> Result<(), Refusal> {
         let may_read = match self.phase {
-            Phase::Handshaking | Phase::Ended => false,
+            Phase::Handshaking { .. } | Phase::Ended(_) => false,
             // Until this node knows the peer, it reads only the control stream, on which the peer sends its
             // name.
-            Phase::Hello | Phase::Ready => id == CONTROL,
+            Phase::Enrolling { .. }
+            | Phase::Hello { .. }
+            | Phase::Approving { .. }
+            | Phase::Ready { .. } => id == CONTROL,
             // This node reads the control stream and the sync streams, which are bidirectional. Raw
             // streams are bidirectional too, but `Session::open` holds them back.
-            Phase::Up | Phase::InUse | Phase::Draining => {
+            Phase::Up | Phase::InUse | Phase::Draining(_) => {
                 is_bidirectional(id) || self.may_deliver(turn.host)
             }
         };
@@ -537,7 +540,7 @@ impl Session {
             .collect();
 
         for id in waiting {
-            self.phase = Phase::Draining;
+            self.phase = Phase::Draining(Drain::default());
             if let Some(mut incoming) = self.streams.remove(&id).flatten() {
                 let leftover = std::mem::take(&mut incoming.leftover);
                 if self.decode(turn, id, &mut incoming, &leftover).is_ok() {
@@ -625,7 +628,9 @@ impl Session {
         let max_message = self.config.max_message_bytes;
         let kind = preamble.kind;
         let (fits, max_unit) = match kind {
-            StreamKind::Control if self.enrollment.is_some() => (id == CONTROL, MAX_CONTROL_BYTES),
+            StreamKind::Control if matches!(self.phase, Phase::Enrolling { .. }) => {
+                (id == CONTROL, MAX_CONTROL_BYTES)
+            }
             StreamKind::Control => (id == CONTROL, MAX_HELLO_BYTES),
             StreamKind::Sync => (id != CONTROL && is_bidirectional(id), MAX_CONTROL_BYTES),
             StreamKind::Raw => (id != CONTROL && self.is_theirs(id), 0),
@@ -654,7 +659,7 @@ impl Session {
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));
-        } else if kind == StreamKind::Messages && self.is_parked {
+        } else if kind == StreamKind::Messages && self.phase.is_parked() {
             incoming.drop_rest();
         } else if kind == StreamKind::Messages {
             incoming.order = turn.host.open_messages(&preamble.app);
@@ -793,38 +798,33 @@ impl Session {
 
     #[cold]
     fn take_control(&mut self, turn: &mut Turn<'_>, frame: Option<Control>) -> Result<(), Refusal> {
-        if self.enrollment.is_some() {
-            return self.take_enrollment(frame);
+        if !self.phase.is_established() {
+            return self.take_handshake_frame(turn, frame);
         }
+        // A newer peer may send frames that this node does not know.
+        let Some(frame) = frame else {
+            return Ok(());
+        };
 
-        match (self.phase, frame) {
-            (Phase::Hello, Some(Control::Hello(hello))) => {
-                let hello =
-                    Hello::from_wire(hello).map_err(|_| protocol(FramingError::Preamble))?;
-                return self.take_hello(turn, hello);
-            }
-            (Phase::Ready, Some(Control::Ready(_))) => return self.take_ready(turn),
-            (Phase::Handshaking | Phase::Hello | Phase::Ready, _)
-            | (_, Some(Control::Hello(_) | Control::Ready(_))) => {
-                return Err(protocol(FramingError::Preamble));
-            }
-            (phase, Some(Control::Use(_))) => {
+        match frame {
+            Control::Hello(_) | Control::Ready(_) => return Err(protocol(FramingError::Preamble)),
+            Control::Use(_) => {
                 if self.peer.as_ref() > Some(&turn.host.hello().node) {
                     return Err(protocol(FramingError::Preamble));
                 }
-                if phase == Phase::Up {
+                if matches!(self.phase, Phase::Up) {
                     self.enter(Phase::InUse);
                     self.notices.push_back(Notice::Used);
                 }
             }
-            (_, Some(Control::Ping(ping))) => self.on_ping(turn, ping.id),
-            (_, Some(Control::Pong(pong))) => self.on_pong(turn.now, &pong),
-            (_, Some(Control::MessageAck(ack))) => self.on_confirmation(&ack, turn.now),
-            (_, Some(Control::DelayAcks(may_delay))) => self.confirmations.may_delay = may_delay,
-            (_, Some(Control::Refused(stream))) => self.on_refused(turn.host, stream),
-            (_, Some(Control::Done(done))) => self.on_done(done),
-            (_, Some(Control::Aborted(aborted))) => self.on_aborted(&aborted)?,
-            (_, Some(Control::Withdrawn(request))) => {
+            Control::Ping(ping) => self.on_ping(turn, ping.id),
+            Control::Pong(pong) => self.on_pong(turn.now, &pong),
+            Control::MessageAck(ack) => self.on_confirmation(&ack, turn.now),
+            Control::DelayAcks(may_delay) => self.confirmations.may_delay = may_delay,
+            Control::Refused(stream) => self.on_refused(turn.host, stream),
+            Control::Done(done) => self.on_done(done),
+            Control::Aborted(aborted) => self.on_aborted(&aborted)?,
+            Control::Withdrawn(request) => {
                 if self.outbox.asked.remove(&request)
                     || self.withdraw_blocked(request)
                     || self.outbox.withdraw_reply(request)
@@ -836,29 +836,28 @@ impl Session {
                     self.early_withdrawals.note(request);
                 }
             }
-            (_, Some(Control::Unanswered(requests))) => {
+            Control::Unanswered(requests) => {
                 self.outbox.peer_awaits = Some(requests);
                 self.outbox.has_changed = true;
             }
-            (_, Some(Control::Stopping(_))) => self.on_peer_stopping(),
-            (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
-            (_, Some(Control::Throttle(is_on))) => self.on_throttle(is_on),
-            (_, Some(Control::Narrow(narrow))) => self.on_narrow(&narrow),
-            (_, Some(Control::Window(window))) => self.outbox.set_window(&window),
-            (_, Some(frame @ Control::Drained(_))) => {
-                self.drain.on_peer_drained();
+            Control::Stopping(_) => self.on_peer_stopping(),
+            Control::Apps(apps) => turn.host.take_apps(apps.names),
+            Control::Throttle(is_on) => self.on_throttle(is_on),
+            Control::Narrow(narrow) => self.on_narrow(&narrow),
+            Control::Window(window) => self.outbox.set_window(&window),
+            frame @ Control::Drained(_) => {
+                self.on_peer_drained();
                 self.notices.push_back(Notice::Control(frame));
             }
-            (_, Some(Control::Parked(_))) => self.park(turn, CloseReason::Peer(CloseCode::SILENT)),
-            (_, Some(Control::Evict(_))) => self.on_evict(turn.now),
-            (_, Some(Control::EvictReply(agrees))) => self.on_evict_reply(agrees),
-            (_, Some(frame @ Control::GivesWay(_))) => {
+            Control::Parked(_) => self.park(turn, CloseReason::Peer(CloseCode::SILENT)),
+            Control::Evict(_) => self.on_evict(turn.now),
+            Control::EvictReply(agrees) => self.on_evict_reply(agrees),
+            frame @ Control::GivesWay(_) => {
                 self.eviction.is_agreed = true;
                 self.notices.push_back(Notice::Control(frame));
             }
             // The reactor handles all other frames.
-            (_, Some(frame)) => self.notices.push_back(Notice::Control(frame)),
-            (_, None) => {}
+            frame => self.notices.push_back(Notice::Control(frame)),
         }
         Ok(())
     }

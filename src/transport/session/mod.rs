@@ -23,6 +23,7 @@ mod last_probe;
 pub(super) mod outbox;
 mod pace;
 mod peer_clock;
+mod phase;
 mod probe;
 mod raw_ends;
 mod raw_read;
@@ -45,14 +46,14 @@ use std::{
 
 pub(super) use self::acks::LITTLE_BYTES;
 pub(super) use self::pace::MIN_ROOM_BYTES;
+pub(super) use self::phase::Phase;
 pub(super) use self::probe::Probe;
 pub(super) use self::raw_read::RawRead;
 use self::{
     acks::Acks,
     black_hole::BlackHole,
     confirmations::Confirmations,
-    drain::Drain,
-    enrollment::Enrollment,
+    drain::PeerDrained,
     eviction::Eviction,
     health::Health,
     incoming::Incoming,
@@ -103,27 +104,6 @@ const HANDSHAKE_PROBES: usize = 2;
 /// The unit of [`Config::max_packets`], which limits how much data one key may encrypt. This many
 /// bytes count as one packet, whatever size the real packets have.
 const FULL_PACKET_BYTES: u64 = 2_048;
-
-/// The phases of a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
-    /// The TLS handshake is in progress.
-    Handshaking,
-    /// The TLS handshake is complete. This node waits for HELLO, the frame in which the peer sends its name.
-    Hello,
-    /// Both nodes have sent their names, but the frame READY is still to come. The node that opened the connection
-    /// sends READY once it has approved the other node.
-    Ready,
-    /// The whole handshake (TLS, HELLO and READY) is complete. Applications must still wait until the node with the
-    /// lower id chooses this connection and sends the frame USE.
-    Up,
-    /// Applications use the connection.
-    InUse,
-    /// The connection is replaced or evicted. Both nodes only finish the work that they have already started here.
-    Draining,
-    /// The connection has ended. Applications can still read what has arrived on their streams.
-    Ended,
-}
 
 /// The functions with which a connection reaches the rest of its node, for example the applications.
 pub(super) trait Host {
@@ -181,7 +161,7 @@ pub(super) enum Taken {
 /// Why this node closes a connection: the error code for the peer, and a more exact reason for this node's
 /// own reports.
 #[derive(Debug)]
-pub(super) struct Refusal {
+pub(crate) struct Refusal {
     code: CloseCode,
     reason: CloseReason,
 }
@@ -216,8 +196,6 @@ pub(super) struct Session {
     pub(super) quic: Quic,
     probe: Option<Box<Probe>>,
     pub(super) phase: Phase,
-    /// Why the connection has ended or is parked. `None` until then.
-    pub(super) reason: Option<CloseReason>,
     pub(super) outbox: Outbox,
     /// The name of the peer. `None` until this node has checked the peer's certificate.
     pub(super) peer: Option<NodeId>,
@@ -226,14 +204,6 @@ pub(super) struct Session {
     /// Reports for the reactor. They wait here while the reactor's queue is full.
     pub(super) notices: VecDeque<Notice>,
     expected: Option<NodeId>,
-    /// The peer's HELLO frame, kept until its READY frame completes the handshake. Always `None` if
-    /// this node has dialled.
-    greeted: Option<Hello>,
-    /// Set if the other end is no peer, and only asks for a certificate.
-    enrollment: Option<Enrollment>,
-    /// The time by which the handshake must finish or, in the phase `Draining`, the connection must
-    /// close. `None` in the phases `Up` and `InUse`, and while a draining connection has work.
-    deadline: Option<Instant>,
     up_at: Option<Instant>,
     /// When this node's clock of the connection has started. `None` if the peer knows no deadlines; see [`peer_clock`].
     pub(super) clock_started_at: Option<Instant>,
@@ -260,19 +230,14 @@ pub(super) struct Session {
     /// The number of stream bytes that applications have read since this node last built packets to send. Reading makes
     /// room in the flow-control window, and the peer learns of that room only from a packet.
     read_bytes: u64,
-    /// The reason why this node refuses the peer's certificate. This node closes the connection only
-    /// after it has sent its last handshake packets. The peer needs them to decrypt CONNECTION_CLOSE.
-    refusal: Option<Refusal>,
     /// The close code and the reason, set when this node decides to close the connection. The QUIC
     /// library gets only the code, so the reason is kept here.
     closing: Option<Refusal>,
     /// True if applications were ever allowed to use the connection.
     was_in_use: bool,
     eviction: Eviction,
-    drain: Drain,
+    peer_drained: PeerDrained,
     has_announced_stop: bool,
-    /// True if only the raw streams of the connection are left; see [`silence`].
-    pub(super) is_parked: bool,
     /// When [`key_usage`] reaches this number of packets, this node checks whether it needs a new
     /// connection with fresh keys. A key may encrypt only a limited amount of data (the AEAD
     /// confidentiality limit). `None` if the key has no such limit.
@@ -299,16 +264,15 @@ impl Session {
             counters: Arc::clone(counters),
             quic: start.quic,
             probe: start.probe,
-            phase: Phase::Handshaking,
-            reason: None,
+            phase: Phase::Handshaking {
+                deadline: now + config.dial_timeout,
+                refusal: None,
+            },
             outbox: Outbox::new(start.side == Side::Dialed, config),
             peer: None,
             peer_boot: None,
             notices: VecDeque::new(),
             expected: start.expected,
-            greeted: None,
-            enrollment: None,
-            deadline: Some(now + config.dial_timeout),
             up_at: None,
             clock_started_at: None,
             peer_clock: PeerClock::new(now),
@@ -324,13 +288,11 @@ impl Session {
             advertised_apps: None,
             datagrams_seen: 0,
             read_bytes: 0,
-            refusal: None,
             closing: None,
             was_in_use: false,
             eviction: Eviction::default(),
-            drain: Drain::default(),
+            peer_drained: PeerDrained::NotYet,
             has_announced_stop: false,
-            is_parked: false,
             check_key_at: None,
             resets_seen: 0,
             black_hole: BlackHole::default(),
@@ -451,12 +413,16 @@ impl Session {
             }
             Command::Change(change) => (change.0)(self, turn.now),
             Command::Accept => self.accept(turn.now),
-            Command::Use if self.phase == Phase::Up => {
+            Command::Use if matches!(self.phase, Phase::Up) => {
                 self.outbox.push_control(Control::Use(true));
                 self.enter(Phase::InUse);
             }
             // The peer does not use this connection yet, so there is no work to finish.
-            Command::Drain if self.phase == Phase::Ready => self.close(CloseCode::Duplicate),
+            Command::Drain
+                if matches!(self.phase, Phase::Approving { .. } | Phase::Ready { .. }) =>
+            {
+                self.close(CloseCode::Duplicate)
+            }
             Command::Drain if matches!(self.phase, Phase::Up | Phase::InUse) => {
                 self.begin_drain(turn);
             }
@@ -498,16 +464,6 @@ impl Session {
         }
     }
 
-    /// Changes the phase, and notes that waiting callers must check the session again.
-    fn enter(&mut self, phase: Phase) {
-        self.phase = phase;
-        if phase == Phase::InUse {
-            self.was_in_use = true;
-        }
-        self.outbox.has_changed = true;
-        self.outbox.dismiss_openers();
-    }
-
     /// Returns the number of unfinished syncs on this connection, whichever node has started them.
     fn syncs(&self) -> usize {
         let all: BTreeSet<u64> = self
@@ -539,8 +495,12 @@ impl Session {
         }
 
         self.note_path_size();
-        if self.phase == Phase::Handshaking {
-            self.advance(turn);
+        if let Phase::Handshaking {
+            deadline,
+            refusal: None,
+        } = self.phase
+        {
+            self.advance(turn, deadline);
         }
 
         self.announce_stop_if_due(turn.host);
@@ -551,7 +511,7 @@ impl Session {
 
         // Sends the list of this node's applications if it is new to the peer. The list must wait until the handshake
         // is complete, because the peer would treat an earlier list as a protocol error.
-        if matches!(self.phase, Phase::Up | Phase::InUse | Phase::Draining)
+        if self.phase.is_established()
             && let Some((version, names)) = turn.host.new_apps(self.advertised_apps)
         {
             self.advertised_apps = Some(version);
@@ -571,7 +531,7 @@ impl Session {
         if self.acks.expire(now) {
             self.pace.must_send = true;
         }
-        if self.up_at.is_none() && self.is_late(now) && self.closing.is_none() {
+        if self.up_at.is_none() && self.phase.is_late(now) && self.closing.is_none() {
             let after = self.config.dial_timeout;
             self.close_for(CloseCode::Overloaded, CloseReason::HandshakeTimeout(after));
         }
@@ -591,7 +551,7 @@ impl Session {
         }
 
         self.outbox.report_unanswered();
-        if self.phase == Phase::Draining {
+        if self.phase.is_draining() {
             self.continue_drain(now);
         }
     }
@@ -652,7 +612,7 @@ impl Session {
             self.acks.due_at,
             self.confirmations.due_at,
             self.pace.paused_until,
-            self.deadline,
+            self.phase.deadline(),
             self.probe.as_ref().and_then(|probe| probe.deadline),
             self.outbox.requests.next_expiry,
             self.refused_until(),
@@ -662,10 +622,6 @@ impl Session {
         .into_iter()
         .flatten()
         .min()
-    }
-
-    fn is_late(&self, now: Instant) -> bool {
-        self.deadline.is_some_and(|at| now >= at)
     }
 
     /// Returns whether the connection has a raw stream, on which applications exchange plain bytes. A stream counts
@@ -694,7 +650,7 @@ impl Session {
         }
         self.check_key_at = Some(max.min(usage + max / 64));
         let may_wait = usage < max / 2 && self.has_raws();
-        if self.phase == Phase::InUse && !may_wait {
+        if self.phase.is_in_use() && !may_wait {
             self.notices.push_back(Notice::Worn);
         }
     }
@@ -750,8 +706,7 @@ impl Session {
     pub(super) fn end(&mut self, turn: &mut Turn<'_>, reason: &CloseReason) {
         self.open_waiting_raws(turn);
         let host = &mut *turn.host;
-        self.enter(Phase::Ended);
-        self.reason = Some(reason.clone());
+        self.enter(Phase::Ended(reason.clone()));
         self.end_raws(host, reason);
 
         // `NotConnected` sends the caller to another node. A peer that lives on will soon be connected again.
@@ -845,10 +800,10 @@ impl Session {
             return false;
         }
         // A dialler needs only this node's HELLO. Its first messages can be lost together with its READY.
-        if self.up_at.is_none() && self.greeted.is_none() {
+        if self.up_at.is_none() && !matches!(self.phase, Phase::Ready { .. }) {
             return false;
         }
-        if *reason == CloseReason::Local(CloseCode::Shutdown) || self.drain.has_peer_finished() {
+        if *reason == CloseReason::Local(CloseCode::Shutdown) || self.has_peer_finished() {
             return false;
         }
         // The peer had nothing in flight when the eviction was agreed, and has begun nothing since. So it does not matter
@@ -875,12 +830,10 @@ impl Session {
     #[cold]
     pub(super) fn info(&self, now: Instant) -> ConnectionInfo {
         let state = match self.phase {
-            Phase::Handshaking | Phase::Hello | Phase::Ready | Phase::Up => {
-                ConnectionState::Handshaking
-            }
             Phase::InUse => ConnectionState::Established,
-            Phase::Draining => ConnectionState::Draining,
-            Phase::Ended => ConnectionState::Down,
+            Phase::Draining(_) => ConnectionState::Draining,
+            Phase::Ended(_) => ConnectionState::Down,
+            _ => ConnectionState::Handshaking,
         };
 
         let stats = self.quic.stats();
@@ -896,7 +849,7 @@ impl Session {
             received_packets: stats.recv as u64,
             lost_packets: stats.lost as u64,
             streams: streams.len() as u64,
-            last_error: self.reason.as_ref().map(CloseReason::to_string),
+            last_error: self.phase.reason().map(CloseReason::to_string),
             up: self.up_at.map(|at| now.saturating_duration_since(at)),
             ..ConnectionInfo::empty(self.addr, state)
         };

@@ -137,7 +137,7 @@ impl Session {
             .pace
             .app_sent_at
             .is_none_or(|at| now >= at + IDLE_AFTER);
-        if !is_slow || !is_silent || self.phase != Phase::InUse {
+        if !is_slow || !is_silent || !self.phase.is_in_use() {
             return false;
         }
 
@@ -167,7 +167,7 @@ impl Session {
             self.outbox.resume_writable(&mut self.quic);
         }
 
-        let is_used = matches!(self.phase, Phase::InUse | Phase::Draining);
+        let is_used = matches!(self.phase, Phase::InUse | Phase::Draining(_));
         let is_quiet = is_used && !self.may_hold_back(now);
         if self.outbox.has_work() {
             self.acks.note_own_data(arrival, now);
@@ -276,7 +276,7 @@ impl Session {
         let is_first = std::mem::take(&mut self.pace.is_first_batch);
         let together = together && !(is_searching && is_first);
         let is_paced = self.quic.gcongestion_enabled() == Some(true)
-            && matches!(self.phase, Phase::InUse | Phase::Draining)
+            && matches!(self.phase, Phase::InUse | Phase::Draining(_))
             && !self.is_closing();
         let mut paused_until = None;
         let quic = &mut self.quic;

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Phase, Session};
+use super::Session;
 use crate::transport::{
     Notice,
     distance::{self, LAN_ROUND_TRIP},
@@ -68,7 +68,7 @@ impl Session {
     #[cold]
     pub(super) fn check_distance(&mut self, now: Instant) {
         let is_old_enough = self.up_at.is_some_and(|at| now >= at + REPLACE_AFTER);
-        if !self.is_distance_in_doubt || !is_old_enough || self.phase != Phase::InUse {
+        if !self.is_distance_in_doubt || !is_old_enough || !self.phase.is_in_use() {
             return;
         }
 

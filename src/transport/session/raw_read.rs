@@ -7,7 +7,7 @@
 use std::{io, sync::Arc};
 
 use super::{
-    Phase, Session,
+    Session,
     incoming::{Incoming, Reading, read_quic},
     outbox::NOBODY_TAKES_IT,
     raw_table::RawStream,
@@ -282,7 +282,7 @@ impl Session {
 
         let read_bytes = raw.read_bytes;
         let is_abandoned = raw.is_abandoned();
-        if self.outbox.raws.peer_sends_done && self.phase != Phase::Ended {
+        if self.outbox.raws.peer_sends_done && !self.phase.has_ended() {
             self.outbox.push_control(Control::Done(Done {
                 stream: id,
                 read_bytes,

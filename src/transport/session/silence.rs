@@ -47,14 +47,14 @@ impl Session {
         if !self.health.is_silent(now, self.config.ping_interval) {
             return false;
         }
-        if self.phase != Phase::Draining {
+        if !self.phase.is_draining() {
             return self.health.is_doubtful;
         }
 
         // Applications cannot send on the new connection while their earlier messages are stuck on this one. Streams hold
         // up nobody, so they get the whole idle timeout.
         let is_settled = self.outbox.is_written_out() && self.outbox.has_answered();
-        self.is_parked || !is_settled || !self.outbox.had_raws
+        self.phase.is_parked() || !is_settled || !self.outbox.had_raws
     }
 
     /// Returns true if the connection must stay, even if it seems to have no streams. The peer may have opened one meanwhile.
@@ -70,17 +70,18 @@ impl Session {
         let (Some(peer), Some(boot)) = (self.peer.clone(), self.peer_boot) else {
             return;
         };
-        if self.is_parked {
+        if self.phase.is_parked() {
             return;
         }
 
-        self.is_parked = true;
-        self.reason = Some(reason.clone());
         self.outbox.push_control(Control::Parked(true));
         let may_have_missed =
             self.may_have_missed_messages(&turn.host.hello().node, &CloseReason::Idle);
-        if self.phase != Phase::Draining {
+        if !self.phase.is_draining() {
             self.begin_drain(turn);
+        }
+        if let Phase::Draining(drain) = &mut self.phase {
+            drain.parked_for = Some(reason.clone());
         }
         // The reactor no longer tells this connection when the peer is back.
         self.health.is_doubtful = false;

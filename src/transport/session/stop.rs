@@ -1,7 +1,7 @@
 //! Tells the peer that this node is stopping, and counts the work that is left on the connection.
 
 use super::{
-    Host, Phase, RawRead, Session,
+    Host, RawRead, Session,
     raw_table::{Opener, Writing},
 };
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
 impl Session {
     /// Sends `Stopping` once, so that the peer's calls fail before they have sent anything.
     pub(super) fn announce_stop_if_due(&mut self, host: &dyn Host) {
-        let is_up = matches!(self.phase, Phase::Up | Phase::InUse | Phase::Draining);
+        let is_up = self.phase.is_established();
         if host.is_stopping() && is_up && !self.has_announced_stop {
             self.has_announced_stop = true;
             self.outbox.raws.mark_accepted();

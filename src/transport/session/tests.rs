@@ -403,15 +403,15 @@ mod of_two {
         // The ping comes before `Command::Accept`, which `settle` gives to the first end.
         ends[0].turn(now, |session, turn| session.ping(turn.now, None));
         settle(&mut ends, now);
-        assert_eq!(ends.each_ref().map(|end| end.session.phase), [Phase::Up; 2]);
+        assert!(
+            ends.iter()
+                .all(|end| matches!(end.session.phase, Phase::Up))
+        );
         ends[0].turn(now, |session, turn| {
             session.handle_command(turn, Command::Use)
         });
         settle(&mut ends, now);
-        assert_eq!(
-            ends.each_ref().map(|end| end.session.phase),
-            [Phase::InUse; 2]
-        );
+        assert!(ends.iter().all(|end| end.session.phase.is_in_use()));
         assert!(ends.iter().all(|end| end.node.apps_of_peer == ["orders"]));
         let app: Arc<str> = "orders".into();
         ends[1].node.has_room = false;
@@ -501,7 +501,7 @@ mod of_two {
         assert!(!ends[1].session.may_have_missed_messages(&own, &timeout));
 
         exchange(&mut ends, now);
-        assert_eq!(ends[1].session.phase, Phase::Ready);
+        assert!(matches!(ends[1].session.phase, Phase::Ready { .. }));
         assert!(ends[1].session.may_have_missed_messages(&own, &timeout));
 
         ends[0].session.close(CloseCode::Duplicate);
@@ -1645,7 +1645,7 @@ mod of_two {
         ends[0].on_time(now + Config::default().drain_timeout);
 
         assert_eq!(ends[0].session.close_reason(&own), reason);
-        assert!(!ends[0].session.drain.has_peer_finished());
+        assert!(!ends[0].session.has_peer_finished());
         assert!(!ends[0].session.may_have_missed_messages(&own, &reason));
     }
 
