@@ -46,8 +46,10 @@ pub(super) struct Acks {
     received_bytes: usize,
     /// The size of the message, request or reply with which those bytes end. 0 if they end within one.
     unit_bytes: usize,
-    /// When the delayed acknowledgement must leave. `None` if none is delayed.
+    /// When all that is delayed must leave: QUIC's acknowledgement, confirmations of messages, or both.
     pub(super) due_at: Option<Instant>,
+    delays_ack: bool,
+    delays_confirmations: bool,
     /// When an acknowledgement last left at once and alone.
     lone_at: Option<Instant>,
     /// True if the last delay was useless, because no data came to ride on.
@@ -91,12 +93,29 @@ impl Acks {
     }
 
     pub(super) fn delay(&mut self, now: Instant) {
+        self.delays_ack = true;
         self.due_at.get_or_insert(now + ACK_AFTER);
+    }
+
+    pub(super) fn delay_confirmations(&mut self, now: Instant) {
+        self.delays_confirmations = true;
+        self.due_at.get_or_insert(now + ACK_AFTER);
+    }
+
+    pub(super) fn note_confirmed(&mut self) {
+        self.delays_confirmations = false;
+        if !self.delays_ack {
+            self.due_at = None;
+        }
+    }
+
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        self.due_at.is_some_and(|at| now >= at)
     }
 
     /// Returns true if the delayed acknowledgement must leave now, although no data has come for it.
     pub(super) fn expire(&mut self, now: Instant) -> bool {
-        let is_due = self.due_at.is_some_and(|at| now >= at);
+        let is_due = self.delays_ack && self.is_due(now);
         if is_due {
             self.is_delay_useless = true;
         }
@@ -110,14 +129,17 @@ impl Acks {
     /// Notes that this node sends data. If an acknowledgement rides on it, or could have, waiting pays again.
     pub(super) fn note_own_data(&mut self, arrival: Arrival, now: Instant) {
         let could_have_waited = self.lone_at.take().is_some_and(|at| now < at + ACK_AFTER);
-        if arrival != Arrival::Nothing || self.due_at.is_some() || could_have_waited {
+        if arrival != Arrival::Nothing || self.delays_ack || could_have_waited {
             self.is_delay_useless = false;
         }
     }
 
     /// Notes that QUIC now builds packets, the first of which acknowledges everything.
     pub(super) fn note_sent(&mut self) {
-        self.due_at = None;
+        self.delays_ack = false;
+        if !self.delays_confirmations {
+            self.due_at = None;
+        }
         self.received_bytes = 0;
         self.unit_bytes = 0;
     }

@@ -4,12 +4,14 @@
 //! had its own, the packets would double. But mostly nobody waits for it.
 //!
 //! So the sender decides. It allows a delay while none of its threads has waited in `flush` or `send_confirmed` lately,
-//! and withdraws that as soon as one does. The receiver then confirms once in [`ACK_AFTER`], or earlier if that takes no
-//! further packet. A peer before protocol version 5 never allows a delay, and ignores the offer.
+//! and withdraws that as soon as one does. The receiver then confirms when the timer of its
+//! [acknowledgements](super::acks) expires, or earlier if that takes no further packet.
+//!
+//! A peer before protocol version 5 never allows a delay, and ignores the offer.
 
 use std::time::{Duration, Instant};
 
-use super::{Session, acks::ACK_AFTER};
+use super::Session;
 use crate::{
     transport::MIN_DATAGRAM_BYTES,
     wire::control::{Control, MessageAck},
@@ -27,7 +29,6 @@ pub(super) struct Confirmations {
     /// The streams with messages that this node has not confirmed yet, and the number of those messages.
     streams: Vec<u64>,
     messages: usize,
-    pub(super) due_at: Option<Instant>,
     /// True while the peer allows this node to delay.
     pub(super) may_delay: bool,
     /// True while this node allows the peer to delay.
@@ -36,19 +37,17 @@ pub(super) struct Confirmations {
     awaited_at: Option<Instant>,
 }
 
-impl Confirmations {
-    pub(super) fn note_delivered(&mut self, stream: u64, now: Instant) {
-        if !self.streams.contains(&stream) {
-            self.streams.push(stream);
-        }
-        self.messages += 1;
-        self.due_at.get_or_insert(now + ACK_AFTER);
-    }
-}
-
 impl Session {
+    pub(super) fn note_delivered(&mut self, stream: u64, now: Instant) {
+        if !self.confirmations.streams.contains(&stream) {
+            self.confirmations.streams.push(stream);
+        }
+        self.confirmations.messages += 1;
+        self.acks.delay_confirmations(now);
+    }
+
     pub(crate) fn owes_confirmations(&self) -> bool {
-        self.confirmations.due_at.is_some()
+        self.confirmations.messages > 0
     }
 
     /// Notes that a thread is about to wait for confirmations. The caller must then send what the outbox holds.
@@ -74,12 +73,12 @@ impl Session {
     }
 
     pub(super) fn confirm_if_due(&mut self, now: Instant) {
-        let Some(due_at) = self.confirmations.due_at else {
+        if !self.owes_confirmations() {
             return;
-        };
+        }
 
         let may_wait = self.confirmations.may_delay
-            && now < due_at
+            && !self.acks.is_due(now)
             && self.confirmations.messages < MAX_UNCONFIRMED
             && self.phase.is_in_use();
         let has_ride = self.outbox.control_bytes() > 0;
@@ -90,7 +89,7 @@ impl Session {
 
     /// Queues the confirmations of all delivered messages.
     pub(super) fn confirm(&mut self) {
-        self.confirmations.due_at = None;
+        self.acks.note_confirmed();
         self.confirmations.messages = 0;
         for stream in self.confirmations.streams.drain(..) {
             if let Some(Some(incoming)) = self.streams.get(&stream) {

@@ -749,7 +749,7 @@ impl Session {
                 let taken = turn.host.take_message(&preamble.app, unit);
                 if let Taken::Yes = taken {
                     incoming.delivered += 1;
-                    self.confirmations.note_delivered(id, turn.now);
+                    self.note_delivered(id, turn.now);
                 }
                 return Ok(taken);
             }

@@ -610,7 +610,6 @@ impl Session {
         [
             self.quic.timeout_instant(),
             self.acks.due_at,
-            self.confirmations.due_at,
             self.pace.paused_until,
             self.phase.deadline(),
             self.probe.as_ref().and_then(|probe| probe.deadline),

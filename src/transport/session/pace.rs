@@ -74,7 +74,6 @@ pub(crate) struct Pace {
     idle_streams: usize,
     /// The repairs since the last pause of [`REPAIR_TIME`] without any.
     recent_repairs: usize,
-    repaired_at: Option<Instant>,
     /// The size of QUIC's unsent data, if that data is a single datagram or stream chunk. If the next
     /// packet is long enough to hold this data, `fill` can skip a last, useless call of `quic.send`.
     lone_bytes: Option<usize>,
@@ -90,22 +89,22 @@ impl Pace {
         self.repairing_since = Some(now);
     }
 
+    fn is_repairing(&self, now: Instant) -> bool {
+        self.repairing_since
+            .is_some_and(|at| now < at + REPAIR_TIME)
+    }
+
     /// Notes QUIC's counts of lost and retransmitted packets. `streams` is the number of incoming and
     /// outgoing streams. After a loss, quiche's `send` can fail once per stream although data is
     /// waiting, so `fill` must retry.
     pub(crate) fn note_repairs(&mut self, stats: &quiche::Stats, streams: usize, now: Instant) {
         let repairs = stats.lost + stats.retrans;
-        if self
-            .repaired_at
-            .take_if(|at| now >= *at + REPAIR_TIME)
-            .is_some()
-        {
+        if !self.is_repairing(now) {
             self.recent_repairs = 0;
         }
         if repairs != self.repairs {
             self.recent_repairs += repairs - self.repairs;
             self.repairs = repairs;
-            self.repaired_at = Some(now);
             self.expect_repairs(now);
         }
         if repairs > 0 {
@@ -118,11 +117,9 @@ impl Pace {
 impl Session {
     /// Returns true if QUIC may have data for which its congestion window had no room.
     fn may_hold_back(&self, now: Instant) -> bool {
-        let is_repairing = self
-            .pace
-            .repairing_since
-            .is_some_and(|at| now < at + REPAIR_TIME);
-        is_repairing || !self.outbox.send_buffer.is_empty() || self.quic.dgram_send_queue_len() > 0
+        self.pace.is_repairing(now)
+            || !self.outbox.send_buffer.is_empty()
+            || self.quic.dgram_send_queue_len() > 0
     }
 
     /// Returns true if the connection is idle. The timers of an idle connection may fire a little late, so that the
