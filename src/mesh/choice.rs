@@ -109,13 +109,20 @@ impl Mesh {
 
     /// Handles the frame DRAINED, with which the peer says that it starts no new work on this connection.
     pub fn handle_drained(&mut self, now: Instant, connection: ConnectionId) {
+        // A peer with a lower id has chosen another connection. Its USE is probably on the way, and will drain this one.
+        if self
+            .link(connection)
+            .is_some_and(|link| self.me < link.node)
+        {
+            self.handle_abandoned(now, connection);
+        }
+    }
+
+    /// Gives up a connection that the peer drains, and for which no successor is to be expected.
+    pub(crate) fn handle_abandoned(&mut self, now: Instant, connection: ConnectionId) {
         let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
             return;
         };
-        // The peer has chosen another connection. Its USE is on the way, and will drain this one.
-        if node < self.me {
-            return;
-        }
 
         let reason = CloseReason::Peer(CloseCode::Duplicate);
         self.drain_without_successor(now, &node, connection, reason);

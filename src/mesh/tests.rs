@@ -600,6 +600,19 @@ fn a_drained_that_overtakes_the_use_of_the_successor_disconnects_nobody() {
 }
 
 #[test]
+fn the_higher_id_gives_up_a_drained_connection_whose_successor_never_comes() {
+    let mut story = Story::new();
+    let connection = story.connect("a");
+
+    story.mesh.handle_drained(story.now, connection);
+    story.mesh.handle_abandoned(story.now, connection);
+
+    assert_eq!(story.actions(), [Action::Drain { connection }]);
+    assert_eq!(story.mesh.current(&id("a")), None);
+    story.dial_within(5 * SECOND);
+}
+
+#[test]
 fn a_settled_connection_never_wins_against_a_peer_that_had_to_dial_again() {
     let mut story = Story::new();
     let ghost = story.connect("z");

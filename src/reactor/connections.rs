@@ -107,6 +107,7 @@ impl Reactor {
                 self.on_streams_lost(now, connection, &app, streams, &cause);
             }
             Notice::Worn => self.cluster.mesh.replace(now, connection),
+            Notice::Abandoned => self.cluster.mesh.handle_abandoned(now, connection),
             Notice::OnLan => {
                 self.endpoint.handle_on_lan(connection);
                 self.cluster.mesh.try_replace(connection);

@@ -261,6 +261,8 @@ pub(crate) enum Notice {
     Worn,
     /// The connection was made for a distant peer, but the peer is on the LAN. A new one would be faster.
     OnLan,
+    /// The peer drains the connection, and no successor has come. The reactor must drain it too.
+    Abandoned,
     /// The outcome of [`Command::Evict`]. If both ends are idle and have agreed, the reactor must drain the connection.
     Eviction { is_agreed: bool },
     /// The peer has sent a control frame that the reactor must handle.

@@ -6,15 +6,21 @@
 //! No deadline ends work while the peer answers. The only deadline is for a connection without any work, whose peer
 //! does not say `Drained`, for example because it has not learned that the connection is replaced.
 //!
+//! The peer's `Drained` can overtake the successor, so it does not start the drain here at once. But the successor can also
+//! fail before this node has seen it. After a while, the session therefore reports that the peer has *abandoned* it.
+//!
 //! Messages must stay in order, so an application cannot use the next connection while some of its messages wait here. If the
 //! peer answers a ping and they still wait, its inbox is full, and that can last. Further messages then join this *backlog*.
 
 use std::time::{Duration, Instant};
 
 use super::{Phase, Session, Turn};
-use crate::wire::{
-    close::{CloseCode, CloseReason},
-    control::Control,
+use crate::{
+    transport::Notice,
+    wire::{
+        close::{CloseCode, CloseReason},
+        control::Control,
+    },
 };
 
 /// The longest wait for the peer's `Drained` frame, if this node knows that no application has used
@@ -27,7 +33,10 @@ pub(super) enum PeerDrained {
     NotYet,
     /// Before this node had sent its own. The peer may not have seen this node's newest streams, so it must be the one
     /// that closes.
-    First,
+    First {
+        /// When the connection counts as abandoned, unless it drains by then.
+        abandoned_at: Option<Instant>,
+    },
     Last,
 }
 
@@ -48,11 +57,28 @@ pub(crate) struct Drain {
 }
 
 impl Session {
-    pub(super) fn on_peer_drained(&mut self) {
+    pub(super) fn on_peer_drained(&mut self, now: Instant) {
+        // A successor's handshake ends within the first limit. The second one keeps the peer from closing while this node sends.
+        let timeout = self.config.dial_timeout.min(self.config.drain_timeout / 2);
         self.peer_drained = match &self.phase {
             Phase::Draining(drain) if drain.is_drained => PeerDrained::Last,
-            _ => PeerDrained::First,
+            _ => PeerDrained::First {
+                abandoned_at: Some(now + timeout),
+            },
         };
+    }
+
+    pub(super) fn abandoned_at(&self) -> Option<Instant> {
+        match self.peer_drained {
+            PeerDrained::First { abandoned_at } if !self.phase.is_draining() => abandoned_at,
+            _ => None,
+        }
+    }
+
+    #[cold]
+    pub(super) fn report_abandoned(&mut self) {
+        self.peer_drained = PeerDrained::First { abandoned_at: None };
+        self.notices.push_back(Notice::Abandoned);
     }
 
     /// Returns true if the peer has said that all its work on this connection is finished.

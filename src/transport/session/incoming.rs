@@ -846,7 +846,7 @@ impl Session {
             Control::Narrow(narrow) => self.on_narrow(&narrow),
             Control::Window(window) => self.outbox.set_window(&window),
             frame @ Control::Drained(_) => {
-                self.on_peer_drained();
+                self.on_peer_drained(turn.now);
                 self.notices.push_back(Notice::Control(frame));
             }
             Control::Parked(_) => self.park(turn, CloseReason::Peer(CloseCode::SILENT)),

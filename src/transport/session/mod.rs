@@ -553,6 +553,8 @@ impl Session {
         self.outbox.report_unanswered();
         if self.phase.is_draining() {
             self.continue_drain(now);
+        } else if self.abandoned_at().is_some_and(|at| now >= at) {
+            self.report_abandoned();
         }
     }
 
@@ -611,7 +613,7 @@ impl Session {
             self.quic.timeout_instant(),
             self.acks.due_at,
             self.pace.paused_until,
-            self.phase.deadline(),
+            self.phase.deadline().or_else(|| self.abandoned_at()),
             self.probe.as_ref().and_then(|probe| probe.deadline),
             self.outbox.requests.next_expiry,
             self.refused_until(),

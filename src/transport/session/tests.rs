@@ -1801,6 +1801,30 @@ mod of_two {
     }
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_connection_that_only_the_peer_drains_is_reported_once_and_before_the_peer_closes_it() {
+        let now = Instant::now();
+        let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Drain);
+            session.on_time(turn);
+        });
+        exchange(&mut ends, now);
+
+        let reports = [4, 5, 6].map(|seconds| {
+            ends[1].turn(now + Duration::from_secs(seconds), Session::on_time);
+            ends[1]
+                .session
+                .notices
+                .drain(..)
+                .filter(|it| matches!(it, Notice::Abandoned))
+                .count()
+        });
+        assert_eq!(reports, [0, 1, 0]);
+        assert!(ends[0].session.phase.deadline() > Some(now + Duration::from_secs(6)));
+    }
+
+    #[test]
     fn a_large_message_or_request_gets_room_before_small_ones_that_came_later() {
         for kind in [StreamKind::Messages, StreamKind::Requests] {
             let mut outbox = Outbox::new(true, &Config::default());
