@@ -18,8 +18,10 @@ use super::{
     role::must_not_wait,
     session::{
         MIN_ROOM_BYTES, Phase, Session,
-        outbox::{Outbox, Undelivered},
-        send_stream::{Confirmation, Unit},
+        outbox::{
+            Outbox, Undelivered,
+            send_stream::{Confirmation, Unit},
+        },
     },
     slot::Slot,
 };

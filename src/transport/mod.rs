@@ -86,8 +86,8 @@ pub(crate) use history::History;
 pub(crate) use quic::{QUICHE_VERSION, quic_config};
 pub(crate) use requests::{Callback, RequestOptions, SentRequest};
 pub(crate) use role::{holds_lock, must_not_wait, run_inline};
-pub(crate) use session::send_stream::Unit;
-use session::withdrawal::Withdrawal;
+pub(crate) use session::outbox::send_stream::Unit;
+use session::outbox::withdrawal::Withdrawal;
 pub(crate) use workers::IDLE_THREADS;
 
 use crate::{

@@ -7,7 +7,10 @@ use std::{
 
 use super::{
     connection::{Connection, Guard, State, clock},
-    session::{Session, outbox::Outbox, send_stream::Unit},
+    session::{
+        Session,
+        outbox::{Outbox, send_stream::Unit},
+    },
 };
 use crate::{
     delivery::request::{Answer, Replier},

@@ -11,7 +11,7 @@ use super::{
     connection::{Connection, Guard, clock},
     millis,
     role::must_not_wait,
-    session::send_stream::Unit,
+    session::outbox::send_stream::Unit,
     slot::Slot,
 };
 use crate::{

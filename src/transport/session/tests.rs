@@ -1,5 +1,5 @@
 use super::{
-    batch::{Sizes, gather},
+    path::batch::{Sizes, gather},
     *,
 };
 use crate::sys::udp::{self, MAX_BATCH_BYTES};
@@ -69,23 +69,26 @@ fn a_batch_is_neither_larger_nor_of_more_datagrams_than_the_system_takes() {
 /// Two sessions exchange datagrams in memory, without a socket or a thread.
 #[cfg(feature = "ca")]
 mod of_two {
-    use std::collections::VecDeque;
+    use std::{borrow::Cow, collections::VecDeque, time::Duration};
 
     use super::*;
     use crate::{
-        delivery::stream::Given,
+        delivery::{inbox::Permit, order::StreamOrder, stream::Given},
         names::{BootId, ClusterName},
-        schedule::Reservation,
+        observe::counts::DropReason,
+        schedule::{Reservation, Timing},
         transport::{
+            Command,
             distance::{Distance, LAN_ROUND_TRIP},
             quic::quic_config,
-            requests::Waiter,
-            session::{health::SentPing, pace::SEND_AHEAD, send_stream::Unit},
+            requests::{Awaited, Outcome, Waiter},
+            session::{life::health::SentPing, outbox::send_stream::Unit, path::pace::SEND_AHEAD},
+            token::ID_BYTES,
         },
         trust::testing::Authority,
         wire::{
-            control::{Hello, Pong, SyncFrame},
-            framing::{LEASES_APP, Preamble},
+            control::{Hello, Pong, StreamRefusal, SyncFrame},
+            framing::{LEASES_APP, Preamble, RequestHead, StreamKind},
             record::PROTOCOL_VERSIONS,
         },
     };

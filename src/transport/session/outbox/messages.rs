@@ -2,15 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{Outbox, find};
-use crate::{
-    delivery::inbox::MAX_APPS,
-    transport::{
-        session::send_stream::{Confirmation, SendStream, Unit},
-        slot::Slot,
-    },
-    wire::framing::StreamKind,
+use super::{
+    Outbox, find,
+    send_stream::{Confirmation, SendStream, Unit},
 };
+use crate::{delivery::inbox::MAX_APPS, transport::slot::Slot, wire::framing::StreamKind};
 
 /// The maximum number of *refusals* that this node remembers for a connection. A refusal means that the peer has
 /// rejected an application's stream of messages, because the peer does not have that application.

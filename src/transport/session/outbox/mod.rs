@@ -14,11 +14,14 @@
 //!
 //! A large message has no stream of its own, because the messages of an application must stay in order.
 
+pub(super) mod abort;
 mod awaiting;
 mod messages;
 mod raw;
 mod replies;
+pub(crate) mod send_stream;
 mod turns;
+pub(crate) mod withdrawal;
 mod write;
 
 use std::{
@@ -27,18 +30,20 @@ use std::{
 };
 
 pub(super) use self::raw::NOBODY_TAKES_IT;
-use self::{awaiting::Awaiting, turns::Turns};
+use self::{
+    abort::Abort,
+    awaiting::Awaiting,
+    send_stream::{Confirmation, MAX_SMALL_BYTES, SendStream, Unit, may_exceed_share},
+    turns::Turns,
+};
 pub(crate) use self::{
     messages::{MAX_REFUSALS, Undelivered},
     write::Written,
 };
 use super::{
-    abort::Abort,
-    pace::MIN_ROOM_BYTES,
-    raw_table::RawTable,
-    send_buffer::SendBuffer,
-    send_stream::{Confirmation, MAX_SMALL_BYTES, SendStream, Unit, may_exceed_share},
-    window_frames::FirstWindows,
+    flow::{send_buffer::SendBuffer, window_frames::FirstWindows},
+    path::pace::MIN_ROOM_BYTES,
+    streams::raw_table::RawTable,
 };
 use crate::{
     delivery::inbox::MAX_APPS,
@@ -112,7 +117,7 @@ pub(crate) struct Outbox {
     max_message_bytes: usize,
     budgets: Budgets,
     /// The aborts of streams that QUIC has not taken yet.
-    pub(super) aborts: Vec<Abort>,
+    aborts: Vec<Abort>,
     /// Datagrams that applications want to send.
     pub(crate) datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.

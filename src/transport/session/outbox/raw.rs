@@ -2,17 +2,18 @@
 
 use std::{io, sync::Arc};
 
-use super::{Outbox, find, take_id};
+use super::{
+    Outbox, find,
+    send_stream::{MAX_SMALL_BYTES, SendStream},
+    take_id,
+};
 use crate::{
     delivery::stream::{Given, write_after_end},
     error::StreamError,
     schedule::Reservation,
     transport::{
         buffers,
-        session::{
-            raw_table::{MAX_STREAMS_OF_OLD_PEER, Opener, RawStream, Writing},
-            send_stream::{MAX_SMALL_BYTES, SendStream},
-        },
+        session::streams::raw_table::{MAX_STREAMS_OF_OLD_PEER, Opener, RawStream, Writing},
         slot::Slot,
     },
     wire::{

@@ -8,12 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::Outbox;
-use crate::{
-    delivery::request_queue::Pause,
-    transport::session::send_stream::{MAX_QUEUED_BYTES, Unit},
-    wire::framing::StreamKind,
+use super::{
+    Outbox,
+    send_stream::{MAX_QUEUED_BYTES, Unit},
 };
+use crate::{delivery::request_queue::Pause, wire::framing::StreamKind};
 
 /// If the replies to running requests alone fill the send queue, a handler thread waits for room. But if the peer has
 /// accepted no replies for this long, the thread sends an error instead. The thread can then handle the requests of other peers.

@@ -1,12 +1,13 @@
 //! Moves the waiting data to QUIC, in the order that [`Shares`](crate::schedule::Shares) decides.
 
-use super::{CONTROL, Outbox, PRIORITY, find, takes_turns};
+use super::{
+    CONTROL, Outbox, PRIORITY, find,
+    send_stream::{MAX_QUEUED_BYTES, MAX_SMALL_BYTES},
+    takes_turns,
+};
 use crate::{
     schedule::{Claim, Flow},
-    transport::{
-        quic::Quic,
-        session::send_stream::{MAX_QUEUED_BYTES, MAX_SMALL_BYTES},
-    },
+    transport::quic::Quic,
     wire::framing::StreamKind,
 };
 

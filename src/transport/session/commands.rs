@@ -1,0 +1,99 @@
+//! Carries out the commands of the reactor.
+
+use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
+
+use super::{Phase, Session, Turn};
+use crate::{
+    transport::{Command, Notice},
+    wire::{
+        close::CloseCode,
+        control::{Control, MAX_CONTROL_BYTES},
+        framing::StreamKind,
+    },
+};
+
+/// The maximum number of unfinished syncs on one connection, started by either node. The limit
+/// bounds memory, because this node keeps the frames of a sync until the peer has received them.
+///
+/// At the limit, this node starts no further sync. If the peer exceeds the limit, this node closes
+/// the connection.
+const MAX_SYNCS: usize = 4;
+
+impl Session {
+    /// Carries out a command from the reactor.
+    #[cold]
+    pub(crate) fn handle_command(&mut self, turn: &Turn<'_>, command: Command) {
+        match command {
+            Command::Controls(frames) => {
+                for frame in frames {
+                    if let Control::LeaveAck(_) = frame {
+                        self.outbox.reported_unanswered.get_or_insert(0);
+                        self.outbox.report_unanswered();
+                    }
+                    self.outbox.push_control(frame);
+                }
+            }
+            Command::Change(change) => (change.0)(self, turn.now),
+            Command::Accept => self.accept(turn.now),
+            Command::Use if matches!(self.phase, Phase::Up) => {
+                self.outbox.push_control(Control::Use(true));
+                self.enter(Phase::InUse);
+            }
+            // The peer does not use this connection yet, so there is no work to finish.
+            Command::Drain
+                if matches!(self.phase, Phase::Approving { .. } | Phase::Ready { .. }) =>
+            {
+                self.close(CloseCode::Duplicate)
+            }
+            Command::Drain if matches!(self.phase, Phase::Up | Phase::InUse) => {
+                self.begin_drain(turn);
+            }
+            Command::Use | Command::Drain => {}
+            Command::Reserve => self.reserve(turn.now),
+            Command::Evict => self.propose_eviction(turn.now),
+            Command::Doubt(is_doubtful) => self.health.is_doubtful = is_doubtful,
+            Command::Ping => self.ping_now(turn.now),
+            Command::Close(code) => self.close(code),
+            Command::StartSync(frames) => {
+                if self.syncs() < MAX_SYNCS {
+                    let stream = self.outbox.start_sync(&frames);
+                    // Registers the stream as a sync stream now, because the peer's answer does not say what kind of
+                    // stream it is.
+                    self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
+                } else {
+                    self.notices.push_back(Notice::SyncRefused);
+                }
+            }
+            Command::AnswerSync { stream, frames } => {
+                // Each answer stays in memory until the peer has read the answer. Without the limit
+                // `MAX_SYNCS`, a peer could start many syncs and fill this node's memory.
+                if self.syncs() > MAX_SYNCS {
+                    self.counters.sync_floods.fetch_add(1, Relaxed);
+                    self.close(CloseCode::Overloaded);
+                } else {
+                    self.outbox.finish_sync(stream, &frames);
+                }
+            }
+            Command::Inject(mut datagram) => {
+                self.pace.must_send = true;
+                let is_ours = self.is_ours(&datagram.bytes);
+                self.take_in(&mut datagram.bytes, is_ours, turn.now);
+            }
+            // The worker carries out this command itself.
+            Command::Abandon => {}
+            #[cfg(test)]
+            Command::Panic => panic!("asked to panic"),
+        }
+    }
+
+    /// Returns the number of unfinished syncs on this connection, whichever node has started them.
+    pub(super) fn syncs(&self) -> usize {
+        let all: BTreeSet<u64> = self
+            .incoming()
+            .filter(|(_, stream)| stream.is(StreamKind::Sync))
+            .map(|(id, _)| id)
+            .chain(self.outbox.syncs())
+            .collect();
+        all.len()
+    }
+}

@@ -1,0 +1,83 @@
+//! Passes each control frame of the peer to the part of the session that it concerns.
+
+use super::{Phase, Refusal, Session, Turn, protocol};
+use crate::{
+    transport::Notice,
+    wire::{
+        close::{CloseCode, CloseReason},
+        control::Control,
+        framing::FramingError,
+    },
+};
+
+impl Session {
+    #[cold]
+    pub(super) fn take_control(
+        &mut self,
+        turn: &mut Turn<'_>,
+        frame: Option<Control>,
+    ) -> Result<(), Refusal> {
+        if !self.phase.is_established() {
+            return self.take_handshake_frame(turn, frame);
+        }
+        // A newer peer may send frames that this node does not know.
+        let Some(frame) = frame else {
+            return Ok(());
+        };
+
+        match frame {
+            Control::Hello(_) | Control::Ready(_) => return Err(protocol(FramingError::Preamble)),
+            Control::Use(_) => {
+                if self.peer.as_ref() > Some(&turn.host.hello().node) {
+                    return Err(protocol(FramingError::Preamble));
+                }
+                if matches!(self.phase, Phase::Up) {
+                    self.enter(Phase::InUse);
+                    self.notices.push_back(Notice::Used);
+                }
+            }
+            Control::Ping(ping) => self.on_ping(turn, ping.id),
+            Control::Pong(pong) => self.on_pong(turn.now, &pong),
+            Control::MessageAck(ack) => self.on_confirmation(&ack, turn.now),
+            Control::DelayAcks(may_delay) => self.confirmations.may_delay = may_delay,
+            Control::Refused(stream) => self.on_refused(turn.host, stream),
+            Control::Done(done) => self.on_done(done),
+            Control::Aborted(aborted) => self.on_aborted(&aborted)?,
+            Control::Withdrawn(request) => {
+                if self.outbox.asked.remove(&request)
+                    || self.withdraw_blocked(request)
+                    || self.outbox.withdraw_reply(request)
+                {
+                    self.count(|counts| counts.requests_withdrawn += 1);
+                } else {
+                    // The withdrawn request may arrive after this frame, because different streams have no
+                    // common order. So this node remembers the withdrawal.
+                    self.early_withdrawals.note(request);
+                }
+            }
+            Control::Unanswered(requests) => {
+                self.outbox.peer_awaits = Some(requests);
+                self.outbox.has_changed = true;
+            }
+            Control::Stopping(_) => self.on_peer_stopping(),
+            Control::Apps(apps) => turn.host.take_apps(apps.names),
+            Control::Throttle(is_on) => self.on_throttle(is_on),
+            Control::Narrow(narrow) => self.on_narrow(&narrow),
+            Control::Window(window) => self.outbox.set_window(&window),
+            frame @ Control::Drained(_) => {
+                self.on_peer_drained(turn.now);
+                self.notices.push_back(Notice::Control(frame));
+            }
+            Control::Parked(_) => self.park(turn, CloseReason::Peer(CloseCode::SILENT)),
+            Control::Evict(_) => self.on_evict(turn.now),
+            Control::EvictReply(agrees) => self.on_evict_reply(agrees),
+            frame @ Control::GivesWay(_) => {
+                self.eviction.is_agreed = true;
+                self.notices.push_back(Notice::Control(frame));
+            }
+            // The reactor handles all other frames.
+            frame => self.notices.push_back(Notice::Control(frame)),
+        }
+        Ok(())
+    }
+}

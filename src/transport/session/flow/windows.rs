@@ -1,0 +1,213 @@
+//! Gives each incoming stream its window, by [the rule for receiving](crate::schedule::buffers).
+//!
+//! While little is unread, QUIC's own windows are enough. quiche doubles the window of a stream whose reader keeps up, until
+//! it fills the path. But QUIC cannot take a window back, and cannot give a new stream a smaller one.
+//!
+//! So this node measures the unread bytes. They count against the budget of the process, and against a part of the
+//! connection's window, which must never fill. Once either has a share to hand out, [frames](super::window_frames) give the
+//! peer windows that apply besides QUIC's. What the peer has given to QUIC by then still arrives.
+//!
+//! None of this limits a hostile peer, or what tiny pieces cost. quiche allocates each STREAM frame separately, and
+//! reports neither the number of pieces nor the bytes that wait behind a gap.
+
+use std::collections::BTreeMap;
+
+use super::window_frames::FirstWindows;
+use crate::{
+    delivery::memory::{Budgets, Charge},
+    schedule::buffers,
+    transport::session::{Session, outbox::CONTROL, streams::incoming::Incoming},
+    wire::{
+        control::{Control, Window},
+        framing::StreamKind,
+    },
+};
+
+/// A measurement walks through all unread bytes. So the next one waits until they could have grown by this part.
+const MEASURE_AFTER_PART: usize = 16;
+
+#[derive(Debug)]
+pub(crate) struct Windows {
+    /// The unread bytes at the last measurement, and all that the connection had received by then.
+    unread: Charge,
+    measured_at_bytes: u64,
+    /// `None` while only QUIC's windows apply.
+    share: Option<usize>,
+    /// What the peer has been told.
+    first: FirstWindows,
+}
+
+impl Windows {
+    pub(crate) fn new(budgets: &Budgets) -> Self {
+        Self {
+            unread: Charge::on(&budgets.unread),
+            measured_at_bytes: 0,
+            share: None,
+            first: FirstWindows::default(),
+        }
+    }
+
+    /// Gives the memory back to the process, because the connection has ended.
+    pub(crate) fn release(&mut self) {
+        self.unread.release_all();
+        self.share = None;
+    }
+}
+
+/// How far this node has read a stream.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// The bytes that were taken from quiche, and their number when the reader last had to wait for more.
+    taken_bytes: u64,
+    kept_up_bytes: u64,
+    /// True if the reader has read or waited since the last measurement.
+    is_active: bool,
+    /// The end that the last `Window` frame has named.
+    window_end: Option<u64>,
+}
+
+impl Progress {
+    pub(crate) fn note_taken(&mut self, bytes: usize) {
+        self.taken_bytes += bytes as u64;
+        self.is_active = true;
+    }
+
+    /// Notes that the reader has got all that has arrived, and wants more.
+    pub(crate) fn note_waiting(&mut self) {
+        self.kept_up_bytes = self.taken_bytes;
+        self.is_active = true;
+    }
+}
+
+impl Session {
+    /// Measures the unread bytes whenever another window has arrived. `received_bytes` is the connection's total.
+    pub(crate) fn watch_unread(&mut self, received_bytes: u64) {
+        let new_bytes = received_bytes - self.windows.measured_at_bytes;
+        if new_bytes >= self.config.stream_window
+            && new_bytes >= (self.windows.unread.bytes() / MEASURE_AFTER_PART) as u64
+        {
+            self.windows.measured_at_bytes = received_bytes;
+            self.measure_unread();
+        }
+    }
+
+    /// Notices what applications have read since the last bytes arrived, here and on other connections.
+    pub(crate) fn refresh_unread(&mut self) {
+        if self.windows.unread.bytes() > 0 || self.windows.share.is_some() {
+            self.measure_unread();
+        }
+    }
+
+    #[cold]
+    fn measure_unread(&mut self) {
+        if self.up_at.is_none() {
+            return;
+        }
+
+        let mut all = 0;
+        let mut by_app: BTreeMap<&str, usize> = BTreeMap::new();
+        for (id, stream) in self.incoming() {
+            let unread = self.quic.stream_readable_len(id, usize::MAX) + stream.leftover.len();
+            all += unread;
+            if stream.is(StreamKind::Raw) {
+                *by_app.entry(stream.app()).or_default() += unread;
+            }
+        }
+        self.windows.unread.set(all);
+
+        let of_connection = buffers::share(self.config.max_unread_bytes(), all);
+        let share = buffers::smaller_share(of_connection, self.config.budgets.unread.share());
+        let first = self.first_windows(share, &by_app);
+        let frames = first.frames_since(&self.windows.first);
+        self.windows.share = share;
+        self.windows.first = first;
+
+        // The windows of single streams go first, so that those never fall back to a first window.
+        let ids: Vec<u64> = self.streams.keys().copied().collect();
+        for id in ids {
+            self.update_window(id);
+        }
+        for frame in frames {
+            self.outbox.push_control(frame);
+        }
+        for stream in self.streams.values_mut().flatten() {
+            stream.progress.is_active = false;
+        }
+    }
+
+    fn first_windows(&self, share: Option<usize>, unread: &BTreeMap<&str, usize>) -> FirstWindows {
+        let Some(share) = share else {
+            return FirstWindows::default();
+        };
+
+        let initial = self.config.stream_window as usize;
+        let window = buffers::window(share, 0);
+        let mut first = FirstWindows::of_all(self.config.stream_window);
+        // An older peer knows no smaller first window, and opens only a few streams.
+        if window < initial && self.outbox.raws.peer_sends_done {
+            for (app, bytes) in unread {
+                if buffers::has_backlog(*bytes, initial) {
+                    first.lower(app, window as u64);
+                }
+            }
+        }
+        first
+    }
+
+    /// Moves the window of a stream on after its reader was there.
+    pub(crate) fn note_read(&mut self, id: u64) {
+        if self.windows.share.is_some()
+            && self.incoming_at(id).is_some_and(|it| it.progress.is_active)
+        {
+            self.update_window(id);
+        }
+    }
+
+    fn update_window(&mut self, id: u64) {
+        let Some(end) = self
+            .incoming_at(id)
+            .and_then(|it| self.next_window_end(id, it))
+        else {
+            return;
+        };
+        if let Some(Some(incoming)) = self.streams.get_mut(&id) {
+            incoming.progress.window_end = Some(end);
+        }
+        self.outbox
+            .push_control(Control::Window(Window { stream: id, end }));
+    }
+
+    /// Returns up to which offset the peer may send on a stream, if that differs enough from what it knows.
+    fn next_window_end(&self, id: u64, incoming: &Incoming) -> Option<u64> {
+        let share = self.windows.share?;
+        let progress = &incoming.progress;
+        // Until its first bytes have come, the peer may not know the stream, and would drop a frame about it.
+        if id == CONTROL || incoming.fin || progress.taken_bytes == 0 {
+            return None;
+        }
+
+        let has_paused = !progress.is_active && self.quic.stream_readable(id);
+        let kept_up_bytes = if has_paused {
+            0
+        } else {
+            progress.kept_up_bytes
+        };
+        let first = self.windows.first.of(incoming.kind()?, incoming.app())?;
+        let window = first.max(buffers::window(share, kept_up_bytes) as u64);
+
+        // What was taken but not read still fills the window, unless a reader has peeked at it and waits for more.
+        let read_bytes = progress.taken_bytes - incoming.leftover.len() as u64;
+        let end = read_bytes.max(progress.kept_up_bytes) + window;
+        let known_end = progress.window_end.unwrap_or(first);
+        if end + window < known_end {
+            return Some(end);
+        }
+        if end <= known_end + window / 4 {
+            return None;
+        }
+
+        // While a whole window is unread, the peer could not use a new one.
+        let unread = self.quic.stream_readable_len(id, window as usize);
+        (progress.taken_bytes + (unread as u64) < end).then_some(end)
+    }
+}

@@ -1,0 +1,80 @@
+//! What a session needs from the rest of its node.
+
+use std::{
+    borrow::Cow,
+    time::{Duration, Instant},
+};
+
+use super::{Refusal, outbox::Outbox};
+use crate::{
+    delivery::{inbox::Permit, order::StreamOrder},
+    names::NodeId,
+    observe::counts::DropReason,
+    schedule::Timing,
+    transport::requests::{Awaited, Outcome},
+    wire::{
+        control::{Hello, StreamRefusal},
+        framing::RequestHead,
+    },
+};
+
+/// The functions with which a connection reaches the rest of its node, for example the applications.
+pub(crate) trait Host {
+    fn hello(&self) -> Hello;
+    fn is_denied(&self, leaf: &[u8]) -> bool;
+    /// Returns false if this node has reached its hard limit of connections, and `peer` would add one.
+    fn admits(&self, peer: &NodeId) -> bool;
+    /// Returns true once the reactor has chosen this connection for what applications send.
+    fn has_chosen(&self) -> bool;
+    /// Returns how long ago the reactor last ran.
+    fn reactor_age(&self) -> Duration;
+    /// Returns the time between two health pings. This time is longer if the node has many peers.
+    fn ping_interval(&self) -> Duration;
+    /// Returns the version of this node's list of applications, and the names in that list. Returns `None` if the
+    /// version still equals the argument `known`.
+    fn new_apps(&self, known: Option<u64>) -> Option<(u64, Vec<String>)>;
+    /// Stores the names of the peer's applications.
+    fn take_apps(&mut self, names: Vec<String>);
+    /// Registers a new stream of messages from the peer. If this node has no such application, counts the peer's data
+    /// as dropped and returns `None`.
+    fn open_messages(&mut self, app: &str) -> Option<StreamOrder>;
+    fn take_message(&mut self, app: &str, payload: Cow<'_, [u8]>) -> Taken;
+    fn take_request(
+        &mut self,
+        app: &str,
+        head: &RequestHead,
+        timing: &Timing,
+        unit: Cow<'_, [u8]>,
+        outbox: &mut Outbox,
+    ) -> Result<Taken, Refusal>;
+    fn take_reply(&mut self, awaited: Awaited, outcome: Outcome);
+    fn take_datagram(&mut self, datagram: Vec<u8>);
+    /// Gives an application a stream on which the peer sends plain bytes, or counts it as dropped.
+    fn take_stream(&mut self, app: &str, id: u64) -> Result<(), StreamRefusal>;
+    /// Charges an application for a stream that outlives its connection, until the result is dropped.
+    fn keep_stream(&mut self, app: &str, bytes: usize) -> Option<Permit>;
+    fn has_app(&self, app: &str) -> bool;
+    fn is_stopping(&self) -> bool;
+    /// Counts messages of this node that the peer has refused.
+    fn count_refused(&self, app: &str, messages: u64);
+    /// Counts all unacknowledged messages as lost, and returns their number.
+    fn lose_messages(&self, outbox: &Outbox) -> u64;
+    fn count_dropped(&self, app: &str, reason: DropReason, count: u64);
+}
+
+/// The result of offering a message or a request to an application.
+pub(crate) enum Taken {
+    Yes,
+    /// The application has no room now. The caller must offer these bytes again later.
+    Later(Vec<u8>),
+    /// This node has no such application.
+    Unwanted,
+}
+
+/// What most functions of [`Session`] need during a turn.
+pub(crate) struct Turn<'a> {
+    pub(crate) host: &'a mut dyn Host,
+    /// A buffer for the bytes that the session reads from a stream.
+    pub(crate) piece: &'a mut [u8],
+    pub(crate) now: Instant,
+}

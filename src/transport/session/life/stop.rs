@@ -1,0 +1,108 @@
+//! Tells the peer that this node is stopping, and counts the work that is left on the connection.
+
+use crate::{
+    delivery::work::{LocalWork, Scope, SentWork},
+    transport::session::{
+        Host, RawRead, Session,
+        streams::raw_table::{Opener, Writing},
+    },
+    wire::{control::Control, framing::StreamKind},
+};
+
+impl Session {
+    /// Sends `Stopping` once, so that the peer's calls fail before they have sent anything.
+    pub(crate) fn announce_stop_if_due(&mut self, host: &dyn Host) {
+        let is_up = self.phase.is_established();
+        if host.is_stopping() && is_up && !self.has_announced_stop {
+            self.has_announced_stop = true;
+            self.outbox.raws.mark_accepted();
+            self.outbox.push_control(Control::Stopping(true));
+        }
+    }
+
+    #[cold]
+    pub(crate) fn on_peer_stopping(&mut self) {
+        self.outbox.is_peer_stopping = true;
+        self.outbox.has_changed = true;
+        self.outbox.dismiss_openers();
+    }
+
+    /// Adds the peer's requests that wait for handler threads, and the open streams.
+    pub(crate) fn survey_local(&mut self, scope: Scope, work: &mut LocalWork) {
+        work.requests += self.outbox.asked.len();
+
+        let counts_all = scope == Scope::All || !self.has_announced_stop;
+        let held: Vec<u64> = self
+            .outbox
+            .raws
+            .iter()
+            .filter(|(_, raw)| raw.is_held && (counts_all || raw.is_accepted))
+            .map(|(id, _)| id)
+            .collect();
+
+        for id in held {
+            let raw = self.outbox.raws.get(id).expect("it was listed just now");
+            let moved_bytes = raw.read_bytes + raw.written_bytes;
+            let is_unfinished = matches!(raw.writing, Writing::Open);
+            let is_receiver = raw.opener == Opener::Peer;
+            let is_half_closed = !raw.is_reading || raw.peer_done.is_some();
+            let may_write = is_unfinished && raw.peer_done.is_none();
+            if !may_write && !self.may_read(id) {
+                if is_receiver && is_unfinished {
+                    // The program has read everything, and may still be storing it.
+                    work.held += 1;
+                }
+                continue;
+            }
+
+            work.open_streams += 1;
+            work.stream_bytes += moved_bytes;
+            if is_half_closed {
+                // One end has read a whole question, and is probably working on the answer.
+                work.is_in_use = true;
+            }
+            if let Some(sending) = self.outbox.get(id).filter(|it| !it.is_settled()) {
+                work.is_in_use = true;
+                work.stream_bytes += sending.offset;
+            }
+        }
+    }
+
+    /// Returns true if bytes are there or may come. Only a peek can tell them from an end that the program has not read.
+    fn may_read(&mut self, id: u64) -> bool {
+        matches!(
+            self.peek_raw(id, &mut [0]),
+            RawRead::Done(Ok(1..)) | RawRead::Wait(_)
+        )
+    }
+
+    /// Adds what the applications for which `counts` is true have sent, and still wait for.
+    pub(crate) fn survey_sent(&self, counts: impl Fn(&str) -> bool, work: &mut SentWork) {
+        use StreamKind::{LargeRequest, Messages, Requests};
+
+        for stream in &self.outbox.streams {
+            let is_call = matches!(stream.kind, Messages | Requests | LargeRequest);
+            if is_call && !stream.is_settled() && counts(&stream.app) {
+                work.messages += stream.unacknowledged();
+                work.queued_bytes += stream.queued_bytes;
+            }
+            if !stream.is_settled()
+                && self
+                    .outbox
+                    .raws
+                    .get(stream.id)
+                    .is_some_and(|it| it.is_flushed)
+            {
+                work.has_flushed_bytes = true;
+            }
+        }
+        for (app, requests) in self.outbox.requests.counts() {
+            if counts(app) {
+                work.requests += requests;
+            }
+        }
+        if self.outbox.is_ending() {
+            work.has_streams = true;
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! Decides when a connection lets QUIC build outgoing packets, and how large they are.
+//!
+//! The session asks QUIC for packets if it has new data, if QUIC may still hold some back, or if an
+//! [acknowledgement](super::acks) must leave.
+//!
+//! **Pacing.** BBR names a time for each packet, so that bursts do not overflow the queue of a router. No timer is
+//! precise enough for single packets. So the session sends what is due within [`SEND_AHEAD`], and then pauses until a
+//! quarter of that lead is used up.
+
+use std::time::{Duration, Instant};
+
+use super::{
+    acks::Arrival,
+    batch::{Batch, Sizes, gather},
+    bbr::{self, Rests},
+};
+use crate::transport::{
+    MIN_DATAGRAM_BYTES,
+    config::MAX_DATAGRAM_BYTES,
+    quic::Quic,
+    session::{Phase, Refusal, Session},
+    token::ID_BYTES,
+};
+
+/// How early a paced packet may leave. The lead absorbs a late wake-up, because quiche never makes up for lost time. It
+/// is also the longest burst, which the queue of the bottleneck must hold.
+pub(crate) const SEND_AHEAD: Duration = Duration::from_millis(1);
+
+/// After a loss, QUIC may hold its retransmissions back until acknowledgements arrive. So for this long, every turn
+/// asks QUIC for packets to send.
+const REPAIR_TIME: Duration = Duration::from_millis(100);
+
+/// How many streams with nothing to send a turn skips when there was no loss lately. To try once for each of a thousand
+/// open streams would cost more than the rest of the turn. If more are left, the next turn goes on.
+const LATE_IDLE_STREAMS: usize = 32;
+
+/// An upper bound for the size of QUIC's own frames, such as those for flow control. If a packet
+/// has more unused room than this, no such frame is waiting, because QUIC would have added it.
+const ROOM_FOR_A_FRAME: usize = 64;
+
+/// An upper bound for the size of an ACK frame, unless many packets were lost.
+const ACK_BYTES: usize = 40;
+
+/// The minimum number of bytes that a packet adds to the data of a stream: the first byte, the connection id, the
+/// packet number, the AEAD tag and the header of the frame.
+const MIN_OVERHEAD: usize = 1 + ID_BYTES + 1 + 16 + 4;
+
+/// How long this node must go without sending application data before a connection can count as idle.
+const IDLE_AFTER: Duration = Duration::from_millis(200);
+
+/// The number of bytes that a packet adds to an application datagram: the first byte, the peer's connection id, the
+/// longest packet number, the AEAD tag (RFC 9000 §17.3), and the type and the length of the frame (RFC 9221 §4).
+const DATAGRAM_OVERHEAD: usize = 1 + ID_BYTES + 4 + 16 + 3;
+
+/// The size of the largest application datagram that fits into one packet on every network path.
+pub(crate) const MIN_ROOM_BYTES: usize = MIN_DATAGRAM_BYTES - DATAGRAM_OVERHEAD;
+
+/// Decides when the session asks QUIC for outgoing packets. For this purpose, it tracks recent writes and packet
+/// losses.
+#[derive(Default)]
+pub(crate) struct Pace {
+    /// True if QUIC may have packets to send, even if there is no new data.
+    pub(crate) must_send: bool,
+    /// True until the first call of `fill` after `must_send`.
+    is_first_batch: bool,
+    /// Until this time, pacing allows no packets.
+    pub(crate) paused_until: Option<Instant>,
+    /// When QUIC last had a reason to retransmit.
+    repairing_since: Option<Instant>,
+    /// When this node last sent application data.
+    pub(crate) app_sent_at: Option<Instant>,
+    /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
+    repairs: usize,
+    /// How many times `fill` calls quiche's `send` again if it returns no packet. After a packet loss,
+    /// `send` can stop at a stream that has no data, although other streams have data. This happens at
+    /// most once per stream, and once per repair. So this is 0 before the first loss.
+    idle_streams: usize,
+    /// The repairs since the last pause of [`REPAIR_TIME`] without any.
+    recent_repairs: usize,
+    /// The size of QUIC's unsent data, if that data is a single datagram or stream chunk. If the next
+    /// packet is long enough to hold this data, `fill` can skip a last, useless call of `quic.send`.
+    lone_bytes: Option<usize>,
+    /// True if QUIC has ever declared a packet lost. After a loss, even a packet with only an ACK can
+    /// be long. So `fill` can no longer tell from a packet's length whether it carries data.
+    has_lost: bool,
+    pub(super) rests: Rests,
+}
+
+impl Pace {
+    /// Notes that QUIC may need several turns to retransmit what was lost.
+    pub(crate) fn expect_repairs(&mut self, now: Instant) {
+        self.repairing_since = Some(now);
+    }
+
+    fn is_repairing(&self, now: Instant) -> bool {
+        self.repairing_since
+            .is_some_and(|at| now < at + REPAIR_TIME)
+    }
+
+    /// Notes QUIC's counts of lost and retransmitted packets. `streams` is the number of incoming and
+    /// outgoing streams. After a loss, quiche's `send` can fail once per stream although data is
+    /// waiting, so `fill` must retry.
+    pub(crate) fn note_repairs(&mut self, stats: &quiche::Stats, streams: usize, now: Instant) {
+        let repairs = stats.lost + stats.retrans;
+        if !self.is_repairing(now) {
+            self.recent_repairs = 0;
+        }
+        if repairs != self.repairs {
+            self.recent_repairs += repairs - self.repairs;
+            self.repairs = repairs;
+            self.expect_repairs(now);
+        }
+        if repairs > 0 {
+            self.idle_streams = streams.min(LATE_IDLE_STREAMS + self.recent_repairs);
+        }
+        self.has_lost = stats.lost > 0;
+    }
+}
+
+impl Session {
+    /// Returns true if QUIC may have data for which its congestion window had no room.
+    fn may_hold_back(&self, now: Instant) -> bool {
+        self.pace.is_repairing(now)
+            || !self.outbox.send_buffer.is_empty()
+            || self.quic.dgram_send_queue_len() > 0
+    }
+
+    /// Returns true if the connection is idle. The timers of an idle connection may fire a little late, so that the
+    /// timer thread can handle several connections in one wake-up. An idle connection meets these conditions:
+    ///
+    /// - It is in the phase `InUse`, and this node has sent no application data for [`IDLE_AFTER`].
+    /// - Nothing suggests that packets were lost, that the peer is gone, or that the connection ends.
+    /// - The configured ping interval is at least five times as long as [`IDLE_AFTER`].
+    pub(crate) fn is_idle(&self, now: Instant) -> bool {
+        let is_slow = self.config.ping_interval >= 5 * IDLE_AFTER;
+        let is_silent = self
+            .pace
+            .app_sent_at
+            .is_none_or(|at| now >= at + IDLE_AFTER);
+        if !is_slow || !is_silent || !self.phase.is_in_use() {
+            return false;
+        }
+
+        let is_calm = !self.may_hold_back(now) && !self.health.is_in_doubt();
+        is_calm && self.closing.is_none()
+    }
+
+    /// Returns true if something will probably leave soon, on which an acknowledgement can ride.
+    fn expects_ride(&self, now: Instant) -> bool {
+        let expects_data = !self.acks.is_delay_useless() && !self.is_idle(now);
+        expects_data || (self.owes_confirmations() && self.acks.is_tiny())
+    }
+
+    /// Gives QUIC the data that waits to be sent, and notes whether QUIC may now have packets to send.
+    pub(crate) fn write(&mut self, now: Instant) {
+        let arrival = std::mem::take(&mut self.acks.arrival);
+        if self.acks.is_urgent() {
+            self.pace.must_send = true;
+        }
+        if self.closing.is_none() {
+            self.confirm_if_due(now);
+        }
+        if self.pace.paused_until.is_some() && !self.end_pause(arrival, now) {
+            return;
+        }
+        if self.outbox.has_stalled() {
+            self.outbox.resume_writable(&mut self.quic);
+        }
+
+        let is_used = matches!(self.phase, Phase::InUse | Phase::Draining(_));
+        let is_quiet = is_used && !self.may_hold_back(now);
+        if self.outbox.has_work() {
+            self.acks.note_own_data(arrival, now);
+        } else if !self.is_closing() {
+            let may_wait = is_quiet && !self.pace.must_send;
+            match arrival {
+                Arrival::Nothing if may_wait => return,
+                Arrival::Data if may_wait && self.expects_ride(now) => return self.acks.delay(now),
+                Arrival::Data => {
+                    self.acks.note_lone(now);
+                    self.confirm();
+                }
+                Arrival::Nothing | Arrival::Packets => {}
+            }
+        }
+
+        if self.is_on_lan {
+            self.outbox.send_buffer.follow_calls(now);
+        }
+        let written = self.outbox.write(&mut self.quic);
+        if written.has_app_data {
+            self.pace.app_sent_at = Some(now);
+        }
+        if written.lost_datagrams > 0 {
+            self.count(|counts| counts.datagrams_dropped += written.lost_datagrams);
+        }
+
+        let is_lone =
+            is_quiet && !self.pace.must_send && !self.pace.has_lost && written.pieces == 1;
+        self.pace.lone_bytes = None;
+        if is_lone && written.bytes > ACK_BYTES {
+            self.pace.lone_bytes = Some(written.bytes);
+        }
+
+        self.pace.must_send = true;
+        self.read_bytes = 0;
+    }
+
+    /// Ends the pause of pacing if its time is over. Returns false if the pause goes on.
+    ///
+    /// At a low rate, a pause can be longer than an acknowledgement may wait. It then ends early, for one packet.
+    fn end_pause(&mut self, arrival: Arrival, now: Instant) -> bool {
+        if arrival != Arrival::Nothing {
+            self.acks.delay(now);
+        }
+
+        let is_due = [self.pace.paused_until, self.acks.due_at]
+            .into_iter()
+            .flatten()
+            .any(|at| at <= now);
+        if !is_due && !self.is_closing() {
+            return false;
+        }
+
+        self.pace.paused_until = None;
+        self.pace.must_send = true;
+        true
+    }
+
+    /// Returns the flag `Pace::must_send` and clears it. If the result is `true`, the caller must now send QUIC's
+    /// packets, which also carry any delayed acknowledgement.
+    pub(crate) fn must_send(&mut self) -> bool {
+        if !self.pace.must_send || (self.pace.paused_until.is_some() && !self.is_closing()) {
+            return false;
+        }
+
+        self.pace.must_send = false;
+        self.pace.is_first_batch = true;
+        self.acks.note_sent();
+        true
+    }
+
+    /// Fills `buffer` with datagrams for one system call. `together` is true if the kernel can split the buffer into
+    /// several datagrams (UDP segmentation offload, GSO).
+    pub(crate) fn fill(&mut self, buffer: &mut [u8], together: bool, now: Instant) -> Batch {
+        if self.probe.is_some()
+            && let Some(bytes) = self.fill_probe(buffer, now)
+        {
+            return Batch::last(bytes);
+        }
+        if let Some(Refusal { code, .. }) = self.closing
+            && self.quic.local_error().is_none()
+        {
+            if let Some(bytes) = self.fill_last_confirmations(buffer) {
+                return Batch {
+                    is_last: false,
+                    ..Batch::last(bytes)
+                };
+            }
+            self.close_quic(code);
+        }
+
+        if !self.is_closing()
+            && let Some(bytes) = self.health.last_probe.fill(buffer, now)
+        {
+            return Batch {
+                is_last: false,
+                ..Batch::last(bytes)
+            };
+        }
+
+        let sizes = self.packet_sizes();
+        let is_searching = sizes.probe > sizes.full;
+        // QUIC probes only in a packet without an acknowledgement, and a probe must begin its batch. So the first packet
+        // of a turn leaves alone.
+        let is_first = std::mem::take(&mut self.pace.is_first_batch);
+        let together = together && !(is_searching && is_first);
+        let is_paced = self.quic.gcongestion_enabled() == Some(true)
+            && matches!(self.phase, Phase::InUse | Phase::Draining(_))
+            && !self.is_closing();
+        let mut paused_until = None;
+        let quic = &mut self.quic;
+        let idle_streams = self.pace.idle_streams;
+
+        // `quic.send` can return no packet although data is waiting. This happens at most once for each
+        // stream in quiche's send queue that has nothing to send, so the closure retries up to
+        // `idle_streams` times. Errors need no handling: either there is nothing to send, or the
+        // connection has failed and quiche stores the reason.
+        let make = |room: &mut [u8]| {
+            if paused_until.is_some() {
+                return None;
+            }
+
+            let (bytes, _) = (0..=idle_streams).find_map(|_| quic.send(room).ok())?;
+            if is_paced {
+                paused_until = next_pause(quic, now);
+            }
+
+            Some(bytes)
+        };
+        let mut batch = gather(buffer, sizes, together, make);
+        if is_paced && batch.bytes == 0 {
+            return self.end_sending(buffer);
+        }
+        if is_paced {
+            let rest = self
+                .pace
+                .rests
+                .note_sent(&self.quic, self.config.usual_packet_bytes(), now);
+            paused_until = paused_until.max(rest);
+        }
+        if paused_until.is_some() {
+            self.pace.paused_until = paused_until;
+            batch.is_last = true;
+        }
+
+        // Sets `is_last` early, to save a `quic.send` that would return nothing. If `lone_bytes` is
+        // set, QUIC had just one chunk of that size to send. So QUIC has nothing left if the packet is
+        // long enough to contain the chunk, but is not full. BBR needs the last call.
+        if let Some(lone) = self.pace.lone_bytes.take()
+            && !is_paced
+            && !is_searching
+            && batch.bytes >= lone + MIN_OVERHEAD
+            && batch.bytes + ROOM_FOR_A_FRAME < sizes.full
+        {
+            batch.is_last = true;
+        }
+
+        // A larger datagram tests the path MTU, and may never arrive.
+        if batch.segment <= sizes.full {
+            self.health
+                .last_probe
+                .note_sent(&buffer[..batch.segment], now);
+        }
+        self.black_hole.note_sent(batch.bytes, batch.segment);
+        batch
+    }
+
+    fn packet_sizes(&self) -> Sizes {
+        if let Some(bytes) = self.quic.pmtu() {
+            return Sizes::without_probe(bytes);
+        }
+        // A connection that no application uses needs no large packets, so it does not search for the path MTU.
+        if self.pace.app_sent_at.is_none() {
+            return Sizes::without_probe(MIN_DATAGRAM_BYTES);
+        }
+
+        let Some(path) = self.quic.path_stats().next() else {
+            return Sizes::without_probe(MIN_DATAGRAM_BYTES);
+        };
+
+        // Until its search ends, quiche trusts a size that has passed once. If the path has shrunk since, only a smaller
+        // packet gets the acknowledgement that lets the search go on.
+        if path.pmtu > MIN_DATAGRAM_BYTES && self.health.is_timeout_unanswered(&path) {
+            return Sizes::without_probe(MIN_DATAGRAM_BYTES);
+        }
+        Sizes {
+            full: path.pmtu,
+            probe: MAX_DATAGRAM_BYTES,
+        }
+    }
+
+    /// Handles that BBR has no further packet, although pacing would allow one.
+    fn end_sending(&mut self, buffer: &mut [u8]) -> Batch {
+        self.pace.rests.note_break();
+        self.pace.lone_bytes = None;
+        if self.outbox.has_work() || self.outbox.has_stalled() {
+            return Batch::last(0);
+        }
+        Batch::last(bbr::note_app_limited(&mut self.quic, buffer).unwrap_or(0))
+    }
+
+    /// Updates the maximum size of application datagrams when QUIC has discovered the path MTU.
+    pub(crate) fn note_path_size(&mut self) {
+        let Some(size) = self.quic.pmtu() else {
+            return;
+        };
+
+        // A program that works within one host must not find its datagrams too large between two.
+        let size = size.clamp(MIN_DATAGRAM_BYTES, self.config.usual_packet_bytes());
+        let max = size - DATAGRAM_OVERHEAD;
+        if max == self.outbox.max_datagram {
+            return;
+        }
+
+        self.outbox.max_datagram = max;
+        // Removes the application datagrams that no longer fit into a packet. QUIC would never send them, and
+        // they would block all later ones.
+        let before = self.quic.dgram_send_queue_len();
+        self.quic
+            .dgram_purge_outgoing(|datagram| datagram.len() > max);
+        let lost = before.saturating_sub(self.quic.dgram_send_queue_len()) as u64;
+        self.count(|counts| counts.datagrams_dropped += lost);
+        self.pace.must_send = true;
+    }
+}
+
+/// Returns until when the session must pause, or `None` if the next packet may leave now.
+fn next_pause(quic: &Quic, now: Instant) -> Option<Instant> {
+    let release = quic.get_next_release_time()?.time(now + SEND_AHEAD)?;
+    Some(release - SEND_AHEAD * 3 / 4)
+}

@@ -1,0 +1,831 @@
+//! Reads the streams on which the peer sends data.
+//!
+//! This module decodes the received bytes into *units*. A unit is one message, request or reply of an
+//! application. The frames that nodes exchange for their own work are units too. If an application's inbox is
+//! full, the unit waits in this module. Meanwhile, this node does not read more from the stream. So QUIC's
+//! flow control slows the peer down.
+//!
+//! On a *raw* stream, applications exchange plain bytes instead of units. Applications read these bytes
+//! themselves; see [`raw_read`](super::raw_read).
+
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+
+use super::raw_read::Reset;
+use crate::{
+    delivery::{order::StreamOrder, request::Answer},
+    observe::rows::Side,
+    transport::{
+        Notice,
+        quic::{DATAGRAM_QUEUE, Quic},
+        session::{
+            Host, MAX_KEPT_NOTICES, Phase, Refusal, Session, Taken, Turn,
+            flow::windows::Progress,
+            life::drain::Drain,
+            outbox::{self, CONTROL},
+            protocol, refusal,
+        },
+        slot::Slot,
+    },
+    wire::{
+        close::CloseCode,
+        control::{Control, MAX_CONTROL_BYTES, MAX_HELLO_BYTES, MessageAck, SyncFrame},
+        framing::{self, Decoder, FramingError, Preamble, RequestHead, StreamKind},
+    },
+};
+
+/// The maximum number of frames that the peer may send in one sync. A sync needs at most one frame for each member,
+/// plus the frames that carry the gossip keys and say what the peer knows already.
+const MAX_SYNC_FRAMES: usize = 20_000;
+
+/// The maximum memory for the unfinished units of one application on one connection, as a multiple of the maximum
+/// message size. A unit is unfinished if it has arrived only partly, or if its inbox has no room for it. Above this
+/// limit, this node closes the connection. An honest peer stays below: it can have a message, a request and a reply
+/// unfinished, and as much again on the streams for large requests and for large replies.
+const MAX_PARTIAL_UNITS: usize = 6;
+
+/// quiche lists a raw stream as readable for as long as its application leaves bytes unread. If it lists more streams than
+/// this, the session clears the list, so that each turn need not visit them all again.
+const MAX_UNREAD_LISTED: usize = 16;
+
+/// One stream on which the peer sends data.
+#[derive(Default)]
+pub(crate) struct Incoming {
+    decoder: Decoder,
+    preamble: Option<Preamble>,
+    /// Bytes that this node has taken from quiche, but cannot process yet. On a raw stream, these are the bytes that
+    /// came together with the preamble, and the application's next read returns them.
+    pub(crate) leftover: Vec<u8>,
+    /// A complete message or request that waits for room in the application's inbox.
+    blocked: Option<Vec<u8>>,
+    /// The number of messages that have reached the application's inbox.
+    pub(super) delivered: u64,
+    /// Set for a stream of messages that an application takes.
+    order: Option<StreamOrder>,
+    /// True if no application on this node wants the data of this stream. This node then drops everything
+    /// that arrives.
+    pub(crate) refused: bool,
+    /// The number of messages, requests, replies or control frames that have arrived completely.
+    frames: usize,
+    pub(crate) progress: Progress,
+    pub(crate) fin: bool,
+    /// Set if the peer has aborted its direction of this raw stream.
+    pub(super) reset: Option<Reset>,
+    /// True while the stream's data cannot be delivered yet, for one of these reasons:
+    ///
+    /// - Only a part of the preamble (the first bytes, which name the kind of the stream) has arrived.
+    /// - [`Session::open`] holds the stream back until applications are allowed to use the connection.
+    /// - [`Session::open`] holds the stream back because too many large requests or replies are open.
+    is_waiting: bool,
+    /// The threads that wait for new bytes of this stream.
+    pub(super) readers: Vec<Arc<Slot<()>>>,
+}
+
+impl Incoming {
+    fn new(max_unit_bytes: usize) -> Self {
+        Self {
+            decoder: Decoder::new(max_unit_bytes),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the state of a stream whose preamble has not arrived yet.
+    pub(crate) fn unopened() -> Box<Self> {
+        Box::new(Self::new(MAX_HELLO_BYTES))
+    }
+
+    pub(crate) fn is(&self, kind: StreamKind) -> bool {
+        !self.is_waiting
+            && self
+                .preamble
+                .as_ref()
+                .is_some_and(|preamble| preamble.kind == kind)
+    }
+
+    pub(crate) fn kind(&self) -> Option<StreamKind> {
+        self.preamble.as_ref().map(|preamble| preamble.kind)
+    }
+
+    pub(crate) fn app(&self) -> &str {
+        self.preamble.as_ref().map_or("", |preamble| &preamble.app)
+    }
+
+    fn blocked_request(&self) -> Option<u64> {
+        if !self.is(StreamKind::Requests) && !self.is(StreamKind::LargeRequest) {
+            return None;
+        }
+        let head = RequestHead::decode(self.blocked.as_deref()?).ok()?;
+        Some(head.id)
+    }
+
+    fn partial_bytes(&self) -> usize {
+        let blocked = self.blocked.as_ref().map_or(0, Vec::len);
+        self.decoder.buffered() + self.leftover.len() + blocked
+    }
+
+    /// Returns true if this node holds a message, request or reply, or a part of one, that it has not delivered.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.carries_units_of_apps() && !self.refused && self.partial_bytes() > 0
+    }
+
+    /// Returns the number of messages, requests or replies that have arrived on this stream.
+    pub(crate) fn units_of_apps(&self) -> usize {
+        if self.carries_units_of_apps() {
+            self.frames
+        } else {
+            0
+        }
+    }
+
+    fn carries_units_of_apps(&self) -> bool {
+        use StreamKind::{Control, Raw, Sync};
+        self.preamble
+            .as_ref()
+            .is_some_and(|preamble| !matches!(preamble.kind, Control | Sync | Raw))
+    }
+
+    /// Tells what the FIN of a stream of units means.
+    fn judge_end(&self, id: u64) -> Result<Reading, Refusal> {
+        if self.refused || self.decoder.is_at_boundary() {
+            return Ok(Reading::Finished);
+        }
+
+        // The peer has aborted the stream before it was opened, or a large request or reply was withdrawn.
+        let is_unopened = self.preamble.is_none() && id != CONTROL;
+        if is_unopened || self.is(StreamKind::LargeRequest) || self.is(StreamKind::LargeReply) {
+            return Ok(Reading::Reset);
+        }
+
+        Err(protocol(FramingError::Short))
+    }
+
+    /// Drops what has arrived and what still comes, and does not tell the peer.
+    pub(crate) fn drop_rest(&mut self) {
+        self.refused = true;
+        self.blocked = None;
+        self.leftover = Vec::new();
+    }
+
+    /// Tells the peer that no application on this node wants the stream.
+    ///
+    /// Sends the control frame `Refused` instead of QUIC's frame STOP_SENDING. After a STOP_SENDING, the QUIC
+    /// library (quiche) never forgets the stream. The stream would then count towards the peer's limit for open
+    /// streams forever.
+    #[cold]
+    fn refuse(&mut self, id: u64, outbox: &mut outbox::Outbox) {
+        self.refused = true;
+        // The peer takes all that is unconfirmed for refused, and may send it to another node.
+        if self.delivered > 0 {
+            outbox.push_control(Control::MessageAck(MessageAck {
+                stream: id,
+                count: self.delivered,
+            }));
+        }
+        outbox.push_control(Control::Refused(id));
+    }
+}
+
+/// Why this node has stopped reading a stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reading {
+    /// No more bytes have arrived yet.
+    Waiting,
+    /// This node cannot process more bytes of the stream now, for example because an inbox is full.
+    Stalled,
+    /// The peer has finished the stream.
+    Finished,
+    /// The peer has reset the stream, or the stream no longer exists.
+    Reset,
+}
+
+fn is_bidirectional(stream: u64) -> bool {
+    stream & 2 == 0
+}
+
+impl Session {
+    /// Returns the streams on which the peer sends data. The result lacks the stream that `visit` is
+    /// reading right now, because `visit` temporarily takes it out of `self.streams`.
+    pub(crate) fn incoming(&self) -> impl Iterator<Item = (u64, &Incoming)> {
+        self.streams
+            .iter()
+            .filter_map(|(id, stream)| Some((*id, stream.as_deref()?)))
+    }
+
+    pub(crate) fn incoming_at(&self, id: u64) -> Option<&Incoming> {
+        self.streams.get(&id)?.as_deref()
+    }
+
+    /// Returns true if the peer has opened the stream and both nodes may send on it. Bit 0 of the id shows
+    /// which node has opened the stream (RFC 9000 §2.1).
+    pub(super) fn is_theirs(&self, stream: u64) -> bool {
+        is_bidirectional(stream) && (stream & 1 == 0) != (self.side == Side::Dialed)
+    }
+
+    /// Prepares to receive data on a stream that this node opens. On such a stream, the peer's data does not
+    /// begin with a [`Preamble`]. So the caller must name the kind of the stream and the application.
+    #[cold]
+    pub(crate) fn expect(&mut self, id: u64, kind: StreamKind, app: &str, max_unit_bytes: usize) {
+        let app = app.to_owned();
+        let mut incoming = Incoming::new(max_unit_bytes);
+        incoming.preamble = Some(Preamble { kind, app });
+        self.streams.insert(id, Some(Box::new(incoming)));
+    }
+
+    pub(crate) fn read_streams(&mut self, turn: &mut Turn<'_>) {
+        if matches!(self.phase, Phase::Handshaking { .. }) {
+            return;
+        }
+
+        let readable = self.quic.readable();
+        if readable.len() > 0 {
+            self.acks.note_data();
+        }
+        if readable.len() > MAX_UNREAD_LISTED && self.may_deliver(turn.host) {
+            // quiche lists a stream again when it was read empty and gets new bytes.
+            while self.quic.stream_readable_next().is_some() {}
+        }
+
+        let mut stalled = Vec::new();
+        if !self.stalled.is_empty() {
+            stalled = self.take_stalled();
+        }
+
+        let news = readable.filter(|id| !stalled.contains(id));
+        // Takes the buffer out of `turn`, because decoded units borrow the buffer while other functions change `turn`.
+        let piece = std::mem::take(&mut turn.piece);
+        for id in news.chain(stalled.iter().copied()) {
+            if let Err(Refusal { code, reason }) = self.visit(turn, piece, id) {
+                self.close_for(code, reason);
+                return;
+            }
+        }
+    }
+
+    /// Returns the streams whose reading was paused. The oldest request comes first, so that a series of small ones
+    /// cannot keep a large one out of the inbox.
+    #[cold]
+    fn take_stalled(&mut self) -> Vec<u64> {
+        // Reading them opens their flow-control windows. QUIC must tell the peer so, even if no packet has arrived.
+        self.pace.must_send = true;
+
+        let mut stalled = Vec::from_iter(std::mem::take(&mut self.stalled));
+        stalled.sort_by_key(|id| self.streams.get(id)?.as_ref()?.blocked_request());
+        stalled
+    }
+
+    /// Returns true if this node must pause reading the stream, because too many notices wait for the
+    /// reactor. The control stream and the sync streams cause such notices. They are bidirectional, so
+    /// only bidirectional streams pause.
+    fn is_crowded(&self, id: u64) -> bool {
+        self.notices.len() > MAX_KEPT_NOTICES && is_bidirectional(id)
+    }
+
+    /// Returns true if applications may get what the peer sends. After the peer's USE, it waits for the reactor's
+    /// decision, because an answer that cannot wait, such as a datagram, would find no connection to travel on.
+    fn may_deliver(&self, host: &dyn Host) -> bool {
+        match self.phase {
+            // Once the peer has closed, whatever still waits would be lost.
+            Phase::InUse => host.has_chosen() || self.quic.peer_error().is_some(),
+            Phase::Draining(_) => true,
+            _ => false,
+        }
+    }
+
+    /// Reads a stream. Does nothing if it is too early to read this stream, for example during the handshake.
+    fn visit(&mut self, turn: &mut Turn<'_>, piece: &mut [u8], id: u64) -> Result<(), Refusal> {
+        let may_read = match self.phase {
+            Phase::Handshaking { .. } | Phase::Ended(_) => false,
+            // Until this node knows the peer, it reads only the control stream, on which the peer sends its
+            // name.
+            Phase::Enrolling { .. }
+            | Phase::Hello { .. }
+            | Phase::Approving { .. }
+            | Phase::Ready { .. } => id == CONTROL,
+            // This node reads the control stream and the sync streams, which are bidirectional. Raw
+            // streams are bidirectional too, but `Session::open` holds them back.
+            Phase::Up | Phase::InUse | Phase::Draining(_) => {
+                is_bidirectional(id) || self.may_deliver(turn.host)
+            }
+        };
+
+        if !may_read {
+            return Ok(());
+        }
+        if self.is_crowded(id) {
+            self.stalled.insert(id);
+            return Ok(());
+        }
+
+        let place = self.streams.entry(id).or_default();
+        if let Some(raw) = place
+            && raw.is(StreamKind::Raw)
+            && !raw.refused
+        {
+            // The bytes stay in the QUIC library until the application reads them.
+            raw.wake_readers();
+            if raw.reset.is_some() {
+                self.discard_aborted(id);
+            }
+
+            return Ok(());
+        }
+        let incoming = place.take();
+        if incoming.is_none() && !self.quic.stream_readable(id) {
+            // The stream was readable when `read_streams` began, but the application has since read it to its
+            // end.
+            self.streams.remove(&id);
+            return Ok(());
+        }
+
+        let mut incoming = incoming.unwrap_or_else(Incoming::unopened);
+        match self.read(turn, piece, id, &mut incoming)? {
+            Reading::Waiting => {
+                // The reader of a raw stream is its application.
+                if !incoming.is(StreamKind::Raw) {
+                    incoming.progress.note_waiting();
+                }
+                self.put_back(turn.host, id, incoming)
+            }
+            Reading::Stalled => {
+                self.stalled.insert(id);
+                self.put_back(turn.host, id, incoming)
+            }
+            end @ (Reading::Finished | Reading::Reset) => self.end_incoming(id, &incoming, end),
+        }
+    }
+
+    /// Keeps a stream that has not ended. Fails if the peer has made this node hold too many incomplete units.
+    fn put_back(
+        &mut self,
+        host: &dyn Host,
+        id: u64,
+        incoming: Box<Incoming>,
+    ) -> Result<(), Refusal> {
+        let is_large = incoming.partial_bytes() > framing::MAX_FRAME_BYTES;
+        self.streams.insert(id, Some(incoming));
+        self.note_read(id);
+        if !is_large {
+            return Ok(());
+        }
+
+        let max = MAX_PARTIAL_UNITS * self.config.max_message_bytes;
+        let all: usize = self.incoming().map(|(_, it)| it.partial_bytes()).sum();
+        if all > max && self.most_partial_bytes(host) > max {
+            return Err(refusal(CloseCode::Overloaded));
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes in unfinished units of the application that has the most. All names that are not registered count
+    /// as one application, so that a peer gains nothing by inventing them.
+    #[cold]
+    fn most_partial_bytes(&self, host: &dyn Host) -> usize {
+        let mut by_app: BTreeMap<&str, usize> = BTreeMap::new();
+        for (_, stream) in self.incoming().filter(|(_, it)| !it.is(StreamKind::Raw)) {
+            let app = if host.has_app(stream.app()) {
+                stream.app()
+            } else {
+                ""
+            };
+            *by_app.entry(app).or_default() += stream.partial_bytes();
+        }
+        by_app.into_values().max().unwrap_or(0)
+    }
+
+    /// Forgets a stream that the peer has finished or reset.
+    fn end_incoming(&mut self, id: u64, incoming: &Incoming, end: Reading) -> Result<(), Refusal> {
+        self.streams.remove(&id);
+        if id == CONTROL && end == Reading::Finished {
+            // The peer must not end the control stream before the connection ends.
+            return Err(protocol(FramingError::Short));
+        }
+        if incoming.preamble.is_none() && self.is_theirs(id) {
+            // The peer has ended the stream before its preamble (the header that names the kind of stream) was
+            // complete. This node must end its own direction too, or the stream would stay open.
+            self.outbox.abort_unadopted(id);
+        }
+
+        if incoming.is(StreamKind::LargeRequest) && incoming.frames == 0 {
+            self.count(|counts| counts.requests_withdrawn += 1);
+        }
+        if incoming.is(StreamKind::Sync) {
+            // The reactor must know that the sync has ended, even if the sync has failed.
+            self.notices.push_back(Notice::SyncEnd {
+                stream: id,
+                is_whole: end == Reading::Finished,
+            });
+        }
+
+        self.pace.must_send = true;
+        Ok(())
+    }
+
+    fn read(
+        &mut self,
+        turn: &mut Turn<'_>,
+        piece: &mut [u8],
+        id: u64,
+        incoming: &mut Incoming,
+    ) -> Result<Reading, Refusal> {
+        if let Some(unit) = incoming.blocked.take()
+            && self.deliver(turn, id, incoming, Cow::Owned(unit))?
+        {
+            return Ok(Reading::Stalled);
+        }
+
+        let leftover = std::mem::take(&mut incoming.leftover);
+        if self.decode(turn, id, incoming, &leftover)? {
+            return Ok(Reading::Stalled);
+        }
+
+        loop {
+            if incoming.is(StreamKind::Raw) && !incoming.refused {
+                return Ok(Reading::Waiting);
+            }
+            if incoming.refused && !incoming.fin {
+                return Ok(self.discard(id));
+            }
+            if incoming.fin {
+                return incoming.judge_end(id);
+            }
+
+            if self.is_crowded(id) {
+                return Ok(Reading::Stalled);
+            }
+
+            let length = match read_quic(&mut self.quic, id, piece) {
+                Ok((length, fin)) => {
+                    incoming.fin = fin;
+                    incoming.progress.note_taken(length);
+                    length
+                }
+                Err(quiche::Error::Done) => return Ok(Reading::Waiting),
+                // The peer has reset the stream, or the stream no longer exists.
+                Err(_) => return Ok(Reading::Reset),
+            };
+
+            if self.decode(turn, id, incoming, &piece[..length])? {
+                return Ok(Reading::Stalled);
+            }
+
+            // A short read means that quiche has no more bytes of this stream, so another call is unnecessary.
+            if length < piece.len() && !incoming.fin && !incoming.refused {
+                return Ok(Reading::Waiting);
+            }
+        }
+    }
+
+    /// Decodes the bytes into messages, requests and replies, and delivers them. Returns `true` if this node
+    /// must stop reading the stream for now.
+    fn decode(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: u64,
+        incoming: &mut Incoming,
+        mut input: &[u8],
+    ) -> Result<bool, Refusal> {
+        if incoming.refused || (input.is_empty() && !incoming.is_waiting) {
+            return Ok(false);
+        }
+
+        if incoming.preamble.is_none() {
+            incoming.preamble = incoming.decoder.preamble(&mut input).map_err(protocol)?;
+            incoming.is_waiting = true;
+        }
+        if incoming.is_waiting {
+            let Some(preamble) = incoming.preamble.clone() else {
+                return Ok(false);
+            };
+
+            incoming.is_waiting = !self.open(turn, id, incoming, &preamble)?;
+            if incoming.is_waiting || preamble.kind == StreamKind::Raw {
+                incoming.leftover = input.to_vec();
+                if incoming.fin && self.outbox.marks_ends && !incoming.is_waiting {
+                    let mark = incoming.leftover.pop();
+                    incoming.take_end_mark(mark);
+                }
+                return Ok(incoming.is_waiting);
+            }
+        }
+
+        while !incoming.refused
+            && let Some(unit) = incoming.decoder.unit(&mut input).map_err(protocol)?
+        {
+            incoming.frames += 1;
+            if input.is_empty() {
+                self.acks.note_unit(unit.len());
+            }
+
+            if incoming.frames > 1 && incoming.kind().is_some_and(StreamKind::is_single) {
+                return Err(protocol(FramingError::TooLarge));
+            }
+
+            if self.deliver(turn, id, incoming, unit)? {
+                incoming.leftover = input.to_vec();
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Gives applications the raw streams that wait for the choice of this connection, because it is about to end. QUIC has
+    /// acknowledged their bytes, so the peer may take them for delivered.
+    #[cold]
+    pub(crate) fn open_waiting_raws(&mut self, turn: &mut Turn<'_>) {
+        let waiting: Vec<u64> = self
+            .incoming()
+            .filter(|(_, it)| {
+                it.is_waiting
+                    && it
+                        .preamble
+                        .as_ref()
+                        .is_some_and(|it| it.kind == StreamKind::Raw)
+            })
+            .map(|(id, _)| id)
+            .collect();
+
+        for id in waiting {
+            self.phase = Phase::Draining(Drain::default());
+            if let Some(mut incoming) = self.streams.remove(&id).flatten() {
+                let leftover = std::mem::take(&mut incoming.leftover);
+                if self.decode(turn, id, &mut incoming, &leftover).is_ok() {
+                    self.streams.insert(id, Some(incoming));
+                }
+            }
+        }
+    }
+
+    /// Delivers a unit: a message, a request, a reply, a control frame or a sync frame. Returns `true`
+    /// if the application has no room for it now, so that the stream must wait. Refuses the stream if
+    /// no application wants it.
+    fn deliver(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: u64,
+        incoming: &mut Incoming,
+        unit: Cow<'_, [u8]>,
+    ) -> Result<bool, Refusal> {
+        match self.hand_over(turn, id, incoming, unit)? {
+            Taken::Yes => {}
+            Taken::Later(unit) => incoming.blocked = Some(unit),
+            Taken::Unwanted => incoming.refuse(id, &mut self.outbox),
+        }
+        Ok(incoming.blocked.is_some())
+    }
+
+    /// Drops all bytes that have arrived on a stream. Returns the new state of the stream.
+    #[cold]
+    pub(super) fn discard(&mut self, id: u64) -> Reading {
+        self.pace.must_send = true;
+        loop {
+            match self.quic.stream_discard(id, framing::MAX_FRAME_BYTES) {
+                Ok((_, true)) => return Reading::Finished,
+                Ok((0, false)) | Err(quiche::Error::Done) if self.quic.stream_finished(id) => {
+                    return Reading::Finished;
+                }
+                Ok((0, false)) | Err(quiche::Error::Done) => return Reading::Waiting,
+                // quiche does not know the stream yet, because neither node has sent anything on it.
+                Err(quiche::Error::InvalidStreamState(_)) if !self.quic.stream_closed(id) => {
+                    return Reading::Waiting;
+                }
+                Ok(_) => {}
+                Err(_) => return Reading::Reset,
+            }
+        }
+    }
+
+    /// Finds streams whose end has arrived but was not reported by quiche. That happens to some FINs (see
+    /// [`read_quic`]), and to a reset that follows a FIN. Adds the streams to `stalled`, so that the next call of
+    /// `read_streams` reads them.
+    #[cold]
+    pub(crate) fn find_missed_ends(&mut self) {
+        let open: Vec<u64> = self
+            .incoming()
+            .filter(|(_, stream)| !stream.fin)
+            .map(|(id, _)| id)
+            .collect();
+        for id in open {
+            if self.has_received_all(id) {
+                self.stalled.insert(id);
+            }
+        }
+    }
+
+    /// Returns true if quiche has nothing more to give on this stream, and never will.
+    pub(super) fn has_received_all(&mut self, id: u64) -> bool {
+        // `stream_finished` is also true for a stream that quiche does not know yet.
+        match self.quic.stream_capacity(id) {
+            Err(quiche::Error::InvalidStreamState(_)) => self.quic.stream_closed(id),
+            _ => self.quic.stream_finished(id),
+        }
+    }
+
+    /// Handles the preamble of an incoming stream: the first bytes, which name the stream's kind and
+    /// application. Returns `false` if the stream cannot be opened yet, so the caller must retry later.
+    #[cold]
+    fn open(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: u64,
+        incoming: &mut Incoming,
+        preamble: &Preamble,
+    ) -> Result<bool, Refusal> {
+        let max_message = self.config.max_message_bytes;
+        let kind = preamble.kind;
+        let (fits, max_unit) = match kind {
+            StreamKind::Control if matches!(self.phase, Phase::Enrolling { .. }) => {
+                (id == CONTROL, MAX_CONTROL_BYTES)
+            }
+            StreamKind::Control => (id == CONTROL, MAX_HELLO_BYTES),
+            StreamKind::Sync => (id != CONTROL && is_bidirectional(id), MAX_CONTROL_BYTES),
+            StreamKind::Raw => (id != CONTROL && self.is_theirs(id), 0),
+            StreamKind::Messages => (!is_bidirectional(id), max_message),
+            // Requests and replies. The limit allows for a request header, which is longer than a reply header.
+            _ => (
+                !is_bidirectional(id),
+                max_message + framing::MAX_REQUEST_HEAD_BYTES,
+            ),
+        };
+
+        if !fits {
+            return Err(protocol(FramingError::Preamble));
+        }
+
+        incoming.decoder.set_max_unit_bytes(max_unit);
+        if kind == StreamKind::Raw {
+            if !self.may_deliver(turn.host) {
+                return Ok(false);
+            }
+            self.open_raw_of_peer(turn, id, incoming, &preamble.app);
+        } else if kind.is_single() {
+            // If the peer already has too many streams for large requests or replies, the new stream waits.
+            // This is no protocol error: the peer may have ended an older stream, whose last packet is still
+            // in flight.
+            return Ok(self.may_open(kind));
+        } else if !self.may_open(kind) {
+            return Err(protocol(FramingError::Preamble));
+        } else if kind == StreamKind::Messages && self.phase.is_parked() {
+            incoming.drop_rest();
+        } else if kind == StreamKind::Messages {
+            incoming.order = turn.host.open_messages(&preamble.app);
+            if incoming.order.is_none() {
+                incoming.refuse(id, &mut self.outbox);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns true if the peer may open another stream of this kind. Refused streams do not count, because
+    /// they need no memory.
+    ///
+    /// The peer limits itself to `MAX_APP_STREAMS` streams for messages, requests and replies together. This node
+    /// accepts twice as many, because the start of a new stream can arrive before the end of an old one.
+    fn may_open(&self, kind: StreamKind) -> bool {
+        use StreamKind::{LargeReply, LargeRequest, Messages, Raw, Replies, Requests};
+        let (same, max): (&[StreamKind], _) = match kind {
+            StreamKind::Control | StreamKind::Sync | Raw => return true,
+            LargeRequest => (&[LargeRequest], outbox::MAX_LARGE_STREAMS),
+            LargeReply => (&[LargeReply], outbox::MAX_LARGE_STREAMS),
+            _ => (&[Messages, Requests, Replies], 2 * outbox::MAX_APP_STREAMS),
+        };
+        let live = self
+            .incoming()
+            .filter(|(_, stream)| same.iter().any(|kind| stream.is(*kind)) && !stream.refused);
+        live.count() < max
+    }
+
+    /// Delivers the received datagrams to the applications.
+    pub(crate) fn read_datagrams(&mut self, host: &mut dyn Host) {
+        if !self.may_deliver(host) {
+            return;
+        }
+
+        let mut count = 0;
+        while let Ok(datagram) = self.quic.dgram_recv_buf() {
+            count += 1;
+            self.acks.note_data();
+            host.take_datagram(datagram);
+        }
+
+        self.datagrams_seen += count;
+        // Counts the datagrams that quiche has dropped. quiche drops datagrams only if its receive queue is
+        // full. `quic.stats()` is slow, so this code calls it only in that case.
+        if count >= DATAGRAM_QUEUE {
+            let received = self.quic.stats().dgram_recv;
+            let dropped = received.saturating_sub(self.datagrams_seen);
+            self.datagrams_seen = received;
+            self.count(|counts| counts.datagrams_dropped += dropped as u64);
+        }
+    }
+
+    fn hand_over(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: u64,
+        incoming: &mut Incoming,
+        unit: Cow<'_, [u8]>,
+    ) -> Result<Taken, Refusal> {
+        let malformed = |_| protocol(FramingError::Preamble);
+        let Some(preamble) = &incoming.preamble else {
+            return Ok(Taken::Unwanted);
+        };
+
+        match preamble.kind {
+            StreamKind::Control => {
+                self.take_control(turn, Control::decode(&unit).map_err(malformed)?)?;
+                incoming.decoder.set_max_unit_bytes(MAX_CONTROL_BYTES);
+            }
+            StreamKind::Sync if incoming.frames > MAX_SYNC_FRAMES => {
+                return Err(protocol(FramingError::TooLarge));
+            }
+            StreamKind::Sync => self.notices.push_back(Notice::Sync {
+                stream: id,
+                frame: SyncFrame::decode(&unit).map_err(malformed)?,
+            }),
+            StreamKind::Messages => {
+                if incoming
+                    .order
+                    .as_ref()
+                    .is_some_and(StreamOrder::is_overtaken)
+                {
+                    self.notices.push_back(Notice::Overtaken);
+                    return Ok(Taken::Unwanted);
+                }
+                let taken = turn.host.take_message(&preamble.app, unit);
+                if let Taken::Yes = taken {
+                    incoming.delivered += 1;
+                    self.note_delivered(id, turn.now);
+                }
+                return Ok(taken);
+            }
+            StreamKind::Requests | StreamKind::LargeRequest => {
+                let head = RequestHead::decode(&unit).map_err(protocol)?;
+                if self.early_withdrawals.take(head.id) {
+                    self.count(|counts| counts.requests_withdrawn += 1);
+                    return Ok(Taken::Yes);
+                }
+
+                let timing = self.peer_clock.timing(turn.now, &head);
+                if timing.deadline < turn.now {
+                    self.check_peer_clock(turn.now);
+                }
+                let outbox = &mut self.outbox;
+                return turn
+                    .host
+                    .take_request(&preamble.app, &head, &timing, unit, outbox);
+            }
+            StreamKind::Replies | StreamKind::LargeReply => {
+                self.take_reply(turn, incoming.app(), unit)?;
+            }
+            StreamKind::Raw => return Err(protocol(FramingError::Preamble)),
+        }
+        Ok(Taken::Yes)
+    }
+
+    /// Passes a reply to the caller that waits for it.
+    fn take_reply(
+        &mut self,
+        turn: &mut Turn<'_>,
+        app: &str,
+        unit: Cow<'_, [u8]>,
+    ) -> Result<(), Refusal> {
+        let (id, status, payload) = framing::split_reply(unit).map_err(protocol)?;
+        let (Some(awaited), Some(peer)) = (self.outbox.answered(id), &self.peer) else {
+            // The caller gave up before the reply arrived.
+            self.count(|counts| counts.replies_late += 1);
+            return Ok(());
+        };
+
+        let outcome = Answer::from_wire(status, payload).into_outcome(peer, app);
+        turn.host.take_reply(awaited, outcome);
+        Ok(())
+    }
+
+    /// Drops a request that waits for room in the application's inbox. Returns `false` if there is no such
+    /// request.
+    #[cold]
+    pub(crate) fn withdraw_blocked(&mut self, request: u64) -> bool {
+        for stream in self.streams.values_mut().flatten() {
+            if stream.blocked_request() == Some(request) {
+                stream.blocked = None;
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// Reads a stream. Returns the number of bytes, and whether the stream has ended.
+///
+/// `stream_recv` of quiche 0.30 misses a FIN that comes with a retransmission of bytes that have already arrived. A
+/// peer that speaks version 1 of nodosum's protocol can send such a FIN. So this function also asks `stream_finished`.
+pub(super) fn read_quic(
+    quic: &mut Quic,
+    id: u64,
+    buffer: &mut [u8],
+) -> quiche::Result<(usize, bool)> {
+    match quic.stream_recv(id, buffer) {
+        Ok((0, false)) | Err(quiche::Error::Done) if quic.stream_finished(id) => Ok((0, true)),
+        Ok((0, false)) => Err(quiche::Error::Done),
+        received => received,
+    }
+}

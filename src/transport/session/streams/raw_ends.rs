@@ -1,0 +1,223 @@
+//! Handles the beginning and the end of raw streams: it accepts or refuses those of the peer, takes the peer's control
+//! frames about them, and reports those that are lost.
+
+use std::{
+    mem,
+    time::{Duration, Instant},
+};
+
+use super::{incoming::Incoming, raw_read::Reset, raw_table::MAX_STREAMS_OF_OLD_PEER};
+use crate::{
+    delivery::stream::DROPPED_UNREAD,
+    error::StreamError,
+    observe::counts::DropReason,
+    transport::{
+        Notice,
+        session::{Host, Refusal, Session, Turn, refusal},
+    },
+    wire::{
+        close::{CloseCode, CloseReason},
+        control::{Aborted, Control, Done, StreamRefusal},
+        framing::StreamKind,
+    },
+};
+
+/// Refused streams are reported at most this often, so that their events do not crowd out others.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// About the memory that an ended connection keeps for as long as one of its streams is left, and what each stream adds
+/// to its bytes.
+const ENDED_CONNECTION_BYTES: usize = 128 << 10;
+const STREAM_BYTES: usize = 1 << 10;
+
+impl Session {
+    /// Gives the peer's new raw stream to the application `app`, or refuses it.
+    #[cold]
+    pub(super) fn open_raw_of_peer(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: u64,
+        incoming: &mut Incoming,
+        app: &str,
+    ) {
+        let taken = if self.peer_may_open_raw(app) {
+            turn.host.take_stream(app, id)
+        } else {
+            turn.host.count_dropped(app, DropReason::InboxFull, 1);
+            Err(StreamRefusal::Overloaded)
+        };
+
+        let Err(refusal) = taken else {
+            self.outbox.adopt_raw(id, app);
+            if let Some(done) = self.outbox.raws.take_early(id) {
+                self.outbox.note_done(done);
+            }
+            return;
+        };
+
+        incoming.refused = true;
+        self.outbox
+            .push_control(if self.outbox.raws.peer_sends_done {
+                Control::Done(Done {
+                    stream: id,
+                    refusal: refusal as u32,
+                    ..Done::default()
+                })
+            } else {
+                Control::Refused(id)
+            });
+        // The peer may be waiting for bytes from this node.
+        self.outbox.abort_unadopted(id);
+    }
+
+    fn peer_may_open_raw(&self, app: &str) -> bool {
+        if self.outbox.raws.peer_sends_done {
+            return self.outbox.raws.peer_may_open(app);
+        }
+
+        // An older peer knows no smaller windows, so more of its streams could fill the window of the connection.
+        let open = self
+            .incoming()
+            .filter(|(id, it)| self.is_theirs(*id) && it.is_open_raw() && !it.refused);
+        open.count() < MAX_STREAMS_OF_OLD_PEER
+    }
+
+    /// Ends both directions of a stream that the application has dropped. With a code, the sending one is aborted.
+    pub(crate) fn drop_raw(&mut self, id: u64, abort: Option<u64>) {
+        if let Some(raw) = self.outbox.raws.get_mut(id) {
+            raw.is_held = false;
+        }
+        self.stop_raw(id, None);
+
+        let raw = self.outbox.raws.get(id);
+        let has_ignored_bytes = raw.is_some_and(|it| it.is_abandoned() && it.has_left_unread);
+        match abort {
+            Some(code) => self.outbox.abort_raw(id, code),
+            None if has_ignored_bytes => self.outbox.abort_raw(id, DROPPED_UNREAD),
+            None => self.outbox.finish_raw(id),
+        }
+        self.outbox.release_raw(id);
+    }
+
+    /// Handles the frame `Refused`: the peer wants no more messages on a stream. An older peer also ends raw streams so.
+    #[cold]
+    pub(crate) fn on_refused(&mut self, host: &dyn Host, stream: u64) {
+        if let Some((app, messages @ 1..)) = self.outbox.messages_in_flight(stream) {
+            host.count_refused(app, messages);
+        }
+        self.on_done(Done {
+            stream,
+            ..Done::default()
+        });
+    }
+
+    /// Handles the frame `Done`: the peer reads no more of a raw stream.
+    #[cold]
+    pub(crate) fn on_done(&mut self, done: Done) {
+        if self.outbox.raws.get(done.stream).is_none() && self.is_yet_to_open(done.stream) {
+            self.outbox.raws.note_early(done);
+        }
+        self.outbox.note_done(done);
+        self.pace.must_send = true;
+    }
+
+    /// Handles the frame `Aborted`: the peer has aborted its direction of a raw stream.
+    #[cold]
+    pub(crate) fn on_aborted(&mut self, aborted: &Aborted) -> Result<(), Refusal> {
+        let id = aborted.stream;
+        if self.is_yet_to_open(id) {
+            // The peer announces an abort only after QUIC has allowed the stream. So an honest peer stays within
+            // QUIC's limit.
+            let unopened = self
+                .incoming()
+                .filter(|(_, it)| !it.is(StreamKind::Raw) && it.reset.is_some())
+                .count();
+            if unopened as u64 >= self.config.max_bidi_streams {
+                return Err(refusal(CloseCode::Protocol));
+            }
+
+            let place = self.streams.entry(id).or_default();
+            place.get_or_insert_with(Incoming::unopened);
+        }
+
+        if let Some(Some(incoming)) = self.streams.get_mut(&id) {
+            incoming.reset = Some(Reset::Code(aborted.code));
+            incoming.wake_readers();
+            self.discard_aborted(id);
+        }
+        Ok(())
+    }
+
+    /// Returns true if the peer has opened the stream, but its preamble has not been handled yet. A control frame about
+    /// a stream can overtake the stream's first bytes.
+    fn is_yet_to_open(&mut self, id: u64) -> bool {
+        if !self.is_theirs(id) {
+            return false;
+        }
+        match self.streams.get(&id) {
+            Some(Some(incoming)) => !incoming.is(StreamKind::Raw),
+            Some(None) => false,
+            None => !self.has_received_all(id),
+        }
+    }
+
+    /// Returns when the streams that the peer has refused must be reported.
+    pub(crate) fn refusals_due(&self) -> Option<Instant> {
+        if self.outbox.raws.refused.is_empty() {
+            return None;
+        }
+        self.refusals_reported_at.map(|at| at + REPORT_INTERVAL)
+    }
+
+    /// Reports the streams that the peer has refused, if it is time for that.
+    #[cold]
+    pub(crate) fn report_refusals_if_due(&mut self, now: Instant) {
+        if self.refusals_due().is_none_or(|at| now >= at) {
+            self.refusals_reported_at = Some(now);
+            self.report_refusals();
+        }
+    }
+
+    fn report_refusals(&mut self) {
+        for ((app, refusal), streams) in mem::take(&mut self.outbox.raws.refused) {
+            let cause = StreamError::refused(refusal, &app);
+            self.notices.push_back(Notice::StreamsLost {
+                app,
+                streams,
+                cause,
+            });
+        }
+    }
+
+    /// Reports the streams that the end of the connection cuts off, and charges the inboxes for those that stay readable.
+    #[cold]
+    pub(crate) fn end_raws(&mut self, host: &mut dyn Host, reason: &CloseReason) {
+        self.report_refusals();
+        let Some(peer) = self.peer.clone() else {
+            return;
+        };
+
+        let is_own_shutdown = *reason == CloseReason::Local(CloseCode::Shutdown);
+        for (app, streams) in self.outbox.raws.incomplete(is_own_shutdown) {
+            let cause = StreamError::Disconnected {
+                peer: peer.clone(),
+                reason: reason.clone(),
+            };
+            self.notices.push_back(Notice::StreamsLost {
+                app,
+                streams,
+                cause,
+            });
+        }
+
+        let held = self.outbox.raws.held_of_peer();
+        for id in &held {
+            let leftover = self.incoming_at(*id).map_or(0, |it| it.leftover.len());
+            let unread = leftover + self.quic.stream_readable_len(*id, usize::MAX);
+            let bytes = unread + STREAM_BYTES + ENDED_CONNECTION_BYTES / held.len();
+            if let Some(raw) = self.outbox.raws.get_mut(*id) {
+                raw.leftover = host.keep_stream(&raw.app, bytes);
+            }
+        }
+    }
+}

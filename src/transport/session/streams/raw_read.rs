@@ -1,0 +1,304 @@
+//! Reads *raw* streams, on which applications exchange plain bytes.
+//!
+//! The bytes stay in quiche until the application reads them. An end counts only if the writer has finished: the last
+//! byte of the stream says so, and the application does not see that byte. Any other end is an
+//! [abort](crate::transport::session::outbox::abort), and every later read of the stream fails.
+
+use std::{io, sync::Arc};
+
+use super::{
+    incoming::{Incoming, Reading, read_quic},
+    raw_table::RawStream,
+};
+use crate::{
+    delivery::stream::DROPPED_UNREAD,
+    error::StreamError,
+    transport::{
+        session::{Session, outbox::NOBODY_TAKES_IT},
+        slot::Slot,
+    },
+    wire::{
+        control::{Control, Done, StreamRefusal},
+        framing::{END_FINISHED, StreamKind},
+    },
+};
+
+/// The maximum number of threads that may read one stream at the same time. An application that uses more than one or
+/// two threads probably has a bug.
+const MAX_READERS: usize = 16;
+
+/// The result of reading a raw stream.
+pub(crate) enum RawRead {
+    /// The read has finished, with the number of bytes read or an error. 0 means the end of the stream.
+    Done(io::Result<usize>),
+    /// The stream has no bytes now. The caller can block on this `Slot`, which wakes it when new bytes arrive or the
+    /// stream ends.
+    Wait(Arc<Slot<()>>),
+}
+
+/// What the reader knows about an abort by the writer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reset {
+    /// The stream has ended without the byte that marks a finished stream.
+    WithoutCode,
+    Code(u64),
+}
+
+impl Reset {
+    fn error(self) -> StreamError {
+        match self {
+            Self::WithoutCode => StreamError::Reset { code: None },
+            Self::Code(code) => StreamError::Reset { code: Some(code) },
+        }
+    }
+}
+
+impl Incoming {
+    pub(crate) fn wake_readers(&mut self) {
+        self.readers.drain(..).for_each(|reader| reader.fill(()));
+    }
+
+    /// Returns true for a raw stream that can still bring data. An aborted stream that has ended stays in the session
+    /// only to repeat its error.
+    pub(crate) fn is_open_raw(&self) -> bool {
+        let is_over = self.fin && self.reset.is_some();
+        self.is(StreamKind::Raw) && !is_over
+    }
+
+    /// Judges the byte that has come with the FIN. `None` if the FIN has come alone.
+    pub(super) fn take_end_mark(&mut self, mark: Option<u8>) {
+        if mark != Some(END_FINISHED) {
+            self.reset.get_or_insert(Reset::WithoutCode);
+        }
+    }
+
+    /// Registers the calling thread as waiting for new bytes, and returns the slot on which it must
+    /// wait. Does not block. Returns an error if too many threads already wait.
+    fn wait(&mut self) -> RawRead {
+        // Removes the readers that have stopped waiting. A waiting thread holds a second `Arc` of its slot.
+        self.readers.retain(|other| Arc::strong_count(other) > 1);
+        if self.readers.len() >= MAX_READERS {
+            let why = "too many threads read this stream";
+            return RawRead::Done(Err(io::Error::other(why)));
+        }
+
+        let reader = Arc::new(Slot::default());
+        self.readers.push(Arc::clone(&reader));
+        RawRead::Wait(reader)
+    }
+}
+
+impl Session {
+    /// Drops the bytes that have arrived on an aborted raw stream, so that the writer gets room for the stream's end.
+    #[cold]
+    pub(super) fn discard_aborted(&mut self, id: u64) {
+        let Some(Some(incoming)) = self.streams.get(&id) else {
+            return;
+        };
+        if !incoming.is_open_raw() || incoming.reset.is_none() || incoming.refused {
+            return;
+        }
+
+        let has_ended = self.discard(id) != Reading::Waiting;
+        if let Some(Some(incoming)) = self.streams.get_mut(&id) {
+            incoming.leftover = Vec::new();
+            incoming.fin = has_ended;
+        }
+    }
+
+    /// Reads bytes from the raw stream `id` into `buffer`, for an application.
+    pub(crate) fn read_raw(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
+        let read = self.take_bytes(id, buffer);
+        match read {
+            RawRead::Done(Ok(0)) => {
+                self.end_reading(id, None);
+                if self.incoming_at(id).is_some_and(|it| !it.refused) {
+                    self.streams.remove(&id);
+                }
+            }
+            RawRead::Done(Ok(count)) => {
+                if let Some(raw) = self.outbox.raws.get_mut(id) {
+                    raw.read_bytes += count as u64;
+                }
+            }
+            RawRead::Done(Err(_)) | RawRead::Wait(_) => {}
+        }
+
+        self.note_read(id);
+        read
+    }
+
+    /// Does the same as [`read_raw`](Self::read_raw), but the next read gets the bytes again.
+    pub(crate) fn peek_raw(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
+        let mut read = self.take_bytes(id, buffer);
+        if let RawRead::Done(Ok(count @ 1..)) = &mut read {
+            // The bytes of an earlier peek come by themselves, and more may have arrived since.
+            if *count < buffer.len()
+                && let RawRead::Done(Ok(more)) = self.take_bytes(id, &mut buffer[*count..])
+            {
+                *count += more;
+            }
+            if let Some(Some(incoming)) = self.streams.get_mut(&id) {
+                incoming
+                    .leftover
+                    .splice(..0, buffer[..*count].iter().copied());
+            }
+        }
+
+        self.note_read(id);
+        read
+    }
+
+    fn take_bytes(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
+        let Some(Some(incoming)) = self.streams.get_mut(&id) else {
+            return RawRead::Done(Ok(0));
+        };
+        if incoming.refused {
+            return RawRead::Done(Ok(0));
+        }
+
+        match incoming.reset {
+            // The frame with the code is on its way.
+            Some(Reset::WithoutCode) if self.outbox.aborts_in_band => return incoming.wait(),
+            Some(reset) => {
+                let error = self.outbox.refusal_of(id).unwrap_or_else(|| reset.error());
+                return RawRead::Done(Err(error.of_read()));
+            }
+            None => {}
+        }
+
+        if !incoming.leftover.is_empty() {
+            let count = incoming.leftover.len().min(buffer.len());
+            buffer[..count].copy_from_slice(&incoming.leftover[..count]);
+            incoming.leftover.drain(..count);
+            if incoming.leftover.is_empty() {
+                // An idle stream must not keep a buffer.
+                incoming.leftover = Vec::new();
+            }
+            return RawRead::Done(Ok(count));
+        }
+
+        if incoming.fin {
+            // The peer could not reset the stream if the unread bytes were still on their way.
+            if self
+                .outbox
+                .raws
+                .get(id)
+                .is_some_and(RawStream::is_ignored_by_peer)
+            {
+                return RawRead::Done(Err(Reset::Code(DROPPED_UNREAD).error().of_read()));
+            }
+            return RawRead::Done(Ok(0));
+        }
+
+        match read_quic(&mut self.quic, id, buffer) {
+            Ok((count, false)) => {
+                incoming.progress.note_taken(count);
+                self.read_bytes += count as u64;
+                if self.read_bytes >= self.config.stream_window / 4 {
+                    self.pace.must_send = true;
+                }
+                return RawRead::Done(Ok(count));
+            }
+            Ok((mut count, true)) => {
+                self.pace.must_send = true;
+                incoming.fin = true;
+                if self.outbox.marks_ends {
+                    incoming.take_end_mark(buffer[..count].last().copied());
+                    count = count.saturating_sub(1);
+                }
+                if count > 0 && incoming.reset.is_none() {
+                    return RawRead::Done(Ok(count));
+                }
+            }
+            Err(quiche::Error::Done) => {
+                // The application has read all bytes that have arrived. That has freed room in the
+                // flow-control window, and this node must tell the peer.
+                if self.read_bytes > 0 {
+                    self.pace.must_send = true;
+                }
+                incoming.progress.note_waiting();
+                return incoming.wait();
+            }
+            // This node has opened the stream, but has not sent anything on it yet. So QUIC does not
+            // know the stream yet, and the peer cannot have sent data.
+            Err(quiche::Error::InvalidStreamState(_)) if !self.quic.stream_closed(id) => {
+                return incoming.wait();
+            }
+            Err(quiche::Error::StreamReset(code)) => {
+                incoming.fin = true;
+                incoming.reset = Some(Reset::Code(code));
+            }
+            // quiche has freed the stream, although this node has not read its end.
+            Err(_) => {
+                incoming.fin = true;
+                incoming.reset = Some(Reset::WithoutCode);
+            }
+        }
+
+        // The stream has ended just now. The checks above tell how.
+        self.take_bytes(id, buffer)
+    }
+
+    /// Stops reading a raw stream, because the application wants no more bytes from it.
+    pub(crate) fn stop_raw(&mut self, id: u64, refusal: Option<StreamRefusal>) {
+        if let RawRead::Done(Ok(1..)) = self.take_bytes(id, &mut [0])
+            && let Some(raw) = self.outbox.raws.get_mut(id)
+        {
+            raw.has_left_unread = true;
+        }
+
+        self.end_reading(id, refusal);
+        let Some(Some(incoming)) = self.streams.get_mut(&id) else {
+            return;
+        };
+        incoming.wake_readers();
+
+        let mut is_over = incoming.fin;
+        if !is_over && !incoming.refused {
+            incoming.leftover = Vec::new();
+            incoming.refused = true;
+            if !self.outbox.raws.peer_sends_done {
+                self.outbox.push_control(Control::Refused(id));
+            }
+            is_over = self.discard(id) != Reading::Waiting;
+        }
+        if is_over {
+            self.streams.remove(&id);
+        }
+    }
+
+    /// Ends both directions of a raw stream that has waited in an inbox, and that no application has taken.
+    pub(crate) fn refuse_raw(&mut self, id: u64, refusal: StreamRefusal) {
+        self.stop_raw(id, Some(refusal));
+        self.outbox.abort_raw(id, NOBODY_TAKES_IT);
+    }
+
+    /// Tells the peer how much the application has read, unless it was told before.
+    fn end_reading(&mut self, id: u64, refusal: Option<StreamRefusal>) {
+        let Some(raw) = self.outbox.raws.get_mut(id).filter(|it| it.is_reading) else {
+            return;
+        };
+        raw.is_reading = false;
+
+        let read_bytes = raw.read_bytes;
+        let is_abandoned = raw.is_abandoned();
+        if self.outbox.raws.peer_sends_done && !self.phase.has_ended() {
+            self.outbox.push_control(Control::Done(Done {
+                stream: id,
+                read_bytes,
+                refusal: refusal.map_or(0, |it| it as u32),
+                is_abandoned,
+            }));
+        }
+    }
+
+    /// Drops the state of a raw stream that the application no longer reads. Until this call, the session keeps that
+    /// state even after the connection has ended, so that the application can read the remaining bytes.
+    pub(crate) fn forget_raw(&mut self, id: u64) {
+        self.streams.remove(&id);
+        if let Some(raw) = self.outbox.raws.get_mut(id) {
+            raw.leftover = None;
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! Follows each raw stream until both ends are done with it.
+//!
+//! QUIC forgets a stream as soon as its bytes have arrived, whether or not an application has read them. So each end sends
+//! the frame [`Done`] when its application reads no more. That frame does three things:
+//!
+//! - It frees the stream's place. An application has [`MAX_STREAMS`] places on a connection, so it cannot get further
+//!   ahead of its reader than that, and takes nothing from other applications.
+//! - It tells the writer whether everything was read.
+//! - It brings the reason for a refusal.
+//!
+//! A peer that is older than protocol version 5 sends no such frame. All applications then share
+//! [`MAX_STREAMS_OF_OLD_PEER`] places, and a place is free as soon as this node drops the stream.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicUsize},
+};
+
+use crate::{
+    delivery::{
+        inbox::{MAX_APPS, Permit},
+        stream::MAX_STREAMS,
+    },
+    error::StreamError,
+    schedule::{Places, Reservation},
+    transport::slot::Slot,
+    wire::control::{Done, StreamRefusal},
+};
+
+/// The number of raw streams that a peer before protocol version 5 opens or accepts on a connection.
+pub(crate) const MAX_STREAMS_OF_OLD_PEER: usize = 64;
+
+/// The most `Done` frames that are kept because they have overtaken their streams. An honest peer has fewer streams.
+const MAX_EARLY: usize = MAX_APPS * MAX_STREAMS;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Opener {
+    ThisNode,
+    Peer,
+}
+
+/// The state of this node's direction of a stream.
+#[derive(Debug)]
+pub(crate) enum Writing {
+    Open,
+    /// The last buffer of the stream holds a clone, until the peer has acknowledged all bytes.
+    Finished(Arc<()>),
+    Aborted,
+}
+
+#[derive(Debug)]
+pub(crate) struct RawStream {
+    pub(crate) app: Arc<str>,
+    pub(crate) opener: Opener,
+    /// True while the application or its inbox has the stream.
+    pub(crate) is_held: bool,
+    /// True if the stream was there when this node began to stop.
+    pub(crate) is_accepted: bool,
+    /// False once this node reads no more.
+    pub(crate) is_reading: bool,
+    /// The bytes that the application has read.
+    pub(crate) read_bytes: u64,
+    /// True if the application has stopped reading while bytes were there.
+    pub(super) has_left_unread: bool,
+    pub(crate) writing: Writing,
+    pub(crate) written_bytes: u64,
+    /// True if the application has flushed since its last write.
+    pub(crate) is_flushed: bool,
+    /// Set once the peer reads no more.
+    pub(crate) peer_done: Option<Done>,
+    /// The threads that wait for that.
+    pub(crate) confirmers: Vec<Arc<Slot<()>>>,
+    /// What the stream counts against its inbox after the end of the connection.
+    pub(crate) leftover: Option<Permit>,
+}
+
+impl RawStream {
+    /// Returns true if the application has finished writing, and the peer still needs some of the bytes.
+    fn is_ending(&self) -> bool {
+        let is_unacknowledged =
+            matches!(&self.writing, Writing::Finished(last) if Arc::strong_count(last) > 1);
+        is_unacknowledged && self.peer_done.is_none()
+    }
+
+    /// Returns true if the application has dropped the stream, and had neither written nor finished.
+    pub(super) fn is_abandoned(&self) -> bool {
+        !self.is_held && self.written_bytes == 0 && matches!(self.writing, Writing::Open)
+    }
+
+    /// Returns true if the peer has abandoned the stream before it had read all that this node has written.
+    pub(super) fn is_ignored_by_peer(&self) -> bool {
+        self.peer_done
+            .is_some_and(|done| done.is_abandoned && done.read_bytes < self.written_bytes)
+    }
+
+    pub(crate) fn wake_confirmers(&mut self) {
+        self.confirmers.drain(..).for_each(|it| it.fill(()));
+    }
+
+    pub(crate) fn refusal(&self) -> Option<StreamError> {
+        let refusal = self.peer_done?.refused()?;
+        Some(StreamError::refused(refusal, &self.app))
+    }
+}
+
+/// The raw streams of one application.
+#[derive(Debug, Default)]
+struct AppStreams {
+    all: usize,
+    /// Those that the peer has opened.
+    theirs: usize,
+    /// The bytes that wait in the outbox on all of them.
+    queued_bytes: Arc<AtomicUsize>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RawTable {
+    /// See [`Hello::shares_streams`](crate::wire::control::Hello::shares_streams).
+    pub(crate) peer_sends_done: bool,
+    streams: BTreeMap<u64, RawStream>,
+    apps: BTreeMap<Arc<str>, AppStreams>,
+    /// The places of the streams that this node opens. Each call that waits has its own slot, because they can be very many.
+    pub(crate) places: Places<Arc<str>, Arc<Slot<()>>>,
+    /// The frames that have overtaken the first bytes of their streams.
+    early: BTreeMap<u64, Done>,
+    /// The highest number of streams so far.
+    pub(crate) most_streams: usize,
+    /// The refused streams that are not reported yet, by application and reason.
+    pub(crate) refused: BTreeMap<(Arc<str>, StreamRefusal), u64>,
+}
+
+impl RawTable {
+    pub(crate) fn get(&self, id: u64) -> Option<&RawStream> {
+        self.streams.get(&id)
+    }
+
+    pub(crate) fn get_mut(&mut self, id: u64) -> Option<&mut RawStream> {
+        self.streams.get_mut(&id)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &RawStream)> {
+        self.streams.iter().map(|(id, stream)| (*id, stream))
+    }
+
+    pub(crate) fn mark_accepted(&mut self) {
+        for stream in self.streams.values_mut() {
+            stream.is_accepted = true;
+        }
+    }
+
+    /// Returns how many streams an application can open.
+    pub(crate) fn max_places(&self) -> usize {
+        if self.peer_sends_done {
+            MAX_STREAMS
+        } else {
+            MAX_STREAMS_OF_OLD_PEER
+        }
+    }
+
+    pub(crate) fn take_place(
+        &mut self,
+        app: &Arc<str>,
+        max: usize,
+        reservation: &Reservation,
+    ) -> Result<(), Arc<Slot<()>>> {
+        if self.peer_sends_done {
+            self.places.take(app, max, reservation)
+        } else {
+            self.places.take(&Arc::default(), max, reservation)
+        }
+    }
+
+    /// Returns false if the peer has more streams to `app` than an honest one would. That is twice its places, because a
+    /// new stream can overtake the peer's `Done` for an old one.
+    pub(super) fn peer_may_open(&self, app: &str) -> bool {
+        let max = 2 * MAX_STREAMS;
+        if self.apps.get(app).is_none_or(|it| it.theirs < max) {
+            return true;
+        }
+
+        // The application may keep streams whose places are free again.
+        let open = self
+            .streams
+            .values()
+            .filter(|it| it.opener == Opener::Peer && *it.app == *app)
+            .filter(|it| it.is_reading || it.peer_done.is_none());
+        open.count() < max
+    }
+
+    /// Adds a stream. Returns the counter of the bytes that its application has queued.
+    pub(crate) fn add(&mut self, id: u64, app: &Arc<str>, opener: Opener) -> Arc<AtomicUsize> {
+        let stream = RawStream {
+            app: Arc::clone(app),
+            opener,
+            is_held: true,
+            is_accepted: false,
+            is_reading: true,
+            read_bytes: 0,
+            has_left_unread: false,
+            writing: Writing::Open,
+            written_bytes: 0,
+            is_flushed: false,
+            peer_done: None,
+            confirmers: Vec::new(),
+            leftover: None,
+        };
+        self.streams.insert(id, stream);
+        self.most_streams = self.most_streams.max(self.streams.len());
+
+        let of_app = self.apps.entry(Arc::clone(app)).or_default();
+        of_app.all += 1;
+        if opener == Opener::Peer {
+            of_app.theirs += 1;
+        }
+        Arc::clone(&of_app.queued_bytes)
+    }
+
+    /// Notes that the application has dropped a stream.
+    pub(crate) fn release(&mut self, id: u64) {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return;
+        };
+        stream.is_held = false;
+        stream.leftover = None;
+        if !self.peer_sends_done && stream.opener == Opener::ThisNode {
+            self.places.give_back(&Arc::default());
+        }
+        if stream.peer_done.is_some() {
+            self.remove(id);
+        }
+
+        if !self.peer_sends_done {
+            let over: Vec<u64> = self
+                .streams
+                .iter()
+                .filter(|(_, it)| !it.is_held && !it.is_ending())
+                .map(|(id, _)| *id)
+                .collect();
+            for id in over {
+                self.remove(id);
+            }
+        }
+    }
+
+    /// Notes that the peer reads no more of a stream.
+    pub(crate) fn note_done(&mut self, done: Done) {
+        let Some(stream) = self.streams.get_mut(&done.stream) else {
+            return;
+        };
+        if stream.peer_done.is_some() {
+            return;
+        }
+
+        stream.peer_done = Some(done);
+        stream.wake_confirmers();
+        if let Some(refusal) = done.refused() {
+            let key = (Arc::clone(&stream.app), refusal);
+            *self.refused.entry(key).or_default() += 1;
+        }
+        if !stream.is_held {
+            self.remove(done.stream);
+        }
+    }
+
+    pub(super) fn note_early(&mut self, done: Done) {
+        if self.early.len() < MAX_EARLY {
+            self.early.insert(done.stream, done);
+        }
+    }
+
+    pub(crate) fn take_early(&mut self, id: u64) -> Option<Done> {
+        self.early.remove(&id)
+    }
+
+    /// Wakes the threads that wait for the peer, because the connection has ended.
+    pub(crate) fn wake_all(&mut self) {
+        self.streams
+            .values_mut()
+            .for_each(RawStream::wake_confirmers);
+    }
+
+    /// Returns true if some finished stream has bytes that the peer has not acknowledged.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.streams.values().any(RawStream::is_ending)
+    }
+
+    /// Returns true if the peer has yet to say that it has read some finished stream.
+    pub(crate) fn awaits_done(&self) -> bool {
+        self.peer_sends_done
+            && self.streams.values().any(|it| {
+                let is_finished = matches!(it.writing, Writing::Finished(_));
+                is_finished && it.written_bytes > 0 && it.peer_done.is_none()
+            })
+    }
+
+    /// Returns the number of streams of each application whose written bytes may never be read if the connection ends now.
+    ///
+    /// A node that shuts down knows of the streams that it has left unfinished, and has no reason to doubt that its peer
+    /// will read what has arrived. Otherwise, the peer may have gone with the streams in its inbox.
+    pub(crate) fn incomplete(&self, is_own_shutdown: bool) -> BTreeMap<Arc<str>, u64> {
+        let mut counts = BTreeMap::new();
+        for stream in self.streams.values() {
+            let is_in_doubt = match stream.writing {
+                Writing::Open => !is_own_shutdown,
+                Writing::Finished(_) => {
+                    stream.is_ending() || (self.peer_sends_done && !is_own_shutdown)
+                }
+                Writing::Aborted => false,
+            };
+            if is_in_doubt && stream.written_bytes > 0 && stream.peer_done.is_none() {
+                *counts.entry(Arc::clone(&stream.app)).or_default() += 1;
+            }
+        }
+        counts
+    }
+
+    /// Returns the ids of the peer's streams that the application or its inbox still has.
+    pub(super) fn held_of_peer(&self) -> Vec<u64> {
+        self.streams
+            .iter()
+            .filter(|(_, it)| it.opener == Opener::Peer && it.is_held)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    fn remove(&mut self, id: u64) {
+        let Some(stream) = self.streams.remove(&id) else {
+            return;
+        };
+        let of_app = self
+            .apps
+            .get_mut(&stream.app)
+            .expect("`add` has counted it");
+        of_app.all -= 1;
+        if stream.opener == Opener::Peer {
+            of_app.theirs -= 1;
+        } else if self.peer_sends_done {
+            self.places.give_back(&stream.app);
+        }
+        if of_app.all == 0 {
+            self.apps.remove(&stream.app);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Runs the timers of all parts of a session, and tells when the next one expires.
+
+use std::time::Instant;
+
+use super::{Session, Turn, life::last_probe::LastProbe, outbox::withdrawal::Withdrawal};
+use crate::{
+    error::RequestError,
+    wire::close::{CloseCode, CloseReason},
+};
+
+impl Session {
+    /// Does the work of all timers that have expired, except QUIC's.
+    pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now;
+        self.drop_quic_events();
+        if self.acks.expire(now) {
+            self.pace.must_send = true;
+        }
+        if self.up_at.is_none() && self.phase.is_late(now) && self.closing.is_none() {
+            let after = self.config.dial_timeout;
+            self.close_for(CloseCode::Overloaded, CloseReason::HandshakeTimeout(after));
+        }
+
+        self.look_after_peer(turn.host.ping_interval(), turn.now);
+        if self.is_watched() || self.config.keep_streams_for.is_some() {
+            self.check_silence(turn);
+        }
+        if self.outbox.requests.next_expiry.is_some_and(|at| now >= at) {
+            self.expire_requests(turn);
+        }
+        if !self.outbox.congested.is_empty() {
+            self.shed_requests(turn);
+        }
+        if !self.outbox.raws.refused.is_empty() {
+            self.report_refusals_if_due(now);
+        }
+
+        self.outbox.report_unanswered();
+        if self.phase.is_draining() {
+            self.continue_drain(now);
+        } else if self.abandoned_at().is_some_and(|at| now >= at) {
+            self.report_abandoned();
+        }
+    }
+
+    #[cold]
+    fn expire_requests(&mut self, turn: &mut Turn<'_>) {
+        for (awaited, withdrawal) in self.outbox.expire(turn.now) {
+            self.counters.note_given_up(withdrawal);
+            if let Some(peer) = &self.peer {
+                let outcome = Err(RequestError::Timeout {
+                    peer: peer.clone(),
+                    timeout: awaited.timeout,
+                });
+                turn.host.take_reply(awaited, outcome);
+            }
+        }
+    }
+
+    #[cold]
+    fn shed_requests(&mut self, turn: &mut Turn<'_>) {
+        for awaited in self.outbox.shed(turn.now) {
+            self.counters.note_given_up(Withdrawal::Unsent);
+            if let Some(peer) = self.peer.clone() {
+                turn.host.take_reply(awaited, Err(RequestError::Busy(peer)));
+            }
+        }
+    }
+
+    /// Empties the queues that quiche keeps for its user, and that have no limit. Each change of the path MTU adds a
+    /// path event. This node needs none of them, because it uses one path and one connection id.
+    fn drop_quic_events(&mut self) {
+        while self.quic.path_event_next().is_some() {}
+        while self.quic.retired_scid_next().is_some() {}
+    }
+
+    /// Handles QUIC's timeout if it is due.
+    pub(crate) fn on_quic_time(&mut self, now: Instant) {
+        if self.quic.timeout_instant().is_none_or(|at| now < at) {
+            return;
+        }
+        self.quic.on_timeout();
+        self.pace.expect_repairs(now);
+        self.pace.must_send = true;
+        self.note_silence();
+        if self.config.keep_streams_for.is_some() {
+            self.health.last_probe = LastProbe::Expected;
+        }
+        // The timeout may mean that the path MTU has shrunk (a black hole). This call makes QUIC probe the path MTU
+        // again, and send small datagrams meanwhile. Otherwise, QUIC would retransmit the lost data forever in
+        // datagrams that are too large.
+        self.quic.revalidate_pmtu();
+    }
+
+    /// Returns the time at which the next timer expires.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        [
+            self.quic.timeout_instant(),
+            self.acks.due_at,
+            self.pace.paused_until,
+            self.phase.deadline().or_else(|| self.abandoned_at()),
+            self.probe.as_ref().and_then(|probe| probe.deadline),
+            self.outbox.requests.next_expiry,
+            self.refused_until(),
+            self.refusals_due(),
+            self.health.ping_at,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+}
