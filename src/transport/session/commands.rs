@@ -51,7 +51,7 @@ impl Session {
             Command::Use | Command::Drain => {}
             Command::Reserve => self.reserve(turn.now),
             Command::Evict => self.propose_eviction(turn.now),
-            Command::Doubt(is_doubtful) => self.health.is_doubtful = is_doubtful,
+            Command::Doubt(is_doubtful) => self.life.health.is_doubtful = is_doubtful,
             Command::Ping => self.ping_now(turn.now),
             Command::Close(code) => self.close(code),
             Command::StartSync(frames) => {
@@ -75,7 +75,7 @@ impl Session {
                 }
             }
             Command::Inject(mut datagram) => {
-                self.pace.must_send = true;
+                self.path.pace.must_send = true;
                 let is_ours = self.is_ours(&datagram.bytes);
                 self.take_in(&mut datagram.bytes, is_ours, turn.now);
             }

@@ -39,22 +39,11 @@ impl Session {
             Control::Ping(ping) => self.on_ping(turn, ping.id),
             Control::Pong(pong) => self.on_pong(turn.now, &pong),
             Control::MessageAck(ack) => self.on_confirmation(&ack, turn.now),
-            Control::DelayAcks(may_delay) => self.confirmations.may_delay = may_delay,
+            Control::DelayAcks(may_delay) => self.inbound.confirmations.may_delay = may_delay,
             Control::Refused(stream) => self.on_refused(turn.host, stream),
             Control::Done(done) => self.on_done(done),
             Control::Aborted(aborted) => self.on_aborted(&aborted)?,
-            Control::Withdrawn(request) => {
-                if self.outbox.asked.remove(&request)
-                    || self.withdraw_blocked(request)
-                    || self.outbox.withdraw_reply(request)
-                {
-                    self.count(|counts| counts.requests_withdrawn += 1);
-                } else {
-                    // The withdrawn request may arrive after this frame, because different streams have no
-                    // common order. So this node remembers the withdrawal.
-                    self.early_withdrawals.note(request);
-                }
-            }
+            Control::Withdrawn(request) => self.on_withdrawn(request),
             Control::Unanswered(requests) => {
                 self.outbox.peer_awaits = Some(requests);
                 self.outbox.has_changed = true;
@@ -72,7 +61,7 @@ impl Session {
             Control::Evict(_) => self.on_evict(turn.now),
             Control::EvictReply(agrees) => self.on_evict_reply(agrees),
             frame @ Control::GivesWay(_) => {
-                self.eviction.is_agreed = true;
+                self.life.eviction.is_agreed = true;
                 self.notices.push_back(Notice::Control(frame));
             }
             // The reactor handles all other frames.

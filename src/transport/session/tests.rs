@@ -198,7 +198,7 @@ mod of_two {
 
         /// Moves outgoing data to QUIC. Pretends that an acknowledgement is owed, as after a received datagram.
         fn write(&mut self, now: Instant) {
-            self.session.acks.note_packets(0);
+            self.session.path.acks.note_packets(0);
             self.session.write(now);
         }
 
@@ -223,9 +223,9 @@ mod of_two {
                 while let Some((mut bytes, segment)) = self.next_batch(true, now) {
                     has_said = true;
                     let Self { session, node, .. } = &mut *other;
-                    let from = session.addr;
+                    let from = session.path.addr;
                     session.receive(&mut bytes, segment, from, node, now);
-                    if self.session.pace.paused_until.is_some() {
+                    if self.session.path.pace.paused_until.is_some() {
                         break;
                     }
                 }
@@ -364,7 +364,7 @@ mod of_two {
 
         // An older version of nodosum sends a `Pong` without a ping interval. This node then uses its own.
         let session = &mut ends[0].session;
-        session.health.pings.insert(
+        session.life.health.pings.insert(
             0,
             SentPing {
                 sent_at: now,
@@ -382,7 +382,7 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair(now);
         settle(&mut ends, now);
-        ends[0].session.health.pings.insert(
+        ends[0].session.life.health.pings.insert(
             0,
             SentPing {
                 sent_at: now,
@@ -393,7 +393,7 @@ mod of_two {
         exchange(&mut ends, now);
         let second = Duration::from_secs(1);
         ends[0].session.look_after_peer(second, now + 2 * second);
-        assert_eq!(ends[0].session.health.pings.len(), 1, "the next ping");
+        assert_eq!(ends[0].session.life.health.pings.len(), 1, "the next ping");
         assert_eq!(ends[0].session.info(now).ping_failures_total, 0);
     }
 
@@ -566,14 +566,14 @@ mod of_two {
         };
         let bytes = preamble.encode();
         first.session.quic.stream_send(id, &bytes, false).unwrap();
-        first.session.pace.must_send = true;
+        first.session.path.pace.must_send = true;
         first.carry(second, now);
-        assert!(second.session.streams.contains_key(&id));
+        assert!(second.session.inbound.streams.contains_key(&id));
         lose(second, now);
         // The ACK for the bytes was lost above. Now the packet with the FIN is lost too, so `first`
         // retransmits the bytes and the FIN together.
         first.session.quic.stream_send(id, b"", true).unwrap();
-        first.session.pace.must_send = true;
+        first.session.path.pace.must_send = true;
         lose(first, now);
         for _ in 0..3 {
             std::thread::sleep(first.session.quic.timeout().unwrap());
@@ -581,7 +581,7 @@ mod of_two {
             first.on_time(later);
             first.carry(second, later);
         }
-        let is_open = |end: &End| end.session.streams.contains_key(&id);
+        let is_open = |end: &End| end.session.inbound.streams.contains_key(&id);
         assert!(is_open(second), "quiche reports this end by itself now");
         assert!(second.session.quic.stream_finished(id), "it has arrived");
         second.session.find_missed_ends();
@@ -608,7 +608,7 @@ mod of_two {
         first.session.expect(id, StreamKind::Raw, "none", 0);
         // The second node has no application `none`, so it refuses the stream as soon as it arrives.
         first.carry(second, now);
-        assert!(second.session.streams.contains_key(&id));
+        assert!(second.session.inbound.streams.contains_key(&id));
         first.session.outbox.finish_raw(id);
         first.session.stop_raw(id, None);
         assert!(lose(first, now) > 0);
@@ -622,8 +622,8 @@ mod of_two {
             first.on_time(later);
             while first.carry(second, later) | second.carry(first, later) {}
         }
-        assert!(!second.session.streams.contains_key(&id));
-        assert!(!first.session.streams.contains_key(&id));
+        assert!(!second.session.inbound.streams.contains_key(&id));
+        assert!(!first.session.inbound.streams.contains_key(&id));
     }
 
     #[test]
@@ -644,7 +644,7 @@ mod of_two {
             .unwrap();
         first.session.expect(id, StreamKind::Raw, "none", 0);
         first.carry(second, now);
-        assert!(second.session.streams.contains_key(&id));
+        assert!(second.session.inbound.streams.contains_key(&id));
         // The acknowledgement is late, so the first node retransmits the bytes. It adds the stream's FIN
         // to that packet, which then gets lost.
         std::thread::sleep(first.session.quic.timeout().unwrap());
@@ -702,7 +702,7 @@ mod of_two {
         let (mut ends, _) = with_a_stream(now);
         let [first, second] = &mut ends;
         for _ in 0..1_000 {
-            let from = first.session.addr;
+            let from = first.session.path.addr;
             // A short header with the id of this connection, and then nonsense.
             let mut forged = [7; 1_200];
             forged[0] = 0x40;
@@ -807,7 +807,7 @@ mod of_two {
         for _ in 0..3 {
             settle(&mut ends, now);
             ends.iter_mut()
-                .for_each(|end| end.session.pace.must_send = true);
+                .for_each(|end| end.session.path.pace.must_send = true);
         }
 
         assert!(matches!(read_on(&mut ends[1], id), Some(Ok(()))));
@@ -1013,7 +1013,7 @@ mod of_two {
 
             while let Some(mut bytes) = next_datagram(sender, now) {
                 let segment = bytes.len();
-                let from = receiver.session.addr;
+                let from = receiver.session.path.addr;
                 receiver
                     .session
                     .receive(&mut bytes, segment, from, &mut receiver.node, now);
@@ -1058,7 +1058,7 @@ mod of_two {
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn deliver(datagrams: Vec<Vec<u8>>, to: &mut End) {
         for mut bytes in datagrams {
-            let (segment, from) = (bytes.len(), to.session.addr);
+            let (segment, from) = (bytes.len(), to.session.path.addr);
             to.session
                 .receive(&mut bytes, segment, from, &mut to.node, Instant::now());
         }
@@ -1126,7 +1126,7 @@ mod of_two {
                 pair_at(["192.0.2.1:1", "192.0.2.2:1"], Config::default(), 7, now);
             let [lan, _] = pair_with(Config::default(), 8, now);
             let lan_uses_bbr = lan.session.quic.gcongestion_enabled() == Some(true);
-            dialler.session.probe = Some(Probe::new(lan.session.quic));
+            dialler.session.path.probe = Some(Probe::new(lan.session.quic));
 
             let (mut probe, _) = dialler.next_batch(true, now).unwrap();
             assert!(
@@ -1143,7 +1143,7 @@ mod of_two {
             session.receive(
                 &mut answer[..length],
                 length,
-                session.addr,
+                session.path.addr,
                 node,
                 now + delay,
             );
@@ -1183,7 +1183,7 @@ mod of_two {
         for mut packet in packets {
             let End { session, node } = &mut *end;
             let length = packet.len();
-            session.receive(&mut packet, length, session.addr, node, now);
+            session.receive(&mut packet, length, session.path.addr, node, now);
         }
         end.turn(now, |session, turn| session.proceed(turn));
         packets_of(end, now)
@@ -1240,13 +1240,13 @@ mod of_two {
             assert_eq!(ends[0].session.outbox.unacknowledged(), 0);
             packets.extend(message_packets(&mut ends, 64, now));
         }
-        assert!(!ends[1].session.confirmations.may_delay);
+        assert!(!ends[1].session.inbound.confirmations.may_delay);
 
         let later = now + Duration::from_secs(1);
         let answers = answers_to(&mut ends[1], packets, later);
         let offer = answers_to(&mut ends[0], answers, later);
         answers_to(&mut ends[1], offer, later);
-        assert!(ends[1].session.confirmations.may_delay);
+        assert!(ends[1].session.inbound.confirmations.may_delay);
     }
 
     #[test]
@@ -1284,7 +1284,7 @@ mod of_two {
             let now = Instant::now();
             let mut ends = with_delayed_confirmations(now);
             // The receiver has data of its own, on which an acknowledgement could ride.
-            ends[1].session.pace.app_sent_at = Some(now);
+            ends[1].session.path.pace.app_sent_at = Some(now);
 
             let mut packets = message_packets(&mut ends, 16_000, now);
             assert_eq!(packets.len(), 12);
@@ -1351,13 +1351,13 @@ mod of_two {
         assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None));
         let [sender, receiver] = &mut ends;
         for _ in 0..100 {
-            if sender.session.pace.paused_until.is_none() {
+            if sender.session.path.pace.paused_until.is_none() {
                 sender.carry(receiver, long_ago);
                 receiver.carry(sender, now);
             }
         }
 
-        let until = sender.session.pace.paused_until.expect("it pauses");
+        let until = sender.session.path.pace.paused_until.expect("it pauses");
         assert!(sender.session.next_deadline().is_some_and(|at| at <= until));
         assert!(!sender.carry(receiver, long_ago), "the pause holds");
 
@@ -1387,7 +1387,7 @@ mod of_two {
         first.write(now);
         let deliver = |second: &mut End, mut bytes: Vec<u8>| {
             let End { session, node } = second;
-            let (length, from) = (bytes.len(), session.addr);
+            let (length, from) = (bytes.len(), session.path.addr);
             session.receive(&mut bytes, length, from, node, now);
         };
         for _ in 0..4 {
@@ -1476,7 +1476,7 @@ mod of_two {
             let reader = &ends[1];
             assert!(!reader.session.is_over(), "{version} {lost}");
             assert!(reader.node.requests.is_empty());
-            assert!(!reader.session.streams.contains_key(&id));
+            assert!(!reader.session.inbound.streams.contains_key(&id));
         }
     }
 
@@ -1490,7 +1490,7 @@ mod of_two {
             exchange(&mut ends, now);
             assert!(ends[0].session.quic.pmtu().is_some());
             ends[0].session.quic.revalidate_pmtu();
-            ends[0].session.pace.must_send = true;
+            ends[0].session.path.pace.must_send = true;
         }
         ends[0].on_time(now);
         assert_eq!(ends[0].session.quic.path_event_next(), None);
@@ -1581,7 +1581,7 @@ mod of_two {
         for is_on_lan in [true, false] {
             let now = Instant::now();
             let [mut sender, _] = in_use(4, now);
-            sender.session.is_on_lan = is_on_lan;
+            sender.session.path.is_on_lan = is_on_lan;
             let outbox = &mut sender.session.outbox;
             let _in_flight = outbox.send_buffer.count(vec![0; 400_000].into());
             let unit = Unit::new(&[], &[0; 100]);
@@ -2020,7 +2020,7 @@ mod of_two {
                 && let Some((_, to, mut bytes)) = self.in_flight.pop_front()
             {
                 let End { session, node, .. } = &mut ends[to];
-                let (length, from) = (bytes.len(), session.addr);
+                let (length, from) = (bytes.len(), session.path.addr);
                 session.receive(&mut bytes, length, from, node, now);
             }
             for (index, end) in ends.iter_mut().enumerate() {

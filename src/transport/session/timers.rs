@@ -13,10 +13,10 @@ impl Session {
     pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now;
         self.drop_quic_events();
-        if self.acks.expire(now) {
-            self.pace.must_send = true;
+        if self.path.acks.expire(now) {
+            self.path.pace.must_send = true;
         }
-        if self.up_at.is_none() && self.phase.is_late(now) && self.closing.is_none() {
+        if self.life.up_at.is_none() && self.phase.is_late(now) && self.life.closing.is_none() {
             let after = self.config.dial_timeout;
             self.close_for(CloseCode::Overloaded, CloseReason::HandshakeTimeout(after));
         }
@@ -80,11 +80,11 @@ impl Session {
             return;
         }
         self.quic.on_timeout();
-        self.pace.expect_repairs(now);
-        self.pace.must_send = true;
+        self.path.pace.expect_repairs(now);
+        self.path.pace.must_send = true;
         self.note_silence();
         if self.config.keep_streams_for.is_some() {
-            self.health.last_probe = LastProbe::Expected;
+            self.life.health.last_probe = LastProbe::Expected;
         }
         // The timeout may mean that the path MTU has shrunk (a black hole). This call makes QUIC probe the path MTU
         // again, and send small datagrams meanwhile. Otherwise, QUIC would retransmit the lost data forever in
@@ -96,14 +96,14 @@ impl Session {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         [
             self.quic.timeout_instant(),
-            self.acks.due_at,
-            self.pace.paused_until,
+            self.path.acks.due_at,
+            self.path.pace.paused_until,
             self.phase.deadline().or_else(|| self.abandoned_at()),
-            self.probe.as_ref().and_then(|probe| probe.deadline),
+            self.path.probe.as_ref().and_then(|probe| probe.deadline),
             self.outbox.requests.next_expiry,
             self.refused_until(),
             self.refusals_due(),
-            self.health.ping_at,
+            self.life.health.ping_at,
         ]
         .into_iter()
         .flatten()

@@ -100,7 +100,7 @@ impl Session {
 
     #[cold]
     fn measure_unread(&mut self) {
-        if self.up_at.is_none() {
+        if self.life.up_at.is_none() {
             return;
         }
 
@@ -123,14 +123,14 @@ impl Session {
         self.windows.first = first;
 
         // The windows of single streams go first, so that those never fall back to a first window.
-        let ids: Vec<u64> = self.streams.keys().copied().collect();
+        let ids: Vec<u64> = self.inbound.streams.keys().copied().collect();
         for id in ids {
             self.update_window(id);
         }
         for frame in frames {
             self.outbox.push_control(frame);
         }
-        for stream in self.streams.values_mut().flatten() {
+        for stream in self.inbound.streams.values_mut().flatten() {
             stream.progress.is_active = false;
         }
     }
@@ -170,7 +170,7 @@ impl Session {
         else {
             return;
         };
-        if let Some(Some(incoming)) = self.streams.get_mut(&id) {
+        if let Some(Some(incoming)) = self.inbound.streams.get_mut(&id) {
             incoming.progress.window_end = Some(end);
         }
         self.outbox

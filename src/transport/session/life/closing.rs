@@ -30,8 +30,8 @@ impl Session {
     /// Notes that this node closes the connection. The next call of [`fill`](Self::fill) tells QUIC to close.
     #[cold]
     pub(crate) fn close_for(&mut self, code: CloseCode, reason: CloseReason) {
-        self.closing.get_or_insert(Refusal { code, reason });
-        self.pace.must_send = true;
+        self.life.closing.get_or_insert(Refusal { code, reason });
+        self.path.pace.must_send = true;
     }
 
     #[cold]
@@ -62,7 +62,7 @@ impl Session {
 
     /// Returns whether this node has closed the connection, or has decided to close it.
     pub(crate) fn is_closing(&self) -> bool {
-        self.closing.is_some() || self.quic.local_error().is_some()
+        self.life.closing.is_some() || self.quic.local_error().is_some()
     }
 
     /// Tells all waiting callers that the connection has ended. Keeps the raw streams (plain byte
@@ -97,16 +97,10 @@ impl Session {
             host.take_reply(awaited, Err(error));
         }
 
-        self.streams
-            .retain(|_, stream| stream.as_ref().is_some_and(|it| it.is(StreamKind::Raw)));
-        for raw in self.streams.values_mut().flatten() {
-            raw.wake_readers();
-        }
-
-        self.stalled.clear();
+        self.inbound.close();
         self.windows.release();
         // Dropping the pings closes their channels, so callers stop waiting for the answers.
-        self.health.pings.clear();
+        self.life.health.pings.clear();
     }
 
     /// Returns whether the connection is closing or closed.
@@ -120,7 +114,7 @@ impl Session {
         let quic = &self.quic;
         let reason = if let Some(error) = quic.peer_error() {
             classify(error.is_app, error.error_code, true)
-        } else if let Some(closing) = &self.closing {
+        } else if let Some(closing) = &self.life.closing {
             closing.reason.clone()
         } else if let Some(error) = quic.local_error() {
             classify(error.is_app, error.error_code, false)
@@ -138,7 +132,7 @@ impl Session {
                 CloseReason::Peer(CloseCode::Identity)
             }
             // Older peers have no code for an eviction.
-            CloseReason::Peer(CloseCode::Duplicate) if self.eviction.is_agreed => {
+            CloseReason::Peer(CloseCode::Duplicate) if self.life.eviction.is_agreed => {
                 CloseReason::Peer(CloseCode::EVICTED)
             }
             reason => reason,
@@ -151,11 +145,11 @@ impl Session {
     pub(crate) fn may_have_missed_messages(&self, own: &NodeId, reason: &CloseReason) -> bool {
         // The node with the lower name allows the use of a connection. So it knows if the peer cannot have used it.
         let is_lower = Some(own) < self.peer.as_ref();
-        if is_lower && !self.was_in_use {
+        if is_lower && !self.life.was_in_use {
             return false;
         }
         // A dialler needs only this node's HELLO. Its first messages can be lost together with its READY.
-        if self.up_at.is_none() && !matches!(self.phase, Phase::Ready { .. }) {
+        if self.life.up_at.is_none() && !matches!(self.phase, Phase::Ready { .. }) {
             return false;
         }
         if *reason == CloseReason::Local(CloseCode::Shutdown) || self.has_peer_finished() {
@@ -163,12 +157,12 @@ impl Session {
         }
         // The peer had nothing in flight when the eviction was agreed, and has begun nothing since. So it does not matter
         // that the connection may end before the peer's `Drained`, which needs the reactors of both nodes.
-        if self.eviction.is_agreed && self.eviction.is_negotiated {
+        if self.life.eviction.is_agreed && self.life.eviction.is_negotiated {
             return false;
         }
 
         match reason {
-            CloseReason::Peer(_) if self.eviction.is_negotiated => {
+            CloseReason::Peer(_) if self.life.eviction.is_negotiated => {
                 let error = self.quic.peer_error();
                 error.is_some_and(|error| error.reason == UNACKNOWLEDGED)
             }

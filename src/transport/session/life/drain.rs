@@ -62,7 +62,7 @@ impl Session {
     pub(crate) fn on_peer_drained(&mut self, now: Instant) {
         // A successor's handshake ends within the first limit. The second one keeps the peer from closing while this node sends.
         let timeout = self.config.dial_timeout.min(self.config.drain_timeout / 2);
-        self.peer_drained = match &self.phase {
+        self.life.peer_drained = match &self.phase {
             Phase::Draining(drain) if drain.is_drained => PeerDrained::Last,
             _ => PeerDrained::First {
                 abandoned_at: Some(now + timeout),
@@ -71,7 +71,7 @@ impl Session {
     }
 
     pub(crate) fn abandoned_at(&self) -> Option<Instant> {
-        match self.peer_drained {
+        match self.life.peer_drained {
             PeerDrained::First { abandoned_at } if !self.phase.is_draining() => abandoned_at,
             _ => None,
         }
@@ -79,13 +79,13 @@ impl Session {
 
     #[cold]
     pub(crate) fn report_abandoned(&mut self) {
-        self.peer_drained = PeerDrained::First { abandoned_at: None };
+        self.life.peer_drained = PeerDrained::First { abandoned_at: None };
         self.notices.push_back(Notice::Abandoned);
     }
 
     /// Returns true if the peer has said that all its work on this connection is finished.
     pub(crate) fn has_peer_finished(&self) -> bool {
-        self.peer_drained != PeerDrained::NotYet
+        self.life.peer_drained != PeerDrained::NotYet
     }
 
     #[cold]
@@ -104,7 +104,7 @@ impl Session {
 
         // Restarts the health pings, which are more frequent while draining. New messages to the peer are
         // held back until this connection is drained or closed, so a dead peer must be detected quickly.
-        self.health.begin_anew(turn.now);
+        self.life.health.begin_anew(turn.now);
         if self.outbox.unacknowledged() > 0 {
             self.ping_now(turn.now);
         }
@@ -120,14 +120,14 @@ impl Session {
     /// Returns true if messages may join their backlog. They must not follow it onto a connection that seems broken.
     pub(crate) fn extends_backlogs(&self) -> bool {
         let is_answered = matches!(&self.phase, Phase::Draining(drain) if drain.is_answered);
-        is_answered && !self.health.has_missed() && !self.is_over()
+        is_answered && !self.life.health.has_missed() && !self.is_over()
     }
 
     /// Returns true if applications would lose something if the connection ended now, as far as this node can see.
     pub(super) fn has_work_in_flight(&self) -> bool {
         !self.has_finished_own_work()
             || self.incoming().any(|(_, stream)| stream.is_unfinished())
-            || self.health.is_awaited()
+            || self.life.health.is_awaited()
     }
 
     fn has_finished_own_work(&self) -> bool {
@@ -160,16 +160,16 @@ impl Session {
         }
         drain.units_seen = units;
 
-        let is_done = is_finished && self.peer_drained == PeerDrained::Last;
+        let is_done = is_finished && self.life.peer_drained == PeerDrained::Last;
         if is_done || self.phase.is_late(now) {
             self.close_drained();
         }
     }
 
     pub(super) fn close_drained(&mut self) {
-        if !self.eviction.is_agreed {
+        if !self.life.eviction.is_agreed {
             self.close(CloseCode::Duplicate);
-        } else if self.eviction.is_negotiated {
+        } else if self.life.eviction.is_negotiated {
             self.close(CloseCode::EVICTED);
         } else {
             // An older peer would count a code that it does not know as a fault.

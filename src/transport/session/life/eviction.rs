@@ -36,12 +36,12 @@ pub(crate) struct Eviction {
 impl Session {
     /// Returns true if applications must not begin new work now, because the connection may be evicted.
     pub(crate) fn is_paused(&self) -> bool {
-        self.eviction.is_proposed || self.eviction.is_agreed
+        self.life.eviction.is_proposed || self.life.eviction.is_agreed
     }
 
     /// Keeps the connection from being evicted until an application has used it.
     pub(crate) fn reserve(&mut self, now: Instant) {
-        self.eviction.reserved_until = Some(now + RESERVED_FOR);
+        self.life.eviction.reserved_until = Some(now + RESERVED_FOR);
     }
 
     /// Begins to evict the connection, if it is idle. The reactor gets the outcome as [`Notice::Eviction`].
@@ -52,8 +52,8 @@ impl Session {
 
         if !self.may_be_evicted(now) {
             self.conclude_eviction(false);
-        } else if self.eviction.is_negotiated {
-            self.eviction.is_proposed = true;
+        } else if self.life.eviction.is_negotiated {
+            self.life.eviction.is_proposed = true;
             self.outbox.push_control(Control::Evict(true));
         } else {
             self.conclude_eviction(true);
@@ -65,30 +65,30 @@ impl Session {
     pub(crate) fn on_evict(&mut self, now: Instant) {
         let agrees = self.may_be_evicted(now);
         if agrees {
-            self.eviction.is_agreed = true;
+            self.life.eviction.is_agreed = true;
         }
         self.outbox.push_control(Control::EvictReply(agrees));
     }
 
     #[cold]
     pub(crate) fn on_evict_reply(&mut self, agrees: bool) {
-        if self.eviction.is_proposed {
-            self.eviction.is_proposed = false;
+        if self.life.eviction.is_proposed {
+            self.life.eviction.is_proposed = false;
             self.conclude_eviction(agrees);
         }
     }
 
     fn conclude_eviction(&mut self, is_agreed: bool) {
         if is_agreed {
-            self.eviction.is_agreed = true;
+            self.life.eviction.is_agreed = true;
         }
         self.outbox.has_changed = true;
         self.notices.push_back(Notice::Eviction { is_agreed });
     }
 
     fn may_be_evicted(&self, now: Instant) -> bool {
-        let is_unused = self.pace.app_sent_at.is_none();
-        let is_reserved = is_unused && self.eviction.reserved_until.is_some_and(|at| now < at);
+        let is_unused = self.path.pace.app_sent_at.is_none();
+        let is_reserved = is_unused && self.life.eviction.reserved_until.is_some_and(|at| now < at);
         self.phase.is_in_use() && !is_reserved && !self.has_work_in_flight()
     }
 }

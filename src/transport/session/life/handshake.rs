@@ -14,7 +14,6 @@ use crate::{
     observe::rows::Side,
     transport::{
         Notice,
-        distance::Distance,
         session::{Host, Phase, Refusal, Session, Turn, outbox::CONTROL, protocol, refusal},
         tls,
     },
@@ -31,7 +30,7 @@ impl Session {
     /// connection, it then sends its own name in the frame HELLO.
     #[cold]
     pub(crate) fn advance(&mut self, turn: &Turn<'_>, deadline: Instant) {
-        if self.closing.is_some() || !self.quic.is_established() {
+        if self.life.closing.is_some() || !self.quic.is_established() {
             return;
         }
 
@@ -99,7 +98,7 @@ impl Session {
             return Err(refusal(CloseCode::Denied));
         }
 
-        match &self.expected {
+        match &self.life.expected {
             // Refuses a peer that is not the expected node. One exception is a peer with this node's own name.
             // `check_hello` refuses that peer later, because it can tell whether this node has dialled itself.
             Some(expected) if *expected != node && node != own.node => Err(wrong_identity(
@@ -150,14 +149,14 @@ impl Session {
             check_room(turn.host, &hello)?;
         }
 
-        self.peer_boot = Some(hello.boot);
-        self.eviction.is_negotiated = hello.negotiates_evictions();
+        self.life.peer_boot = Some(hello.boot);
+        self.life.eviction.is_negotiated = hello.negotiates_evictions();
         self.outbox.marks_ends = hello.marks_ends();
         self.outbox.aborts_in_band = hello.aborts_in_band();
         self.outbox.aborts_replies = hello.takes_aborted_replies();
         self.outbox.raws.peer_sends_done = hello.shares_streams();
         if hello.knows_deadlines() {
-            self.clock_started_at = Some(turn.now);
+            self.life.clock_started_at = Some(turn.now);
         }
 
         if self.side == Side::Dialed {
@@ -212,19 +211,17 @@ impl Session {
     fn come_up(&mut self, now: Instant) {
         let left = self.phase.deadline().unwrap_or(now).duration_since(now);
         self.phase = Phase::Up;
-        self.up_at = Some(now);
-        self.peer_clock = PeerClock::new(now);
+        self.life.up_at = Some(now);
+        self.life.peer_clock = PeerClock::new(now);
         self.note_round_trip();
-        // Between two hosts, only a connection on a LAN does without BBR.
-        self.is_on_lan = Distance::known(self.local, self.addr).is_none()
-            && self.quic.gcongestion_enabled() != Some(true);
+        self.note_distance();
 
         if tls::has_key_limit(&mut self.quic) {
-            self.check_key_at = Some(self.config.max_packets / 32);
+            self.life.check_key_at = Some(self.config.max_packets / 32);
         }
         let took = self.config.dial_timeout.saturating_sub(left);
         self.counters.handshakes.lock().add(took);
-        self.health.begin_anew(now);
+        self.life.health.begin_anew(now);
     }
 
     fn peer_intermediates(&self) -> impl Iterator<Item = &[u8]> {
@@ -241,7 +238,7 @@ impl Session {
             peer: hello.node,
             boot: hello.boot,
             side: self.side,
-            addr: self.addr,
+            addr: self.path.addr,
             certificate: certificate.map(<[u8]>::to_vec).unwrap_or_default(),
             intermediates,
             keyring_digest: hello.keyring_digest,

@@ -167,7 +167,7 @@ impl Health {
 impl Session {
     /// Returns when the last packet of the peer has arrived.
     pub(crate) fn heard_at(&self) -> Instant {
-        self.health.heard_at
+        self.life.health.heard_at
     }
 
     /// Returns true if this node must find out quickly whether the peer is gone. There are two cases:
@@ -175,13 +175,13 @@ impl Session {
     /// - The cluster considers the peer dead.
     /// - A new connection replaces this one, and callers may be waiting for this one to deliver its remaining data.
     pub(crate) fn is_watched(&self) -> bool {
-        self.phase.is_draining() || self.health.is_doubtful
+        self.phase.is_draining() || self.life.health.is_doubtful
     }
 
     /// Returns the time between two health pings on this connection. `stretched` is the node-wide
     /// interval: `Config::ping_interval`, lengthened for a big cluster or a busy host.
     fn ping_interval(&self, stretched: Duration) -> Duration {
-        let stretched = stretched.min(self.health.peer_interval);
+        let stretched = stretched.min(self.life.health.peer_interval);
         if self.is_watched() {
             return self.config.ping_interval;
         }
@@ -199,17 +199,17 @@ impl Session {
     /// Returns when this node will close the connection if the peer stays silent. Returns `None` if
     /// there is no sign that the peer has lost the connection, such as an ICMP "port unreachable".
     pub(crate) fn refused_until(&self) -> Option<Instant> {
-        let refused = self.health.refused.as_ref();
+        let refused = self.life.health.refused.as_ref();
         refused.map(|(at, _)| *at + REFUSED_TIMEOUT)
     }
 
     /// Returns when this node must send its next health ping, or `None` before the connection is up.
     /// `stretched` is the configured ping interval, made longer to suit the size of the cluster.
     pub(crate) fn next_ping_at(&self, stretched: Duration) -> Option<Instant> {
-        self.up_at?;
+        self.life.up_at?;
         let interval = self.ping_interval(stretched);
         if self.is_watched() {
-            return Some(self.health.asked_at + interval);
+            return Some(self.life.health.asked_at + interval);
         }
         // This node pings at the latest `own` after its previous ping. It pings sooner if the peer
         // has been silent for `quiet`. The two sides use different values, so that they do not ping
@@ -218,8 +218,9 @@ impl Session {
             Side::Dialed => (interval * 2, interval),
             Side::Accepted => (interval * 19 / 10, interval + MAX_LEAD.min(interval / 4)),
         };
-        let silent_at = (self.health.heard_at + quiet).max(self.health.asked_at + interval);
-        Some(silent_at.min(self.health.asked_at + own))
+        let silent_at =
+            (self.life.health.heard_at + quiet).max(self.life.health.asked_at + interval);
+        Some(silent_at.min(self.life.health.asked_at + own))
     }
 
     /// Closes the connection if the peer has lost it. Otherwise, sends a health ping if it is time for one.
@@ -228,22 +229,22 @@ impl Session {
         // can forge it. So the connection closes only after `REFUSED_TIMEOUT`, or at once if the cluster
         // also considers the peer dead.
         let is_over = self.refused_until().is_some_and(|at| now >= at);
-        if (is_over || self.health.is_doubtful)
-            && let Some((_, reason)) = self.health.refused.clone()
+        if (is_over || self.life.health.is_doubtful)
+            && let Some((_, reason)) = self.life.health.refused.clone()
         {
             self.close_for(CloseCode::AddressChanged, reason);
         }
 
         // Traffic only postpones the ping, so a busy connection need not plan it again for each request.
-        let is_busy = self.pace.app_sent_at > Some(self.health.asked_at);
-        if is_busy && !self.is_watched() && self.health.ping_at.is_some_and(|at| now < at) {
+        let is_busy = self.path.pace.app_sent_at > Some(self.life.health.asked_at);
+        if is_busy && !self.is_watched() && self.life.health.ping_at.is_some_and(|at| now < at) {
             return;
         }
 
-        self.health.ping_at = self.next_ping_at(stretched);
-        if self.health.ping_at.is_some_and(|at| now >= at) {
+        self.life.health.ping_at = self.next_ping_at(stretched);
+        if self.life.health.ping_at.is_some_and(|at| now >= at) {
             self.send_health_ping(now);
-            self.health.ping_at = self.next_ping_at(stretched);
+            self.life.health.ping_at = self.next_ping_at(stretched);
         }
     }
 
@@ -251,13 +252,20 @@ impl Session {
     /// Unanswered pings of applications, which have a `waiter`, do not count.
     #[cold]
     fn send_health_ping(&mut self, now: Instant) {
-        if self.health.pings.values().any(|ping| ping.waiter.is_none()) {
-            self.health.missed += 1;
-            self.health.missed_total += 1;
-            self.health
+        if self
+            .life
+            .health
+            .pings
+            .values()
+            .any(|ping| ping.waiter.is_none())
+        {
+            self.life.health.missed += 1;
+            self.life.health.missed_total += 1;
+            self.life
+                .health
                 .last_probe
                 .note_missed_ping(self.config.ping_interval, now);
-            if self.health.missed == PINGS_MISSED {
+            if self.life.health.missed == PINGS_MISSED {
                 self.doubt(Doubt::Unanswered);
             }
         }
@@ -268,7 +276,7 @@ impl Session {
 
     /// Sends a health ping, and restarts the interval until the next regular ping.
     pub(crate) fn ping_now(&mut self, now: Instant) {
-        self.health.asked_at = now;
+        self.life.health.asked_at = now;
         self.ping(now, None);
     }
 
@@ -276,7 +284,7 @@ impl Session {
     /// suspended, and all its requests would seem expired until the next regular ping.
     #[cold]
     pub(crate) fn check_peer_clock(&mut self, now: Instant) {
-        if now >= self.health.asked_at + CLOCK_CHECK_INTERVAL {
+        if now >= self.life.health.asked_at + CLOCK_CHECK_INTERVAL {
             self.ping_now(now);
         }
     }
@@ -284,7 +292,7 @@ impl Session {
     /// Copies QUIC's round-trip time, which is too slow to read for each request.
     pub(super) fn note_round_trip(&mut self) {
         if let Some(path) = self.quic.path_stats().next() {
-            self.peer_clock.set_round_trip(path.rtt);
+            self.life.peer_clock.set_round_trip(path.rtt);
         }
     }
 
@@ -296,20 +304,20 @@ impl Session {
         self.accept(now);
         if waiter.is_some() {
             // The caller for whom the connection was dialled has used it.
-            self.eviction.reserved_until = None;
+            self.life.eviction.reserved_until = None;
         }
 
-        let id = self.health.next_ping;
-        self.health.next_ping += 1;
-        self.health.pings.insert(
+        let id = self.life.health.next_ping;
+        self.life.health.next_ping += 1;
+        self.life.health.pings.insert(
             id,
             SentPing {
                 sent_at: now,
                 waiter,
             },
         );
-        while self.health.pings.len() > MAX_PINGS {
-            self.health.pings.pop_first();
+        while self.life.health.pings.len() > MAX_PINGS {
+            self.life.health.pings.pop_first();
         }
         self.outbox.push_control(Control::Ping(Ping { id }));
     }
@@ -324,7 +332,10 @@ impl Session {
             id,
             reactor_age_ms: 0,
             interval_ms: millis(interval),
-            clock_ms: self.clock_started_at.map(|start| millis(turn.now - start)),
+            clock_ms: self
+                .life
+                .clock_started_at
+                .map(|start| millis(turn.now - start)),
         };
         if age <= REACTOR_FRESH.max(interval / 10) {
             pong.reactor_age_ms = millis(age);
@@ -336,29 +347,30 @@ impl Session {
 
     #[cold]
     pub(crate) fn on_pong(&mut self, now: Instant, pong: &Pong) {
-        let Some(SentPing { sent_at, waiter }) = self.health.pings.remove(&pong.id) else {
+        let Some(SentPing { sent_at, waiter }) = self.life.health.pings.remove(&pong.id) else {
             return;
         };
 
         if let Some(clock_ms) = pong.clock_ms {
-            self.peer_clock.note_reading(sent_at, now, clock_ms);
+            self.life.peer_clock.note_reading(sent_at, now, clock_ms);
         }
         self.note_round_trip();
         self.check_distance(now);
         self.note_answer_in_drain();
 
         let took = now.saturating_duration_since(sent_at);
-        self.health.last_ping = Some(took);
-        self.health.missed = 0;
-        self.health.last_probe = LastProbe::None;
+        self.life.health.last_ping = Some(took);
+        self.life.health.missed = 0;
+        self.life.health.last_probe = LastProbe::None;
         if pong.interval_ms > 0 {
             let interval = Duration::from_millis(pong.interval_ms);
-            self.health.peer_interval = interval.max(self.config.ping_interval);
+            self.life.health.peer_interval = interval.max(self.config.ping_interval);
         }
 
         // Forgets the pings before the answered one, unless a caller waits for them. A busy peer may never
         // answer them, and `send_health_ping` would then count a miss every time.
-        self.health
+        self.life
+            .health
             .pings
             .retain(|id, ping| *id > pong.id || ping.waiter.is_some());
         self.counters.pings.lock().add(took);
@@ -384,19 +396,19 @@ impl Session {
     /// still dialling the peer, or the cluster considers the peer dead.
     #[cold]
     pub(crate) fn note_refused(&mut self, now: Instant, reason: CloseReason) {
-        if self.health.refused.is_some() {
+        if self.life.health.refused.is_some() {
             return;
         }
-        let is_dial = self.up_at.is_none() && self.side == Side::Dialed;
-        if is_dial || self.health.is_doubtful {
+        let is_dial = self.life.up_at.is_none() && self.side == Side::Dialed;
+        if is_dial || self.life.health.is_doubtful {
             // Closes at once, although the ICMP error or reset may be forged. A mistake costs little here: a
             // failed dial is repeated, and `is_doubtful` means that the peer is already considered dead.
             self.close_for(CloseCode::AddressChanged, reason);
             return;
         }
-        self.health.refused = Some((now, reason));
+        self.life.health.refused = Some((now, reason));
         let _ = self.quic.send_ack_eliciting();
-        self.pace.must_send = true;
+        self.path.pace.must_send = true;
         self.doubt(Doubt::Refused);
     }
 
@@ -408,7 +420,7 @@ impl Session {
             return;
         };
 
-        let silence = &mut self.health.silence;
+        let silence = &mut self.life.health.silence;
         if path.recv != silence.received_packets {
             *silence = Silence {
                 received_packets: path.recv,
@@ -427,7 +439,7 @@ impl Session {
     /// Reports to the reactor that the peer may be gone. Does nothing during the handshake.
     #[cold]
     fn doubt(&mut self, doubt: Doubt) {
-        if self.up_at.is_some() {
+        if self.life.up_at.is_some() {
             self.notices.push_back(Notice::Doubted(doubt));
         }
     }

@@ -10,6 +10,13 @@ use crate::{
 const FULL_PACKET_BYTES: u64 = 2_048;
 
 impl Session {
+    pub(crate) fn watch_keys(&mut self, stats: &quiche::Stats) {
+        let usage = key_usage(stats);
+        if self.life.check_key_at.is_some_and(|at| usage >= at) {
+            self.check_key_usage(usage);
+        }
+    }
+
     /// Keeps the connection's keys from encrypting too much data. `usage` is the number of packets that
     /// the send key or the receive key has encrypted, whichever is more.
     ///
@@ -19,16 +26,16 @@ impl Session {
     /// While raw streams are open, does not ask before `usage` reaches half of `max_packets`. Such
     /// streams keep a replaced connection open, so frequent replacements would pile up connections.
     #[cold]
-    pub(crate) fn check_key_usage(&mut self, usage: u64) {
+    fn check_key_usage(&mut self, usage: u64) {
         let max = self.config.max_packets;
         if usage >= max {
-            self.check_key_at = None;
-            self.pace.must_send = true;
+            self.life.check_key_at = None;
+            self.path.pace.must_send = true;
             // `close` returns an error if the connection has already ended. Then there is nothing to do.
             let _ = self.quic.close(false, AEAD_LIMIT_REACHED, b"");
             return;
         }
-        self.check_key_at = Some(max.min(usage + max / 64));
+        self.life.check_key_at = Some(max.min(usage + max / 64));
         let may_wait = usage < max / 2 && self.has_raws();
         if self.phase.is_in_use() && !may_wait {
             self.notices.push_back(Notice::Worn);
@@ -41,7 +48,7 @@ impl Session {
 ///
 /// A key may encrypt only a limited amount, and only a new connection brings new keys. Received
 /// data counts too, because the peer may be unable to dial that new connection itself.
-pub(crate) fn key_usage(stats: &quiche::Stats) -> u64 {
+fn key_usage(stats: &quiche::Stats) -> u64 {
     // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so this adds 16 bytes to the length of
     // each packet.
     let sealed = |packets: usize, bytes: u64| (16 * packets as u64 + bytes) / FULL_PACKET_BYTES;

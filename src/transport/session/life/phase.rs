@@ -97,7 +97,7 @@ impl Session {
     /// Changes the phase, and notes that waiting callers must check the session again.
     pub(crate) fn enter(&mut self, phase: Phase) {
         if phase.is_in_use() {
-            self.was_in_use = true;
+            self.life.was_in_use = true;
         }
         self.phase = phase;
         self.outbox.has_changed = true;

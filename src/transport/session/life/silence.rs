@@ -19,7 +19,6 @@ use crate::{
     wire::{
         close::{CloseCode, CloseReason},
         control::Control,
-        framing::StreamKind,
     },
 };
 
@@ -27,11 +26,11 @@ impl Session {
     /// Closes or parks the connection if the peer has been silent for too long.
     #[cold]
     pub(crate) fn check_silence(&mut self, turn: &mut Turn<'_>) {
-        if self.up_at.is_none() || self.closing.is_some() || !self.is_given_up(turn.now) {
+        if self.life.up_at.is_none() || self.life.closing.is_some() || !self.is_given_up(turn.now) {
             return;
         }
 
-        if self.eviction.is_agreed {
+        if self.life.eviction.is_agreed {
             self.close_drained();
         } else if self.keeps_streams(turn.now) {
             self.park(turn, CloseReason::Idle);
@@ -42,15 +41,15 @@ impl Session {
 
     fn is_given_up(&self, now: Instant) -> bool {
         // With the setting, QUIC's own idle timeout is the longer one of the streams.
-        let is_idle = now >= self.health.heard_at + self.config.idle_timeout;
+        let is_idle = now >= self.life.health.heard_at + self.config.idle_timeout;
         if is_idle && self.config.keep_streams_for.is_some() {
             return true;
         }
-        if !self.health.is_silent(now, self.config.ping_interval) {
+        if !self.life.health.is_silent(now, self.config.ping_interval) {
             return false;
         }
         if !self.phase.is_draining() {
-            return self.health.is_doubtful;
+            return self.life.health.is_doubtful;
         }
 
         // Applications cannot send on the new connection while their earlier messages are stuck on this one. Streams hold
@@ -62,14 +61,14 @@ impl Session {
     /// Returns true if the connection must stay, even if it seems to have no streams. The peer may have opened one meanwhile.
     fn keeps_streams(&self, now: Instant) -> bool {
         let keep_for = self.config.keep_streams_for;
-        let has_time = keep_for.is_some_and(|it| now < self.health.heard_at + it);
+        let has_time = keep_for.is_some_and(|it| now < self.life.health.heard_at + it);
         has_time && self.outbox.raws.peer_sends_done
     }
 
     /// Ends all on this connection except its raw streams.
     #[cold]
     pub(crate) fn park(&mut self, turn: &mut Turn<'_>, reason: CloseReason) {
-        let (Some(peer), Some(boot)) = (self.peer.clone(), self.peer_boot) else {
+        let (Some(peer), Some(boot)) = (self.peer.clone(), self.life.peer_boot) else {
             return;
         };
         if self.phase.is_parked() {
@@ -86,20 +85,18 @@ impl Session {
             drain.parked_for = Some(reason.clone());
         }
         // The reactor no longer tells this connection when the peer is back.
-        self.health.is_doubtful = false;
-        self.health.pings.retain(|_, ping| ping.waiter.is_none());
+        self.life.health.is_doubtful = false;
+        self.life
+            .health
+            .pings
+            .retain(|_, ping| ping.waiter.is_none());
 
         let unacknowledged = turn.host.lose_messages(&self.outbox);
         for id in self.outbox.drop_messages() {
             // QUIC must not repeat them, or the peer could take them for newer than those of the next connection.
             let _ = self.quic.stream_shutdown(id, quiche::Shutdown::Write, 0);
         }
-        for (id, stream) in &mut self.streams {
-            if let Some(stream) = stream.as_mut().filter(|it| it.is(StreamKind::Messages)) {
-                stream.drop_rest();
-                self.stalled.insert(*id);
-            }
-        }
+        self.inbound.drop_messages();
 
         let requests: Vec<u64> = self.outbox.requests.iter().map(|it| it.id).collect();
         for id in requests {

@@ -13,8 +13,8 @@ impl Session {
     /// Sends `Stopping` once, so that the peer's calls fail before they have sent anything.
     pub(crate) fn announce_stop_if_due(&mut self, host: &dyn Host) {
         let is_up = self.phase.is_established();
-        if host.is_stopping() && is_up && !self.has_announced_stop {
-            self.has_announced_stop = true;
+        if host.is_stopping() && is_up && !self.life.has_announced_stop {
+            self.life.has_announced_stop = true;
             self.outbox.raws.mark_accepted();
             self.outbox.push_control(Control::Stopping(true));
         }
@@ -31,7 +31,7 @@ impl Session {
     pub(crate) fn survey_local(&mut self, scope: Scope, work: &mut LocalWork) {
         work.requests += self.outbox.asked.len();
 
-        let counts_all = scope == Scope::All || !self.has_announced_stop;
+        let counts_all = scope == Scope::All || !self.life.has_announced_stop;
         let held: Vec<u64> = self
             .outbox
             .raws

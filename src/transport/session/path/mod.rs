@@ -3,7 +3,62 @@
 pub(super) mod acks;
 pub(super) mod batch;
 pub(super) mod bbr;
-pub(super) mod black_hole;
+mod black_hole;
 pub(super) mod pace;
 pub(super) mod probe;
 mod receive;
+
+use std::{net::SocketAddr, time::Instant};
+
+use self::{acks::Acks, black_hole::BlackHole, pace::Pace, probe::Probe};
+use super::Session;
+use crate::transport::distance::Distance;
+
+pub(crate) struct Path {
+    pub(super) addr: SocketAddr,
+    local: SocketAddr,
+    pub(super) probe: Option<Box<Probe>>,
+    is_on_lan: bool,
+    /// True if the peer counts as far only because it has not answered the probe in time.
+    is_distance_in_doubt: bool,
+    black_hole: BlackHole,
+    pub(super) acks: Acks,
+    pub(crate) pace: Pace,
+}
+
+impl Path {
+    pub(super) fn new(addr: SocketAddr, local: SocketAddr, probe: Option<Box<Probe>>) -> Self {
+        Self {
+            addr,
+            local,
+            probe,
+            is_on_lan: false,
+            is_distance_in_doubt: false,
+            black_hole: BlackHole::default(),
+            acks: Acks::default(),
+            pace: Pace::default(),
+        }
+    }
+}
+
+impl Session {
+    /// Notes at the end of the handshake whether the peer is on the LAN. Between two hosts, only such a connection does without BBR.
+    pub(super) fn note_distance(&mut self) {
+        self.path.is_on_lan = Distance::known(self.path.local, self.path.addr).is_none()
+            && self.quic.gcongestion_enabled() != Some(true);
+    }
+
+    /// Follows QUIC's losses, and what they say about the path MTU.
+    pub(super) fn watch_path(&mut self, stats: &quiche::Stats, now: Instant) {
+        let streams = self.inbound.streams.len() + self.outbox.streams.len();
+        self.path.pace.note_repairs(stats, streams, now);
+        if self
+            .path
+            .black_hole
+            .note_losses(stats.lost, stats.lost_bytes)
+        {
+            self.quic.revalidate_pmtu();
+        }
+        self.note_path_size();
+    }
+}

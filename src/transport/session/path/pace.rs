@@ -83,13 +83,31 @@ pub(crate) struct Pace {
     /// True if QUIC has ever declared a packet lost. After a loss, even a packet with only an ACK can
     /// be long. So `fill` can no longer tell from a packet's length whether it carries data.
     has_lost: bool,
-    pub(super) rests: Rests,
+    /// The number of stream bytes that applications have read since this node last built packets to send. Reading makes
+    /// room in the flow-control window, and the peer learns of that room only from a packet.
+    read_bytes: u64,
+    rests: Rests,
 }
 
 impl Pace {
     /// Notes that QUIC may need several turns to retransmit what was lost.
     pub(crate) fn expect_repairs(&mut self, now: Instant) {
         self.repairing_since = Some(now);
+    }
+
+    /// Notes that an application has read from a stream. The peer learns of the room once it is a quarter of `window`.
+    pub(crate) fn note_read(&mut self, bytes: usize, window: u64) {
+        self.read_bytes += bytes as u64;
+        if self.read_bytes >= window / 4 {
+            self.must_send = true;
+        }
+    }
+
+    /// Notes that an application has read all that has arrived. The peer may be waiting for that room.
+    pub(crate) fn note_read_all(&mut self) {
+        if self.read_bytes > 0 {
+            self.must_send = true;
+        }
     }
 
     fn is_repairing(&self, now: Instant) -> bool {
@@ -120,7 +138,7 @@ impl Pace {
 impl Session {
     /// Returns true if QUIC may have data for which its congestion window had no room.
     fn may_hold_back(&self, now: Instant) -> bool {
-        self.pace.is_repairing(now)
+        self.path.pace.is_repairing(now)
             || !self.outbox.send_buffer.is_empty()
             || self.quic.dgram_send_queue_len() > 0
     }
@@ -134,6 +152,7 @@ impl Session {
     pub(crate) fn is_idle(&self, now: Instant) -> bool {
         let is_slow = self.config.ping_interval >= 5 * IDLE_AFTER;
         let is_silent = self
+            .path
             .pace
             .app_sent_at
             .is_none_or(|at| now >= at + IDLE_AFTER);
@@ -141,26 +160,26 @@ impl Session {
             return false;
         }
 
-        let is_calm = !self.may_hold_back(now) && !self.health.is_in_doubt();
-        is_calm && self.closing.is_none()
+        let is_calm = !self.may_hold_back(now) && !self.life.health.is_in_doubt();
+        is_calm && self.life.closing.is_none()
     }
 
     /// Returns true if something will probably leave soon, on which an acknowledgement can ride.
     fn expects_ride(&self, now: Instant) -> bool {
-        let expects_data = !self.acks.is_delay_useless() && !self.is_idle(now);
-        expects_data || (self.owes_confirmations() && self.acks.is_tiny())
+        let expects_data = !self.path.acks.is_delay_useless() && !self.is_idle(now);
+        expects_data || (self.owes_confirmations() && self.path.acks.is_tiny())
     }
 
     /// Gives QUIC the data that waits to be sent, and notes whether QUIC may now have packets to send.
     pub(crate) fn write(&mut self, now: Instant) {
-        let arrival = std::mem::take(&mut self.acks.arrival);
-        if self.acks.is_urgent() {
-            self.pace.must_send = true;
+        let arrival = std::mem::take(&mut self.path.acks.arrival);
+        if self.path.acks.is_urgent() {
+            self.path.pace.must_send = true;
         }
-        if self.closing.is_none() {
+        if self.life.closing.is_none() {
             self.confirm_if_due(now);
         }
-        if self.pace.paused_until.is_some() && !self.end_pause(arrival, now) {
+        if self.path.pace.paused_until.is_some() && !self.end_pause(arrival, now) {
             return;
         }
         if self.outbox.has_stalled() {
@@ -170,40 +189,44 @@ impl Session {
         let is_used = matches!(self.phase, Phase::InUse | Phase::Draining(_));
         let is_quiet = is_used && !self.may_hold_back(now);
         if self.outbox.has_work() {
-            self.acks.note_own_data(arrival, now);
+            self.path.acks.note_own_data(arrival, now);
         } else if !self.is_closing() {
-            let may_wait = is_quiet && !self.pace.must_send;
+            let may_wait = is_quiet && !self.path.pace.must_send;
             match arrival {
                 Arrival::Nothing if may_wait => return,
-                Arrival::Data if may_wait && self.expects_ride(now) => return self.acks.delay(now),
+                Arrival::Data if may_wait && self.expects_ride(now) => {
+                    return self.path.acks.delay(now);
+                }
                 Arrival::Data => {
-                    self.acks.note_lone(now);
+                    self.path.acks.note_lone(now);
                     self.confirm();
                 }
                 Arrival::Nothing | Arrival::Packets => {}
             }
         }
 
-        if self.is_on_lan {
+        if self.path.is_on_lan {
             self.outbox.send_buffer.follow_calls(now);
         }
         let written = self.outbox.write(&mut self.quic);
         if written.has_app_data {
-            self.pace.app_sent_at = Some(now);
+            self.path.pace.app_sent_at = Some(now);
         }
         if written.lost_datagrams > 0 {
             self.count(|counts| counts.datagrams_dropped += written.lost_datagrams);
         }
 
-        let is_lone =
-            is_quiet && !self.pace.must_send && !self.pace.has_lost && written.pieces == 1;
-        self.pace.lone_bytes = None;
+        let is_lone = is_quiet
+            && !self.path.pace.must_send
+            && !self.path.pace.has_lost
+            && written.pieces == 1;
+        self.path.pace.lone_bytes = None;
         if is_lone && written.bytes > ACK_BYTES {
-            self.pace.lone_bytes = Some(written.bytes);
+            self.path.pace.lone_bytes = Some(written.bytes);
         }
 
-        self.pace.must_send = true;
-        self.read_bytes = 0;
+        self.path.pace.must_send = true;
+        self.path.pace.read_bytes = 0;
     }
 
     /// Ends the pause of pacing if its time is over. Returns false if the pause goes on.
@@ -211,10 +234,10 @@ impl Session {
     /// At a low rate, a pause can be longer than an acknowledgement may wait. It then ends early, for one packet.
     fn end_pause(&mut self, arrival: Arrival, now: Instant) -> bool {
         if arrival != Arrival::Nothing {
-            self.acks.delay(now);
+            self.path.acks.delay(now);
         }
 
-        let is_due = [self.pace.paused_until, self.acks.due_at]
+        let is_due = [self.path.pace.paused_until, self.path.acks.due_at]
             .into_iter()
             .flatten()
             .any(|at| at <= now);
@@ -222,33 +245,35 @@ impl Session {
             return false;
         }
 
-        self.pace.paused_until = None;
-        self.pace.must_send = true;
+        self.path.pace.paused_until = None;
+        self.path.pace.must_send = true;
         true
     }
 
     /// Returns the flag `Pace::must_send` and clears it. If the result is `true`, the caller must now send QUIC's
     /// packets, which also carry any delayed acknowledgement.
     pub(crate) fn must_send(&mut self) -> bool {
-        if !self.pace.must_send || (self.pace.paused_until.is_some() && !self.is_closing()) {
+        if !self.path.pace.must_send
+            || (self.path.pace.paused_until.is_some() && !self.is_closing())
+        {
             return false;
         }
 
-        self.pace.must_send = false;
-        self.pace.is_first_batch = true;
-        self.acks.note_sent();
+        self.path.pace.must_send = false;
+        self.path.pace.is_first_batch = true;
+        self.path.acks.note_sent();
         true
     }
 
     /// Fills `buffer` with datagrams for one system call. `together` is true if the kernel can split the buffer into
     /// several datagrams (UDP segmentation offload, GSO).
     pub(crate) fn fill(&mut self, buffer: &mut [u8], together: bool, now: Instant) -> Batch {
-        if self.probe.is_some()
+        if self.path.probe.is_some()
             && let Some(bytes) = self.fill_probe(buffer, now)
         {
             return Batch::last(bytes);
         }
-        if let Some(Refusal { code, .. }) = self.closing
+        if let Some(Refusal { code, .. }) = self.life.closing
             && self.quic.local_error().is_none()
         {
             if let Some(bytes) = self.fill_last_confirmations(buffer) {
@@ -261,7 +286,7 @@ impl Session {
         }
 
         if !self.is_closing()
-            && let Some(bytes) = self.health.last_probe.fill(buffer, now)
+            && let Some(bytes) = self.life.health.last_probe.fill(buffer, now)
         {
             return Batch {
                 is_last: false,
@@ -273,14 +298,14 @@ impl Session {
         let is_searching = sizes.probe > sizes.full;
         // QUIC probes only in a packet without an acknowledgement, and a probe must begin its batch. So the first packet
         // of a turn leaves alone.
-        let is_first = std::mem::take(&mut self.pace.is_first_batch);
+        let is_first = std::mem::take(&mut self.path.pace.is_first_batch);
         let together = together && !(is_searching && is_first);
         let is_paced = self.quic.gcongestion_enabled() == Some(true)
             && matches!(self.phase, Phase::InUse | Phase::Draining(_))
             && !self.is_closing();
         let mut paused_until = None;
         let quic = &mut self.quic;
-        let idle_streams = self.pace.idle_streams;
+        let idle_streams = self.path.pace.idle_streams;
 
         // `quic.send` can return no packet although data is waiting. This happens at most once for each
         // stream in quiche's send queue that has nothing to send, so the closure retries up to
@@ -303,21 +328,22 @@ impl Session {
             return self.end_sending(buffer);
         }
         if is_paced {
-            let rest = self
-                .pace
-                .rests
-                .note_sent(&self.quic, self.config.usual_packet_bytes(), now);
+            let rest =
+                self.path
+                    .pace
+                    .rests
+                    .note_sent(&self.quic, self.config.usual_packet_bytes(), now);
             paused_until = paused_until.max(rest);
         }
         if paused_until.is_some() {
-            self.pace.paused_until = paused_until;
+            self.path.pace.paused_until = paused_until;
             batch.is_last = true;
         }
 
         // Sets `is_last` early, to save a `quic.send` that would return nothing. If `lone_bytes` is
         // set, QUIC had just one chunk of that size to send. So QUIC has nothing left if the packet is
         // long enough to contain the chunk, but is not full. BBR needs the last call.
-        if let Some(lone) = self.pace.lone_bytes.take()
+        if let Some(lone) = self.path.pace.lone_bytes.take()
             && !is_paced
             && !is_searching
             && batch.bytes >= lone + MIN_OVERHEAD
@@ -328,11 +354,12 @@ impl Session {
 
         // A larger datagram tests the path MTU, and may never arrive.
         if batch.segment <= sizes.full {
-            self.health
+            self.life
+                .health
                 .last_probe
                 .note_sent(&buffer[..batch.segment], now);
         }
-        self.black_hole.note_sent(batch.bytes, batch.segment);
+        self.path.black_hole.note_sent(batch.bytes, batch.segment);
         batch
     }
 
@@ -341,7 +368,7 @@ impl Session {
             return Sizes::without_probe(bytes);
         }
         // A connection that no application uses needs no large packets, so it does not search for the path MTU.
-        if self.pace.app_sent_at.is_none() {
+        if self.path.pace.app_sent_at.is_none() {
             return Sizes::without_probe(MIN_DATAGRAM_BYTES);
         }
 
@@ -351,7 +378,7 @@ impl Session {
 
         // Until its search ends, quiche trusts a size that has passed once. If the path has shrunk since, only a smaller
         // packet gets the acknowledgement that lets the search go on.
-        if path.pmtu > MIN_DATAGRAM_BYTES && self.health.is_timeout_unanswered(&path) {
+        if path.pmtu > MIN_DATAGRAM_BYTES && self.life.health.is_timeout_unanswered(&path) {
             return Sizes::without_probe(MIN_DATAGRAM_BYTES);
         }
         Sizes {
@@ -362,8 +389,8 @@ impl Session {
 
     /// Handles that BBR has no further packet, although pacing would allow one.
     fn end_sending(&mut self, buffer: &mut [u8]) -> Batch {
-        self.pace.rests.note_break();
-        self.pace.lone_bytes = None;
+        self.path.pace.rests.note_break();
+        self.path.pace.lone_bytes = None;
         if self.outbox.has_work() || self.outbox.has_stalled() {
             return Batch::last(0);
         }
@@ -391,7 +418,7 @@ impl Session {
             .dgram_purge_outgoing(|datagram| datagram.len() > max);
         let lost = before.saturating_sub(self.quic.dgram_send_queue_len()) as u64;
         self.count(|counts| counts.datagrams_dropped += lost);
-        self.pace.must_send = true;
+        self.path.pace.must_send = true;
     }
 }
 

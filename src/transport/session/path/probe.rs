@@ -36,10 +36,10 @@ impl Session {
     /// probe is over.
     #[cold]
     pub(super) fn fill_probe(&mut self, buffer: &mut [u8], now: Instant) -> Option<usize> {
-        let probe = self.probe.as_mut()?;
-        if self.closing.is_some() || probe.deadline.is_some_and(|at| at <= now) {
-            self.probe = None;
-            self.is_distance_in_doubt = true;
+        let probe = self.path.probe.as_mut()?;
+        if self.life.closing.is_some() || probe.deadline.is_some_and(|at| at <= now) {
+            self.path.probe = None;
+            self.path.is_distance_in_doubt = true;
             return None;
         }
         if probe.deadline.is_some() {
@@ -55,7 +55,7 @@ impl Session {
     /// Handles a datagram of the peer during the probe. quiche itself ignores an answer that comes later.
     #[cold]
     pub(super) fn take_probe_answer(&mut self, datagram: &[u8], now: Instant) {
-        let answered = self.probe.take_if(|probe| {
+        let answered = self.path.probe.take_if(|probe| {
             let is_in_time = probe.deadline.is_some_and(|at| now < at);
             is_in_time && distance::is_answer(datagram, &probe.lan.source_id())
         });
@@ -67,14 +67,14 @@ impl Session {
     /// Tells the reactor once if the probe got no answer in time, although the peer is clearly on the LAN.
     #[cold]
     pub(crate) fn check_distance(&mut self, now: Instant) {
-        let is_old_enough = self.up_at.is_some_and(|at| now >= at + REPLACE_AFTER);
-        if !self.is_distance_in_doubt || !is_old_enough || !self.phase.is_in_use() {
+        let is_old_enough = self.life.up_at.is_some_and(|at| now >= at + REPLACE_AFTER);
+        if !self.path.is_distance_in_doubt || !is_old_enough || !self.phase.is_in_use() {
             return;
         }
 
         let round_trip = self.quic.path_stats().next().and_then(|path| path.min_rtt);
         if round_trip.is_some_and(|it| it < LAN_ROUND_TRIP / 2) {
-            self.is_distance_in_doubt = false;
+            self.path.is_distance_in_doubt = false;
             self.notices.push_back(Notice::OnLan);
         }
     }

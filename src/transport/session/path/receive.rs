@@ -24,17 +24,17 @@ impl Session {
         host: &mut dyn Host,
         now: Instant,
     ) {
-        let is_from_peer = from == self.addr;
+        let is_from_peer = from == self.path.addr;
         if bytes.is_empty() && is_from_peer {
             // An empty datagram is not a QUIC packet, so it does not prove that the peer is alive.
             return;
         }
 
-        if self.probe.is_some() && is_from_peer {
+        if self.path.probe.is_some() && is_from_peer {
             return self.take_probe_answer(bytes, now);
         }
 
-        self.acks.note_packets(bytes.len());
+        self.path.acks.note_packets(bytes.len());
         for datagram in bytes.chunks_mut(segment) {
             let is_ours = self.is_ours(datagram);
             if is_from_peer && (is_ours || self.side == Side::Dialed) {
@@ -52,7 +52,7 @@ impl Session {
             self.count(|counts| counts.strays += 1);
             if self.notices.len() <= MAX_KEPT_NOTICES {
                 let bytes = datagram.to_vec();
-                let asked = Some(self.local.ip().to_canonical());
+                let asked = Some(self.path.local.ip().to_canonical());
                 let datagram = Datagram { from, asked, bytes };
                 self.notices.push_back(Notice::Stray { datagram });
             }
@@ -62,19 +62,23 @@ impl Session {
     pub(crate) fn take_in(&mut self, datagram: &mut [u8], is_ours: bool, now: Instant) {
         let is_reset = !is_ours && datagram.first().is_some_and(|first| first & 0x80 == 0);
         let info = quiche::RecvInfo {
-            from: self.addr,
-            to: self.local,
+            from: self.path.addr,
+            to: self.path.local,
         };
 
         // The copy of a probe is no sign that the connection works. Asking quiche for each datagram would be slow.
-        let received = self.health.has_missed().then(|| self.quic.stats().recv);
+        let received = self
+            .life
+            .health
+            .has_missed()
+            .then(|| self.quic.stats().recv);
 
         // The result can be ignored. If an error ends the connection, the QUIC library stores that error itself. All
         // other errors do not matter.
         let _ = self.quic.recv(datagram, info);
         if !is_reset {
             if received.is_none_or(|before| self.quic.stats().recv > before) {
-                self.health.heard(now);
+                self.life.health.heard(now);
             }
         } else if !self.quic.is_closed() {
             // The datagram looks like a stateless reset, but its token is wrong. Either it is forged, or the

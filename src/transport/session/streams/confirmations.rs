@@ -38,22 +38,22 @@ pub(crate) struct Confirmations {
 
 impl Session {
     pub(super) fn note_delivered(&mut self, stream: u64, now: Instant) {
-        if !self.confirmations.streams.contains(&stream) {
-            self.confirmations.streams.push(stream);
+        if !self.inbound.confirmations.streams.contains(&stream) {
+            self.inbound.confirmations.streams.push(stream);
         }
-        self.confirmations.messages += 1;
-        self.acks.delay_confirmations(now);
+        self.inbound.confirmations.messages += 1;
+        self.path.acks.delay_confirmations(now);
     }
 
     pub(crate) fn owes_confirmations(&self) -> bool {
-        self.confirmations.messages > 0
+        self.inbound.confirmations.messages > 0
     }
 
     /// Notes that a thread is about to wait for confirmations. The caller must then send what the outbox holds.
     pub(crate) fn await_confirmations(&mut self, now: Instant) {
-        self.confirmations.awaited_at = Some(now);
-        if self.confirmations.peer_may_delay && !self.phase.has_ended() {
-            self.confirmations.peer_may_delay = false;
+        self.inbound.confirmations.awaited_at = Some(now);
+        if self.inbound.confirmations.peer_may_delay && !self.phase.has_ended() {
+            self.inbound.confirmations.peer_may_delay = false;
             self.outbox.push_control(Control::DelayAcks(false));
         }
     }
@@ -61,7 +61,7 @@ impl Session {
     pub(crate) fn on_confirmation(&mut self, ack: &MessageAck, now: Instant) {
         self.outbox.acknowledge(ack.stream, ack.count);
 
-        let confirmations = &mut self.confirmations;
+        let confirmations = &mut self.inbound.confirmations;
         let is_awaited = confirmations
             .awaited_at
             .is_some_and(|at| now < at + AWAITED_FOR);
@@ -76,9 +76,9 @@ impl Session {
             return;
         }
 
-        let may_wait = self.confirmations.may_delay
-            && !self.acks.is_due(now)
-            && self.confirmations.messages < MAX_UNCONFIRMED
+        let may_wait = self.inbound.confirmations.may_delay
+            && !self.path.acks.is_due(now)
+            && self.inbound.confirmations.messages < MAX_UNCONFIRMED
             && self.phase.is_in_use();
         let has_ride = self.outbox.control_bytes() > 0;
         if !may_wait || has_ride {
@@ -88,10 +88,10 @@ impl Session {
 
     /// Queues the confirmations of all delivered messages.
     pub(crate) fn confirm(&mut self) {
-        self.acks.note_confirmed();
-        self.confirmations.messages = 0;
-        for stream in self.confirmations.streams.drain(..) {
-            if let Some(Some(incoming)) = self.streams.get(&stream) {
+        self.path.acks.note_confirmed();
+        self.inbound.confirmations.messages = 0;
+        for stream in self.inbound.confirmations.streams.drain(..) {
+            if let Some(Some(incoming)) = self.inbound.streams.get(&stream) {
                 let count = incoming.delivered;
                 self.outbox
                     .push_control(Control::MessageAck(MessageAck { stream, count }));

@@ -203,15 +203,16 @@ fn is_bidirectional(stream: u64) -> bool {
 
 impl Session {
     /// Returns the streams on which the peer sends data. The result lacks the stream that `visit` is
-    /// reading right now, because `visit` temporarily takes it out of `self.streams`.
+    /// reading right now, because `visit` temporarily takes it out of `self.inbound.streams`.
     pub(crate) fn incoming(&self) -> impl Iterator<Item = (u64, &Incoming)> {
-        self.streams
+        self.inbound
+            .streams
             .iter()
             .filter_map(|(id, stream)| Some((*id, stream.as_deref()?)))
     }
 
     pub(crate) fn incoming_at(&self, id: u64) -> Option<&Incoming> {
-        self.streams.get(&id)?.as_deref()
+        self.inbound.streams.get(&id)?.as_deref()
     }
 
     /// Returns true if the peer has opened the stream and both nodes may send on it. Bit 0 of the id shows
@@ -227,7 +228,7 @@ impl Session {
         let app = app.to_owned();
         let mut incoming = Incoming::new(max_unit_bytes);
         incoming.preamble = Some(Preamble { kind, app });
-        self.streams.insert(id, Some(Box::new(incoming)));
+        self.inbound.streams.insert(id, Some(Box::new(incoming)));
     }
 
     pub(crate) fn read_streams(&mut self, turn: &mut Turn<'_>) {
@@ -237,7 +238,7 @@ impl Session {
 
         let readable = self.quic.readable();
         if readable.len() > 0 {
-            self.acks.note_data();
+            self.path.acks.note_data();
         }
         if readable.len() > MAX_UNREAD_LISTED && self.may_deliver(turn.host) {
             // quiche lists a stream again when it was read empty and gets new bytes.
@@ -245,7 +246,7 @@ impl Session {
         }
 
         let mut stalled = Vec::new();
-        if !self.stalled.is_empty() {
+        if !self.inbound.stalled.is_empty() {
             stalled = self.take_stalled();
         }
 
@@ -265,10 +266,10 @@ impl Session {
     #[cold]
     fn take_stalled(&mut self) -> Vec<u64> {
         // Reading them opens their flow-control windows. QUIC must tell the peer so, even if no packet has arrived.
-        self.pace.must_send = true;
+        self.path.pace.must_send = true;
 
-        let mut stalled = Vec::from_iter(std::mem::take(&mut self.stalled));
-        stalled.sort_by_key(|id| self.streams.get(id)?.as_ref()?.blocked_request());
+        let mut stalled = Vec::from_iter(std::mem::take(&mut self.inbound.stalled));
+        stalled.sort_by_key(|id| self.inbound.streams.get(id)?.as_ref()?.blocked_request());
         stalled
     }
 
@@ -311,11 +312,11 @@ impl Session {
             return Ok(());
         }
         if self.is_crowded(id) {
-            self.stalled.insert(id);
+            self.inbound.stalled.insert(id);
             return Ok(());
         }
 
-        let place = self.streams.entry(id).or_default();
+        let place = self.inbound.streams.entry(id).or_default();
         if let Some(raw) = place
             && raw.is(StreamKind::Raw)
             && !raw.refused
@@ -332,7 +333,7 @@ impl Session {
         if incoming.is_none() && !self.quic.stream_readable(id) {
             // The stream was readable when `read_streams` began, but the application has since read it to its
             // end.
-            self.streams.remove(&id);
+            self.inbound.streams.remove(&id);
             return Ok(());
         }
 
@@ -346,7 +347,7 @@ impl Session {
                 self.put_back(turn.host, id, incoming)
             }
             Reading::Stalled => {
-                self.stalled.insert(id);
+                self.inbound.stalled.insert(id);
                 self.put_back(turn.host, id, incoming)
             }
             end @ (Reading::Finished | Reading::Reset) => self.end_incoming(id, &incoming, end),
@@ -361,7 +362,7 @@ impl Session {
         incoming: Box<Incoming>,
     ) -> Result<(), Refusal> {
         let is_large = incoming.partial_bytes() > framing::MAX_FRAME_BYTES;
-        self.streams.insert(id, Some(incoming));
+        self.inbound.streams.insert(id, Some(incoming));
         self.note_read(id);
         if !is_large {
             return Ok(());
@@ -393,7 +394,7 @@ impl Session {
 
     /// Forgets a stream that the peer has finished or reset.
     fn end_incoming(&mut self, id: u64, incoming: &Incoming, end: Reading) -> Result<(), Refusal> {
-        self.streams.remove(&id);
+        self.inbound.streams.remove(&id);
         if id == CONTROL && end == Reading::Finished {
             // The peer must not end the control stream before the connection ends.
             return Err(protocol(FramingError::Short));
@@ -415,7 +416,7 @@ impl Session {
             });
         }
 
-        self.pace.must_send = true;
+        self.path.pace.must_send = true;
         Ok(())
     }
 
@@ -512,7 +513,7 @@ impl Session {
         {
             incoming.frames += 1;
             if input.is_empty() {
-                self.acks.note_unit(unit.len());
+                self.path.acks.note_unit(unit.len());
             }
 
             if incoming.frames > 1 && incoming.kind().is_some_and(StreamKind::is_single) {
@@ -545,10 +546,10 @@ impl Session {
 
         for id in waiting {
             self.phase = Phase::Draining(Drain::default());
-            if let Some(mut incoming) = self.streams.remove(&id).flatten() {
+            if let Some(mut incoming) = self.inbound.streams.remove(&id).flatten() {
                 let leftover = std::mem::take(&mut incoming.leftover);
                 if self.decode(turn, id, &mut incoming, &leftover).is_ok() {
-                    self.streams.insert(id, Some(incoming));
+                    self.inbound.streams.insert(id, Some(incoming));
                 }
             }
         }
@@ -575,7 +576,7 @@ impl Session {
     /// Drops all bytes that have arrived on a stream. Returns the new state of the stream.
     #[cold]
     pub(super) fn discard(&mut self, id: u64) -> Reading {
-        self.pace.must_send = true;
+        self.path.pace.must_send = true;
         loop {
             match self.quic.stream_discard(id, framing::MAX_FRAME_BYTES) {
                 Ok((_, true)) => return Reading::Finished,
@@ -605,7 +606,7 @@ impl Session {
             .collect();
         for id in open {
             if self.has_received_all(id) {
-                self.stalled.insert(id);
+                self.inbound.stalled.insert(id);
             }
         }
     }
@@ -702,17 +703,17 @@ impl Session {
         let mut count = 0;
         while let Ok(datagram) = self.quic.dgram_recv_buf() {
             count += 1;
-            self.acks.note_data();
+            self.path.acks.note_data();
             host.take_datagram(datagram);
         }
 
-        self.datagrams_seen += count;
+        self.inbound.datagrams_seen += count;
         // Counts the datagrams that quiche has dropped. quiche drops datagrams only if its receive queue is
         // full. `quic.stats()` is slow, so this code calls it only in that case.
         if count >= DATAGRAM_QUEUE {
             let received = self.quic.stats().dgram_recv;
-            let dropped = received.saturating_sub(self.datagrams_seen);
-            self.datagrams_seen = received;
+            let dropped = received.saturating_sub(self.inbound.datagrams_seen);
+            self.inbound.datagrams_seen = received;
             self.count(|counts| counts.datagrams_dropped += dropped as u64);
         }
     }
@@ -759,12 +760,12 @@ impl Session {
             }
             StreamKind::Requests | StreamKind::LargeRequest => {
                 let head = RequestHead::decode(&unit).map_err(protocol)?;
-                if self.early_withdrawals.take(head.id) {
+                if self.inbound.early_withdrawals.take(head.id) {
                     self.count(|counts| counts.requests_withdrawn += 1);
                     return Ok(Taken::Yes);
                 }
 
-                let timing = self.peer_clock.timing(turn.now, &head);
+                let timing = self.life.peer_clock.timing(turn.now, &head);
                 if timing.deadline < turn.now {
                     self.check_peer_clock(turn.now);
                 }
@@ -800,11 +801,25 @@ impl Session {
         Ok(())
     }
 
+    /// Handles the frame `Withdrawn`: the peer no longer waits for the reply to a request.
+    pub(crate) fn on_withdrawn(&mut self, request: u64) {
+        if self.outbox.asked.remove(&request)
+            || self.withdraw_blocked(request)
+            || self.outbox.withdraw_reply(request)
+        {
+            self.count(|counts| counts.requests_withdrawn += 1);
+        } else {
+            // The withdrawn request may arrive after this frame, because different streams have no
+            // common order. So this node remembers the withdrawal.
+            self.inbound.early_withdrawals.note(request);
+        }
+    }
+
     /// Drops a request that waits for room in the application's inbox. Returns `false` if there is no such
     /// request.
     #[cold]
-    pub(crate) fn withdraw_blocked(&mut self, request: u64) -> bool {
-        for stream in self.streams.values_mut().flatten() {
+    fn withdraw_blocked(&mut self, request: u64) -> bool {
+        for stream in self.inbound.streams.values_mut().flatten() {
             if stream.blocked_request() == Some(request) {
                 stream.blocked = None;
                 return true;

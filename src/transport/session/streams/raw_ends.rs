@@ -118,7 +118,7 @@ impl Session {
             self.outbox.raws.note_early(done);
         }
         self.outbox.note_done(done);
-        self.pace.must_send = true;
+        self.path.pace.must_send = true;
     }
 
     /// Handles the frame `Aborted`: the peer has aborted its direction of a raw stream.
@@ -136,11 +136,11 @@ impl Session {
                 return Err(refusal(CloseCode::Protocol));
             }
 
-            let place = self.streams.entry(id).or_default();
+            let place = self.inbound.streams.entry(id).or_default();
             place.get_or_insert_with(Incoming::unopened);
         }
 
-        if let Some(Some(incoming)) = self.streams.get_mut(&id) {
+        if let Some(Some(incoming)) = self.inbound.streams.get_mut(&id) {
             incoming.reset = Some(Reset::Code(aborted.code));
             incoming.wake_readers();
             self.discard_aborted(id);
@@ -154,7 +154,7 @@ impl Session {
         if !self.is_theirs(id) {
             return false;
         }
-        match self.streams.get(&id) {
+        match self.inbound.streams.get(&id) {
             Some(Some(incoming)) => !incoming.is(StreamKind::Raw),
             Some(None) => false,
             None => !self.has_received_all(id),
@@ -166,14 +166,16 @@ impl Session {
         if self.outbox.raws.refused.is_empty() {
             return None;
         }
-        self.refusals_reported_at.map(|at| at + REPORT_INTERVAL)
+        self.inbound
+            .refusals_reported_at
+            .map(|at| at + REPORT_INTERVAL)
     }
 
     /// Reports the streams that the peer has refused, if it is time for that.
     #[cold]
     pub(crate) fn report_refusals_if_due(&mut self, now: Instant) {
         if self.refusals_due().is_none_or(|at| now >= at) {
-            self.refusals_reported_at = Some(now);
+            self.inbound.refusals_reported_at = Some(now);
             self.report_refusals();
         }
     }

@@ -92,7 +92,7 @@ impl Session {
     /// Drops the bytes that have arrived on an aborted raw stream, so that the writer gets room for the stream's end.
     #[cold]
     pub(super) fn discard_aborted(&mut self, id: u64) {
-        let Some(Some(incoming)) = self.streams.get(&id) else {
+        let Some(Some(incoming)) = self.inbound.streams.get(&id) else {
             return;
         };
         if !incoming.is_open_raw() || incoming.reset.is_none() || incoming.refused {
@@ -100,7 +100,7 @@ impl Session {
         }
 
         let has_ended = self.discard(id) != Reading::Waiting;
-        if let Some(Some(incoming)) = self.streams.get_mut(&id) {
+        if let Some(Some(incoming)) = self.inbound.streams.get_mut(&id) {
             incoming.leftover = Vec::new();
             incoming.fin = has_ended;
         }
@@ -113,7 +113,7 @@ impl Session {
             RawRead::Done(Ok(0)) => {
                 self.end_reading(id, None);
                 if self.incoming_at(id).is_some_and(|it| !it.refused) {
-                    self.streams.remove(&id);
+                    self.inbound.streams.remove(&id);
                 }
             }
             RawRead::Done(Ok(count)) => {
@@ -138,7 +138,7 @@ impl Session {
             {
                 *count += more;
             }
-            if let Some(Some(incoming)) = self.streams.get_mut(&id) {
+            if let Some(Some(incoming)) = self.inbound.streams.get_mut(&id) {
                 incoming
                     .leftover
                     .splice(..0, buffer[..*count].iter().copied());
@@ -150,7 +150,7 @@ impl Session {
     }
 
     fn take_bytes(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
-        let Some(Some(incoming)) = self.streams.get_mut(&id) else {
+        let Some(Some(incoming)) = self.inbound.streams.get_mut(&id) else {
             return RawRead::Done(Ok(0));
         };
         if incoming.refused {
@@ -194,14 +194,11 @@ impl Session {
         match read_quic(&mut self.quic, id, buffer) {
             Ok((count, false)) => {
                 incoming.progress.note_taken(count);
-                self.read_bytes += count as u64;
-                if self.read_bytes >= self.config.stream_window / 4 {
-                    self.pace.must_send = true;
-                }
+                self.path.pace.note_read(count, self.config.stream_window);
                 return RawRead::Done(Ok(count));
             }
             Ok((mut count, true)) => {
-                self.pace.must_send = true;
+                self.path.pace.must_send = true;
                 incoming.fin = true;
                 if self.outbox.marks_ends {
                     incoming.take_end_mark(buffer[..count].last().copied());
@@ -212,11 +209,7 @@ impl Session {
                 }
             }
             Err(quiche::Error::Done) => {
-                // The application has read all bytes that have arrived. That has freed room in the
-                // flow-control window, and this node must tell the peer.
-                if self.read_bytes > 0 {
-                    self.pace.must_send = true;
-                }
+                self.path.pace.note_read_all();
                 incoming.progress.note_waiting();
                 return incoming.wait();
             }
@@ -249,7 +242,7 @@ impl Session {
         }
 
         self.end_reading(id, refusal);
-        let Some(Some(incoming)) = self.streams.get_mut(&id) else {
+        let Some(Some(incoming)) = self.inbound.streams.get_mut(&id) else {
             return;
         };
         incoming.wake_readers();
@@ -264,7 +257,7 @@ impl Session {
             is_over = self.discard(id) != Reading::Waiting;
         }
         if is_over {
-            self.streams.remove(&id);
+            self.inbound.streams.remove(&id);
         }
     }
 
@@ -296,7 +289,7 @@ impl Session {
     /// Drops the state of a raw stream that the application no longer reads. Until this call, the session keeps that
     /// state even after the connection has ended, so that the application can read the remaining bytes.
     pub(crate) fn forget_raw(&mut self, id: u64) {
-        self.streams.remove(&id);
+        self.inbound.streams.remove(&id);
         if let Some(raw) = self.outbox.raws.get_mut(id) {
             raw.leftover = None;
         }
