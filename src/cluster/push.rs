@@ -5,7 +5,7 @@
 //! opens no connection and is not repeated. Every update is also gossiped, which repairs what a push has missed.
 //!
 //! **Who gets it.** The origin sends an update to all its peers. In a full mesh, those are all members, so nobody passes
-//! it on. In a large cluster, each node *relays* a new update once, to its at most eight near members. These
+//! it on. In a large cluster, each node *relays* a new update once, to its at most eight neighbours. These
 //! connections form a graph of logarithmic diameter. Either way, the number of frames grows linearly with the cluster.
 //!
 //! **Which records.** Renewals are not pushed, because nothing waits for them, and neither are the refutations of
@@ -54,7 +54,7 @@ const CONFIRM_EVERY: usize = WINDOW / 2;
 /// to gossip. So all queues hold about the same updates, whose bytes they share.
 pub(super) const MAX_WAITING: usize = 2 * MAX_OWN_PENDING;
 
-/// The maximum number of peers to which this node relays an update. A node has no more near members than this.
+/// The maximum number of peers to which this node relays an update. A node has no more neighbours than this.
 const MAX_RELAY_PEERS: usize = 8;
 
 /// This node relays this many records at once, and then one in each [`RELAY_INTERVAL`]. The others are left to gossip,
@@ -67,7 +67,7 @@ pub(super) const RELAY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const EVENT_RELAY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// More joins than this within [`JOIN_WINDOW`] are a flood. The window covers the time that a joiner needs to connect to
-/// its near members.
+/// its neighbours.
 pub(super) const MAX_RECENT_JOINS: usize = 32;
 const JOIN_WINDOW: Duration = Duration::from_secs(2);
 
@@ -387,7 +387,7 @@ impl Cluster {
         }
     }
 
-    /// Pushes an update to the near members, except those that are known to have it.
+    /// Pushes an update to the neighbours, except those that are known to have it.
     fn relay(&mut self, update: &Update, except: &[&NodeId]) {
         let connections: Vec<_> = self
             .mesh

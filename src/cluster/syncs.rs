@@ -122,18 +122,18 @@ impl Cluster {
         }
     }
 
-    /// Keeps only the entries of this node and of the near members of `peer`, and returns the living among the others.
+    /// Keeps only the entries of this node and of the neighbours of `peer`, and returns the living among the others.
     ///
-    /// Hundreds of nodes may be joining through this one. They can ask their near members for the rest, and the names
+    /// Hundreds of nodes may be joining through this one. They can ask their neighbours for the rest, and the names
     /// tell them what to wait for.
     fn abridge(&self, peer: &NodeId, entries: &mut Vec<SyncEntry>) -> Vec<NodeId> {
-        let near = self.mesh.near_members_of(peer);
+        let neighbours = self.mesh.near_members_of(peer);
         let own = &self.swim.me().record.node;
 
         let mut omitted = Vec::new();
         entries.retain(|entry| {
             let node = &entry.record.record.node;
-            let is_kept = near.contains(node) || node == own;
+            let is_kept = neighbours.contains(node) || node == own;
             if !is_kept && entry.status.is_here() {
                 omitted.push(node.clone());
             }

@@ -383,7 +383,7 @@ fn in_a_full_mesh_only_the_origin_pushes() {
 }
 
 #[test]
-fn in_a_large_cluster_a_new_update_is_relayed_once_to_the_near_members() {
+fn in_a_large_cluster_a_new_update_is_relayed_once_to_the_neighbours() {
     let (mut cluster, now) = first_of_forty(32);
     let is_near = |number: &u8| cluster.mesh.peer(&name(*number)).unwrap().is_kept;
     let (near, far): (Vec<u8>, Vec<u8>) = (2..=40).partition(is_near);

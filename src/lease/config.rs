@@ -33,7 +33,7 @@ impl Config {
         self.voters.len() / 2 + 1
     }
 
-    /// Returns how long an asker relies on a vote. The rest of the lease time covers clock drift.
+    /// Returns how long a proposer relies on a vote. The rest of the lease time covers clock drift.
     pub(super) fn reliance(&self) -> Duration {
         self.lease_time * 4 / 5
     }
@@ -59,7 +59,7 @@ impl Config {
         self.lease_time / 40
     }
 
-    /// Returns how far an asker may choose a fence ahead of its clock, to make up for its distance from the voters.
+    /// Returns how far a proposer may choose a fence ahead of its clock, to make up for its distance from the voters.
     pub(super) fn max_lead(&self) -> Duration {
         self.lease_time / 4
     }

@@ -67,7 +67,7 @@ pub(super) struct ClaimRequest {
     pub(super) name: String,
     pub(super) fence: Fence,
     pub(super) standing: Standing,
-    /// True if the asker found no quorum for a fence near its own clock, and has taken this one from the voters.
+    /// True if the proposer found no quorum for a fence near its own clock, and has taken this one from the voters.
     pub(super) follows_voters: bool,
 }
 
@@ -121,7 +121,7 @@ pub(super) enum Verdict {
     TooLow { floor: Fence },
     /// The fence is too far ahead of the voter's clock. The voter would queue one just above `floor`.
     TooHigh { floor: Fence },
-    /// The voter stores too many claims of the asker.
+    /// The voter stores too many claims of the proposer.
     Full,
 }
 

@@ -6,37 +6,37 @@
 //! Reinhardt, arXiv 1209.4187). PaxosLease needs two round trips, *prepare* and *propose*. Here, one vote serves as the
 //! answer to both, so one round trip is enough.
 //!
-//! **Claim.** A node, the *asker*, has a *claim* for each lease that it wants or holds. It sends its claims to all
+//! **Claim.** A node, the *proposer*, has a *claim* for each lease that it wants or holds. It sends its claims to all
 //! voters, five times in each lease time. A request contains the time at which it was sent, and the answer repeats it.
 //!
 //! **Vote.** For each lease, a voter votes for one claim, until one lease time after the last request for that claim.
 //! The other claims wait in the order of their numbers, the *fences*. When the vote ends, the voter votes for the next
-//! claim and tells its asker.
+//! claim and tells its proposer.
 //!
 //! **Why two nodes never hold one lease.** Two quorums have a voter in common, and this voter votes for one claim at a
-//! time (`voter/queue.rs`). So it is enough that the asker stops relying on a vote (`asker/votes.rs`) before the voter
+//! time (`voter/queue.rs`). So it is enough that the proposer stops relying on a vote (`proposer/votes.rs`) before the voter
 //! ends it:
 //!
-//! - The asker measures the time of a vote from the moment before it sends the request. The voter measures it from the
+//! - The proposer measures the time of a vote from the moment before it sends the request. The voter measures it from the
 //!   arrival of the request.
-//! - The asker relies on a vote for only 4/5 of the lease time. The margin covers clock drift. While NTP slews a clock,
-//!   the clock may run fast or slow by a twelfth (`maxslewrate` of chrony). At worst, the asker's clock thus runs at
+//! - The proposer relies on a vote for only 4/5 of the lease time. The margin covers clock drift. While NTP slews a clock,
+//!   the clock may run fast or slow by a twelfth (`maxslewrate` of chrony). At worst, the proposer's clock thus runs at
 //!   11/13 of the speed of the voter's clock, and 4/5 is less than 11/13.
 //! - A voter that has just started has forgotten its votes. So it votes for nobody for one lease time, and it refuses
 //!   requests with a longer lease time than its own.
-//! - Each request contains the asker's list of voters. A voter refuses it if its own list differs by more than one
+//! - Each request contains the proposer's list of voters. A voter refuses it if its own list differs by more than one
 //!   added or removed name. Up to that difference, quorums of the two lists always have a voter in common.
 //! - Operators must finish one change of the list on all nodes before they begin the next. The voter's check alone is
-//!   not enough: two askers can both pass it with lists that differ from each other by two names.
-//! - An asker that *releases* a claim deletes it first, and never uses its fence again. So a late or repeated answer
+//!   not enough: two proposers can both pass it with lists that differ from each other by two names.
+//! - A proposer that *releases* a claim deletes it first, and never uses its fence again. So a late or repeated answer
 //!   cannot make it rely on such a vote, and a late release cannot end another claim.
-//! - An asker that *yields* a vote keeps its claim, but ignores that voter's answers to all earlier requests. The voter
+//! - A proposer that *yields* a vote keeps its claim, but ignores that voter's answers to all earlier requests. The voter
 //!   ends the vote only if it has answered no later request with it.
 //!
 //! The wall clock has no part in this. Nodes of protocol version 2 follow the same rules, except that they never yield.
 //!
 //! **Why some node gets the lease.** If several nodes ask at once, the votes may be split. A voter that votes for one
-//! fence refuses all lower ones, and their askers release them and go to the end of the queue (`asker/bid.rs`). So the
+//! fence refuses all lower ones, and their proposers release them and go to the end of the queue (`proposer/bid.rs`). So the
 //! freed votes go to the highest of the claims that split them.
 //!
 //! **Why the holder keeps it.** A voter that has not heard from the holder for a lease time votes for a waiting claim.
@@ -47,7 +47,6 @@
 //! voted for, and a waiting claim gets its vote only above the floor. A restarted voter learns the floors from the other
 //! voters, and falls back on the wall clock where they cannot help (`voter/recovery.rs`).
 
-mod asker;
 mod config;
 pub(crate) mod error;
 mod fence;
@@ -55,6 +54,7 @@ mod lists;
 mod message;
 mod observer;
 mod output;
+mod proposer;
 mod report;
 mod roll_call;
 mod time;
@@ -63,16 +63,6 @@ mod wire;
 
 use std::{collections::BTreeSet, mem, time::Duration};
 
-use self::{
-    asker::Asker,
-    error::LeaseError,
-    lists::Lists,
-    message::{Answer, AnswerBody, Message},
-    observer::Observer,
-    output::Output,
-    roll_call::RollCall,
-    voter::Voter,
-};
 pub use self::{
     config::{Config, MAX_NAME_BYTES},
     fence::Fence,
@@ -81,13 +71,23 @@ pub use self::{
     roll_call::{Attendance, Presence},
     time::{Now, Uptime},
 };
+use self::{
+    error::LeaseError,
+    lists::Lists,
+    message::{Answer, AnswerBody, Message},
+    observer::Observer,
+    output::Output,
+    proposer::Proposer,
+    roll_call::RollCall,
+    voter::Voter,
+};
 use crate::{names::NodeId, pure};
 
 /// The part of a node that decides about leases. It has no socket, clock, thread or lock.
 #[derive(Debug)]
 pub struct Core {
     config: Config,
-    asker: Asker,
+    proposer: Proposer,
     /// Every node has this part. While a voter is added, other nodes may count on its votes before it has the new list.
     voter: Voter,
     observer: Observer,
@@ -108,7 +108,7 @@ impl Core {
             .extend(lists.warnings(&config).into_iter().map(Event::Warning));
 
         Self {
-            asker: Asker::new(config.clone()),
+            proposer: Proposer::new(config.clone()),
             voter: Voter::new(now, config.clone()),
             observer: Observer::new(config.clone()),
             lists,
@@ -128,32 +128,32 @@ impl Core {
 
     /// Begins to wait for the lease `name`. The claim waits until it [gains](Event::Gained) the lease or is released.
     pub fn claim(&mut self, now: Now, name: &str) -> ClaimId {
-        self.asker.claim(now, name, &mut self.out)
+        self.proposer.claim(now, name, &mut self.out)
     }
 
     /// Ends a claim, so that another node can get the lease. Does nothing if the claim has ended already.
     pub fn release(&mut self, now: Now, id: ClaimId) {
-        self.asker.release(now, id, &mut self.out);
+        self.proposer.release(now, id, &mut self.out);
     }
 
     /// Returns until when a claim holds its lease, unless it is renewed. The time may have passed.
     pub fn held_until(&self, id: ClaimId) -> Option<Uptime> {
-        self.asker.held_until(id)
+        self.proposer.held_until(id)
     }
 
     /// Returns why a claim still waits, or `None` if it does not.
     pub fn obstacle(&self, now: Now, id: ClaimId) -> Option<LeaseError> {
-        self.asker.obstacle(now, id)
+        self.proposer.obstacle(now, id)
     }
 
     /// Returns the holder of the lease for which a claim waits, once no further answer can make the claim win.
     pub fn certain_holder(&self, now: Now, id: ClaimId) -> Option<NodeId> {
-        self.asker.certain_holder(now, id)
+        self.proposer.certain_holder(now, id)
     }
 
     /// Returns true if a claim is so new that the answers of some voters may still be on their way.
     pub fn awaits_first_answers(&self, now: Now, id: ClaimId) -> bool {
-        self.asker.awaits_first_answers(now, id)
+        self.proposer.awaits_first_answers(now, id)
     }
 
     /// Returns true if no quorum has answered a claim, but the voters that are `reachable` would complete one.
@@ -163,7 +163,7 @@ impl Core {
         id: ClaimId,
         reachable: impl Fn(&NodeId) -> bool,
     ) -> bool {
-        self.asker.expects_quorum(now, id, reachable)
+        self.proposer.expects_quorum(now, id, reachable)
     }
 
     // ---- looking at leases and voters
@@ -236,7 +236,7 @@ impl Core {
 
     /// Returns the latest news of a voter.
     pub fn voter_state(&self, now: Now, voter: &NodeId) -> VoterState {
-        self.asker.voter_state(now, voter)
+        self.proposer.voter_state(now, voter)
     }
 
     /// Asks the voters whether they would vote for this node, unless their present processes have said so. Call this
@@ -297,20 +297,21 @@ impl Core {
             self.missed.insert(to.clone());
             self.observer.note_unreachable(to, &why);
             self.roll_call.handle_unreachable(now, to, &why);
-            self.asker.note_voter(now, to, VoterState::Unreachable(why));
+            self.proposer
+                .note_voter(now, to, VoterState::Unreachable(why));
         }
     }
 
     /// Ends what has expired, and repeats requests. Returns the time until the caller must call this function again.
     pub fn handle_timeout(&mut self, now: Now) -> Duration {
         let deadline = self.voter.handle_timeout(now, &mut self.out);
-        self.asker.handle_timeout(now, &mut self.out);
+        self.proposer.handle_timeout(now, &mut self.out);
         self.observer.handle_timeout(now, &mut self.out);
         self.lists.expire(now);
 
         let missed: Vec<NodeId> = mem::take(&mut self.missed).into_iter().collect();
         if !missed.is_empty() {
-            self.asker.renew(now, &missed, &mut self.out);
+            self.proposer.renew(now, &missed, &mut self.out);
             self.observer.renew(now, &missed, &mut self.out);
         }
 
@@ -339,10 +340,10 @@ impl Core {
         self.observer
             .handle_answer(now, from, &answer, &mut self.out);
         self.roll_call.handle_answer(now, from, &answer);
-        self.asker.note_voter(now, from, answer.state);
+        self.proposer.note_voter(now, from, answer.state);
         if let AnswerBody::Ballots(ballots) = answer.body {
             for ballot in ballots {
-                self.asker
+                self.proposer
                     .handle_ballot(now, from, answer.stamp.sent_at, ballot, &mut self.out);
             }
         }

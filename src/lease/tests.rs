@@ -307,7 +307,7 @@ fn a_voter_that_has_just_started_waits_for_one_lease_time() {
 }
 
 #[test]
-fn askers_with_dangerous_settings_get_no_vote_and_the_reason() {
+fn proposers_with_dangerous_settings_get_no_vote_and_the_reason() {
     let mut cluster = Cluster::new();
     let mut obstacle = |voters: BTreeSet<NodeId>, lease_time| {
         cluster.restart_with(3, |config| {
@@ -519,7 +519,7 @@ fn a_voter_whose_clock_was_ahead_at_its_start_leaves_no_trace() {
 }
 
 #[test]
-fn an_asker_with_a_wrong_clock_gets_leases_and_does_not_move_the_fences() {
+fn a_proposer_with_a_wrong_clock_gets_leases_and_does_not_move_the_fences() {
     let mut cluster = Cluster::new();
     let mut last = Fence::default();
     for epoch in [
@@ -562,7 +562,7 @@ fn a_voter_that_is_being_added_does_not_vouch_for_earlier_fences() {
     cluster.pass(4 * LEASE);
     let first = cluster.take_turn(3);
 
-    // The fence of this asker would be lower, and `n1` has never seen the first one.
+    // The fence of this proposer would be lower, and `n1` has never seen the first one.
     cluster.hosts[4].epoch = EPOCH - LEASE * 3 / 2;
     for number in [0, 4] {
         cluster.restart_with(number, |config| config.voters = voters([0, 1]));

@@ -78,7 +78,7 @@ struct ClaimWire {
     /// In an answer, the node that holds the lease.
     #[prost(string, tag = "4")]
     node: String,
-    /// In a ballot, **0 is the vote**. A value below `fence` tells the claim to wait. Any other value tells the asker to
+    /// In a ballot, **0 is the vote**. A value below `fence` tells the claim to wait. Any other value tells the proposer to
     /// try again with a fence above it.
     #[prost(uint64, tag = "5")]
     floor: u64,

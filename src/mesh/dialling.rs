@@ -29,7 +29,7 @@
 //! - Gossip says that the peer has restarted or moved. Only a new handshake proves this.
 //! - The connection has encrypted nearly as many packets as its keys allow; see [`Mesh::replace`].
 //!
-//! **Large clusters.** In a large cluster, this node dials only the near members, and those that an
+//! **Large clusters.** In a large cluster, this node dials only the neighbours, and those that an
 //! application asks for ([`Mesh::ask`]). A dial for an application has slots of its own, so it does
 //! not wait for other dials. This node makes such a dial without waiting for the peer, even if the
 //! peer has the lower id.
@@ -249,12 +249,12 @@ impl Mesh {
         }
     }
 
-    /// Dials the near members of `node`, because `node` has stopped answering.
+    /// Dials the neighbours of `node`, because `node` has stopped answering.
     ///
-    /// Does nothing unless the cluster is large and this node has at most two near members. In that
+    /// Does nothing unless the cluster is large and this node has at most two neighbours. In that
     /// case, the persistent connections form a single ring, which would break at `node`.
     pub fn bridge(&mut self, now: Instant, node: &NodeId) {
-        if !self.is_small() && self.near.members().count() <= 2 {
+        if !self.is_small() && self.neighbours.members().count() <= 2 {
             for other in self.near_members_of(node) {
                 self.ask(now, &other, now + DIAL_GRACE);
             }
@@ -441,7 +441,7 @@ impl Mesh {
     fn start_planned(&mut self, now: Instant, node: &NodeId, class: DialClass) {
         self.set_due(node, None);
         if !self.wants_dial(now, node, &self.peers[node]) {
-            // For example, the peer is no longer a near member, or the application has stopped waiting.
+            // For example, the peer is no longer a neighbour, or the application has stopped waiting.
             self.drop_if_unneeded(node);
         } else if self.is_addr_taken(node) {
             self.schedule(now, node, Pace::Slow);

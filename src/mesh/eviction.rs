@@ -84,7 +84,7 @@ impl Mesh {
     /// Returns true if this node keeps its connection to the peer even when there are too many
     /// connections.
     pub(super) fn is_needed(&self, node: &NodeId) -> bool {
-        self.is_small() || self.old_peers.contains(node) || self.near.contains(node)
+        self.is_small() || self.old_peers.contains(node) || self.neighbours.contains(node)
     }
 
     /// Returns the links that this node may evict when they are idle, the oldest first.

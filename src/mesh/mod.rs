@@ -16,13 +16,13 @@
 //!
 //! If the cluster has at most [`Config::max_connections`] members, this node keeps a connection to
 //! every other member. In a larger cluster, it keeps connections only to a few members, which the
-//! module `near` chooses. It connects to any other member only when an application needs that
+//! module `neighbours` chooses. It connects to any other member only when an application needs that
 //! member. It evicts such a connection when it is idle and this node needs room for a new one.
 
 mod choice;
 mod dialling;
 mod eviction;
-mod near;
+mod neighbours;
 mod peers;
 mod seeds;
 
@@ -43,7 +43,7 @@ use crate::{
 pub use dialling::DEAD_RETRY;
 use dialling::{Dial, DialClass};
 use eviction::Eviction;
-use near::Near;
+use neighbours::Neighbours;
 use peers::{Peer, PeerKind};
 use seeds::Seeds;
 pub use seeds::{OpenAddr, RESOLVE_TIMEOUT, SEED_INTERVAL};
@@ -77,7 +77,7 @@ pub struct Config {
     pub give_up_after: Option<Duration>,
     /// The maximum number of connected peers.
     ///
-    /// If the cluster has more members than this, this node stays connected only to its near members,
+    /// If the cluster has more members than this, this node stays connected only to its neighbours,
     /// and dials the others on demand. At the limit, a new connection evicts the least recently used
     /// on-demand connection that is idle. If there is no on-demand connection, this node refuses the new peer with
     /// `CloseCode::Overloaded`.
@@ -290,7 +290,7 @@ pub struct Mesh {
     peers: BTreeMap<NodeId, Box<Peer>>,
     /// The number of members that are alive. This node is not counted.
     living: usize,
-    near: Near,
+    neighbours: Neighbours,
     /// The peers that speak protocol version 1, which wants a connection to every member. Their connections do not
     /// count towards `max_connections` and are not closed to make room, because these peers would just dial again.
     /// Outsiders cannot fill this set, because each peer needs a certificate of the cluster.
@@ -329,7 +329,7 @@ impl Mesh {
     ) -> Self {
         Self {
             living: 0,
-            near: Near::new(&me, config.max_connections),
+            neighbours: Neighbours::new(&me, config.max_connections),
             old_peers: BTreeSet::new(),
             config,
             me,
@@ -575,15 +575,15 @@ impl Mesh {
     }
 
     /// Returns the living members to which `node` always keeps a connection in a large cluster: its
-    /// near members.
+    /// neighbours.
     pub fn near_members_of(&self, node: &NodeId) -> BTreeSet<NodeId> {
-        let mut near = Near::new(node, self.config.max_connections);
+        let mut neighbours = Neighbours::new(node, self.config.max_connections);
         for (other, peer) in &self.peers {
             if other != node && peer.kind == PeerKind::Alive {
-                near.add(other);
+                neighbours.add(other);
             }
         }
-        near.members().cloned().collect()
+        neighbours.members().cloned().collect()
     }
 
     /// Returns the node that must answer this dial. Returns `None` if the dial goes to a seed, or

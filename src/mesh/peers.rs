@@ -273,33 +273,33 @@ impl Mesh {
         self.schedule(now, node, Pace::Backoff);
     }
 
-    /// Counts a member that has come alive, and updates the near members.
+    /// Counts a member that has come alive, and updates the neighbours.
     fn add_living(&mut self, now: Instant, node: &NodeId) {
         let was_small = self.is_small();
         self.living += 1;
-        let displaced = self.near.add(node);
+        let displaced = self.neighbours.add(node);
         self.reschedule(now, was_small, displaced);
     }
 
-    /// Stops counting a member that has died or left, and updates the near members.
+    /// Stops counting a member that has died or left, and updates the neighbours.
     fn remove_living(&mut self, now: Instant, node: &NodeId) {
         debug_assert_ne!(self.kind_of(node), PeerKind::Alive);
         let was_small = self.is_small();
         self.living -= 1;
 
         let mut affected = Vec::new();
-        if self.near.remove(node) {
+        if self.neighbours.remove(node) {
             for (other, peer) in &self.peers {
                 if peer.kind == PeerKind::Alive {
-                    self.near.add(other);
+                    self.neighbours.add(other);
                 }
             }
-            affected.extend(self.near.members().cloned());
+            affected.extend(self.neighbours.members().cloned());
         }
         self.reschedule(now, was_small, affected);
     }
 
-    /// Plans the dials of the `affected` peers again, after the near members have changed. If the cluster has just
+    /// Plans the dials of the `affected` peers again, after the neighbours have changed. If the cluster has just
     /// become large or small, that affects all peers.
     fn reschedule(&mut self, now: Instant, was_small: bool, mut affected: Vec<NodeId>) {
         if was_small != self.is_small() {
@@ -309,7 +309,7 @@ impl Mesh {
             self.schedule(now, &node, Pace::Backoff);
         }
 
-        // A near member (always connected) may have become an on-demand one. If there are too
+        // A neighbour (always connected) may have become an on-demand one. If there are too
         // many connections, this node may now close the one to that member.
         self.make_room();
     }
@@ -323,7 +323,7 @@ impl Mesh {
 
     /// Returns true if this node keeps a connection to the peer, also while no application needs it.
     pub(super) fn keeps(&self, node: &NodeId, peer: &Peer) -> bool {
-        !peer.has_evicted && (self.is_small() || self.near.contains(node))
+        !peer.has_evicted && (self.is_small() || self.neighbours.contains(node))
     }
 
     /// Handles the answer of a connected peer to a health ping. Returns `true` if the caller must
@@ -387,7 +387,7 @@ impl Mesh {
     /// Adds the address of a node that this node has heard about, but cannot verify yet. This node
     /// dials the address. But `node` becomes a member only after it has proved its identity.
     pub fn handle_hint(&mut self, now: Instant, node: &NodeId, addr: SocketAddr) {
-        let is_wanted = self.is_small() || self.near.contains(node);
+        let is_wanted = self.is_small() || self.neighbours.contains(node);
         if *node == self.me || self.stopped || addr == self.addr || !is_wanted {
             return;
         }

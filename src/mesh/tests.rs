@@ -2039,7 +2039,7 @@ fn in_a_large_cluster_a_node_with_few_connections_pings_more_often() {
 }
 
 #[test]
-fn in_a_large_cluster_a_node_dials_near_members_and_those_that_are_asked_for() {
+fn in_a_large_cluster_a_node_dials_neighbours_and_those_that_are_asked_for() {
     let (mut story, names) = crowded();
     let near = story.connect_all();
     assert!((2..=4).contains(&near.len()), "{near:?}");
@@ -2061,7 +2061,7 @@ fn in_a_large_cluster_a_node_dials_near_members_and_those_that_are_asked_for() {
     story.pass(60 * SECOND);
     assert_eq!(story.dials(), [], "nobody waits any more");
 
-    // When a near member dies, a far member becomes near, and this node connects to it.
+    // When a neighbour dies, a far member becomes near, and this node connects to it.
     story.gone(&near[0], false);
     story.down(story.mesh.links(&id(&near[0]))[0], CloseReason::Idle);
     let new = story.connect_all();

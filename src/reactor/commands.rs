@@ -89,7 +89,7 @@ impl Reactor {
 
     /// Dials the members to which applications need a connection. In a large cluster, also puts the names of this
     /// node's applications into its record, so that members without a connection learn them.
-    pub(super) fn serve_far_members(&mut self, now: Instant) {
+    pub(super) fn serve_on_demand_members(&mut self, now: Instant) {
         for (node, until) in self.shared.snapshot.take_asked() {
             self.cluster.mesh.ask(now, &node, until);
         }
@@ -178,7 +178,7 @@ impl Reactor {
         change(&mut tags);
         self.cluster.swim.set_tags(tags.clone())?;
         // Tags and application names share the limited space in the record, so names that did not fit may
-        // fit now. So `serve_far_members` must copy the names into the record again.
+        // fit now. So `serve_on_demand_members` must copy the names into the record again.
         self.advertised_apps = None;
         // Publishes the change now. So the caller finds the new tags in the list of members when this function returns.
         self.execute_all(now);

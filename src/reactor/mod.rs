@@ -305,7 +305,7 @@ impl Reactor {
                 self.recheck_certificates(now),
                 self.expel(now),
             ];
-            self.serve_far_members(now);
+            self.serve_on_demand_members(now);
             self.on_time(now);
             self.replicate(now);
             self.report_refused_own_streams(now);

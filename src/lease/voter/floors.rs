@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, mem, time::Duration};
 use crate::lease::{Fence, Uptime, message::FloorReport};
 
 /// The maximum number of names in one generation. Both generations together take about 2 MiB at most. At this limit,
-/// names lose their own floors earlier, which can cost an asker one more round trip.
+/// names lose their own floors earlier, which can cost a proposer one more round trip.
 const MAX_NAMES: usize = 4_096;
 
 #[derive(Debug, Default)]

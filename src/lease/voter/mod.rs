@@ -158,7 +158,7 @@ impl Voter {
         self.recovery.note_report(now, from, report);
     }
 
-    /// Returns why the settings of the asker make a vote unsafe.
+    /// Returns why the settings of the proposer make a vote unsafe.
     fn refusal(&self, request: &Request) -> Option<String> {
         let voters = &self.config.voters;
         let differences = voters.symmetric_difference(&request.voters).count();
@@ -420,7 +420,7 @@ impl Voter {
         for (fence, entry) in queue.entries() {
             if answered != Some((*fence, entry.stamp)) {
                 let verdict = queue.verdict(*fence, entry.stamp.process);
-                tell_asker(entry, queue.ballot(*fence, verdict), out);
+                tell_proposer(entry, queue.ballot(*fence, verdict), out);
             }
         }
         if after.occupancy != before.occupancy {
@@ -428,13 +428,13 @@ impl Voter {
         }
     }
 
-    /// Removes the waiting claims that are above neither `floor` nor the floor of the queue, and tells their askers.
+    /// Removes the waiting claims that are above neither `floor` nor the floor of the queue, and tells their proposers.
     fn refuse_too_low(&mut self, now: Now, queue: &mut Queue, floor: Fence, out: &mut Output) {
         let assumed_floor = self.recovery.assumed_floor(now, &self.config);
         for (fence, entry) in queue.remove_too_low(floor) {
             self.quota.give_back(&entry.node);
             let floor = queue.tail().max(assumed_floor);
-            tell_asker(&entry, queue.ballot(fence, Verdict::TooLow { floor }), out);
+            tell_proposer(&entry, queue.ballot(fence, Verdict::TooLow { floor }), out);
         }
     }
 
@@ -452,7 +452,7 @@ impl Voter {
 }
 
 /// Answers the latest request of a claim once more.
-fn tell_asker(entry: &Entry, ballot: Ballot, out: &mut Output) {
+fn tell_proposer(entry: &Entry, ballot: Ballot, out: &mut Output) {
     let body = AnswerBody::Ballots(vec![ballot]);
     out.answer(&entry.node, entry.stamp, VoterState::Voting, body);
 }

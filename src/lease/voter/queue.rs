@@ -1,6 +1,6 @@
 //! The claims to one lease at one voter, and the voter's vote.
 //!
-//! Mutual exclusion rests on this file: a vote ends only when it has expired, or when its asker has given it back.
+//! Mutual exclusion rests on this file: a vote ends only when it has expired, or when its proposer has given it back.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -30,7 +30,7 @@ struct Vote {
     expires_at: Uptime,
 }
 
-/// The part of a queue that askers and watchers are told about when it changes.
+/// The part of a queue that proposers and watchers are told about when it changes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
     vote: Option<Fence>,
@@ -116,7 +116,7 @@ impl Queue {
     /// nobody a holder.
     pub(super) fn take_back(&mut self, fence: Fence, stamp: Stamp) {
         let Some(vote) = self.vote else { return };
-        // The request may have been delayed. The asker relies again on votes that answer it or a later one.
+        // The request may have been delayed. The proposer relies again on votes that answer it or a later one.
         if self.votes_for(fence, stamp.process) && vote.stamp.sent_at < stamp.sent_at {
             self.vote = None;
         }

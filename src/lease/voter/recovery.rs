@@ -49,7 +49,7 @@ impl Recovery {
                 noted_at: now.uptime,
                 age_when_noted: Duration::ZERO,
             },
-            // An asker relies on a vote for 4/5 of the lease time. On a clock that runs 13/11 as fast, that is just
+            // A proposer relies on a vote for 4/5 of the lease time. On a clock that runs 13/11 as fast, that is just
             // below 19/20. The rest is for the reports to arrive before this voter votes.
             final_at: now.uptime + config.lease_time * 19 / 20,
             reports: BTreeMap::new(),

@@ -18,7 +18,7 @@ use super::{
     streams::alive,
 };
 
-/// The time in which the nodes of a large cluster dial their near members, and their first syncs die down.
+/// The time in which the nodes of a large cluster dial their neighbours, and their first syncs die down.
 const SETTLING_TIME: Duration = Duration::from_secs(60);
 
 impl Arena {

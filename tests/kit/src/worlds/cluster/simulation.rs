@@ -63,7 +63,7 @@ impl Config {
         }
     }
 
-    /// Returns true if the nodes have only two near members each, and so dial the members behind a silent one.
+    /// Returns true if the nodes have only two neighbours each, and so dial the members behind a silent one.
     pub(super) fn has_one_ring(&self) -> bool {
         self.mesh.max_connections < 6
     }

@@ -1,4 +1,4 @@
-//! The asker's side of leases: it gets leases for this node, and keeps them.
+//! The proposer's side of leases: it gets leases for this node, and keeps them.
 
 mod bid;
 mod votes;
@@ -72,7 +72,7 @@ impl Claim {
 }
 
 #[derive(Debug)]
-pub(super) struct Asker {
+pub(super) struct Proposer {
     config: Config,
     rng: Rng,
     claims: BTreeMap<ClaimId, Claim>,
@@ -85,7 +85,7 @@ pub(super) struct Asker {
     voters: BTreeMap<NodeId, (Uptime, VoterState)>,
 }
 
-impl Asker {
+impl Proposer {
     pub(super) fn new(config: Config) -> Self {
         Self {
             rng: Rng::new(config.process),

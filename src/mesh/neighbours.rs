@@ -1,17 +1,17 @@
-//! Chooses the members to which a node of a large cluster always keeps a connection: the *near*
-//! members.
+//! Chooses the members to which a node of a large cluster keeps a persistent connection: its
+//! *neighbours*.
 //!
 //! All living members are placed on several hash rings, as in consistent hashing, in a different
 //! order on each ring. A member's places are a hash of its name, so all nodes find the same order.
-//! On each ring, a node is near to the member before it and to the member after it. So two members
-//! agree on whether they are near to each other. One ring is enough to connect the whole cluster.
+//! On each ring, a node is a neighbour of the member before it and of the one after it. So two members
+//! agree on whether they are neighbours. One ring is enough to connect the whole cluster.
 //! The other rings shorten the paths between members, and keep the cluster connected when several
 //! members fail together.
 
 use crate::{names::NodeId, pure::Rng};
 
-/// The maximum number of rings. With four rings, a node has at most 8 near members. If half of all
-/// members fail at the same moment, only one node in 256 loses all its near members. That node soon
+/// The maximum number of rings. With four rings, a node has at most 8 neighbours. If half of all
+/// members fail at the same moment, only one node in 256 loses all its neighbours. That node soon
 /// finds new neighbours on the rings. With more rings, nodes that join a large cluster together
 /// would spend much of their time on handshakes.
 const RINGS: usize = 4;
@@ -26,16 +26,16 @@ struct Neighbour {
     node: NodeId,
 }
 
-/// The near members of this node: its neighbours on each hash ring.
+/// The neighbours of this node: the members next to it on each hash ring.
 #[derive(Debug)]
-pub(super) struct Near {
+pub(super) struct Neighbours {
     own: Places,
     /// Has one element for each hash ring: this node's next neighbour forwards, then backwards.
     next: Vec<[Option<Neighbour>; 2]>,
 }
 
-impl Near {
-    /// Chooses the number of hash rings. Each ring adds up to two near members. Near members may use at
+impl Neighbours {
+    /// Chooses the number of hash rings. Each ring adds up to two neighbours. Neighbours may use at
     /// most two thirds of `max_connections`; the rest is for applications. There is always at least one
     /// ring.
     pub(super) fn new(me: &NodeId, max_connections: usize) -> Self {
@@ -46,7 +46,7 @@ impl Near {
         }
     }
 
-    /// Returns true if `node` is near: on at least one ring, no living member lies between this node and `node`.
+    /// Returns true if `node` is a neighbour: on at least one ring, no living member lies between this node and `node`.
     pub(super) fn contains(&self, node: &NodeId) -> bool {
         self.next
             .iter()
@@ -104,7 +104,7 @@ impl Near {
 }
 
 /// Returns the position of a node on each hash ring. All versions and all machines must compute the
-/// same result, so that nodes agree on which members are near each other.
+/// same result, so that nodes agree on which members are neighbours.
 fn places(node: &NodeId) -> Places {
     // The hash FNV-1a of the name.
     let hash = node
@@ -127,32 +127,39 @@ mod tests {
         format!("n{i}").parse().unwrap()
     }
 
-    /// Returns the near members of each node of a cluster.
+    /// Returns the neighbours of each node of a cluster.
     fn all(
         members: impl Iterator<Item = usize> + Clone,
         max: usize,
     ) -> BTreeMap<usize, BTreeSet<NodeId>> {
-        let near = |i: usize| {
-            let mut near = Near::new(&id(i), max);
+        let neighbours = |i: usize| {
+            let mut neighbours = Neighbours::new(&id(i), max);
             for other in members.clone().filter(|other| *other != i) {
-                near.add(&id(other));
+                neighbours.add(&id(other));
             }
-            (i, near.members().cloned().collect())
+            (i, neighbours.members().cloned().collect())
         };
-        members.clone().map(near).collect()
+        members.clone().map(neighbours).collect()
     }
 
     #[test]
     fn both_ends_agree_and_the_whole_cluster_is_connected() {
         for (count, max) in [(2, 1), (9, 3), (40, 6), (1_000, 32)] {
-            let near = all(0..count, max);
+            let neighbours = all(0..count, max);
             let most = 2 * (max / 3).clamp(1, RINGS);
             let mut reached = BTreeSet::from([0]);
             let mut new = vec![0];
             while let Some(i) = new.pop() {
-                assert!(near[&i].len() <= most, "{} near members", near[&i].len());
-                for other in (0..count).filter(|other| near[&i].contains(&id(*other))) {
-                    assert!(near[&other].contains(&id(i)), "{i} and {other} disagree");
+                assert!(
+                    neighbours[&i].len() <= most,
+                    "{} neighbours",
+                    neighbours[&i].len()
+                );
+                for other in (0..count).filter(|other| neighbours[&i].contains(&id(*other))) {
+                    assert!(
+                        neighbours[&other].contains(&id(i)),
+                        "{i} and {other} disagree"
+                    );
                     if reached.insert(other) {
                         new.push(other);
                     }
@@ -164,24 +171,27 @@ mod tests {
 
     #[test]
     fn the_members_that_come_and_go_decide_and_not_their_order() {
-        let mut near = Near::new(&id(0), 32);
+        let mut neighbours = Neighbours::new(&id(0), 32);
         let expected = all(0..50, 32);
         for i in (1..100).rev() {
-            near.add(&id(i));
+            neighbours.add(&id(i));
         }
         for gone in 50..100 {
-            if near.remove(&id(gone)) {
+            if neighbours.remove(&id(gone)) {
                 (1..50).chain(gone + 1..100).for_each(|i| {
-                    near.add(&id(i));
+                    neighbours.add(&id(i));
                 });
-                assert!(near.contains(&id(gone)), "it is dialled until it is back");
+                assert!(
+                    neighbours.contains(&id(gone)),
+                    "it is dialled until it is back"
+                );
             }
         }
-        let members: BTreeSet<_> = near.members().cloned().collect();
+        let members: BTreeSet<_> = neighbours.members().cloned().collect();
         assert_eq!(members, expected[&0]);
-        let far = (1..50).map(id).find(|it| !members.contains(it)).unwrap();
-        assert!(!near.contains(&far));
-        assert!(near.add(&far).is_empty());
+        let on_demand = (1..50).map(id).find(|it| !members.contains(it)).unwrap();
+        assert!(!neighbours.contains(&on_demand));
+        assert!(neighbours.add(&on_demand).is_empty());
     }
 
     #[test]
