@@ -65,6 +65,8 @@ fn connected(count: usize) -> Vec<Node> {
 fn two_with_few_streams() -> Vec<Node> {
     let config = transport::Config {
         max_bidi_streams: FEW_STREAMS as u64,
+        // The connection must outlast a peer that stands still, however slow the host is.
+        idle_timeout: 10 * TIMEOUT,
         ..transport::Config::default()
     };
     connected_with(2, &config)
@@ -210,7 +212,6 @@ fn a_connection_to_a_dead_member_lasts_while_it_answers_and_not_until_the_idle_t
     let authority = authority();
     let config = transport::Config {
         idle_timeout: 10 * TIMEOUT,
-        ping_interval: Duration::from_millis(50),
         ..transport::Config::default()
     };
     let nodes = ["n1", "n2"].map(|name| builder_of(&authority, name).transport(config.clone()));
@@ -235,9 +236,10 @@ fn a_connection_to_a_dead_member_lasts_while_it_answers_and_not_until_the_idle_t
     };
     let (near, far) = (link(0, 1), link(1, 0));
     assert!(near.command(transport::Command::Doubt(true)));
-    for _ in 0..10 {
+    // A silent peer would be given up after four pings.
+    for _ in 0..5 {
         nodes[0].ping(nodes[1].id(), TIMEOUT).unwrap();
-        std::thread::park_timeout(Duration::from_millis(50));
+        std::thread::park_timeout(config.ping_interval);
     }
     assert_eq!(near.info().last_error, None);
     let standstill = far.hold();

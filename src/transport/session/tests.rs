@@ -69,9 +69,16 @@ fn a_batch_is_neither_larger_nor_of_more_datagrams_than_the_system_takes() {
 /// Two sessions exchange datagrams in memory, without a socket or a thread.
 #[cfg(feature = "ca")]
 mod of_two {
-    use std::{borrow::Cow, collections::VecDeque, time::Duration};
+    use std::{
+        borrow::Cow,
+        collections::{BTreeMap, VecDeque},
+        time::Duration,
+    };
 
-    use super::*;
+    use super::{
+        path::{acks, bbr},
+        *,
+    };
     use crate::{
         delivery::{inbox::Permit, order::StreamOrder, stream::Given},
         names::{BootId, ClusterName},
@@ -87,7 +94,7 @@ mod of_two {
         },
         trust::testing::Authority,
         wire::{
-            control::{Hello, Pong, StreamRefusal, SyncFrame},
+            control::{Control, Hello, Pong, StreamRefusal, SyncFrame},
             framing::{LEASES_APP, Preamble, RequestHead, StreamKind},
             record::PROTOCOL_VERSIONS,
         },
@@ -577,9 +584,9 @@ mod of_two {
         lose(first, now);
         for _ in 0..3 {
             std::thread::sleep(first.session.quic.timeout().unwrap());
-            let later = Instant::now();
-            first.on_time(later);
-            first.carry(second, later);
+            // Only QUIC's time passes. A health ping would look for the end too.
+            first.session.on_quic_time(Instant::now());
+            first.carry(second, now);
         }
         let is_open = |end: &End| end.session.inbound.streams.contains_key(&id);
         assert!(is_open(second), "quiche reports this end by itself now");

@@ -18,7 +18,7 @@ pub(crate) struct Path {
     pub(super) addr: SocketAddr,
     local: SocketAddr,
     pub(super) probe: Option<Box<Probe>>,
-    is_on_lan: bool,
+    pub(super) is_on_lan: bool,
     /// True if the peer counts as far only because it has not answered the probe in time.
     is_distance_in_doubt: bool,
     black_hole: BlackHole,
