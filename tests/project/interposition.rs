@@ -36,7 +36,7 @@ fn only_the_simulator_defines_functions_of_the_c_library() {
     );
     assert_eq!(
         files_with(&["mod interpose", "interpose.rs\""]),
-        ["benches/sim/main.rs", "tests/simulation/transport.rs"]
+        ["benches/sim/main.rs", "tests/simulation/transport/mod.rs"]
     );
 }
 

@@ -5,8 +5,9 @@
     reason = "a test that cannot set its scene has failed"
 )]
 
-#[path = "../../benches/sim/interpose.rs"]
+#[path = "../../../benches/sim/interpose.rs"]
 mod interpose;
+mod paused_readers;
 
 use std::{
     io::{Read as _, Write as _},
@@ -50,7 +51,7 @@ fn random_programs_get_what_is_promised_and_a_seed_repeats() {
     assert_ne!(first[0], first[1]);
 }
 
-/// An application that sends from host 0 to host 1.
+/// An application that sends from one host to another.
 struct Pair {
     sender: App,
     receiver: App,
@@ -60,7 +61,11 @@ struct Pair {
 
 impl Pair {
     fn start(config: &Config) -> Self {
-        let nodes = nodes::pair([0, 1], || config.clone());
+        Self::on([0, 1], config)
+    }
+
+    fn on(hosts: [network::Host; 2], config: &Config) -> Self {
+        let nodes = nodes::pair(hosts, || config.clone());
         Self {
             sender: nodes[0].register("test").unwrap(),
             receiver: nodes[1].register("test").unwrap(),

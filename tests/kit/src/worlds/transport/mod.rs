@@ -54,7 +54,12 @@ impl World for TransportWorld {
             ),
             (
                 Group::Faults,
-                &["queue overflowed", "packet too large", "send queues full"],
+                &[
+                    "queue overflowed",
+                    "packet too large",
+                    "send queues shrink",
+                    "windows shrink",
+                ],
             ),
             (
                 Group::Applied,
@@ -65,6 +70,7 @@ impl World for TransportWorld {
                     "a large message gets its turn",
                     "a stream outlives an outage",
                     "unread bytes are bounded",
+                    "a reader that keeps up earns a window",
                     "packets leave in batches",
                     "as good as new",
                 ],

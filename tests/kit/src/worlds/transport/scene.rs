@@ -21,7 +21,6 @@ use super::{
     },
     nodes::{self, LONG, name_of},
     process::count,
-    programs::MAX_PAYLOAD_BYTES,
     setup::{HUB, Setup},
 };
 use crate::sim::Group;
@@ -51,8 +50,6 @@ pub(super) struct Member {
     subscription: Events,
     pub(super) events: Mutex<Vec<EventKind>>,
     pub(super) is_stopped: AtomicBool,
-    /// True once the budget of its send queues has had no room for the largest payload.
-    pub(super) was_short_of_memory: AtomicBool,
 }
 
 impl Scene {
@@ -103,7 +100,6 @@ impl Scene {
             node: builder.start().unwrap(),
             events: Mutex::default(),
             is_stopped: AtomicBool::new(false),
-            was_short_of_memory: AtomicBool::new(false),
         };
         let _earlier = self.members.lock().insert(host, Arc::new(member));
     }
@@ -193,8 +189,8 @@ impl Member {
     fn check_send_queues(&self) {
         let used = self.budgets.queued.used();
         let limit = self.budgets.queued.limit();
-        if used + MAX_PAYLOAD_BYTES > limit && !self.was_short_of_memory.swap(true, Relaxed) {
-            count(Group::Faults, "send queues full");
+        if used > limit / 4 {
+            count(Group::Faults, "send queues shrink");
         }
 
         if used > limit {

@@ -19,7 +19,7 @@ pub(super) struct Setup {
     pub(super) max_connections: usize,
     /// Small windows and containers let a run reach the limits with few bytes.
     pub(super) stream_window: usize,
-    container_bytes: Option<usize>,
+    pub(super) container_bytes: Option<usize>,
     /// If true, a connection without streams is replaced after 2 MiB.
     wears_keys: bool,
     /// If true, the first packets are slow, so that the first connection on a LAN is replaced.
@@ -60,6 +60,12 @@ impl Setup {
 
     pub(super) fn path_to(&self, peer: Host) -> Link {
         self.paths[usize::from(peer) - 1]
+    }
+
+    /// Returns what SECURITY allows the paused readers of one connection to hold.
+    pub(super) fn unread_bytes_of_connection(&self) -> usize {
+        let of_process = self.container_bytes.map_or(256 << 20, |bytes| bytes / 4);
+        of_process.min(self.config().connection_window as usize / 3)
     }
 
     /// Returns the settings of one node, which has its own budgets.

@@ -19,6 +19,9 @@ use crate::{sim::Group, worlds::random::Draw as _};
 /// The inbox and the send queue hold 1 MiB each, but a sender that waits is woken only for a quarter of that.
 const SURE_ROOM_BYTES: usize = 1_600_000;
 
+/// In a small container, the queue to a paused reader shrinks to its share, and only the inbox is sure.
+const INBOX_BYTES: usize = 1 << 20;
+
 /// More than a message costs in an inbox, besides its payload.
 const OVERHEAD_BYTES: usize = 256;
 
@@ -59,6 +62,10 @@ fn send_all(program: &Program<'_>, steps: &[Step], pause: Duration) {
     let mut accepted = BTreeSet::<usize>::new();
     let mut confirmed = BTreeSet::new();
     let mut refused = BTreeSet::new();
+    let sure_room_bytes = match program.scene.setup.container_bytes {
+        Some(_) => INBOX_BYTES,
+        None => SURE_ROOM_BYTES,
+    };
 
     for (number, step) in steps.iter().enumerate() {
         if !step.pause.is_zero() {
@@ -80,7 +87,7 @@ fn send_all(program: &Program<'_>, steps: &[Step], pause: Duration) {
             .iter()
             .map(|it| it.bytes + OVERHEAD_BYTES)
             .sum::<usize>()
-            <= SURE_ROOM_BYTES;
+            <= sure_room_bytes;
         let began_at = now();
         match program.expect(app.send(program.to(), message, LONG)) {
             Some(()) => accepted.insert(number),

@@ -29,7 +29,7 @@ use super::{
 use crate::{sim::Group, worlds::random::Draw as _};
 
 /// More than a send queue or an inbox holds.
-pub(super) const MAX_PAYLOAD_BYTES: usize = 1_100_000;
+const MAX_PAYLOAD_BYTES: usize = 1_100_000;
 
 /// Enough for a share of the slowest path, and much less than the longest pause of a reader.
 const PROMPT: Duration = Duration::from_secs(6);
@@ -124,13 +124,8 @@ impl Program<'_> {
     }
 
     /// Returns true if a rule of progress applies, and counts that.
-    ///
-    /// Paused readers can use up the send queues of a process, and then stop its other applications. That is excused.
     fn must_progress(&self, rule: &'static str) -> bool {
-        let is_short_of_memory = [&self.sender, &self.receiver]
-            .iter()
-            .any(|end| end.member.was_short_of_memory.load(Relaxed));
-        if self.may_disconnect() || is_short_of_memory {
+        if self.may_disconnect() {
             count(Group::Excused, rule);
             return false;
         }
