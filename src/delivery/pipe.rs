@@ -26,6 +26,9 @@ use crate::{
 /// The maximum number of unread bytes in each direction. A stream to another node has the same limit by default.
 const MAX_UNREAD_BYTES: usize = 512 << 10;
 
+/// An empty buffer saves an allocation, but no budget counts it. So an application with more streams than this keeps none.
+const MAX_KEPT_BUFFERS: usize = 16;
+
 /// Counts the streams that one application has to its own node, and their unread bytes.
 pub(crate) struct OwnStreams {
     places: Mutex<Places<()>>,
@@ -284,6 +287,11 @@ impl Pipe for Half {
         state.note_wanted(buffer.len());
         let count = state.bytes.read(buffer)?;
         self.streams().unread.release(count);
+        // Each place holds a reference.
+        if state.bytes.is_empty() && Arc::strong_count(&self.flows.place.streams) > MAX_KEPT_BUFFERS
+        {
+            state.bytes = VecDeque::new();
+        }
         if count == 0 && state.reader == Reader::Reading {
             state.reader = Reader::HasAll;
         }

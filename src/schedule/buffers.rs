@@ -14,7 +14,7 @@
 const STEPS: usize = 16;
 
 /// Each stream may always buffer this much, which is about one packet. So none depends on another one to move.
-const MIN_BYTES: usize = 1 << 10;
+pub(crate) const MIN_BYTES: usize = 1 << 10;
 
 /// A stream whose reader does not keep up gets this part of the share. Beside a thousand such streams, the share is then
 /// still several megabytes.

@@ -208,9 +208,11 @@ impl Config {
         usize::try_from(self.connection_window / 3).unwrap_or(usize::MAX)
     }
 
-    /// Returns the size up to which the window of a stream can grow. Two such streams fit into the first quarter of a budget.
+    /// Returns the size up to which the window of a stream can grow. Two such streams fit into the first quarter of the
+    /// process's budget. They take a third of the connection's spare room, because what is in flight needs the rest.
     pub(super) fn max_stream_window(&self) -> u64 {
-        let allowed = self.max_unread_bytes().min(self.budgets.unread.limit()) as u64 / 8;
+        let spare = (self.connection_window / 2).saturating_sub(self.min_connection_window());
+        let allowed = (spare / 3).min(self.budgets.unread.limit() as u64 / 4) / 2;
         allowed.clamp(self.stream_window, MAX_GROWTH * self.stream_window)
     }
 

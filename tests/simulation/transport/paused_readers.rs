@@ -117,3 +117,24 @@ fn the_paused_readers_of_several_peers_share_one_budget_and_let_the_largest_mess
         });
     });
 }
+
+#[test]
+fn the_head_of_a_backlog_keeps_the_initial_window_although_the_budget_is_used_up() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            network::change_both(0, 1, |link| link.delay = Duration::from_millis(20));
+            let budgets = Budgets::new(Some(256 << 20));
+            let unread = Budgets::new(Some(4 << 20)).unread;
+            let config = Config {
+                budgets: Budgets { unread, ..budgets },
+                ..Config::default()
+            };
+            let pair = Pair::start(&config);
+            let mut paused = pause_after_header(&pair, 10);
+            assert!(config.budgets.unread.used() > config.budgets.unread.limit());
+
+            let mbit = rate(paused.pop().unwrap());
+            assert!(mbit > 40.0, "{mbit}");
+        });
+    });
+}

@@ -33,8 +33,19 @@ pub(crate) struct Windows {
     measured_at_bytes: u64,
     /// `None` while only QUIC's windows apply.
     share: Option<usize>,
+    /// The unread bytes on the raw streams of each application.
+    apps: BTreeMap<String, Unread>,
     /// What the peer has been told.
     first: FirstWindows,
+}
+
+/// Each of the two amounts has initial windows until it is a [backlog](buffers::has_backlog). So the stream at the head of a
+/// backlog moves at that rate even if the budget is used up.
+#[derive(Debug, Default)]
+struct Unread {
+    bytes: usize,
+    /// The part on streams that have earned a window.
+    earned_bytes: usize,
 }
 
 impl Windows {
@@ -43,6 +54,7 @@ impl Windows {
             unread: Charge::on(&budgets.unread),
             measured_at_bytes: 0,
             share: None,
+            apps: BTreeMap::new(),
             first: FirstWindows::default(),
         }
     }
@@ -62,6 +74,8 @@ pub(crate) struct Progress {
     kept_up_bytes: u64,
     /// True if the reader has read or waited since the last measurement.
     is_active: bool,
+    /// True if it has left bytes unread from one measurement to the next, and has not caught up since.
+    has_paused: bool,
     /// The end that the last `Window` frame has named.
     window_end: Option<u64>,
 }
@@ -76,6 +90,18 @@ impl Progress {
     pub(crate) fn note_waiting(&mut self) {
         self.kept_up_bytes = self.taken_bytes;
         self.is_active = true;
+        self.has_paused = false;
+    }
+
+    fn note_measured(&mut self, unread_bytes: usize) {
+        if !self.is_active && unread_bytes > 0 {
+            self.has_paused = true;
+        }
+        self.is_active = false;
+    }
+
+    fn has_earned(&self) -> bool {
+        self.kept_up_bytes >= buffers::MIN_BYTES as u64
     }
 }
 
@@ -104,20 +130,12 @@ impl Session {
             return;
         }
 
-        let mut all = 0;
-        let mut by_app: BTreeMap<&str, usize> = BTreeMap::new();
-        for (id, stream) in self.incoming() {
-            let unread = self.quic.stream_readable_len(id, usize::MAX) + stream.leftover.len();
-            all += unread;
-            if stream.is(StreamKind::Raw) {
-                *by_app.entry(stream.app()).or_default() += unread;
-            }
-        }
+        let all = self.count_unread();
         self.windows.unread.set(all);
 
         let of_connection = buffers::share(self.config.max_unread_bytes(), all);
         let share = buffers::smaller_share(of_connection, self.config.budgets.unread.share());
-        let first = self.first_windows(share, &by_app);
+        let first = self.first_windows(share);
         let frames = first.frames_since(&self.windows.first);
         self.windows.share = share;
         self.windows.first = first;
@@ -130,12 +148,36 @@ impl Session {
         for frame in frames {
             self.outbox.push_control(frame);
         }
-        for stream in self.inbound.streams.values_mut().flatten() {
-            stream.progress.is_active = false;
-        }
     }
 
-    fn first_windows(&self, share: Option<usize>, unread: &BTreeMap<&str, usize>) -> FirstWindows {
+    /// Returns the unread bytes of the connection, and notes whose they are.
+    fn count_unread(&mut self) -> usize {
+        let mut all = 0;
+        self.windows.apps.clear();
+        for (id, stream) in &mut self.inbound.streams {
+            let Some(stream) = stream else {
+                continue;
+            };
+            let unread = self.quic.stream_readable_len(*id, usize::MAX) + stream.leftover.len();
+            stream.progress.note_measured(unread);
+            all += unread;
+
+            if unread > 0 && stream.is(StreamKind::Raw) {
+                let of_app = self
+                    .windows
+                    .apps
+                    .entry(stream.app().to_owned())
+                    .or_default();
+                of_app.bytes += unread;
+                if stream.progress.has_earned() {
+                    of_app.earned_bytes += unread;
+                }
+            }
+        }
+        all
+    }
+
+    fn first_windows(&self, share: Option<usize>) -> FirstWindows {
         let Some(share) = share else {
             return FirstWindows::default();
         };
@@ -145,8 +187,8 @@ impl Session {
         let mut first = FirstWindows::of_all(self.config.stream_window);
         // An older peer knows no smaller first window, and opens only a few streams.
         if window < initial && self.outbox.raws.peer_sends_done {
-            for (app, bytes) in unread {
-                if buffers::has_backlog(*bytes, initial) {
+            for (app, unread) in &self.windows.apps {
+                if buffers::has_backlog(unread.bytes, initial) {
                     first.lower(app, window as u64);
                 }
             }
@@ -156,9 +198,7 @@ impl Session {
 
     /// Moves the window of a stream on after its reader was there.
     pub(crate) fn note_read(&mut self, id: u64) {
-        if self.windows.share.is_some()
-            && self.incoming_at(id).is_some_and(|it| it.progress.is_active)
-        {
+        if self.windows.share.is_some() {
             self.update_window(id);
         }
     }
@@ -177,6 +217,20 @@ impl Session {
             .push_control(Control::Window(Window { stream: id, end }));
     }
 
+    fn window_of(&self, incoming: &Incoming, mut share: usize) -> usize {
+        let progress = &incoming.progress;
+        if progress.has_paused || !progress.has_earned() {
+            return buffers::window(share, 0);
+        }
+
+        let initial = self.config.stream_window as usize;
+        let of_app = self.windows.apps.get(incoming.app());
+        if !buffers::has_backlog(of_app.map_or(0, |it| it.earned_bytes), initial) {
+            share = share.max(initial);
+        }
+        buffers::window(share, progress.kept_up_bytes)
+    }
+
     /// Returns up to which offset the peer may send on a stream, if that differs enough from what it knows.
     fn next_window_end(&self, id: u64, incoming: &Incoming) -> Option<u64> {
         let share = self.windows.share?;
@@ -186,14 +240,8 @@ impl Session {
             return None;
         }
 
-        let has_paused = !progress.is_active && self.quic.stream_readable(id);
-        let kept_up_bytes = if has_paused {
-            0
-        } else {
-            progress.kept_up_bytes
-        };
         let first = self.windows.first.of(incoming.kind()?, incoming.app())?;
-        let window = first.max(buffers::window(share, kept_up_bytes) as u64);
+        let window = first.max(self.window_of(incoming, share) as u64);
 
         // What was taken but not read still fills the window, unless a reader has peeked at it and waits for more.
         let read_bytes = progress.taken_bytes - incoming.leftover.len() as u64;

@@ -83,7 +83,7 @@ pub(crate) struct Health {
 
 /// A health ping that the peer has not answered yet.
 pub(crate) struct SentPing {
-    pub(super) sent_at: Instant,
+    pub(crate) sent_at: Instant,
     /// Gets the round-trip time, if a caller waits for the answer.
     pub(crate) waiter: Option<Sender<Duration>>,
 }

@@ -404,7 +404,7 @@ impl Outbox {
             self.send_buffer.note_small_call();
         }
         if self.goes_alone(kind, bytes) {
-            let fits = may_exceed_share(&self.budgets.queued, bytes);
+            let fits = may_exceed_share(&self.budgets.queued, 0, bytes);
             if fits {
                 self.push_alone(kind, app, unit, request);
             }

@@ -87,6 +87,23 @@ mod tests {
     use crate::transport::Config;
 
     #[test]
+    fn replies_may_take_most_of_a_small_budget_but_leave_room_for_a_request() {
+        let budgets = crate::transport::Budgets::new(Some(64 << 20));
+        let mut outbox = Outbox::new(
+            true,
+            &Config {
+                budgets: budgets.clone(),
+                ..Config::default()
+            },
+        );
+        let unit = Unit::new(&[], &[7; 60_000]);
+        while outbox.offer(StreamKind::Replies, &"files".into(), &unit, None) {}
+
+        assert_eq!(budgets.queued.used() >> 20, 13);
+        assert!(outbox.offer(StreamKind::Requests, &"orders".into(), &unit, None));
+    }
+
+    #[test]
     fn a_peer_that_takes_no_replies_is_waited_for_once_and_one_that_others_crowd_out_always() {
         let app: Arc<str> = "app".into();
         let mut outbox = Outbox::new(true, &Config::default());

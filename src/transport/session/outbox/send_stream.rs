@@ -266,7 +266,15 @@ impl SendStream {
             // Even a new stream has its preamble queued.
             _ => self.queued_bytes <= 2 + framing::MAX_NAME_BYTES,
         };
-        is_exempt && may_exceed_share(&self.budget, needed)
+        is_exempt && may_exceed_share(&self.budget, self.queued_bytes, bytes)
+    }
+
+    /// Returns true if the stream has much to send, or would have if its limit allowed that.
+    pub(super) fn is_bulk(&self) -> bool {
+        if self.queued_bytes > MAX_SMALL_BYTES {
+            return self.flow != Flow::Urgent;
+        }
+        self.kind == StreamKind::Raw && self.limit() <= MAX_SMALL_BYTES
     }
 
     fn seal_tail(&mut self) {
@@ -419,8 +427,9 @@ impl<'a> Unit<'a> {
     }
 }
 
-/// Returns whether the budget `queued` allows a queue of `bytes` that exceeds its share. An eighth of what is free stays for
-/// smaller ones. If next to nothing waits in the process, any size is allowed, so that no unit is too large for ever.
-pub(super) fn may_exceed_share(queued: &Budget, bytes: usize) -> bool {
-    queued.used() < MAX_QUEUED_BYTES || bytes <= queued.free() / 8 * 7
+/// Returns whether a queue may grow by `bytes` beyond its share. It must leave an eighth of what the other queues have left.
+/// If next to nothing waits in the process, any size is allowed, so that no unit is too large for ever.
+pub(super) fn may_exceed_share(budget: &Budget, queued_bytes: usize, bytes: usize) -> bool {
+    let available = budget.free() + queued_bytes;
+    budget.used() < MAX_QUEUED_BYTES || queued_bytes + bytes <= available / 8 * 7
 }

@@ -5,11 +5,7 @@ use super::{
     send_stream::{MAX_QUEUED_BYTES, MAX_SMALL_BYTES},
     takes_turns,
 };
-use crate::{
-    schedule::{Claim, Flow},
-    transport::quic::Quic,
-    wire::framing::StreamKind,
-};
+use crate::{schedule::Claim, transport::quic::Quic, wire::framing::StreamKind};
 
 /// If a stream's send queue is full, a sending thread waits. The thread is woken when this many bytes of the queue are
 /// free. Waking it for less room would waste time.
@@ -211,7 +207,7 @@ impl Outbox {
         };
 
         // Small amounts and urgent streams skip the limit of the send buffer, so that they do not wait for a bulk transfer.
-        let is_bulk = stream.queued_bytes > MAX_SMALL_BYTES && stream.flow != Flow::Urgent;
+        let is_bulk = stream.is_bulk();
         if is_bulk && self.send_buffer.is_full() {
             return Step::Full;
         }

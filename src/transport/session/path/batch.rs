@@ -27,7 +27,7 @@ impl Batch {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sizes {
     /// The size of a packet that is full of data. The path is known to carry it.
-    pub(super) full: usize,
+    pub(crate) full: usize,
     /// The room for a packet with which QUIC probes whether the path carries more.
     pub(crate) probe: usize,
 }
