@@ -23,7 +23,7 @@ use nodosum::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::load::raise_descriptor_limit;
+use crate::serve::run::raise_descriptor_limit;
 
 /// The pause between two requests of the steady load, in the whole cluster.
 const STEADY_PAUSE: Duration = Duration::from_millis(16);

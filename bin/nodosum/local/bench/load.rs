@@ -24,12 +24,10 @@ use std::{
 };
 
 use nodosum::{App, Node, NodeId, Profile, Ready, ca::CertificateAuthority};
-use rustix::{
-    process::{Resource, Rlimit, getrlimit, setrlimit},
-    time::{ClockId, clock_gettime},
-};
+use rustix::time::{ClockId, clock_gettime};
 
 use super::histogram::Histogram;
+use crate::serve::run::raise_descriptor_limit;
 
 const APP: &str = "bench";
 
@@ -371,18 +369,6 @@ where
 
 fn to_text(error: impl ToString) -> String {
     error.to_string()
-}
-
-/// Raises the limit for open sockets as far as allowed. If that is not enough, starting a node
-/// fails with a clear error.
-pub(crate) fn raise_descriptor_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    let most = Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
-    // Ignores the error: the limit then stays as it was.
-    let _ = setrlimit(Resource::Nofile, most);
 }
 
 // ---- what the process used -------------------------------------------------------------------

@@ -1,5 +1,8 @@
 //! Describes the machine, because results from different machines cannot be compared.
 
+/// The value of a field that could not be found out. Only `./run bench` knows the compiler and the commit.
+const UNKNOWN: &str = "unknown";
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Machine {
     pub(crate) fields: Vec<(&'static str, String)>,
@@ -15,7 +18,7 @@ impl Machine {
             .find_map(|line| line.strip_prefix("model name"))
             .map(|rest| rest.trim_start_matches([' ', '\t', ':']).to_owned());
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let unknown = |value: Option<String>| value.unwrap_or_else(|| "unknown".to_owned());
+        let unknown = |value: Option<String>| value.unwrap_or_else(|| UNKNOWN.to_owned());
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let mtu = read("/sys/class/net/lo/mtu");
         Self {
@@ -34,9 +37,11 @@ impl Machine {
         }
     }
 
+    /// Returns the known fields, for people. JSON has all fields, because scripts rely on its keys.
     fn parts(&self) -> impl Iterator<Item = String> {
         self.fields
             .iter()
+            .filter(|(_, value)| !value.is_empty() && value != UNKNOWN)
             .map(|(key, value)| format!("{} {value}", key.replace('_', " ")))
     }
 

@@ -37,7 +37,7 @@ use report::Point;
 use crate::{
     act::command_without_secrets,
     args::{Bench, BenchCommand, BenchFormat as Format},
-    print::{Exit, Failure},
+    print::{Exit, Failure, plural},
 };
 
 pub(crate) fn run(args: &Bench) -> Result<Exit, Failure> {
@@ -204,10 +204,12 @@ impl Bench {
             .output()
             .map_err(words)?;
         if !output.status.success() {
-            return Err(format!("{peers} connections could not be measured"));
+            return Err(format!(
+                "{} could not be measured",
+                plural(peers, "connection")
+            ));
         }
-        serde_json::from_slice(&output.stdout)
-            .map_err(|error| format!("{peers} connections: {error}"))
+        serde_json::from_slice(&output.stdout).map_err(|error| format!("{}: {error}", point.name()))
     }
 }
 

@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use super::report::Point;
+use crate::print::plural;
 
 const WIDTH: f64 = 860.0;
 const LEFT: f64 = 84.0;
@@ -229,11 +230,13 @@ fn title(points: &[Point]) -> String {
     let shared = points.first().map_or(0, |point| point.workers);
     let peers = points.first().map_or(0, |point| point.peers);
     if is_over_workers(points) {
-        format!("nodosum: requests over {peers} connections by different numbers of threads")
+        let connections = plural(peers, "connection");
+        format!("nodosum: requests over {connections} by different numbers of threads")
     } else if shared == 0 {
         "nodosum: requests over 1 to many connections, one thread each".to_owned()
     } else {
-        format!("nodosum: requests over 1 to many connections, {shared} threads in each node")
+        let threads = plural(shared, "thread");
+        format!("nodosum: requests over 1 to many connections, {threads} in each node")
     }
 }
 

@@ -6,6 +6,8 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::print::plural;
+
 /// A measured figure. The JSON output has the value in `unit`. The table shows the value multiplied
 /// by `factor`, under `heading`.
 struct Metric {
@@ -13,6 +15,8 @@ struct Metric {
     unit: &'static str,
     heading: &'static str,
     factor: f64,
+    /// Writes the value for the table.
+    format: fn(f64) -> String,
     lower_is_better: bool,
 }
 
@@ -27,6 +31,7 @@ const fn metric(
         unit,
         heading,
         factor,
+        format: digits,
         lower_is_better: true,
     }
 }
@@ -48,7 +53,10 @@ const METRICS: [Metric; 9] = [
     ),
     metric("rss", "bytes", "RSS MB", 1e-6),
     metric("rss_per_connection", "bytes", "KB/connection", 1e-3),
-    metric("threads", "threads", "threads", 1.0),
+    Metric {
+        format: whole,
+        ..metric("threads", "threads", "threads", 1.0)
+    },
 ];
 
 /// All runs with the same number of connections and threads.
@@ -87,9 +95,10 @@ impl Spread {
 
 impl Point {
     pub(crate) fn name(&self) -> String {
+        let connections = plural(self.peers, "connection");
         match self.workers {
-            0 => format!("{} connections", self.peers),
-            shared => format!("{} connections, {shared} shared threads a node", self.peers),
+            0 => connections,
+            shared => format!("{connections}, {} a node", plural(shared, "shared thread")),
         }
     }
 
@@ -136,13 +145,17 @@ pub(crate) fn table(points: &[Point]) -> String {
     for point in points {
         let mut row = vec![point.peers.to_string(), point.workers_text()];
         row.extend(METRICS.iter().map(|metric| {
-            point
-                .spread(metric.key)
-                .map_or_else(String::new, |spread| digits(spread.median * metric.factor))
+            point.spread(metric.key).map_or_else(String::new, |spread| {
+                (metric.format)(spread.median * metric.factor)
+            })
         }));
         rows.push(row);
     }
     aligned(&rows)
+}
+
+fn whole(value: f64) -> String {
+    format!("{value:.0}")
 }
 
 /// Formats a number with about three significant digits.

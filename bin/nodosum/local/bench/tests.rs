@@ -11,7 +11,8 @@ use serde_json::json;
 use super::{
     histogram::Histogram,
     load::{nodes_for, pairs},
-    report::{Point, Spread, compare},
+    machine::Machine,
+    report::{Point, Spread, compare, table},
 };
 
 #[test]
@@ -109,6 +110,40 @@ fn row<'a>(table: &'a str, name: &str) -> &'a str {
         .lines()
         .find(|row| row.contains(name))
         .unwrap_or_else(|| panic!("no {name} in\n{table}"))
+}
+
+#[test]
+fn the_table_has_whole_threads_and_keeps_the_fractions_of_other_figures() {
+    let mut point = point(1, &[2.5]);
+    point.runs[0].insert("threads".to_owned(), 7.0);
+
+    let text = table(&[point]);
+    let cells: Vec<_> = row(&text, "one each").split_whitespace().collect();
+    assert_eq!(cells, ["1", "one", "each", "2.50", "7"]);
+}
+
+#[test]
+fn one_connection_or_thread_is_named_in_the_singular() {
+    assert_eq!(point(1, &[]).name(), "1 connection");
+
+    let shared = Point {
+        workers: 1,
+        ..point(8, &[])
+    };
+    assert_eq!(shared.name(), "8 connections, 1 shared thread a node");
+}
+
+#[test]
+fn the_description_of_a_machine_leaves_out_what_is_unknown() {
+    let machine = Machine {
+        fields: vec![
+            ("cores", "2".to_owned()),
+            ("kernel", String::new()),
+            ("rustc", "unknown".to_owned()),
+            ("commit", "39e45dff".to_owned()),
+        ],
+    };
+    assert_eq!(machine.line(), "cores 2; commit 39e45dff");
 }
 
 #[test]
