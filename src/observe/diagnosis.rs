@@ -34,6 +34,12 @@ const FURTHER_NAMES_SINCE: u32 = 4;
 const MISTAKEN_JOIN: &str = "check that a node of this cluster runs there and that UDP gets through; if the address was \
                              given to 'nodosum join' by mistake, 'nodosum reload' removes it";
 
+/// The last error of a seed or a connection whose peer has locked this node out. The rows keep errors only as text.
+const DENIED_BY_PEER: &str = "closed by the peer: certificate denied";
+
+const LOCKED_OUT: &str = "that peer has this node on its deny-list, or no longer trusts its CA; look at 'denied_file' \
+                          and ca.pem there, or give this node a new identity";
+
 /// What a node knows without asking anybody.
 pub(crate) struct Facts<'a> {
     pub(crate) wall: SystemTime,
@@ -89,6 +95,13 @@ impl Facts<'_> {
             problems.extend(self.of_applications());
             problems.extend(self.of_members());
             problems.extend(self.of_seeds());
+        }
+
+        // The usual remedies would send the operator to a network that works.
+        for problem in &mut problems {
+            if problem.message.contains(DENIED_BY_PEER) {
+                problem.remedy = LOCKED_OUT.to_owned();
+            }
         }
         problems.sort_by_key(|problem| Reverse(problem.severity()));
         problems

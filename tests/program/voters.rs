@@ -81,6 +81,35 @@ fn an_update_that_loses_the_voters_is_a_problem_of_the_last_one_until_it_is_undo
     eventually("the problem ends", || problem(&n1, "no_quorum").is_none());
 }
 
+/// Returns the level of each finding about leases in which `doctor` names the voter.
+fn findings_about(node: &Node<'_>, voter: &str) -> Vec<String> {
+    let report = node.client(&["doctor", "-o", "json"]).stdout;
+    let report: serde_json::Value = serde_json::from_slice(&report).unwrap();
+    report["findings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|it| it["subject"] == "leases" && it["told"].as_str().unwrap().contains(voter))
+        .map(|it| it["level"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+#[test]
+fn doctor_names_a_missing_voter_once_with_and_without_a_quorum() {
+    let site = Site::new(crate::PROGRAM, "voters-doctor");
+    let [n1, mut n2, mut n3] = voting_three(&site);
+
+    stop(&mut n3);
+    eventually("doctor warns of n3 once", || {
+        names(&n1, "voter_missing", "n3") && findings_about(&n1, "n3") == ["warn"]
+    });
+
+    stop(&mut n2);
+    eventually("doctor fails because of n2 once", || {
+        names(&n1, "no_quorum", "n2") && findings_about(&n1, "n2") == ["fail"]
+    });
+}
+
 #[test]
 fn the_first_node_that_gets_voters_is_ready_while_the_others_run() {
     let site = Site::new(crate::PROGRAM, "voters-new");

@@ -141,6 +141,24 @@ fn a_new_issuer_warns_of_a_bare_fingerprint_and_obeys_the_entry_that_the_command
 }
 
 #[test]
+fn doctor_points_a_denied_node_to_the_deny_list_until_it_is_let_in() {
+    let site = Site::new(crate::PROGRAM, "denied-doctor");
+    write(&site, "denied", "node n2\n");
+    let n1 = started(site.node("n1").flags(&["--denied-file", "denied"]));
+    let n2 = started(site.node("n2").flags(&["--seed", &n1.quic]));
+
+    let has_hint =
+        |node: &Node<'_>| printed(&node.client(&["doctor"])).contains("on its deny-list");
+    eventually("the denied node gets the hint", || has_hint(&n2));
+    assert!(!has_hint(&n1));
+    // A member that dials has asked for no certificate.
+    assert_eq!(n1.json(&["status"])["certificate_requests_refused"], 0);
+
+    write(&site, "denied", "");
+    eventually("the hint is gone", || !has_hint(&n2));
+}
+
+#[test]
 fn a_closed_token_admits_nobody_and_its_nodes_stay_and_renew() {
     let site = Site::new(crate::PROGRAM, "closed");
     write(&site, "denied", "");

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use nodosum::{
-    CertificateSource, Severity,
+    CertificateSource, NodeId, ProblemKind, Severity,
     program::{
         is_here,
         json::{Problem, Status},
@@ -53,7 +53,7 @@ pub(super) fn check(admin: &Admin, status: Result<Status, Failure>) -> Vec<Findi
 
     findings.extend(own_seed(&status));
     findings.extend(status.quic_addr.and_then(behind_nat));
-    findings.extend(voters(admin));
+    findings.extend(voters(admin, problems));
     match client::members(admin) {
         Ok(answer) => findings.extend(versions::check(&answer.members)),
         Err(why) => findings.push(failed(versions::SUBJECT, &why)),
@@ -138,8 +138,8 @@ fn behind_nat(advertised: SocketAddr) -> Option<Finding> {
     Some(warn("address", message, hint))
 }
 
-/// Returns a finding for each voter that does not vote.
-fn voters(admin: &Admin) -> Vec<Finding> {
+/// Returns a finding for each voter that does not vote, unless the node's `problems` name it already.
+fn voters(admin: &Admin, problems: &[Problem]) -> Vec<Finding> {
     let leases = match client::leases_if_configured(admin) {
         Ok(Some(leases)) => leases,
         Ok(None) => return Vec::new(),
@@ -150,10 +150,16 @@ fn voters(admin: &Admin) -> Vec<Finding> {
     };
 
     let mut findings = Vec::new();
+    let mut is_any_reported = false;
     for voter in &leases.voters {
         let Some(problem) = &voter.problem else {
             continue;
         };
+        if !voter.starting && problems.iter().any(|it| names_voter(it, &voter.node)) {
+            is_any_reported = true;
+            continue;
+        }
+
         let text = format!("voter {}: {problem}", voter.node);
         let advice = "start it with the same 'voters' and 'lease_time' as all nodes; \
                       'nodosum wait --voting' on its host waits until it votes";
@@ -169,5 +175,23 @@ fn voters(admin: &Admin) -> Vec<Finding> {
             findings.push(fail("leases", text, advice));
         }
     }
+
+    // The node only warns of a missing voter while another one starts, but no lease can be had meanwhile.
+    if is_any_reported && !leases.has_quorum() && !problems.iter().any(is_lack_of_quorum) {
+        let hint = "'nodosum leases' shows each voter";
+        findings.push(fail("leases", "the voters have no quorum now", hint));
+    }
     findings
+}
+
+fn is_lack_of_quorum(problem: &Problem) -> bool {
+    problem.kind == ProblemKind::NoQuorum.as_str()
+}
+
+fn names_voter(problem: &Problem, voter: &NodeId) -> bool {
+    if is_lack_of_quorum(problem) {
+        // This problem concerns several voters, so only its message has their names.
+        return problem.message.contains(&format!(" {voter}: "));
+    }
+    problem.kind == ProblemKind::VoterMissing.as_str() && problem.member.as_ref() == Some(voter)
 }
