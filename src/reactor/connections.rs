@@ -11,7 +11,10 @@ use crate::{
     apps::events::EventKind,
     mesh,
     names::{ConnectionId, Fingerprint, KeyId, NodeId, full_name},
-    observe::rows::{ClosedConnection, MemberStatus, Side},
+    observe::{
+        certificates::IssuerRefusal,
+        rows::{ClosedConnection, MemberStatus, Side},
+    },
     reactor::{Reactor, rate_limit::Rate, sync::SyncKey},
     transport::{Command as WorkerCommand, Notice},
     trust,
@@ -124,6 +127,7 @@ impl Reactor {
             Notice::SyncEnd { stream, is_whole } => {
                 self.handle_sync_end(now, SyncKey { connection, stream }, is_whole);
             }
+            Notice::EnrollmentDenied => self.shared.issuing.note_refusal(IssuerRefusal::Denied),
             Notice::SyncRefused => self.cluster.handle_sync_broken(connection),
             Notice::Stray { datagram } => self.handle_datagram(now, datagram),
             Notice::Parked {

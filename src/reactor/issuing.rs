@@ -24,7 +24,12 @@ use crate::{
     names::{CaId, ConnectionId, Fingerprint, NodeId},
     observe::certificates::{CertificateStatus, IssuerRefusal, TrustReport},
     published::Stage,
-    reactor::{Reactor, shared::Shared, writer::Content},
+    reactor::{
+        Reactor,
+        rate_limit::{Rate, RateLimiter},
+        shared::Shared,
+        writer::Content,
+    },
     sys::random_bytes,
     transport::{Command as WorkerCommand, ask_for_certificate, quic_config},
     trust::{self, Applicant, Identity, Policy, Setback},
@@ -49,6 +54,12 @@ pub(crate) const MAX_MEMBERS_ASKED: usize = 8;
 /// The maximum time that a renewal waits for the reactor.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The rate limit for the warning about a denied request. Whoever holds a closed token must not fill the log.
+const DENIAL_LINES: Rate = Rate {
+    max: 10,
+    period: Duration::from_secs(60),
+};
+
 /// What the threads of a node share about certificates.
 pub(crate) struct Issuing {
     policy: Policy,
@@ -71,6 +82,7 @@ struct State {
     relays: usize,
     issued: u64,
     refused: BTreeMap<IssuerRefusal, u64>,
+    denial_lines: RateLimiter,
     /// Why the program does not use its files as they are now.
     reload_error: Option<String>,
 }
@@ -95,6 +107,7 @@ impl Issuing {
                 relays: 0,
                 issued: 0,
                 refused: BTreeMap::new(),
+                denial_lines: RateLimiter::new(DENIAL_LINES),
                 reload_error: None,
             }),
         }
@@ -184,10 +197,24 @@ impl Issuing {
     /// Counts a reply if it is a refusal.
     fn counted(&self, reply: Reply) -> Reply {
         if let Err(refusal) = reply {
-            *self.state.lock().refused.entry(refusal).or_default() += 1;
-            log::debug!(target: "node", reason = refusal.as_str(); "request for a certificate refused");
+            self.note_refusal(refusal);
         }
         reply
+    }
+
+    /// Counts and logs a refused request. A denial is a warning, because somebody who was locked out tries to get in.
+    pub(super) fn note_refusal(&self, refusal: IssuerRefusal) {
+        let mut state = self.state.lock();
+        *state.refused.entry(refusal).or_default() += 1;
+        let level =
+            if refusal == IssuerRefusal::Denied && state.denial_lines.try_acquire(Instant::now()) {
+                log::Level::Warn
+            } else {
+                log::Level::Debug
+            };
+        drop(state);
+
+        log::log!(target: "node", level, reason = refusal.as_str(); "request for a certificate refused");
     }
 
     /// Asks the issuers until `accept` takes a reply. The order is random, also if this node is one of them. So a

@@ -286,6 +286,8 @@ pub(crate) enum Notice {
         unacknowledged: u64,
         may_have_missed: bool,
     },
+    /// Somebody has connected to ask for a certificate, with a token or certificate that is on the deny-list.
+    EnrollmentDenied,
     /// The connection has ended. Only the notice `Gone` follows.
     Down {
         reason: CloseReason,

@@ -177,7 +177,11 @@ fn a_closed_token_admits_nobody_and_its_nodes_stay_and_renew() {
     assert!(has_logged(&site, &issuer, words(&entry)[1]));
     write(&site, "denied", entry);
     await_logged(&site, &issuer, "deny-list changed");
+    let refused = || issuer.json(&["status"])["certificate_requests_refused"].as_u64();
+    let before = refused();
     assert!(refusal(&site, &with_token).contains("on the deny-list"));
+    eventually("the issuer counts the refusal", || refused() > before);
+    await_logged(&site, &issuer, "request for a certificate refused");
     assert_eq!(web.text(&["tls", "renew"]), "1 certificate renewed\n");
     assert!(web.asks("n1"));
 

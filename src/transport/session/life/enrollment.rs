@@ -7,6 +7,7 @@
 use crate::{
     observe::rows::Side,
     transport::{
+        Notice,
         quic::ENROLLMENT_ALPN,
         session::{Host, Phase, Refusal, Session, refusal},
     },
@@ -25,7 +26,7 @@ impl Session {
 
     /// Checks the client's certificate. The issuer does that again, and also judges its dates.
     #[cold]
-    pub(super) fn check_enrollee(&self, host: &dyn Host) -> Result<(), Refusal> {
+    pub(super) fn check_enrollee(&mut self, host: &dyn Host) -> Result<(), Refusal> {
         if self.side == Side::Dialed {
             return Err(refusal(CloseCode::Protocol));
         }
@@ -39,6 +40,7 @@ impl Session {
             return Err(refusal(CloseCode::Identity));
         }
         if host.is_denied(leaf) {
+            self.notices.push_back(Notice::EnrollmentDenied);
             return Err(refusal(CloseCode::Denied));
         }
         Ok(())
