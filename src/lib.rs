@@ -66,45 +66,47 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod apps;
-#[doc(hidden)]
-pub mod cluster;
-#[doc(hidden)]
-pub mod credentials;
 mod delivery;
 mod error;
 #[cfg(feature = "http")]
 mod http;
-#[doc(hidden)]
-pub mod lease;
-#[doc(hidden)]
-pub mod membership;
-#[doc(hidden)]
-pub mod mesh;
 mod names;
 mod node;
 mod observe;
 mod published;
 mod pure;
 mod reactor;
+mod strain;
+mod sys;
+
+#[cfg(feature = "ca")]
+pub mod ca;
+#[cfg(feature = "testing")]
+pub mod testing;
+
+// Import these through `unversioned`. They are public here because existing programs use these paths.
+#[doc(hidden)]
+pub mod cluster;
+#[doc(hidden)]
+pub mod credentials;
+#[doc(hidden)]
+pub mod lease;
+#[doc(hidden)]
+pub mod membership;
+#[doc(hidden)]
+pub mod mesh;
 #[doc(hidden)]
 pub mod roster;
 #[doc(hidden)]
 pub mod schedule;
 #[doc(hidden)]
 pub mod state;
-mod strain;
-mod sys;
 #[doc(hidden)]
 pub mod transport;
 #[doc(hidden)]
 pub mod trust;
 #[doc(hidden)]
 pub mod wire;
-
-#[cfg(feature = "ca")]
-pub mod ca;
-#[cfg(feature = "testing")]
-pub mod testing;
 
 pub use apps::{app::App, leases::Lease};
 pub use bytes::Bytes;
@@ -263,56 +265,67 @@ pub mod explain {
     pub use crate::membership::{Accused, Case, Doubt, Ending, Verdict};
 }
 
-/// All that the program `nodosum` needs beyond the public interface. Any new version of the library can change it.
-#[cfg(feature = "node")]
+/// The one entrance to the internals, for the program `nodosum`, tests, simulations and benchmarks. Any new version of
+/// the library can change them.
 #[doc(hidden)]
-pub mod program {
+pub mod unversioned {
+    pub use crate::{
+        cluster, credentials, lease, membership, mesh, roster, schedule, state, transport, trust,
+        wire,
+    };
+
+    // Parts of private modules.
+    #[cfg(feature = "http")]
     pub use crate::{
         http::{
-            json,
+            head, json,
             text::{bytes, clean, duration, plural},
         },
-        node::{check_seed, default_state_capacity},
-        observe::rows::Counters,
+        sys::process::cpu_time,
+    };
+    pub use crate::{
+        names::ConnectionId,
+        node::check_seed,
         pure::Rng,
+        strain::Strain,
         sys::{
             address::{connected, is_here},
-            clock::uptime,
-            environment::blank_variables,
             group,
             open_files::raise_open_files_limit,
-            peer::{Peer, peer_of},
-            process::cpu_time,
-            resolver::avoid_nss_modules,
             text_file,
             threads::spawn_for_app,
             udp::forbid_fragments,
         },
+    };
+    #[cfg(feature = "node")]
+    pub use crate::{
+        node::default_state_capacity,
+        observe::rows::Counters,
+        sys::{
+            clock::uptime,
+            environment::blank_variables,
+            peer::{Peer, peer_of},
+            resolver::avoid_nss_modules,
+        },
+    };
+
+    // An old path, which existing programs use.
+    pub use crate::wire::record;
+}
+
+/// Old paths, which existing programs use. Its successor is [`unversioned`].
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod program {
+    pub use crate::{
         transport::{MAX_WORKERS, Offload},
         trust::{
             Bundle, Issuer, Policy, fingerprint,
             identity::{IdentityFiles, read_file},
             ids_of, pem, read_renewed, redact, split_name,
         },
+        unversioned::*,
         wire::{framing::is_app_name, trust::Question},
-    };
-}
-
-/// Internal modules for tests, simulations and benchmarks. Any new version of the library can change them.
-#[doc(hidden)]
-pub mod unversioned {
-    #[cfg(feature = "http")]
-    pub use crate::http::{
-        head, json,
-        text::{bytes, clean, duration, plural},
-    };
-    #[cfg(feature = "http")]
-    pub use crate::sys::process::cpu_time;
-    pub use crate::{
-        cluster, lease, membership, mesh, names::ConnectionId, node::check_seed, pure::Rng, roster,
-        strain::Strain, sys::address::connected, sys::address::is_here, sys::group,
-        sys::open_files::raise_open_files_limit, sys::text_file, sys::threads::spawn_for_app,
-        sys::udp::forbid_fragments, trust, wire::record,
     };
 }
 

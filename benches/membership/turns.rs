@@ -26,9 +26,11 @@ use kit::{
 use nodosum::{
     BootId, Fingerprint, Identity, MemberStatus, Node, NodeId, Ready,
     ca::CertificateAuthority,
-    unversioned::record::Record,
-    wire::control::{Control, Entry, SyncFrame},
-    wire::framing::StreamKind,
+    unversioned::wire::{
+        control::{Control, Entry, SyncFrame},
+        framing::StreamKind,
+        record::Record,
+    },
 };
 
 const TIMEOUT: Duration = Duration::from_secs(120);

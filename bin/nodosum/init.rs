@@ -61,7 +61,7 @@ fn supervise() -> io::Result<Exit> {
     // `pkill nodosum` must not signal both processes.
     sys::name_this_process(c"nd-init");
     // Jobs write to the container's log through `/proc/1/fd/1`.
-    if nodosum::program::blank_variables(&SECRET_PREFIXES) {
+    if nodosum::unversioned::blank_variables(&SECRET_PREFIXES) {
         sys::allow_inspection();
     }
 

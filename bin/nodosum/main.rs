@@ -44,7 +44,7 @@ use crate::{
 };
 
 fn main() -> ExitCode {
-    nodosum::program::avoid_nss_modules();
+    nodosum::unversioned::avoid_nss_modules();
 
     let colour = args::early("--color").unwrap_or_default();
     if let Some(role) = lock::Role::of_this_process() {
@@ -103,7 +103,7 @@ fn report(failure: &Failure) {
     // error, so nothing is printed.
     if !text.is_empty() {
         // Somebody may have typed a secret in the place of a file name.
-        let text = nodosum::program::redact(&text);
+        let text = nodosum::unversioned::trust::redact(&text);
         let text = logging::between_lines(log::Level::Error, &text);
         // Ignores an error of `write!`, because the exit code also reports the failure.
         let _ = write!(std::io::stderr(), "{text}");

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nodosum::program::{read_file, text_file};
+use nodosum::unversioned::{text_file, trust::identity::read_file};
 use parking_lot::Mutex;
 
 /// An error stays too, because a second attempt would get only the rest of the text. Settings name few paths.

@@ -89,7 +89,7 @@ mod linux {
         mut files: Vec<PathBuf>,
     ) -> io::Result<Vec<PathBuf>> {
         let (sender, result) = crossbeam_channel::bounded(1);
-        nodosum::program::spawn_for_app("nd-access", move || {
+        nodosum::unversioned::spawn_for_app("nd-access", move || {
             let changed = set_thread_groups(&[])
                 .and_then(|()| set_thread_gid(Gid::from_raw(gid)))
                 .and_then(|()| set_thread_uid(Uid::from_raw(uid)));

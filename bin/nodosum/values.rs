@@ -59,7 +59,7 @@ pub(crate) fn run_timeout(text: &str) -> Result<Duration, String> {
 }
 
 pub(crate) fn event_name(text: &str) -> Result<String, String> {
-    if !nodosum::program::is_app_name(text) {
+    if !nodosum::unversioned::wire::framing::is_app_name(text) {
         return Err("must be 1 to 64 letters, digits, '.', '_' or '-'".to_owned());
     }
     Ok(text.to_owned())

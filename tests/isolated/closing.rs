@@ -23,8 +23,11 @@ use kit::{
 };
 use log::{Level, LevelFilter};
 use nodosum::{
-    ConnectionState, EventKind, Events, Node, Ready, SendErrorKind, transport,
-    wire::{control::Control, framing::StreamKind},
+    ConnectionState, EventKind, Events, Node, Ready, SendErrorKind,
+    unversioned::{
+        transport,
+        wire::{control::Control, framing::StreamKind},
+    },
 };
 
 const SECOND: Duration = Duration::from_secs(1);

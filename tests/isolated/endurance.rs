@@ -30,7 +30,7 @@ use kit::{
 };
 use nodosum::{
     App, ConnectionState, EventKind, Events, Identity, Node, NodeId, Profile, Ready, RequestError,
-    SendErrorKind, Stream, transport::Config,
+    SendErrorKind, Stream, unversioned::transport::Config,
 };
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -26,7 +26,7 @@ use kit::{
 };
 use nodosum::{
     App, BootId, ConnectionState, MemberStatus, Node, NodeId, NotReady, Profile, Ready, Side,
-    transport::Config,
+    unversioned::transport::Config,
 };
 
 const SECOND: Duration = Duration::from_secs(1);

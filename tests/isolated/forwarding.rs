@@ -23,7 +23,10 @@ use kit::{
     wait::{TIMEOUT, eventually},
 };
 use log::{LevelFilter, Log, Metadata, Record};
-use nodosum::{App, Node, RequestError, wire::control::Control, wire::framing::StreamKind};
+use nodosum::{
+    App, Node, RequestError,
+    unversioned::wire::{control::Control, framing::StreamKind},
+};
 
 /// The logger forwards this many records of each line of code. Otherwise, each forwarded record would cause more
 /// records than the nodes can send.

@@ -17,7 +17,7 @@ use nodosum::{
     App, DropReason, EventKind, Node, NodeId, ProblemKind, Profile, QueryFilter, SendErrorKind,
     Stream,
     testing::{Cluster, TIMEOUT, eventually},
-    transport::Config,
+    unversioned::transport::Config,
 };
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -18,7 +18,7 @@ use nodosum::{
     CommandError, ConnectionState, EventKind, Events, Fingerprint, Identity, IdentityError, KeyId,
     Node, NodeId, Ready, RenewError, StartError,
     ca::CertificateAuthority,
-    unversioned::{record::Record, roster::Image},
+    unversioned::{roster::Image, wire::record::Record},
 };
 
 use kit::{

@@ -12,7 +12,7 @@ use std::{
 
 use nodosum::{
     App, EventKind, Node, NodeId, Profile, Ready, RequestError, SendErrorKind, Stream,
-    crossbeam_channel::bounded, transport::Config,
+    crossbeam_channel::bounded, unversioned::transport::Config,
 };
 
 use kit::{

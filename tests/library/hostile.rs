@@ -36,15 +36,16 @@ use kit::{
 };
 use nodosum::{
     BootId, ClusterName, CommandError, ConnectionState, EventKind, Events, Identity, MemberInfo,
-    MemberStatus, Node, NodeId, Ready, RefusedCounts, transport,
+    MemberStatus, Node, NodeId, Ready, RefusedCounts,
     unversioned::{
         membership::{Accusation, Body, ForcedLeave, Message, SignedEvent, Statement, UserEvent},
-        record::{Record, SignedRecord, VerifiedRecord},
+        transport,
         trust::{Keyring, Sealer},
-    },
-    wire::{
-        control::{Control, Entry, SyncFrame},
-        framing::{Decoder, StreamKind},
+        wire::{
+            control::{Control, Entry, SyncFrame},
+            framing::{Decoder, StreamKind},
+            record::{Record, SignedRecord, VerifiedRecord},
+        },
     },
 };
 use prost::Message as _;

@@ -11,7 +11,7 @@
 
 use std::{fs, thread, time::Duration};
 
-use nodosum::{App, EventKind, Node, NodeId, transport::Config};
+use nodosum::{App, EventKind, Node, NodeId, unversioned::transport::Config};
 
 use kit::{
     nodes::{Lab, await_event, full_mesh},

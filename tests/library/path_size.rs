@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nodosum::{App, Builder, DatagramError, EventKind, Node, transport::Config};
+use nodosum::{App, Builder, DatagramError, EventKind, Node, unversioned::transport::Config};
 
 use kit::{
     nodes::{Lab, await_event, full_mesh},

@@ -27,10 +27,12 @@ use nodosum::{
     App, ClusterName, ConnectionState, EventKind, Events, Identity, IdentityError, Node, Profile,
     Ready, StartError,
     ca::CertificateAuthority,
-    transport,
-    wire::{
-        control::{Control, Hello, Ping},
-        framing::StreamKind,
+    unversioned::{
+        transport,
+        wire::{
+            control::{Control, Hello, Ping},
+            framing::StreamKind,
+        },
     },
 };
 

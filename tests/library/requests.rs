@@ -18,7 +18,7 @@ use std::{
 
 use nodosum::{
     App, ConnectionState, Node, NodeId, RegisterError, Request, RequestError, TransportCounts,
-    transport::Config,
+    unversioned::transport::Config,
 };
 
 use kit::{

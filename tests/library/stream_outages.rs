@@ -17,7 +17,7 @@ use nodosum::{
     StreamError,
     crossbeam_channel::bounded,
     testing::{Cluster, TIMEOUT, eventually},
-    transport::Config,
+    unversioned::transport::Config,
 };
 
 const HOUR: Duration = Duration::from_secs(3_600);

@@ -15,7 +15,7 @@ use std::{
 
 use nodosum::{
     App, Bytes, DatagramError, Node, NodeId, RequestError, SendErrorKind, Stream, StreamError,
-    transport::Config,
+    unversioned::transport::Config,
 };
 
 use kit::{

@@ -27,7 +27,7 @@ use nodosum::{
     CertificateSource, CloseCode, CredentialError, EnrollError, Enrollment, Fingerprint, Identity,
     IssuerRefusal, JoinToken, NodeId, Ready, Secret, StartError, TokenScope,
     ca::CertificateAuthority,
-    wire::{
+    unversioned::wire::{
         control::Control,
         enrollment::{Reply, decode_reply},
         framing::StreamKind,

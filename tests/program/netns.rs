@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use nodosum::unversioned::{record::Record, roster::Image};
+use nodosum::unversioned::{roster::Image, wire::record::Record};
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use nodosum::{ProblemKind, membership::Config};
+use nodosum::{ProblemKind, unversioned::membership::Config};
 use serde_json::Value;
 
 use kit::{

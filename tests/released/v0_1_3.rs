@@ -130,3 +130,14 @@ implement! {
     [Clone + Debug + Eq + Error + Send + Sync]
     StreamError
 }
+
+/// The documentation never showed these paths, but a program may use them.
+mod hidden_paths {
+    use nodosum::{
+        cluster, credentials, lease, membership, mesh,
+        program::{Bundle, Counters, Offload, Question, Rng, json, uptime},
+        roster, schedule, state, transport, trust,
+        unversioned::record,
+        wire,
+    };
+}

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use crossbeam_channel::{Receiver, Sender, after, bounded, never, select_biased};
-use nodosum::program::spawn_for_app;
+use nodosum::unversioned::spawn_for_app;
 
 use super::{
     child::{Flag, Job, Outcome, Program},

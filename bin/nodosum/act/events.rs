@@ -6,7 +6,7 @@
 
 use std::{collections::VecDeque, mem};
 
-use nodosum::program::json;
+use nodosum::unversioned::json;
 
 use super::{
     child::{Kind, Origin},

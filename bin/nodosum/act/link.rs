@@ -7,7 +7,7 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use nodosum::program::{json, spawn_for_app};
+use nodosum::unversioned::{json, spawn_for_app};
 use parking_lot::Mutex;
 use serde::Serialize;
 

@@ -4,7 +4,7 @@
 
 use nodosum::{
     NodeId,
-    program::json::{Payload, SCHEMA},
+    unversioned::json::{Payload, SCHEMA},
 };
 use serde::Serialize;
 

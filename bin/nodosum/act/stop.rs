@@ -8,7 +8,7 @@
 use std::{io, os::unix::net::UnixStream, sync::Arc, thread, time::Duration};
 
 use crossbeam_channel::{Receiver, bounded};
-use nodosum::program::spawn_for_app;
+use nodosum::unversioned::spawn_for_app;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::{
     consts::signal::{SIGHUP, SIGINT, SIGTERM},

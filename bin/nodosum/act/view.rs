@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nodosum::program::json;
+use nodosum::unversioned::json;
 
 use crate::{
     admin::{

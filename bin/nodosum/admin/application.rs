@@ -27,7 +27,7 @@ use crossbeam_channel::{Receiver, TrySendError, bounded, never, select, tick, un
 use nodosum::{
     App, Message, Node, NodeId, Query, QueryHandler, QueryResponder, RegisterError, Request,
     Responder,
-    program::json::{self, Seconds},
+    unversioned::json::{self, Seconds},
 };
 use parking_lot::Mutex;
 

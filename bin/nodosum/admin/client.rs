@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use nodosum::program::json;
+use nodosum::unversioned::json;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::retry_on_intr,

@@ -11,10 +11,10 @@ use std::{
 use nodosum::{
     App, CommandError, EventError, JoinOutcome, KeyId, LeaseError, MemberStatus, Node, NodeId,
     QueryFilter, RegisterError, RequestError, SendErrorKind,
-    program::{
-        Question,
+    unversioned::{
         json::{self, SCHEMA, Seconds},
         peer_of,
+        wire::trust::Question,
     },
 };
 

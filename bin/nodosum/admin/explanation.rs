@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use nodosum::{
     MemberStatus, NodeId, explain,
-    program::json::{self, Connection, SCHEMA, Seconds},
+    unversioned::json::{self, Connection, SCHEMA, Seconds},
 };
 use serde::{Deserialize, Serialize};
 

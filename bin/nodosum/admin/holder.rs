@@ -4,7 +4,7 @@ use std::{io, os::unix::net::UnixStream, time::Duration};
 
 use crossbeam_channel::RecvTimeoutError;
 
-use nodosum::{LeaseState, LeaseWatch, program::json::rfc3339};
+use nodosum::{LeaseState, LeaseWatch, unversioned::json::rfc3339};
 
 use super::{
     replies::{HOLDER_INTERVAL, Holder, HolderState, Reply},

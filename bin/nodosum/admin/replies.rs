@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use nodosum::{
     ClusterName, MemberStatus, NodeId,
-    program::json::{self, Payload, SCHEMA, Seconds},
+    unversioned::json::{self, Payload, SCHEMA, Seconds},
 };
 use serde::{Deserialize, Serialize};
 

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use nodosum::{Node, ShutdownReport, program::spawn_for_app};
+use nodosum::{Node, ShutdownReport, unversioned::spawn_for_app};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,

@@ -10,7 +10,7 @@ use std::{
 
 use crossbeam_channel::TryRecvError;
 use nodosum::{
-    Incomplete, NoContact, Node, NodeId, StateChange, StateError, StateWatch, program::json,
+    Incomplete, NoContact, Node, NodeId, StateChange, StateError, StateWatch, unversioned::json,
 };
 use parking_lot::{Condvar, Mutex};
 

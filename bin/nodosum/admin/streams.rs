@@ -9,7 +9,7 @@ use std::{
 use crossbeam_channel::RecvTimeoutError;
 use nodosum::{
     Answers, EventKind, Node, NodeId,
-    program::json::{self, Payload},
+    unversioned::json::{self, Payload},
 };
 
 use super::{

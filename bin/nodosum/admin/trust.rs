@@ -4,8 +4,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use nodosum::{
     CaId, MemberStatus, NoContact, Node, NodeId, Silence, TrustReport,
-    credentials::{Lag, Round, Target, laggards},
-    program::{Question, json::SCHEMA},
+    unversioned::{
+        credentials::{Lag, Round, Target, laggards},
+        json::SCHEMA,
+        wire::trust::Question,
+    },
 };
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use nodosum::{NodeId, program::spawn_for_app};
+use nodosum::{NodeId, unversioned::spawn_for_app};
 use parking_lot::Mutex;
 use rustix::{
     event::{PollFd, PollFlags, poll},

@@ -5,7 +5,7 @@ use std::{io, os::unix::net::UnixStream, thread, time::Duration};
 use crossbeam_channel::RecvTimeoutError;
 use nodosum::{
     EventKind, Events, Incomplete, NoContact, Node,
-    program::json::{self, SCHEMA},
+    unversioned::json::{self, SCHEMA},
 };
 
 use super::{

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::SignedDuration;
-use nodosum::program::MAX_WORKERS;
+use nodosum::unversioned::transport::MAX_WORKERS;
 
 /// The maximum number of connections. A cluster with this number of connections has 92 nodes. With
 /// more connections, most systems would reach their default limits for sockets and threads.

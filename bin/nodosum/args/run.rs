@@ -168,5 +168,5 @@ pub(crate) const DEFAULT_FILTER: &str = "info,quiche=warn";
 
 /// Returns the library's default for `--state-capacity`, in MiB.
 fn default_state_capacity() -> String {
-    (nodosum::program::default_state_capacity() >> 20).to_string()
+    (nodosum::unversioned::default_state_capacity() >> 20).to_string()
 }

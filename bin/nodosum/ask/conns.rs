@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use nodosum::{Side, program::json::Connection};
+use nodosum::{Side, unversioned::json::Connection};
 
 use super::unknown_last;
 use crate::{

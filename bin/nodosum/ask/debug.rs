@@ -18,7 +18,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use nodosum::program::json::{self, Payload, Status};
+use nodosum::unversioned::json::{self, Payload, Status};
 use rustix::system::uname;
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use nodosum::program::json::Event;
+use nodosum::unversioned::json::Event;
 
 use crate::{
     act,
@@ -115,7 +115,7 @@ fn explanation(event: &Event) -> String {
 mod tests {
     use std::time::SystemTime;
 
-    use nodosum::{EventKind, program::json};
+    use nodosum::{EventKind, unversioned::json};
 
     use super::*;
     use crate::print::Layout;

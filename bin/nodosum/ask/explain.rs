@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use nodosum::{
     ConnectionState, MemberStatus, NodeId,
     explain::FailureSign,
-    program::json::{self, Connection},
+    unversioned::json::{self, Connection},
 };
 
 use crate::{

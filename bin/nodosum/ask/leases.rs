@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use nodosum::program::json::Lease;
+use nodosum::unversioned::json::Lease;
 
 use crate::{
     admin::{

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use nodosum::program::json::Member;
+use nodosum::unversioned::json::Member;
 
 use super::{explain, unknown_last};
 use crate::{

@@ -11,7 +11,7 @@ use std::{
 
 use nodosum::{
     NodeId,
-    program::json::{SCHEMA, Seconds},
+    unversioned::json::{SCHEMA, Seconds},
 };
 use serde::Serialize;
 

@@ -36,7 +36,7 @@ fn unknown_last<T: Ord>(a: Option<T>, b: Option<T>) -> Ordering {
 /// Rows for the tests of the commands.
 #[cfg(test)]
 mod samples {
-    use nodosum::program::json::{Connection, Member};
+    use nodosum::unversioned::json::{Connection, Member};
     use serde::de::DeserializeOwned;
     use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use nodosum::{
     MemberStatus, NodeId,
-    program::json::{Payload, SCHEMA},
+    unversioned::json::{Payload, SCHEMA},
 };
 use serde::Serialize;
 

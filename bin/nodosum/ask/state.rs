@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io, mem, time::Duration};
 
-use nodosum::{NodeId, program::json::SCHEMA};
+use nodosum::{NodeId, unversioned::json::SCHEMA};
 use serde::Serialize;
 
 use super::messages::payload;

@@ -2,7 +2,7 @@
 
 use nodosum::{
     CertificateSource, SeedInfo, Severity,
-    program::{Counters, json::Status},
+    unversioned::{Counters, json::Status},
 };
 
 use crate::{

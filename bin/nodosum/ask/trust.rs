@@ -5,8 +5,11 @@ use std::{collections::BTreeMap, fs::File, io, path::Path, thread, time::Duratio
 
 use nodosum::{
     CaId, NodeId, Secret,
-    credentials::Target,
-    program::{Bundle, IdentityFiles, text_file},
+    unversioned::{
+        credentials::Target,
+        text_file,
+        trust::{Bundle, identity::IdentityFiles},
+    },
 };
 
 use crate::{

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use nodosum::{
     ca::{CaError, CertificateAuthority},
-    program::{Issuer, pem},
+    unversioned::trust::{Issuer, pem},
 };
 
 use crate::{pipes, print::Failure};

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use jiff::Timestamp;
-use nodosum::{
+use nodosum::unversioned::{
     credentials::{Plan, Step},
-    program::json,
+    json,
 };
 use serde::Serialize;
 

@@ -2,7 +2,9 @@
 
 use std::{io::stdout, path::Path};
 
-use nodosum::{EnrollError, JoinToken, Secret, TokenScope, program::read_file};
+use nodosum::{
+    EnrollError, JoinToken, Secret, TokenScope, unversioned::trust::identity::read_file,
+};
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 
 use crate::{

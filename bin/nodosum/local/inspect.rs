@@ -5,7 +5,10 @@ use std::{fs::File, path::Path, time::Duration};
 use jiff::Timestamp;
 use nodosum::{
     ClusterName, Fingerprint, NodeId,
-    program::{IdentityFiles, fingerprint, ids_of, json, pem, split_name, text_file},
+    unversioned::{
+        json, text_file,
+        trust::{fingerprint, identity::IdentityFiles, ids_of, pem, split_name},
+    },
 };
 use serde::Serialize;
 use x509_parser::{

@@ -19,7 +19,7 @@ pub(crate) fn now() -> Instant {
 }
 
 pub(crate) fn uptime() -> Uptime {
-    Uptime(nodosum::program::uptime())
+    Uptime(nodosum::unversioned::uptime())
 }
 
 /// Returns the time from now until `then`. Returns zero if `then` is in the past.

@@ -7,7 +7,7 @@ mod paint;
 mod table;
 pub(crate) mod terminal;
 
-pub(crate) use nodosum::program::{bytes, clean, duration, plural};
+pub(crate) use nodosum::unversioned::{bytes, clean, duration, plural};
 
 pub(crate) use self::{
     clock::{Deadline, until},

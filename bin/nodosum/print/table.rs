@@ -8,7 +8,7 @@
 
 use std::{fmt::Display, slice};
 
-use nodosum::program::{
+use nodosum::unversioned::{
     bytes, clean,
     json::{self, Seconds},
 };

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nodosum::program::IdentityFiles;
+use nodosum::unversioned::trust::identity::IdentityFiles;
 use rustix::process::geteuid;
 
 use crate::{

@@ -377,7 +377,7 @@ mod tests {
     fn whatever_is_in_the_file_it_is_read_or_refused_with_a_line_of_it() {
         let text = "bind = \"127.0.0.1:5\"\nseeds = [\"a:1\", \"b:2\"]\nworkers = 3\n\
                     [tags]\nzone = \"a\\u00e4\"\n";
-        let mut rng = nodosum::program::Rng::new(7);
+        let mut rng = nodosum::unversioned::Rng::new(7);
         let (mut read, mut refused) = (0, 0);
         for _ in 0..500 {
             let mut bytes = text.as_bytes().to_vec();

@@ -4,8 +4,10 @@ use std::{collections::BTreeSet, net::SocketAddr};
 
 use nodosum::{
     Builder, Node, NodeId,
-    credentials::{Credentials, Plan},
-    program::is_here,
+    unversioned::{
+        credentials::{Credentials, Plan},
+        is_here,
+    },
 };
 
 use crate::{

@@ -1,5 +1,6 @@
-//! Reads the settings and files from which [`decide`](nodosum::credentials::decide) finds the identity of a node, and
-//! puts its answer into words. A start, a reload, `config check` and `doctor` all come here. Nothing here writes.
+//! Reads the settings and files from which [`decide`](nodosum::unversioned::credentials::decide) finds the identity of
+//! a node, and puts its answer into words. A start, a reload, `config check` and `doctor` all come here.
+//! Nothing here writes.
 //!
 //! Secrets and tokens are no settings, because settings are shown and logged. Only the paths of their files are.
 
@@ -14,10 +15,11 @@ use std::{
 use jiff::Timestamp;
 use nodosum::{
     CredentialError, EnrollError, Identity, IdentityError, IssuerRefusal, JoinToken, Node, NodeId,
-    Problem, ProblemKind, Secret,
-    credentials::{self, Conflict, Decision, Idle, Inputs, Plan, Warning},
-    program::{Bundle, IdentityFiles, Policy, read_renewed},
-    roster_in,
+    Problem, ProblemKind, Secret, roster_in,
+    unversioned::{
+        credentials::{self, Conflict, Decision, Idle, Inputs, Plan, Warning},
+        trust::{Bundle, Policy, identity::IdentityFiles, read_renewed},
+    },
 };
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};

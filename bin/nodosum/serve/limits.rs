@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use nodosum::program::{Offload, group};
+use nodosum::unversioned::{group, transport::Offload};
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 

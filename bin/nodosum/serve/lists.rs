@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, io, path::Path};
 
 use nodosum::{
     Fingerprint, NodeId,
-    program::{check_seed, redact},
+    unversioned::{check_seed, trust::redact},
 };
 
 use crate::{args::Run, pipes, values::seed};

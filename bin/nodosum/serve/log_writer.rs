@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use nodosum::program::spawn_for_app;
+use nodosum::unversioned::spawn_for_app;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::print::{Deadline, note};

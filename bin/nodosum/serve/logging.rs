@@ -29,7 +29,7 @@ use log::{
     Level, LevelFilter, Log, Metadata, Record,
     kv::{Error, Key, Value, VisitSource},
 };
-use nodosum::{NodeId, program::json::SCHEMA};
+use nodosum::{NodeId, unversioned::json::SCHEMA};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::fstat;
 use serde::{Deserialize, Serialize};

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use nodosum::{
     Builder, EnrollError, Enrollment, Identity, JoinToken, NodeId, StartError, StateLock,
     TokenScope,
-    credentials::{Credentials, Inputs, Plan, Step},
+    unversioned::credentials::{Credentials, Inputs, Plan, Step},
 };
 
 use crate::{

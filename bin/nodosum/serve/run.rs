@@ -21,7 +21,7 @@ use std::{fs, net::SocketAddr, path::Path};
 
 use crossbeam_channel::{Receiver, Sender, after, select};
 use jiff::Timestamp;
-use nodosum::{App, Builder, Node, NodeId, RegisterError, StartError, program::json};
+use nodosum::{App, Builder, Node, NodeId, RegisterError, StartError, unversioned::json};
 use serde::Serialize;
 use signal_hook::consts::signal::SIGHUP;
 
@@ -220,7 +220,7 @@ fn keep_memory_private() {
 /// Raises the soft limit of file descriptors to the hard limit. A node needs a few descriptors for each peer. So the
 /// usual soft limit of 1,024 is too low for a large cluster.
 pub(crate) fn raise_descriptor_limit() {
-    if let Err(error) = nodosum::program::raise_open_files_limit() {
+    if let Err(error) = nodosum::unversioned::raise_open_files_limit() {
         log::debug!(target: "node", error:%; "cannot raise the limit of open files");
     }
 }

@@ -29,7 +29,7 @@ use clap::{
     Arg, ArgMatches, Command, FromArgMatches as _, builder::ValueParser, parser::ValueSource,
 };
 
-use nodosum::program::redact;
+use nodosum::unversioned::trust::redact;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

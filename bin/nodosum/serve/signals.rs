@@ -14,7 +14,7 @@
 use std::{fs::File, io, os::unix::net::UnixStream, thread, time::Duration};
 
 use crossbeam_channel::{Receiver, bounded};
-use nodosum::program::spawn_for_app;
+use nodosum::unversioned::spawn_for_app;
 use rustix::event::{PollFd, PollFlags, poll};
 use signal_hook::{
     consts::signal::{SIGHUP, SIGINT, SIGTERM, SIGUSR1},

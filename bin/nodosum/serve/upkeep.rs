@@ -21,7 +21,8 @@ use std::{
 };
 
 use nodosum::{
-    CertificateSource, CommandError, Node, Problem, ProblemKind, credentials::Plan, program::redact,
+    CertificateSource, CommandError, Node, Problem, ProblemKind,
+    unversioned::{credentials::Plan, trust::redact},
 };
 
 use crate::{

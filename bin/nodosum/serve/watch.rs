@@ -6,7 +6,7 @@
 
 use std::{fmt::Display, fs, os::unix::fs::MetadataExt as _, path::Path};
 
-use nodosum::program::IdentityFiles;
+use nodosum::unversioned::trust::identity::IdentityFiles;
 
 use crate::{
     args::Run,

@@ -33,7 +33,10 @@ use kit::{
     ports::free_addr,
     wait::{TIMEOUT, eventually, retry},
 };
-use nodosum::{ConnectionState, Profile, Ready, transport::Config, unversioned::Rng};
+use nodosum::{
+    ConnectionState, Profile, Ready,
+    unversioned::{Rng, transport::Config},
+};
 
 use crate::ALLOCATOR;
 

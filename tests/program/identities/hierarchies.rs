@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, ops::Range, process::Command};
 
-use nodosum::{credentials::Credentials, unversioned::Rng};
+use nodosum::unversioned::{Rng, credentials::Credentials};
 
 use super::{company::Ca, *};
 

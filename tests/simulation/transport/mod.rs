@@ -27,7 +27,7 @@ use kit::{
         nodes::{self, LONG},
     },
 };
-use nodosum::{App, ConnectionState, Node, NodeId, Stream, transport::Config};
+use nodosum::{App, ConnectionState, Node, NodeId, Stream, unversioned::transport::Config};
 
 const SECOND: Duration = Duration::from_secs(1);
 

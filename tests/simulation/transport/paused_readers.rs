@@ -12,7 +12,7 @@ use kit::worlds::transport::{
 };
 use nodosum::{
     Bytes, Stream,
-    transport::{Budgets, Config},
+    unversioned::transport::{Budgets, Config},
 };
 
 use super::{Pair, SECOND};

@@ -2,7 +2,7 @@
 
 use std::{fmt::Write as _, time::Duration};
 
-use nodosum::program::{json::SCHEMA, redact};
+use nodosum::unversioned::{json::SCHEMA, trust::redact};
 use serde::Serialize;
 
 use crate::{

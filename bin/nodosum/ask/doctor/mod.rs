@@ -18,8 +18,10 @@ use std::path::Path;
 use jiff::Timestamp;
 use nodosum::{
     CertificateSource, Identity, IdentityError,
-    credentials::{Plan, Step},
-    program::json,
+    unversioned::{
+        credentials::{Plan, Step},
+        json,
+    },
 };
 
 use self::finding::{

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use nodosum::{
     CertificateSource, NodeId, ProblemKind, Severity,
-    program::{
+    unversioned::{
         is_here,
         json::{Problem, Status},
     },

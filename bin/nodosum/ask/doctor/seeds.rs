@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use nodosum::program::{connected, forbid_fragments};
+use nodosum::unversioned::{connected, forbid_fragments};
 
 use super::finding::{Finding, fail, ok, warn};
 use crate::print::{Deadline, clock, duration};

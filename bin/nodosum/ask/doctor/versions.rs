@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nodosum::{NodeId, program::json::Member};
+use nodosum::{NodeId, unversioned::json::Member};
 
 use super::finding::{Finding, ok, warn};
 use crate::print::{join, plural};

@@ -7,7 +7,7 @@ use std::{
 
 use nodosum::{
     ConnectionState, MemberStatus, NodeId,
-    program::{
+    unversioned::{
         cpu_time,
         json::{Connection, Event, Member, Status},
     },

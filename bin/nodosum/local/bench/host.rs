@@ -19,7 +19,7 @@ use std::{
 use nodosum::{
     App, EventKind, Events, Node, NodeId, Ready,
     ca::CertificateAuthority,
-    program::{Rng, json},
+    unversioned::{Rng, json},
 };
 use serde::{Deserialize, Serialize};
 

@@ -25,7 +25,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use nodosum::{ca::CertificateAuthority, program::json};
+use nodosum::{ca::CertificateAuthority, unversioned::json};
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -355,7 +355,7 @@ impl Host {
     }
 
     fn cpu_time(&self) -> Option<Duration> {
-        nodosum::program::cpu_time(&self.process.id().to_string())
+        nodosum::unversioned::cpu_time(&self.process.id().to_string())
     }
 
     /// Returns the memory of the process in bytes.

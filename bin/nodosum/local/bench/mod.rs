@@ -26,7 +26,7 @@ use std::{
     time::Instant,
 };
 
-use nodosum::program::Offload;
+use nodosum::unversioned::transport::Offload;
 use serde_json::{Map, Value, json};
 
 use host::Crowd;

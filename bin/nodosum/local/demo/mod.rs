@@ -33,7 +33,7 @@ use nodosum::{
     App, ClusterName, EventKind, Identity, MemberStatus, Node, NodeId, NotReady, Profile, Ready,
     Side,
     ca::CertificateAuthority,
-    program::json::{self, Seconds},
+    unversioned::json::{self, Seconds},
 };
 use parking_lot::Mutex;
 

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::Path, time::Instant};
 
 use nodosum::{
     Node, NodeId,
-    program::json::{self, SCHEMA, Seconds},
+    unversioned::json::{self, SCHEMA, Seconds},
 };
 use serde::Serialize;
 

@@ -3,7 +3,7 @@
 
 use std::{fs, time::Duration};
 
-use nodosum::unversioned::{membership::Swim, record::VerifiedRecord};
+use nodosum::unversioned::{membership::Swim, wire::record::VerifiedRecord};
 
 use super::{
     Context, Experiment, Findings, SECOND,

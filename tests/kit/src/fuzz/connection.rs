@@ -2,9 +2,9 @@
 
 use std::{iter, sync::LazyLock, time::Duration};
 
-use nodosum::{
+use nodosum::unversioned::{
     transport::token::{self, RetryTokens},
-    unversioned::trust::Keyring,
+    trust::Keyring,
     wire::{
         control::{Control, SyncFrame},
         framing::{Decoder, FramingError, Preamble},

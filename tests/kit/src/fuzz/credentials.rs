@@ -8,11 +8,13 @@ use std::{
 use nodosum::{
     Identity, JoinToken, Secret,
     ca::CertificateAuthority,
-    credentials::{Inputs, decide},
-    unversioned::trust::{self, Applicant},
-    wire::{
-        enrollment::{decode_reply, encode_reply},
-        trust::{Question, decode_report, encode_report},
+    unversioned::{
+        credentials::{Inputs, decide},
+        trust::{self, Applicant},
+        wire::{
+            enrollment::{decode_reply, encode_reply},
+            trust::{Question, decode_report, encode_report},
+        },
     },
 };
 use ring::digest;

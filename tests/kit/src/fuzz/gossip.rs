@@ -4,8 +4,8 @@ use nodosum::{
     BootId,
     unversioned::{
         membership::{Message, UserEvent},
-        record::Record,
         trust::{Header, Keyring, Opener, Sealer},
+        wire::record::Record,
     },
 };
 use ring::rand::SystemRandom;

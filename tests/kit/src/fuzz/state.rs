@@ -7,11 +7,14 @@ use std::{
 
 use nodosum::{
     BootId, Bytes, NodeId,
-    state::{self, Map, Members, Replica, Replicator, Signer},
-    unversioned::{ConnectionId, record::Signed},
-    wire::{
-        control::Control,
-        state::{Offer, Part, StateFrame},
+    unversioned::{
+        ConnectionId,
+        state::{self, Map, Members, Replica, Replicator, Signer},
+        wire::{
+            control::Control,
+            record::Signed,
+            state::{Offer, Part, StateFrame},
+        },
     },
 };
 

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nodosum::wire::{control::Control, framing::Decoder};
+use nodosum::unversioned::wire::{control::Control, framing::Decoder};
 use quiche::{ConnectionId, RecvInfo};
 
 use super::CONTROL;

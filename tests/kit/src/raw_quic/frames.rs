@@ -2,7 +2,7 @@
 
 use nodosum::{
     BootId, ClusterName, NodeId,
-    wire::{
+    unversioned::wire::{
         control::{Control, Hello},
         framing::{self, Preamble, StreamKind},
     },

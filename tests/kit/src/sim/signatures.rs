@@ -8,7 +8,7 @@ use std::{
 
 use nodosum::unversioned::{
     membership::{ForcedLeave, SignedEvent, UserEvent, VerifiedEvent},
-    record::{Record, SignedRecord, VerifiedRecord},
+    wire::record::{Record, SignedRecord, VerifiedRecord},
 };
 
 /// The usual size of a signature (ECDSA P-256 in DER format).

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nodosum::{Builder, Identity, Node, NodeId, Profile, transport::Config};
+use nodosum::{Builder, Identity, Node, NodeId, Profile, unversioned::transport::Config};
 
 use super::Fallible;
 

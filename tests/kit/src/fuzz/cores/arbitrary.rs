@@ -9,7 +9,7 @@ use nodosum::{
             Accusation, Body, ForcedLeave, Message, SignedEvent, Statement, SyncEntry, UserEvent,
             VerifiedEvent,
         },
-        record::{Record, SignedRecord, VerifiedRecord},
+        wire::record::{Record, SignedRecord, VerifiedRecord},
     },
 };
 

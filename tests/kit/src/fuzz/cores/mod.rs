@@ -14,8 +14,8 @@ use nodosum::{
         cluster::{Action, Cluster, Event},
         membership::{self, Doubt, Message},
         mesh,
+        wire::control::{Control, Known},
     },
-    wire::control::{Control, Known},
 };
 
 use super::{

@@ -5,7 +5,7 @@ use std::time::Duration;
 use nodosum::unversioned::{
     cluster::{self, Cluster},
     membership, mesh,
-    record::Record,
+    wire::record::Record,
 };
 
 use super::{

@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use nodosum::unversioned::{membership::Message, record::VerifiedRecord};
+use nodosum::unversioned::{membership::Message, wire::record::VerifiedRecord};
 
 use super::{Arena, node::node_named};
 use crate::sim::network::Hosts;

@@ -8,7 +8,7 @@ use std::{
 use nodosum::unversioned::{
     ConnectionId,
     cluster::Cluster,
-    record::{Record, VerifiedRecord},
+    wire::record::{Record, VerifiedRecord},
 };
 
 use super::{

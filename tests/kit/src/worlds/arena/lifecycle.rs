@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, mem};
 
 use nodosum::{
     BootId,
-    unversioned::{cluster::Cluster, membership::Swim, record::Record},
+    unversioned::{cluster::Cluster, membership::Swim, wire::record::Record},
 };
 
 use super::{

@@ -4,8 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use nodosum::{
     CloseCode, CloseReason, MemberStatus, NodeId,
-    unversioned::{ConnectionId, cluster::SyncKind, membership::SyncEntry, record::VerifiedRecord},
-    wire::control::{Control, Known},
+    unversioned::{
+        ConnectionId,
+        cluster::SyncKind,
+        membership::SyncEntry,
+        wire::{
+            control::{Control, Known},
+            record::VerifiedRecord,
+        },
+    },
 };
 
 use super::{

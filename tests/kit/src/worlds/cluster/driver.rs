@@ -8,7 +8,7 @@ use nodosum::{
         cluster::{self, Action},
         membership::{self, ForcedLeave},
         mesh,
-        record::Record,
+        wire::record::Record,
     },
 };
 

@@ -19,7 +19,7 @@ use nodosum::{
             Accusation, Body, EventClock, ForcedLeave, Message, SignedEvent, Statement, SyncEntry,
             UserEvent,
         },
-        record::SignedRecord,
+        wire::record::SignedRecord,
     },
 };
 

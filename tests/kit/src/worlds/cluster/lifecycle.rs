@@ -4,8 +4,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use nodosum::{
     BootId, CloseCode,
-    unversioned::{cluster::Cluster, record::Record, roster::Image},
-    wire::record::PROTOCOL_VERSIONS,
+    unversioned::{
+        cluster::Cluster,
+        roster::Image,
+        wire::record::{PROTOCOL_VERSIONS, Record},
+    },
 };
 
 use super::{

@@ -5,13 +5,13 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use nodosum::{
-    unversioned::{
-        ConnectionId,
-        membership::Message,
+use nodosum::unversioned::{
+    ConnectionId,
+    membership::Message,
+    wire::{
+        control::Join,
         record::{SignedRecord, VerifiedRecord},
     },
-    wire::control::Join,
 };
 
 use super::simulation::Simulation;

@@ -8,9 +8,12 @@ use std::{sync::Arc, time::Instant};
 
 use nodosum::{
     BootId, Bytes, Incomplete, NodeId,
-    state::{Map, Members, Replica, Replicator, Signer, head},
-    unversioned::{ConnectionId, cluster::Cluster, record::Signed},
-    wire::{control::Control, state::StateFrame},
+    unversioned::{
+        ConnectionId,
+        cluster::Cluster,
+        state::{Map, Members, Replica, Replicator, Signer, head},
+        wire::{control::Control, record::Signed, state::StateFrame},
+    },
 };
 
 use super::{

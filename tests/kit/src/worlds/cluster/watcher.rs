@@ -8,7 +8,7 @@ use std::{
 
 use nodosum::{
     BootId, NodeId,
-    state::{Fate, Keeper, Map, Replica},
+    unversioned::state::{Fate, Keeper, Map, Replica},
 };
 
 pub(super) const GRACE: Duration = Duration::from_secs(5);

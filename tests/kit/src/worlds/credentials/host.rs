@@ -8,8 +8,10 @@ use std::{
 
 use nodosum::{
     CertificateSource, Fingerprint, Identity, JoinToken, NodeId, Secret,
-    credentials::{Counter, Credentials, Denials, Inputs, Renewal, Roster, Warning},
-    trust::{Bundle, DenyList, Policy, Unsaved},
+    unversioned::{
+        credentials::{Counter, Credentials, Denials, Inputs, Renewal, Roster, Warning},
+        trust::{Bundle, DenyList, Policy, Unsaved},
+    },
 };
 
 use super::pki::CaDir;

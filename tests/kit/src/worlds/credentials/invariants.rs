@@ -8,7 +8,8 @@
 //! - No member trusts what was removed, and no issuer signs for somebody who was locked out.
 
 use nodosum::{
-    CaId, CertificateSource, Identity, JoinToken, NodeId, credentials::Warning, trust::Applicant,
+    CaId, CertificateSource, Identity, JoinToken, NodeId,
+    unversioned::{credentials::Warning, trust::Applicant},
 };
 
 use super::{

@@ -24,7 +24,10 @@ mod time;
 
 use std::{fmt, rc::Rc, slice, time::Duration};
 
-use nodosum::{CaId, JoinToken, Secret, TokenScope, trust::Policy, unversioned::Rng};
+use nodosum::{
+    CaId, JoinToken, Secret, TokenScope,
+    unversioned::{Rng, trust::Policy},
+};
 
 use self::{
     host::{Disk, Host, List, Storage},

@@ -2,9 +2,11 @@
 
 use nodosum::{
     Identity, IssuerRefusal,
-    credentials::{Action, Credentials, Plan, Step, Warning, ask_in_turn, decide},
-    trust::{Applicant, Setback},
-    wire::enrollment::Reply,
+    unversioned::{
+        credentials::{Action, Credentials, Plan, Step, Warning, ask_in_turn, decide},
+        trust::{Applicant, Setback},
+        wire::enrollment::Reply,
+    },
 };
 
 use super::{Simulation, host::Stop};

@@ -7,7 +7,7 @@ use std::{
 
 use nodosum::{
     CaId, ClusterName, Identity, NodeId,
-    trust::{Bundle, Issuer},
+    unversioned::trust::{Bundle, Issuer},
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 

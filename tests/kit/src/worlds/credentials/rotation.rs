@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, mem, rc::Rc, slice};
 
 use nodosum::{
     Secret, Silence,
-    credentials::{Round, Target, laggards},
+    unversioned::credentials::{Round, Target, laggards},
 };
 
 use super::{

@@ -4,10 +4,13 @@ use std::time::SystemTime;
 
 use nodosum::{
     CaId, Identity, IssuerRefusal,
-    credentials::{
-        Counter, Credentials, Denials, Plan, Renewal, Roster, Step, Warning, ask_in_turn, decide,
+    unversioned::{
+        credentials::{
+            Counter, Credentials, Denials, Plan, Renewal, Roster, Step, Warning, ask_in_turn,
+            decide,
+        },
+        trust::{Applicant, DenyList, Setback},
     },
-    trust::{Applicant, DenyList, Setback},
 };
 
 use super::{

@@ -1,8 +1,8 @@
 //! Flows that all want more of a link than it has.
 
-use nodosum::{
+use nodosum::unversioned::{
+    Rng,
     schedule::{Claim, Flow, Shares},
-    unversioned::Rng,
 };
 
 use crate::{sim::Outcome, worlds::random::Draw as _};

@@ -1,4 +1,4 @@
-//! Offers the cores of `nodosum::schedule` more work than they can do: a service, a link, and a set of replicas.
+//! Offers the cores of `nodosum::unversioned::schedule` more work than they can do: a service, a link, and a set of replicas.
 //!
 //! The service also meets batches, slow readers and a shutdown. The link is full, and some replicas are sick.
 //!

@@ -4,8 +4,10 @@ use std::{ops::Range, time::Duration};
 
 use nodosum::{
     NodeId,
-    schedule::{CallEnd, Candidate, Health, Replicas},
-    unversioned::Rng,
+    unversioned::{
+        Rng,
+        schedule::{CallEnd, Candidate, Health, Replicas},
+    },
 };
 
 use crate::{

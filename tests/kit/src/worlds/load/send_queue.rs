@@ -2,9 +2,9 @@
 
 use std::{collections::VecDeque, ops::Range, time::Duration};
 
-use nodosum::{
+use nodosum::unversioned::{
+    Rng,
     schedule::{Congestion, Timing},
-    unversioned::Rng,
 };
 
 use crate::{

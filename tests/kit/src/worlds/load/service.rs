@@ -7,7 +7,7 @@ use std::{
 
 use nodosum::{
     NodeId,
-    schedule::{Limits, MAX_WAITING_BYTES, Queue, Rejection, RunEnd, Ticket, Timing},
+    unversioned::schedule::{Limits, MAX_WAITING_BYTES, Queue, Rejection, RunEnd, Ticket, Timing},
 };
 
 use crate::{

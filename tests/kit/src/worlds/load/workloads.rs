@@ -2,7 +2,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use nodosum::{schedule::Rejection, unversioned::Rng};
+use nodosum::unversioned::{Rng, schedule::Rejection};
 
 use super::service::{Call, Ended, Event, Fate, Service};
 use crate::{nodes::id, sim::Outcome, worlds::random::Draw as _};

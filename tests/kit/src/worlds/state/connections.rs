@@ -4,8 +4,10 @@ use std::{collections::VecDeque, time::Duration};
 
 use nodosum::{
     BootId, NodeId,
-    unversioned::ConnectionId,
-    wire::{control::Control, state::StateFrame},
+    unversioned::{
+        ConnectionId,
+        wire::{control::Control, state::StateFrame},
+    },
 };
 
 use super::{Event, Simulation, Verdict};

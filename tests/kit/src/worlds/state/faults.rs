@@ -4,8 +4,11 @@ use std::{mem, sync::Arc, time::Duration};
 
 use nodosum::{
     Bytes,
-    state::{self, Changes, Replica},
-    unversioned::{ConnectionId, Rng, record::Signed},
+    unversioned::{
+        ConnectionId, Rng,
+        state::{self, Changes, Replica},
+        wire::record::Signed,
+    },
 };
 
 use super::{Event, Simulation, Topology, Verdict, connections::Owner, nodes::signature};

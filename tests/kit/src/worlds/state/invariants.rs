@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use nodosum::{
     Incomplete, NodeId,
-    state::{Map, Members as _, WINDOW},
-    unversioned::ConnectionId,
-    wire::state::StateFrame,
+    unversioned::{
+        ConnectionId,
+        state::{Map, Members as _, WINDOW},
+        wire::state::StateFrame,
+    },
 };
 
 use super::{Simulation, Verdict, nodes::Seen};

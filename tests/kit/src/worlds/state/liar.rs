@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use nodosum::{
     BootId, Bytes, NodeId,
-    state::{self, Map, Replica},
-    unversioned::ConnectionId,
-    wire::state::{Fetch, Offer, Part, StateFrame},
+    unversioned::{
+        ConnectionId,
+        state::{self, Map, Replica},
+        wire::state::{Fetch, Offer, Part, StateFrame},
+    },
 };
 
 use super::Simulation;

@@ -22,8 +22,7 @@ use std::{
 
 use nodosum::{
     BootId,
-    state::Replica,
-    unversioned::{ConnectionId, Rng},
+    unversioned::{ConnectionId, Rng, state::Replica},
 };
 
 use self::{connections::Connection, nodes::Host};

@@ -9,8 +9,11 @@ use std::{
 
 use nodosum::{
     BootId, NodeId,
-    state::{Map, Members, Replicator, Signer},
-    unversioned::{Rng, record::Signed},
+    unversioned::{
+        Rng,
+        state::{Map, Members, Replicator, Signer},
+        wire::record::Signed,
+    },
 };
 
 use super::{Event, Simulation, Topology, Verdict};

@@ -10,7 +10,7 @@ use nodosum::{
     BootId, NodeId,
     unversioned::{
         membership::{Doubt, ForcedLeave, Message, Swim, SyncEntry, Transmit},
-        record::{Record, VerifiedRecord},
+        wire::record::{Record, VerifiedRecord},
     },
 };
 

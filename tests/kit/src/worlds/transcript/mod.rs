@@ -45,7 +45,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use nodosum::{
     NodeId,
-    unversioned::{Rng, membership::Config, record::VerifiedRecord},
+    unversioned::{Rng, membership::Config, wire::record::VerifiedRecord},
 };
 
 use self::{messages::Delivery, nodes::Node};

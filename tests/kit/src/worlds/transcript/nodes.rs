@@ -12,7 +12,7 @@ use nodosum::{
     BootId, NodeId,
     unversioned::{
         membership::{Action, Doubt, Swim},
-        record::{Record, SignedRecord, VerifiedRecord},
+        wire::record::{Record, SignedRecord, VerifiedRecord},
     },
 };
 

@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use nodosum::{App, Builder, Node, NodeId, Ready, ca::CertificateAuthority, transport::Config};
+use nodosum::{
+    App, Builder, Node, NodeId, Ready, ca::CertificateAuthority, unversioned::transport::Config,
+};
 
 use super::kernel::{
     network::{Host, address_of},

@@ -10,7 +10,9 @@ use std::{
     time::Duration,
 };
 
-use nodosum::{EventKind, Events, Node, Ready, ca::CertificateAuthority, transport::Budgets};
+use nodosum::{
+    EventKind, Events, Node, Ready, ca::CertificateAuthority, unversioned::transport::Budgets,
+};
 use parking_lot::Mutex;
 
 use super::{

@@ -2,9 +2,9 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use nodosum::{
+use nodosum::unversioned::{
+    Rng,
     transport::{Budgets, Config},
-    unversioned::Rng,
 };
 
 use super::kernel::network::{Host, Link};

@@ -18,7 +18,7 @@ use std::{
 
 use nodosum::{
     BootId, Incomplete, MemberStatus, NoContact, NodeId,
-    unversioned::{cluster::Event, membership, mesh, record::Record, roster::Image},
+    unversioned::{cluster::Event, membership, mesh, roster::Image, wire::record::Record},
 };
 
 use super::Verdict;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nodosum::{
     BootId, NodeId,
-    unversioned::{membership::ForcedLeave, record::Record},
+    unversioned::{membership::ForcedLeave, wire::record::Record},
 };
 
 use super::Verdict;

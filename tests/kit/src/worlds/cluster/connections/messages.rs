@@ -4,7 +4,10 @@
 
 use std::time::Duration;
 
-use nodosum::{CloseCode, unversioned::ConnectionId, wire::control::Control};
+use nodosum::{
+    CloseCode,
+    unversioned::{ConnectionId, wire::control::Control},
+};
 
 use super::{End, EndId, PTO, backoff};
 use crate::{

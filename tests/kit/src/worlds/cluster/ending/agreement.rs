@@ -5,7 +5,7 @@
 
 use nodosum::{
     MemberStatus,
-    unversioned::{cluster::Cluster, record::Record},
+    unversioned::{cluster::Cluster, wire::record::Record},
 };
 
 use crate::worlds::cluster::{

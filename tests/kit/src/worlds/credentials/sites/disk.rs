@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use nodosum::credentials::{File, Saves};
+use nodosum::unversioned::credentials::{File, Saves};
 
 /// A write that is this late must be reported. After the disk has recovered, all must be saved within [`CATCH_UP`].
 const REPORTED_AFTER: Duration = Duration::from_secs(11);

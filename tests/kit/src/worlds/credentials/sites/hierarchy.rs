@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use nodosum::{
     CaId, Fingerprint, Identity, NodeId,
-    credentials::Denials,
-    trust::{self, Bundle},
-    unversioned::Rng,
+    unversioned::{
+        Rng,
+        credentials::Denials,
+        trust::{self, Bundle},
+    },
 };
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, CustomExtension, DnType, IsCa, KeyPair,

@@ -25,8 +25,10 @@ use std::{
 
 use nodosum::{
     NodeId,
-    trust::{GroupKey, Keyring, denies_chain},
-    unversioned::Rng,
+    unversioned::{
+        Rng,
+        trust::{GroupKey, Keyring, denies_chain},
+    },
 };
 
 use self::{

@@ -7,8 +7,10 @@ use std::{
 
 use nodosum::{
     Fingerprint, Silence, TrustReport,
-    credentials::{Credentials, Renewal, Round, Target, laggards, relied_on},
-    unversioned::Rng,
+    unversioned::{
+        Rng,
+        credentials::{Credentials, Renewal, Round, Target, laggards, relied_on},
+    },
 };
 
 use super::{

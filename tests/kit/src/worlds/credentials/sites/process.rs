@@ -8,9 +8,11 @@ use std::{
 
 use nodosum::{
     Fingerprint, Identity, KeyId, NodeId,
-    credentials::Rekey,
-    trust::{Certificates, Keyring, denies_chain},
-    unversioned::Rng,
+    unversioned::{
+        Rng,
+        credentials::Rekey,
+        trust::{Certificates, Keyring, denies_chain},
+    },
 };
 
 use super::{
