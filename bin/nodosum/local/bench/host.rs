@@ -19,11 +19,11 @@ use std::{
 use nodosum::{
     App, EventKind, Events, Node, NodeId, Ready,
     ca::CertificateAuthority,
-    program::{Rng, json},
+    unversioned::{Rng, json},
 };
 use serde::{Deserialize, Serialize};
 
-use super::load::raise_descriptor_limit;
+use crate::serve::run::raise_descriptor_limit;
 
 /// The pause between two requests of the steady load, in the whole cluster.
 const STEADY_PAUSE: Duration = Duration::from_millis(16);
