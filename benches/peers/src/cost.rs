@@ -11,9 +11,9 @@
 //! until the thread has sent its next request. This delays the peer's requests.
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::{Command, ExitCode, Stdio},
     time::Duration,
 };
 
@@ -21,10 +21,20 @@ use crate::{
     Result,
     certificates::Certificates,
     loopback::{self, Candidate, Job, PING_PONG, Side},
+    options::{Argument, run_command},
 };
 
-/// The maximum ratio: nodosum's instructions per request, divided by those of quiche alone.
-const MAX_INSTRUCTION_RATIO: f64 = 1.23;
+const USAGE: &str = "\
+usage: ./run bench cost [--against COMMIT]
+
+Counts the instructions and system calls of a request, and fails if they exceed a limit.
+The instructions depend on the CPU and the compiler, so only --against gives them one.
+
+  --against COMMIT  allow 2 % more instructions than this commit takes on this host
+";
+
+/// The maximum ratio: the instructions per request, divided by those of the earlier commit.
+const MAX_INSTRUCTION_RATIO: f64 = 1.02;
 
 /// The limits for system calls per request. Both leave a little room for background work.
 const MAX_SYSTEM_CALLS: Counts = Counts {
@@ -114,9 +124,9 @@ impl Counter {
             .is_ok_and(|status| status.success())
     }
 
-    fn per_request(&self, candidate: Candidate, dir: &Path) -> Result<Counts> {
-        let short = self.sample(candidate, self.short_run, dir)?;
-        let long = self.sample(candidate, self.long_run, dir)?;
+    fn per_request(&self, program: &Path, candidate: Candidate, dir: &Path) -> Result<Counts> {
+        let short = self.sample(program, candidate, self.short_run, dir)?;
+        let long = self.sample(program, candidate, self.long_run, dir)?;
 
         let requests = long.requests - short.requests;
         if requests < MIN_EXTRA_REQUESTS {
@@ -132,14 +142,21 @@ impl Counter {
         })
     }
 
-    fn sample(&self, candidate: Candidate, duration: Duration, dir: &Path) -> Result<Sample> {
+    fn sample(
+        &self,
+        program: &Path,
+        candidate: Candidate,
+        duration: Duration,
+        dir: &Path,
+    ) -> Result<Sample> {
         let job = Job {
             candidate,
             workload: PING_PONG,
             duration,
             dir: dir.to_owned(),
         };
-        let outcome = loopback::run_observed(&job, &|side| self.command(&output_file(dir, side)))?;
+        let outcome =
+            loopback::run_observed(program, &job, &|side| self.command(&output_file(dir, side)))?;
 
         Ok(Sample {
             requests: outcome
@@ -189,8 +206,24 @@ impl Verdict {
     }
 }
 
+pub(crate) fn main(words: &[String]) -> ExitCode {
+    run_command(words, USAGE, parse, |earlier| check(earlier.as_deref()))
+}
+
+/// Returns the path of this program's build with the earlier library, if there is one.
+fn parse(words: &[String]) -> Result<Option<PathBuf>> {
+    let mut earlier = None;
+    for argument in Argument::split(words) {
+        match argument.option {
+            "--against" => earlier = Some(argument.value()?.into()),
+            other => return Err(format!("unknown argument {other:?}").into()),
+        }
+    }
+    Ok(earlier)
+}
+
 /// Prints one line for each figure, and fails if one exceeds its limit.
-pub(crate) fn check() -> Result<()> {
+fn check(earlier: Option<&Path>) -> Result<()> {
     for counter in [INSTRUCTIONS, SYSTEM_CALLS] {
         if !counter.is_installed() {
             return Err(format!("{} is not installed", counter.program).into());
@@ -198,18 +231,32 @@ pub(crate) fn check() -> Result<()> {
     }
     let certificates = Certificates::create()?;
     let dir = &certificates.dir;
+    let program = env::current_exe()?;
     let mut verdict = Verdict::default();
 
-    let nodosum = INSTRUCTIONS.per_request(Candidate::Nodosum, dir)?;
-    let quiche = INSTRUCTIONS.per_request(Candidate::Quiche, dir)?;
+    let nodosum = INSTRUCTIONS.per_request(&program, Candidate::Nodosum, dir)?;
+    let quiche = INSTRUCTIONS.per_request(&program, Candidate::Quiche, dir)?;
     for side in Side::BOTH {
         let own = nodosum.at(side);
         let bare = quiche.at(side);
-        let what = format!("instructions a request, {side}: {own:.0}, quiche {bare:.0}; ratio");
-        verdict.judge(&what, own / bare, MAX_INSTRUCTION_RATIO, "");
+        let ratio = own / bare;
+        println!(
+            "     instructions a request, {side}: {own:.0}, quiche {bare:.0}; ratio: {ratio:.2}"
+        );
     }
 
-    let calls = SYSTEM_CALLS.per_request(Candidate::Nodosum, dir)?;
+    if let Some(earlier) = earlier {
+        let counts = INSTRUCTIONS.per_request(earlier, Candidate::Nodosum, dir)?;
+        for side in Side::BOTH {
+            let own = nodosum.at(side);
+            let before = counts.at(side);
+            let what =
+                format!("instructions a request, {side}: {own:.0}, earlier {before:.0}; ratio");
+            verdict.judge(&what, own / before, MAX_INSTRUCTION_RATIO, "");
+        }
+    }
+
+    let calls = SYSTEM_CALLS.per_request(&program, Candidate::Nodosum, dir)?;
     for side in Side::BOTH {
         let what = format!("system calls a request, {side}");
         verdict.judge(&what, calls.at(side), MAX_SYSTEM_CALLS.at(side), "");

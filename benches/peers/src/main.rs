@@ -5,13 +5,15 @@
 //! - [`load`] is `./run bench load`, which offers a service more requests than it can answer.
 //! - [`paths`] is `./run bench paths`, between two network namespaces.
 //! - [`raft`] is `./run bench raft`, a replicated store in four network namespaces.
+//! - [`regressions`] is `./run bench regressions`, which plays some of each beside an earlier commit.
 //! - [`scale`] is `./run bench scale`, which sets `nodosum bench` beside bare quiche.
 //!
 //! For each run, this program starts itself again: as each server and as the client of one candidate. Only `scale` has
-//! both ends in one process. The candidates take turns, so a change on the machine affects all of them.
+//! both ends in one process. The candidates take turns ([`rounds`]).
 
 mod certificates;
 mod cost;
+mod cpus;
 mod load;
 mod loopback;
 mod nats;
@@ -21,6 +23,9 @@ mod paths;
 mod process;
 mod progress;
 mod raft;
+mod regressions;
+mod rounds;
+mod rows;
 mod scale;
 mod sockets;
 mod threads;
@@ -34,10 +39,11 @@ type Result<T, E = Box<dyn Error + Send + Sync>> = std::result::Result<T, E>;
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     match words.split_first() {
-        Some((command, [])) if command == "cost" => options::exit_code(cost::check()),
+        Some((command, rest)) if command == "cost" => cost::main(rest),
         Some((command, rest)) if command == "load" => load::main(rest),
         Some((command, rest)) if command == "paths" => paths::main(rest),
         Some((command, rest)) if command == "raft" => raft::main(rest),
+        Some((command, rest)) if command == "regressions" => regressions::main(rest),
         Some((command, rest)) if command == "scale" => scale::main(rest),
         _ => loopback::main(&words),
     }

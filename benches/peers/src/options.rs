@@ -1,13 +1,17 @@
-//! What the command lines of `peers`, `load`, `paths` and `raft` have in common.
+//! What the command lines of the benchmarks have in common.
 
 use std::{
-    fmt::Display, ops::RangeInclusive, path::PathBuf, process::ExitCode, str::FromStr,
+    fmt::Display,
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    str::FromStr,
     time::Duration,
 };
 
 use kit::report::Format;
 
-use crate::Result;
+use crate::{Result, rounds::NODOSUM};
 
 /// Something that the command line selects by name, such as a workload.
 pub(crate) trait Choice: Copy + 'static {
@@ -75,7 +79,7 @@ impl<'a> Argument<'a> {
         Err(format!("{} wants a number from {min} to {max}", self.option).into())
     }
 
-    fn value(&self) -> Result<&'a str> {
+    pub(crate) fn value(&self) -> Result<&'a str> {
         self.value
             .ok_or_else(|| format!("{} wants a value", self.option).into())
     }
@@ -87,6 +91,8 @@ pub(crate) struct Options {
     pub(crate) duration: Duration,
     pub(crate) format: Format,
     pub(crate) svg: Option<PathBuf>,
+    /// This program, built with the library of an earlier commit. `./run` puts its path in the place of that commit.
+    pub(crate) against: Option<PathBuf>,
 }
 
 impl Options {
@@ -96,7 +102,23 @@ impl Options {
             duration,
             format: Format::Table,
             svg: None,
+            against: None,
         }
+    }
+
+    pub(crate) fn earlier_build_of(&self, candidate: impl Choice) -> Option<&Path> {
+        if candidate.name() != NODOSUM {
+            return None;
+        }
+        self.against.as_deref()
+    }
+
+    /// Returns the number of runs in one round of these candidates.
+    pub(crate) fn runs_per_round(&self, candidates: &[impl Choice]) -> usize {
+        let earlier = candidates
+            .iter()
+            .filter_map(|it| self.earlier_build_of(*it));
+        candidates.len() + earlier.count()
     }
 
     pub(crate) fn set(&mut self, argument: &Argument<'_>) -> Result<()> {
@@ -105,6 +127,7 @@ impl Options {
             "--seconds" => self.duration = Duration::from_secs_f64(argument.number(0.2..=600.0)?),
             "-o" => self.format = argument.value()?.parse()?,
             "--svg" => self.svg = Some(argument.value()?.into()),
+            "--against" => self.against = Some(argument.value()?.into()),
             other => return Err(format!("unknown argument {other:?}").into()),
         }
         Ok(())

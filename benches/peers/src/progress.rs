@@ -13,7 +13,7 @@ pub(crate) struct Progress {
     started_runs: usize,
     rounds: usize,
     started_at: Instant,
-    workload: Option<&'static str>,
+    workload: Option<String>,
 }
 
 impl Progress {
@@ -27,7 +27,7 @@ impl Progress {
         }
     }
 
-    pub(crate) fn start_run(&mut self, workload: &'static str, candidate: &str, round: usize) {
+    pub(crate) fn start_run(&mut self, workload: &str, candidate: &str, round: usize) {
         let left = self.time_left();
         self.started_runs += 1;
         let head = format!("[{}/{}] {workload}", self.started_runs, self.total_runs);
@@ -37,10 +37,10 @@ impl Progress {
             write(&format!(
                 "{CLEAR_LINE}{head}: {candidate}, run {round} of {rounds}{left}"
             ));
-        } else if self.workload != Some(workload) {
+        } else if self.workload.as_deref() != Some(workload) {
             write(&format!("{head}{left}\n"));
         }
-        self.workload = Some(workload);
+        self.workload = Some(workload.to_owned());
     }
 
     pub(crate) fn clear(&self) {

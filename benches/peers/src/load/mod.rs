@@ -101,6 +101,7 @@ impl Benchmark {
                 "--timeout-ms" => {
                     requests.timeout = Duration::from_millis(argument.number(1..=10_000)?)
                 }
+                "--against" => return Err("this benchmark takes no earlier commit".into()),
                 _ => options.set(&argument)?,
             }
         }

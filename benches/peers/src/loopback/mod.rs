@@ -16,25 +16,23 @@ mod with_quiche;
 mod with_quinn;
 mod workloads;
 
-use std::{fs, path::Path, process::ExitCode, time::Duration};
+use std::{fs, process::ExitCode, time::Duration};
 
 use kit::report::{Comparison, Machine, Runs, ratio_chart};
 
-use self::workloads::Workload;
 pub(crate) use self::{
     candidates::Candidate,
     one_process::measure_quiche,
     run::{Job, Side, run_observed},
     with_nodosum::{APP, HANDLER_THREADS, wait_beside_a_loop},
-    workloads::{CHUNK_BYTES, PING_PONG, SMALL_BYTES},
+    workloads::{CHUNK_BYTES, PING_PONG, SMALL_BYTES, Workload},
 };
 use crate::{
     Result,
-    certificates::Certificates,
     options::{Argument, Choice, Options, in_standard_order, run_command},
-    outcome::{record, report_to_parent},
+    outcome::report_to_parent,
     process::{CLIENT, SERVE},
-    progress::Progress,
+    rounds::Rounds,
     sockets,
 };
 
@@ -43,6 +41,7 @@ usage: ./run bench peers [OPTIONS]
 
   --workload NAME   one of the workloads below; may be repeated (default: all)
   --candidate NAME  one of the candidates below; may be repeated (default: all)
+  --against COMMIT  add the candidate `earlier`: nodosum as it was in this commit
   --runs N          runs of each candidate in each workload (default: 5)
   --seconds S       how long a run counts, after its warm-up (default: 3)
   -o FORMAT         table, json (one object a line) or markdown (default: table)
@@ -94,16 +93,14 @@ impl Benchmark {
     }
 
     fn run(&self) -> Result<()> {
-        let certificates = Certificates::create()?;
         let offloads = format!("{} ({})", sockets::offloads()?, with_nodosum::offloads());
         let machine = Machine::detect().with("offloads", offloads);
         print!("{}", machine.render("peers", self.options.format));
 
-        let mut progress = Progress::new(self.runs_per_round(), self.options.runs);
+        let mut rounds = Rounds::new(&self.options, self.runs_per_round())?;
         let mut comparisons = Vec::new();
         for &workload in &self.workloads {
-            let comparison = self.compare(workload, &certificates.dir, &mut progress);
-            progress.clear();
+            let comparison = self.compare(workload, &mut rounds)?;
             print!("{}", comparison.render(self.options.format));
             comparisons.push(comparison);
         }
@@ -118,48 +115,50 @@ impl Benchmark {
     }
 
     fn runs_per_round(&self) -> usize {
-        let mut runs = 0;
-        for workload in &self.workloads {
-            for candidate in &self.candidates {
-                if candidate.why_unsupported(workload.work).is_none() {
-                    runs += 1;
-                }
-            }
-        }
-        runs
+        self.workloads
+            .iter()
+            .map(|workload| self.options.runs_per_round(&self.able_to(*workload)))
+            .sum()
     }
 
-    fn compare(&self, workload: Workload, dir: &Path, progress: &mut Progress) -> Comparison {
-        let mut results = Vec::new();
-        for candidate in &self.candidates {
-            results.push(match candidate.why_unsupported(workload.work) {
-                Some(why) => Runs::unsupported(candidate.name(), why),
-                None => Runs::new(candidate.name()),
-            });
-        }
+    fn able_to(&self, workload: Workload) -> Vec<Candidate> {
+        self.candidates
+            .iter()
+            .filter(|candidate| candidate.why_unsupported(workload.work).is_none())
+            .copied()
+            .collect()
+    }
 
-        for round in 1..=self.options.runs {
-            for (&candidate, runs) in self.candidates.iter().zip(&mut results) {
-                if runs.why_unsupported().is_some() {
-                    continue;
-                }
-                progress.start_run(workload.name, candidate.name(), round);
-                let job = Job {
-                    candidate,
-                    workload,
-                    duration: self.options.duration,
-                    dir: dir.to_owned(),
-                };
-                record(runs, run::run(&job));
+    fn compare(&self, workload: Workload, rounds: &mut Rounds<'_>) -> Result<Comparison> {
+        let mut results = play(rounds, workload, &self.able_to(workload))?;
+        for candidate in &self.candidates {
+            if let Some(why) = candidate.why_unsupported(workload.work) {
+                results.push(Runs::unsupported(candidate.name(), why));
             }
         }
 
-        Comparison {
+        Ok(Comparison {
             workload: workload.name,
             about: workload.about,
             unit: workload.work.unit(),
             per: workload.work.unit_of_work(),
             candidates: results,
-        }
+        })
     }
+}
+
+pub(crate) fn play(
+    rounds: &mut Rounds<'_>,
+    workload: Workload,
+    candidates: &[Candidate],
+) -> Result<Vec<Runs>> {
+    rounds.play(workload.name, candidates, |run| {
+        let job = Job {
+            candidate: run.candidate,
+            workload,
+            duration: run.duration,
+            dir: run.dir.to_owned(),
+        };
+        Ok(run::run(run.program, &job))
+    })
 }

@@ -4,17 +4,13 @@
 //! first argument, and prints an [`Outcome`].
 
 use std::{
-    env, fmt,
-    path::PathBuf,
+    fmt,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     time::{Duration, Instant},
 };
 
-use nix::{
-    sched::{CpuSet, sched_getaffinity, sched_setaffinity},
-    sys::resource::{Resource, getrlimit, setrlimit},
-    unistd::Pid,
-};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::{
     candidates::{self, Candidate},
@@ -22,14 +18,14 @@ use super::{
     workloads::{Work, Workload},
 };
 use crate::{
-    Result, nats,
+    Result,
+    cpus::{self, pin_to},
+    nats,
     options::Choice as _,
     outcome::Outcome,
     process::{CLIENT, Process, RUN_TIMEOUT, SERVE},
     progress::show_phase,
 };
-
-const THIS_THREAD: Pid = Pid::from_raw(0);
 
 /// The description of one run, for its two processes.
 #[derive(Debug, Clone)]
@@ -96,27 +92,33 @@ impl fmt::Display for Side {
 /// Returns the command line of a program such as `strace`, which then starts the process of one side.
 type Observer<'a> = &'a dyn Fn(Side) -> Command;
 
-pub(super) fn run(job: &Job) -> Result<Outcome> {
-    run_processes(job, None)
+pub(super) fn run(program: &Path, job: &Job) -> Result<Outcome> {
+    run_processes(program, job, None)
 }
 
-pub(crate) fn run_observed(job: &Job, observer: Observer<'_>) -> Result<Outcome> {
-    run_processes(job, Some(observer))
+pub(crate) fn run_observed(program: &Path, job: &Job, observer: Observer<'_>) -> Result<Outcome> {
+    run_processes(program, job, Some(observer))
 }
 
-fn run_processes(job: &Job, observer: Option<Observer<'_>>) -> Result<Outcome> {
+fn run_processes(program: &Path, job: &Job, observer: Option<Observer<'_>>) -> Result<Outcome> {
     let deadline = Instant::now() + RUN_TIMEOUT + job.warm_up() + job.duration;
     let _broker = match job.candidate {
         Candidate::Nats => Some(nats::start_broker(&job.dir, deadline)?),
         _ => None,
     };
 
-    let mut server = start(Side::Server, &[SERVE], job, observer)?;
+    let mut server = start(program, Side::Server, &[SERVE], job, observer)?;
     let line = server.first_line(deadline)?;
     let Some(control_addr) = line.strip_prefix("ready ") else {
         return Err(format!("the server did not start: {line}").into());
     };
-    let mut client = start(Side::Client, &[CLIENT, control_addr], job, observer)?;
+    let mut client = start(
+        program,
+        Side::Client,
+        &[CLIENT, control_addr],
+        job,
+        observer,
+    )?;
     let outcome = client.outcome(deadline)?;
 
     // Observers write their counts when they exit. The server exits by itself after its client.
@@ -127,8 +129,13 @@ fn run_processes(job: &Job, observer: Option<Observer<'_>>) -> Result<Outcome> {
     Ok(outcome)
 }
 
-fn start(side: Side, role: &[&str], job: &Job, observer: Option<Observer<'_>>) -> Result<Process> {
-    let program = env::current_exe()?;
+fn start(
+    program: &Path,
+    side: Side,
+    role: &[&str],
+    job: &Job,
+    observer: Option<Observer<'_>>,
+) -> Result<Process> {
     let mut command = match observer {
         Some(observer) => {
             let mut command = observer(side);
@@ -193,18 +200,10 @@ struct Cores {
 impl Cores {
     /// Returns `None` if there is only one core. Both processes inherit the same set of cores, so they choose alike.
     fn choose() -> Option<Self> {
-        let allowed = sched_getaffinity(THIS_THREAD).ok()?;
-        let mut cores = (0..CpuSet::count()).filter(|core| allowed.is_set(*core) == Ok(true));
+        let mut cores = cpus::allowed().ok()?.into_iter();
         Some(Self {
             client: cores.next()?,
             server: cores.next()?,
         })
     }
-}
-
-/// Binds this thread, and all threads that it starts later, to one CPU core.
-fn pin_to(core: usize) -> Result<()> {
-    let mut set = CpuSet::new();
-    set.set(core)?;
-    Ok(sched_setaffinity(THIS_THREAD, &set)?)
 }

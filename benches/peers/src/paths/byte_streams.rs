@@ -6,8 +6,8 @@
 use std::io::{BufReader, Read, Write};
 
 use super::{
-    plan::MESSAGE_BYTES,
-    workloads::{Client, Flow},
+    plan::{MESSAGE_BYTES, SMALL_REQUEST_BYTES},
+    workloads::{Call, Client, Flow},
 };
 use crate::{Result, loopback::CHUNK_BYTES};
 
@@ -87,10 +87,26 @@ pub(super) fn client(open: Open) -> Result<Box<dyn Client>> {
     Ok(Box::new(Streams { open, requests }))
 }
 
+fn request(stream: &mut impl Duplex, payload: &[u8]) -> Result<()> {
+    stream.write_all(&frame(payload))?;
+    Ok(stream.read_exact(&mut [0])?)
+}
+
 impl Client for Streams {
     fn request(&mut self, payload: &[u8]) -> Result<()> {
-        self.requests.write_all(&frame(payload))?;
-        Ok(self.requests.read_exact(&mut [0])?)
+        request(&mut self.requests, payload)
+    }
+
+    fn caller(&mut self) -> Result<Call> {
+        let mut stream = open_for(&self.open, REQUESTS)?;
+        Ok(Box::new(move || {
+            request(&mut stream, &[1; SMALL_REQUEST_BYTES])
+        }))
+    }
+
+    /// On a byte stream, only a reply can confirm a message.
+    fn flusher(&mut self) -> Result<Call> {
+        self.caller()
     }
 
     fn start_stream(&mut self) -> Result<Flow> {

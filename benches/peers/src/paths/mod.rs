@@ -1,14 +1,14 @@
 //! Compares nodosum with TLS over TCP, plain TCP and quinn on a switch, and on paths with delay and loss: `./run bench paths`.
 //!
-//! - `plan` lists the paths, workloads and candidates, and `results` shows what they achieve.
+//! - `plan` lists the paths, workloads and candidates, and `chart` draws what a stream achieves.
 //! - `run` starts a server and a client, each as a `host` in its own namespace. A `switch` or a `line` joins them.
 //! - `workloads` has what these two do, and each `with_*` does it with one candidate.
 
 mod byte_streams;
+mod chart;
 pub(crate) mod host;
 mod line;
 mod plan;
-mod results;
 mod run;
 pub(crate) mod switch;
 mod with_nodosum;
@@ -21,17 +21,15 @@ use std::{fs, process::ExitCode, time::Duration};
 
 use kit::report::{Machine, Runs};
 
-use self::{
-    plan::{Candidate, Job, Path, Workload},
-    results::Row,
-};
+use self::plan::Job;
+pub(crate) use self::plan::{Candidate, Path, Workload};
 use crate::{
     Result,
-    certificates::Certificates,
     options::{Argument, Choice, Options, run_command},
-    outcome::{record, report_to_parent},
+    outcome::report_to_parent,
     process::{CLIENT, SERVE},
-    progress::Progress,
+    rounds::Rounds,
+    rows::{Row, check_failures, render},
     sockets,
 };
 
@@ -41,12 +39,13 @@ usage: ./run bench paths [OPTIONS]
   --path NAME       one of the paths below; may be repeated (default: all)
   --workload NAME   one of the workloads below; may be repeated (default: all)
   --candidate NAME  one of the candidates below; may be repeated (default: all)
+  --against COMMIT  add the candidate `earlier`: nodosum as it was in this commit
   --runs N          runs of each candidate on each path (default: 3)
-  --seconds S       how long a run counts, after a second of warm-up (default: 5)
+  --seconds S       how long a run counts, after its warm-up (default: 5)
   -o FORMAT         table, json (one object a line) or markdown (default: table)
   --svg FILE        draw the rates of the workload `stream`
 
-It needs root, /dev/net/tun, `ip` and `tc`. With the defaults, it takes about 45 minutes.
+It needs root, /dev/net/tun, `ip` and `tc`. With the defaults, it takes over an hour.
 
 example: ./run bench paths --path lossy --workload stream --runs 1
 ";
@@ -97,62 +96,30 @@ impl Benchmark {
     }
 
     fn run(&self) -> Result<()> {
-        let certificates = Certificates::create()?;
         let machine = Machine::detect()
             .with("offloads", sockets::offloads()?)
             .with("tcp_congestion_control", with_tcp::congestion_control());
         print!("{}", machine.render("paths", self.options.format));
 
-        let runs_per_round = self.workloads.len() * self.paths.len() * self.candidates.len();
-        let mut progress = Progress::new(runs_per_round, self.options.runs);
-        let mut failures = 0;
+        let row_count = self.workloads.len() * self.paths.len();
+        let runs_per_round = row_count * self.options.runs_per_round(&self.candidates);
+        let mut rounds = Rounds::new(&self.options, runs_per_round)?;
+        let mut all_rows = Vec::new();
         for &workload in &self.workloads {
             let mut rows = Vec::new();
             for &path in &self.paths {
-                rows.push(self.compare(workload, path, &certificates, &mut progress)?);
+                rows.push(Row {
+                    conditions: vec![
+                        ("workload", workload.name().into()),
+                        ("path", path.name.into()),
+                    ],
+                    candidates: play(&mut rounds, workload, path, &self.candidates)?,
+                });
             }
-            progress.clear();
-
             self.report(workload, &rows)?;
-            for failure in rows.iter().flat_map(Row::failures) {
-                eprintln!("{failure}");
-                failures += 1;
-            }
+            all_rows.extend(rows);
         }
-
-        if failures > 0 {
-            return Err("some runs failed; see above".into());
-        }
-        Ok(())
-    }
-
-    fn compare(
-        &self,
-        workload: Workload,
-        path: Path,
-        certificates: &Certificates,
-        progress: &mut Progress,
-    ) -> Result<Row> {
-        let mut candidates: Vec<Runs> = self
-            .candidates
-            .iter()
-            .map(|candidate| Runs::new(candidate.name()))
-            .collect();
-
-        for round in 1..=self.options.runs {
-            for (&candidate, runs) in self.candidates.iter().zip(&mut candidates) {
-                let what = format!("{} on {}", candidate.name(), path.name);
-                progress.start_run(workload.name(), &what, round);
-                let job = Job {
-                    candidate,
-                    workload,
-                    duration: self.options.duration,
-                    dir: certificates.dir.clone(),
-                };
-                record(runs, run::run(path, &job)?);
-            }
-        }
-        Ok(Row { path, candidates })
+        check_failures(&all_rows)
     }
 
     fn report(&self, workload: Workload, rows: &[Row]) -> Result<()> {
@@ -161,19 +128,41 @@ impl Benchmark {
             duration,
             format,
             svg,
+            ..
         } = &self.options;
         for metric in workload.metrics() {
-            print!("{}", results::render(rows, metric, *format));
+            print!("{}", render("paths", rows, metric, *format));
         }
 
         if let (Workload::Stream, Some(file)) = (workload, svg) {
             let congestion_control = with_tcp::congestion_control();
             let conditions =
                 format!("{runs} runs of {duration:?} each. TCP uses {congestion_control}.");
-            fs::write(file, results::utilization_chart(rows, conditions).svg())?;
+            fs::write(
+                file,
+                chart::utilization_chart(&self.paths, rows, conditions).svg(),
+            )?;
         }
         Ok(())
     }
+}
+
+pub(crate) fn play(
+    rounds: &mut Rounds<'_>,
+    workload: Workload,
+    path: Path,
+    candidates: &[Candidate],
+) -> Result<Vec<Runs>> {
+    let name = format!("{} on {}", workload.name(), path.name);
+    rounds.play(&name, candidates, |run| {
+        let job = Job {
+            candidate: run.candidate,
+            workload,
+            duration: run.duration,
+            dir: run.dir.to_owned(),
+        };
+        workload.cpus().during(|| run::run(run.program, path, &job))
+    })
 }
 
 fn or_all<C: Choice>(chosen: Vec<C>) -> Vec<C> {

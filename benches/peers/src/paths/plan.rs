@@ -2,7 +2,7 @@
 
 use std::{net::Ipv4Addr, path::PathBuf, time::Duration};
 
-use crate::{Result, options::Choice};
+use crate::{Result, cpus::Cpus, options::Choice, rows::Metric};
 
 pub(super) const SERVER_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 pub(super) const CLIENT_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
@@ -26,7 +26,7 @@ const JUMBO_MTU_BYTES: u32 = 9_000;
 
 /// A network path. Both directions have the same properties.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Path {
+pub(crate) struct Path {
     pub(super) name: &'static str,
     pub(super) link: Link,
 }
@@ -182,28 +182,36 @@ const PATHS: &[Path] = &[
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Workload {
+pub(crate) enum Workload {
     Small,
+    Callers(Cpus),
+    Flush,
     Stream,
+    Mixed,
     Request,
     Messages,
     Shared,
-}
-
-/// One result of a workload.
-#[derive(Debug)]
-pub(super) struct Metric {
-    pub(super) key: &'static str,
-    pub(super) title: &'static str,
 }
 
 pub(super) const LONE_REQUEST_TIME: Metric = Metric {
     key: "lone_request_us",
     title: "A request of 64 bytes, µs",
 };
+pub(super) const ANSWER_RATE: Metric = Metric {
+    key: "answers_per_second",
+    title: "Answers that four callers get in a second",
+};
+pub(super) const FLUSH_RATE: Metric = Metric {
+    key: "flushes_per_second",
+    title: "Messages a second, if each is confirmed before the next",
+};
 pub(super) const STREAM_RATE: Metric = Metric {
     key: "stream_mbit",
     title: "One stream, Mbit/s",
+};
+pub(super) const MIXED_STREAM_RATE: Metric = Metric {
+    key: "mixed_stream_mbit",
+    title: "One stream beside small requests, Mbit/s",
 };
 pub(super) const SMALL_REQUEST_TIME: Metric = Metric {
     key: "small_request_ms",
@@ -226,7 +234,11 @@ impl Choice for Workload {
     const KIND: &'static str = "workload";
     const ALL: &'static [Self] = &[
         Self::Small,
+        Self::Callers(Cpus::Idle),
+        Self::Callers(Cpus::Busy),
+        Self::Flush,
         Self::Stream,
+        Self::Mixed,
         Self::Request,
         Self::Messages,
         Self::Shared,
@@ -235,7 +247,11 @@ impl Choice for Workload {
     fn name(self) -> &'static str {
         match self {
             Self::Small => "small",
+            Self::Callers(Cpus::Idle) => "callers",
+            Self::Callers(Cpus::Busy) => "callers_busy",
+            Self::Flush => "flush",
             Self::Stream => "stream",
+            Self::Mixed => "mixed",
             Self::Request => "request",
             Self::Messages => "messages",
             Self::Shared => "shared",
@@ -245,7 +261,11 @@ impl Choice for Workload {
     fn about(self) -> String {
         let text = match self {
             Self::Small => "the time of small requests, one after the other",
-            Self::Stream => "the rate of one stream, and the time of small requests beside it",
+            Self::Callers(Cpus::Idle) => "the rate of small requests from four threads",
+            Self::Callers(Cpus::Busy) => "the same, while another process computes on each CPU",
+            Self::Flush => "the rate of small messages, if each is confirmed before the next",
+            Self::Stream => "the rate of one stream",
+            Self::Mixed => "the rate of one stream, and the time of small requests beside it",
             Self::Request => "the time of the first request of 8 MiB",
             Self::Messages => "the rate of messages of 1 KiB, each sent with its own call",
             Self::Shared => "the share of one stream that competes with a TCP stream",
@@ -255,10 +275,20 @@ impl Choice for Workload {
 }
 
 impl Workload {
-    pub(super) fn metrics(self) -> &'static [Metric] {
+    pub(super) fn cpus(self) -> Cpus {
+        match self {
+            Self::Callers(cpus) => cpus,
+            _ => Cpus::Idle,
+        }
+    }
+
+    pub(crate) fn metrics(self) -> &'static [Metric] {
         match self {
             Self::Small => &[LONE_REQUEST_TIME],
-            Self::Stream => &[STREAM_RATE, SMALL_REQUEST_TIME],
+            Self::Callers(_) => &[ANSWER_RATE],
+            Self::Flush => &[FLUSH_RATE],
+            Self::Stream => &[STREAM_RATE],
+            Self::Mixed => &[MIXED_STREAM_RATE, SMALL_REQUEST_TIME],
             Self::Request => &[LARGE_REQUEST_TIME],
             Self::Messages => &[MESSAGE_RATE],
             Self::Shared => &[SHARE],
@@ -267,7 +297,7 @@ impl Workload {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Candidate {
+pub(crate) enum Candidate {
     Nodosum,
     Tls,
     Tcp,

@@ -1,7 +1,7 @@
 //! One run: builds a path between two new hosts, and starts a server and a client on them.
 
 use std::{
-    env,
+    path::Path as FilePath,
     process::Command,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
@@ -22,33 +22,50 @@ use crate::{
 
 /// Returns the result of one run, or why the candidate has failed. The outer error means that this machine cannot
 /// emulate the path, so that further runs are useless.
-pub(super) fn run(path: Path, job: &Job) -> Result<Result<Outcome>> {
+pub(super) fn run(program: &FilePath, path: Path, job: &Job) -> Result<Result<Outcome>> {
     let deadline = Instant::now() + RUN_TIMEOUT + job.duration;
     match path.link {
-        Link::Switch { port, mtu_bytes } => {
-            run_on_switch(&Switch::new(port)?.with_mtu(mtu_bytes), job, deadline)
-        }
-        Link::Line(line) => run_on_line(&line, job, deadline),
+        Link::Switch { port, mtu_bytes } => run_on_switch(
+            program,
+            &Switch::new(port)?.with_mtu(mtu_bytes),
+            job,
+            deadline,
+        ),
+        Link::Line(line) => run_on_line(program, &line, job, deadline),
     }
 }
 
-fn run_on_switch(switch: &Switch, job: &Job, deadline: Instant) -> Result<Result<Outcome>> {
-    let mut server = Host::start(command(SERVE, job)?, || switch.plug_in(SERVER_IP))?;
+fn run_on_switch(
+    program: &FilePath,
+    switch: &Switch,
+    job: &Job,
+    deadline: Instant,
+) -> Result<Result<Outcome>> {
+    let mut server = Host::start(command(program, SERVE, job), || switch.plug_in(SERVER_IP))?;
     if let Err(error) = await_server(&mut server.process, deadline) {
         return Ok(Err(error));
     }
 
-    let mut client = Host::start(command(CLIENT, job)?, || switch.plug_in(CLIENT_IP))?;
+    let mut client = Host::start(command(program, CLIENT, job), || switch.plug_in(CLIENT_IP))?;
     Ok(client.process.outcome(deadline))
 }
 
-fn run_on_line(path: &Line, job: &Job, deadline: Instant) -> Result<Result<Outcome>> {
-    let mut server = Host::start(command(SERVE, job)?, || line::create_device(SERVER_IP))?;
+fn run_on_line(
+    program: &FilePath,
+    path: &Line,
+    job: &Job,
+    deadline: Instant,
+) -> Result<Result<Outcome>> {
+    let mut server = Host::start(command(program, SERVE, job), || {
+        line::create_device(SERVER_IP)
+    })?;
     if let Err(error) = await_server(&mut server.process, deadline) {
         return Ok(Err(error));
     }
 
-    let mut client = Host::start(command(CLIENT, job)?, || line::create_device(CLIENT_IP))?;
+    let mut client = Host::start(command(program, CLIENT, job), || {
+        line::create_device(CLIENT_IP)
+    })?;
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let carrier = scope.spawn(|| line::carry(path, &server.device, &client.device, &stop));
@@ -59,10 +76,10 @@ fn run_on_line(path: &Line, job: &Job, deadline: Instant) -> Result<Result<Outco
     })
 }
 
-fn command(role: &str, job: &Job) -> Result<Command> {
-    let mut command = Command::new(env::current_exe()?);
+fn command(program: &FilePath, role: &str, job: &Job) -> Command {
+    let mut command = Command::new(program);
     command.args(["paths", role]).args(job.arguments());
-    Ok(command)
+    command
 }
 
 fn await_server(server: &mut Process, deadline: Instant) -> Result<()> {

@@ -6,8 +6,8 @@ use nodosum::{App, Builder, Node, NodeId, Ready};
 
 use super::{
     byte_streams::{read_stream, write_stream},
-    plan::{CLIENT_IP, MESSAGE_BYTES, SERVER_IP, TIMEOUT},
-    workloads::{Client, Flow},
+    plan::{CLIENT_IP, MESSAGE_BYTES, SERVER_IP, SMALL_REQUEST_BYTES, TIMEOUT},
+    workloads::{Call, Client, Flow},
 };
 use crate::{
     Result,
@@ -29,6 +29,7 @@ fn builder(dir: &Path, name: &str, ip: Ipv4Addr) -> Result<Builder> {
 pub(super) fn serve(dir: &Path) -> Result<()> {
     let node = builder(dir, SERVER, SERVER_IP)?.start()?;
     let app = node.register(APP)?;
+    app.on_inline_message(drop)?;
 
     // Nobody reads the results of the threads below, because the client reports errors.
     let sender = app.clone();
@@ -74,6 +75,24 @@ impl Client for Connected {
     fn request(&mut self, payload: &[u8]) -> Result<()> {
         self.app.request(&self.server, payload, TIMEOUT)?;
         Ok(())
+    }
+
+    fn caller(&mut self) -> Result<Call> {
+        let app = self.app.clone();
+        let server = self.server.clone();
+        Ok(Box::new(move || {
+            app.request(&server, [1; SMALL_REQUEST_BYTES], TIMEOUT)?;
+            Ok(())
+        }))
+    }
+
+    fn flusher(&mut self) -> Result<Call> {
+        let app = self.app.clone();
+        let server = self.server.clone();
+        Ok(Box::new(move || {
+            app.send(&server, [1; SMALL_REQUEST_BYTES], TIMEOUT)?;
+            Ok(app.flush(&server, TIMEOUT)?)
+        }))
     }
 
     fn start_stream(&mut self) -> Result<Flow> {

@@ -11,9 +11,9 @@ use kit::report::median;
 use super::{
     byte_streams,
     plan::{
-        Candidate, EARLIER_REQUESTS, Job, LARGE_REQUEST_BYTES, LARGE_REQUEST_TIME,
-        LONE_REQUEST_TIME, MESSAGE_RATE, SHARE, SMALL_REQUEST_BYTES, SMALL_REQUEST_TIME,
-        STREAM_RATE, WARM_UP, Workload,
+        ANSWER_RATE, Candidate, EARLIER_REQUESTS, FLUSH_RATE, Job, LARGE_REQUEST_BYTES,
+        LARGE_REQUEST_TIME, LONE_REQUEST_TIME, MESSAGE_RATE, MIXED_STREAM_RATE, SHARE,
+        SMALL_REQUEST_BYTES, SMALL_REQUEST_TIME, STREAM_RATE, WARM_UP, Workload,
     },
     with_nodosum, with_quinn, with_tcp, with_tls,
 };
@@ -25,10 +25,17 @@ const REQUEST_PAUSE: Duration = Duration::from_millis(20);
 /// Waits for the next piece of an endless flow of data, and returns the size of its payload.
 pub(super) type Flow = Box<dyn FnMut() -> Result<usize> + Send>;
 
+/// Sends a few bytes, and waits until the server has answered or confirmed them.
+pub(super) type Call = Box<dyn FnMut() -> Result<()> + Send>;
+
 /// A candidate that is connected to its server.
 pub(super) trait Client {
     /// Sends a request, and waits for its reply of one byte.
     fn request(&mut self, payload: &[u8]) -> Result<()>;
+    /// Returns a request that another thread can repeat.
+    fn caller(&mut self) -> Result<Call>;
+    /// Returns the same for a message and its confirmation.
+    fn flusher(&mut self) -> Result<Call>;
     fn start_stream(&mut self) -> Result<Flow>;
     fn start_messages(&mut self) -> Result<Flow>;
 }
@@ -62,7 +69,10 @@ pub(super) fn client_main(words: &[String]) -> Result<()> {
 
     let outcome = match job.workload {
         Workload::Small => small_requests(client, &job),
-        Workload::Stream => stream_and_requests(client, &job),
+        Workload::Callers(_) => callers(client, &job),
+        Workload::Flush => flushes(client, &job),
+        Workload::Stream => stream(client, &job),
+        Workload::Mixed => stream_and_requests(client, &job),
         Workload::Request => large_request(client),
         Workload::Messages => messages(client, &job),
         Workload::Shared => stream_beside_tcp(client, &job),
@@ -92,6 +102,30 @@ fn small_requests(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
     Ok(Outcome::default().with(LONE_REQUEST_TIME.key, median_seconds(&times)? * 1e6))
 }
 
+fn callers(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
+    const CALLERS: usize = 4;
+    let calls: Vec<Call> = (0..CALLERS)
+        .map(|_| client.caller())
+        .collect::<Result<_>>()?;
+    let threads: Vec<_> = calls
+        .into_iter()
+        .map(|call| measure_calls(call, job.duration))
+        .collect();
+
+    let rate = threads.into_iter().map(join).sum::<Result<f64>>()?;
+    Ok(Outcome::default().with(ANSWER_RATE.key, rate))
+}
+
+fn flushes(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
+    let rate = measure_calls(client.flusher()?, job.duration);
+    Ok(Outcome::default().with(FLUSH_RATE.key, join(rate)?))
+}
+
+fn stream(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
+    let rate = measure_rate(client.start_stream()?, job.duration);
+    Ok(Outcome::default().with(STREAM_RATE.key, join(rate)?))
+}
+
 fn stream_and_requests(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
     let rate = measure_rate(client.start_stream()?, job.duration);
     thread::sleep(WARM_UP);
@@ -102,7 +136,7 @@ fn stream_and_requests(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
         thread::sleep(REQUEST_PAUSE);
     }
     Ok(Outcome::default()
-        .with(STREAM_RATE.key, join(rate)?)
+        .with(MIXED_STREAM_RATE.key, join(rate)?)
         .with(SMALL_REQUEST_TIME.key, median_seconds(&times)? * 1e3))
 }
 
@@ -137,6 +171,22 @@ fn time_request(client: &mut dyn Client, bytes: usize) -> Result<Duration> {
 fn median_seconds(times: &[Duration]) -> Result<f64> {
     let seconds = times.iter().map(Duration::as_secs_f64).collect();
     Ok(median(seconds).ok_or("no request was sent")?)
+}
+
+/// Starts a thread that repeats `call`, and returns the calls a second.
+fn measure_calls(mut call: Call, duration: Duration) -> JoinHandle<Result<f64>> {
+    thread::spawn(move || {
+        // The first call may have to finish a handshake.
+        call()?;
+
+        let started_at = Instant::now();
+        let mut calls = 0_u32;
+        while started_at.elapsed() < duration {
+            call()?;
+            calls += 1;
+        }
+        Ok(f64::from(calls) / started_at.elapsed().as_secs_f64())
+    })
 }
 
 /// Starts a thread that reads `flow`, and returns its Mbit/s after the warm-up.

@@ -1,12 +1,11 @@
 //! Runs the store of `examples/raft` on nodosum and on TLS over TCP: `./run bench raft`.
 //!
-//! - `plan` lists the candidates and what is measured, and `results` shows it.
+//! - `plan` lists the candidates and what is measured.
 //! - `run` starts three replicas and a client on a switch, each in its own namespace.
 //! - `roles` has what these processes do, and `usage` reads what they have used.
 //! - Each `with_*` gives them the network of one candidate. `tls_link` is one connection of `with_tls`.
 
 mod plan;
-mod results;
 mod roles;
 mod run;
 mod tls_link;
@@ -18,17 +17,16 @@ use std::{process::ExitCode, time::Duration};
 
 use kit::report::{Machine, Runs};
 
-use self::{
-    plan::{Candidate, Job},
-    results::Row,
-};
+pub(crate) use self::plan::{COMMIT_RATE, Candidate};
+use self::plan::{Job, METRICS};
 use crate::{
     Result,
-    certificates::Certificates,
+    cpus::Cpus,
     options::{Argument, Choice as _, Options, in_standard_order, run_command},
-    outcome::{record, report_to_parent},
+    outcome::report_to_parent,
     process::{CLIENT, SERVE},
-    progress::Progress,
+    rounds::Rounds,
+    rows::{Row, check_failures, render},
     sockets,
 };
 
@@ -39,12 +37,14 @@ Three replicas of examples/raft keep their logs in memory. Each client thread wr
 a small value, waits for the commit, and writes the next.
 
   --clients N       client threads; may be repeated (default: 1 and 16)
+  --cpus STATE      idle or busy; may be repeated (default: both)
   --candidate NAME  one of the candidates below; may be repeated (default: all)
-  --runs N          runs of each candidate with each number of clients (default: 5)
+  --against COMMIT  add the candidate `earlier`: nodosum as it was in this commit
+  --runs N          runs of each candidate in each row (default: 5)
   --seconds S       how long a run counts, after a second of warm-up (default: 3)
   -o FORMAT         table, json (one object a line) or markdown (default: table)
 
-It needs root and `ip`. With the defaults, it takes two minutes.
+It needs root and `ip`. With the defaults, it takes four minutes.
 
 example: ./run bench raft --clients 16 --runs 1
 ";
@@ -59,7 +59,7 @@ pub(crate) fn main(words: &[String]) -> ExitCode {
         Some((role, rest)) if role == SERVE => report_to_parent(roles::replica_main(rest)),
         Some((role, rest)) if role == CLIENT => report_to_parent(roles::client_main(rest)),
         _ => {
-            let usage = [USAGE, &Candidate::help()].concat();
+            let usage = [USAGE, &Cpus::help(), &Candidate::help()].concat();
             run_command(words, &usage, Benchmark::parse, Benchmark::run)
         }
     }
@@ -67,6 +67,7 @@ pub(crate) fn main(words: &[String]) -> ExitCode {
 
 struct Benchmark {
     clients: Vec<usize>,
+    cpus: Vec<Cpus>,
     candidates: Vec<Candidate>,
     options: Options,
 }
@@ -74,11 +75,13 @@ struct Benchmark {
 impl Benchmark {
     fn parse(words: &[String]) -> Result<Self> {
         let mut clients = Vec::new();
+        let mut cpus = Vec::new();
         let mut candidates = Vec::new();
         let mut options = Options::new(5, Duration::from_secs(3));
         for argument in Argument::split(words) {
             match argument.option {
                 "--clients" => clients.push(argument.number(1..=MAX_CLIENTS)?),
+                "--cpus" => cpus.push(argument.choice()?),
                 "--candidate" => candidates.push(argument.choice()?),
                 "--svg" => return Err("this benchmark draws no chart".into()),
                 _ => options.set(&argument)?,
@@ -90,60 +93,50 @@ impl Benchmark {
         }
         Ok(Self {
             clients,
+            cpus: in_standard_order(&cpus),
             candidates: in_standard_order(&candidates),
             options,
         })
     }
 
     fn run(&self) -> Result<()> {
-        let certificates = Certificates::create()?;
         let machine = Machine::detect().with("offloads", sockets::offloads()?);
         print!("{}", machine.render("raft", self.options.format));
 
-        let runs_per_round = self.clients.len() * self.candidates.len();
-        let mut progress = Progress::new(runs_per_round, self.options.runs);
+        let row_count = self.cpus.len() * self.clients.len();
+        let runs_per_round = row_count * self.options.runs_per_round(&self.candidates);
+        let mut rounds = Rounds::new(&self.options, runs_per_round)?;
         let mut rows = Vec::new();
-        for &clients in &self.clients {
-            rows.push(self.compare(clients, &certificates, &mut progress)?);
-        }
-        progress.clear();
-        print!("{}", results::render(&rows, self.options.format));
-
-        let failures: Vec<String> = rows.iter().flat_map(Row::failures).collect();
-        if !failures.is_empty() {
-            return Err(failures.join("\n").into());
-        }
-        Ok(())
-    }
-
-    fn compare(
-        &self,
-        clients: usize,
-        certificates: &Certificates,
-        progress: &mut Progress,
-    ) -> Result<Row> {
-        let mut candidates: Vec<Runs> = self
-            .candidates
-            .iter()
-            .map(|candidate| Runs::new(candidate.name()))
-            .collect();
-
-        for round in 1..=self.options.runs {
-            for (&candidate, runs) in self.candidates.iter().zip(&mut candidates) {
-                let what = format!("{} with {clients} clients", candidate.name());
-                progress.start_run("raft", &what, round);
-                let job = Job {
-                    candidate,
-                    clients,
-                    duration: self.options.duration,
-                    dir: certificates.dir.clone(),
-                };
-                record(runs, run::run(&job)?);
+        for &cpus in &self.cpus {
+            for &clients in &self.clients {
+                rows.push(Row {
+                    conditions: vec![("clients", clients.into()), ("cpus", cpus.name().into())],
+                    candidates: play(&mut rounds, clients, cpus, &self.candidates)?,
+                });
             }
         }
-        Ok(Row {
-            clients,
-            candidates,
-        })
+
+        for metric in &METRICS {
+            print!("{}", render("raft", &rows, metric, self.options.format));
+        }
+        check_failures(&rows)
     }
+}
+
+pub(crate) fn play(
+    rounds: &mut Rounds<'_>,
+    clients: usize,
+    cpus: Cpus,
+    candidates: &[Candidate],
+) -> Result<Vec<Runs>> {
+    let workload = format!("raft_{clients} on {} CPUs", cpus.name());
+    rounds.play(&workload, candidates, |run| {
+        let job = Job {
+            candidate: run.candidate,
+            clients,
+            duration: run.duration,
+            dir: run.dir.to_owned(),
+        };
+        cpus.during(|| run::run(run.program, &job))
+    })
 }

@@ -8,7 +8,7 @@ use std::{
 
 use nodosum_raft::ReplicaId;
 
-use crate::{Result, options::Choice};
+use crate::{Result, options::Choice, rows::Metric};
 
 pub(super) const REPLICAS: u64 = 3;
 pub(super) const CLIENT_IP: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
@@ -26,7 +26,7 @@ pub(super) fn replica_addr(id: ReplicaId) -> SocketAddr {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Candidate {
+pub(crate) enum Candidate {
     Nodosum,
     Tls,
 }
@@ -51,12 +51,7 @@ impl Choice for Candidate {
     }
 }
 
-pub(super) struct Metric {
-    pub(super) key: &'static str,
-    pub(super) title: &'static str,
-}
-
-pub(super) const COMMIT_RATE: Metric = Metric {
+pub(crate) const COMMIT_RATE: Metric = Metric {
     key: "commits_per_second",
     title: "Commits a second",
 };

@@ -1,6 +1,6 @@
 //! One run: plugs four new hosts into a switch, and starts three replicas and a client on them.
 
-use std::{env, process::Command, time::Instant};
+use std::{path::Path, process::Command, time::Instant};
 
 use super::plan::{CLIENT_IP, Job, REPLICAS, replica_ip};
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
 
 /// Returns the result of one run, or why the candidate has failed. The outer error means that this machine cannot
 /// build the network, so that further runs are useless.
-pub(super) fn run(job: &Job) -> Result<Result<Outcome>> {
+pub(super) fn run(program: &Path, job: &Job) -> Result<Result<Outcome>> {
     let deadline = Instant::now() + RUN_TIMEOUT + job.duration;
     let switch = Switch::new(None)?;
 
@@ -20,7 +20,7 @@ pub(super) fn run(job: &Job) -> Result<Result<Outcome>> {
     let mut replicas = Vec::new();
     let mut pids = Vec::new();
     for id in 1..=REPLICAS {
-        let command = command(SERVE, job, &[id.to_string()])?;
+        let command = command(program, SERVE, job, &[id.to_string()]);
         let mut replica = Host::start(command, || switch.plug_in(replica_ip(id)))?;
         match await_pid(&mut replica.process, deadline) {
             Ok(pid) => pids.push(pid),
@@ -29,17 +29,19 @@ pub(super) fn run(job: &Job) -> Result<Result<Outcome>> {
         replicas.push(replica);
     }
 
-    let mut client = Host::start(command(CLIENT, job, &pids)?, || switch.plug_in(CLIENT_IP))?;
+    let mut client = Host::start(command(program, CLIENT, job, &pids), || {
+        switch.plug_in(CLIENT_IP)
+    })?;
     Ok(client.process.outcome(deadline))
 }
 
-fn command(role: &str, job: &Job, rest: &[String]) -> Result<Command> {
-    let mut command = Command::new(env::current_exe()?);
+fn command(program: &Path, role: &str, job: &Job, rest: &[String]) -> Command {
+    let mut command = Command::new(program);
     command
         .args(["raft", role])
         .args(job.arguments())
         .args(rest);
-    Ok(command)
+    command
 }
 
 fn await_pid(replica: &mut Process, deadline: Instant) -> Result<String> {
