@@ -17,6 +17,7 @@ use crate::{
         request::{Answer, Request, Responder},
     },
     error::RegisterError,
+    sys::yielding,
 };
 
 /// The maximum number of threads that run one handler of an application.
@@ -42,7 +43,7 @@ impl App {
     ) -> Result<(), RegisterError> {
         self.serve(workers, &self.inbox().takes_messages, move |inbox| {
             while !inbox.is_gone()
-                && let Ok(message) = inbox.messages.recv()
+                && let Ok(message) = yielding::receive(&inbox.messages, None)
             {
                 inbox.running_handlers.fetch_add(1, Relaxed);
                 catch_panic(inbox, || handler(message));

@@ -29,7 +29,7 @@ use crate::{
     names::NodeId,
     published::Snapshot,
     schedule::{Rejection, Reservation, Timing},
-    sys::waker::now,
+    sys::{waker::now, yielding},
     transport::{Callback, RequestOptions, must_not_wait, run_inline},
 };
 
@@ -595,8 +595,7 @@ impl OwnRequest {
         if must_not_wait() && self.outcome.is_empty() {
             return Err(RequestError::WouldDeadlock(self.call.node.clone()));
         }
-        self.outcome
-            .recv_deadline(self.deadline)
+        yielding::receive(&self.outcome, Some(self.deadline))
             .unwrap_or_else(|_| Err(self.call.timeout_error()))
     }
 

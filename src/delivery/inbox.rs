@@ -43,7 +43,7 @@ use crate::{
     observe::counts::{AppStats, AppTable, DropReason, Flight, InboxStats, OTHERS, SharedAppStats},
     schedule::{MAX_WAITING_BYTES, Replicas},
     sys::{
-        AsFd as _,
+        AsFd as _, lock,
         waker::{self, Interest, Waker, now},
     },
 };
@@ -80,7 +80,7 @@ const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// for room.
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
-    state: Mutex<BudgetState>,
+    state: lock::Mutex<BudgetState>,
 }
 
 #[derive(Debug, Default)]

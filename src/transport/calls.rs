@@ -28,6 +28,7 @@ use crate::{
     error::{DatagramError, RequestError, SendErrorKind},
     names::NodeId,
     schedule::Reservation,
+    sys::yielding,
     wire::framing::StreamKind,
 };
 
@@ -323,11 +324,12 @@ impl Connection {
         reported: u64,
         deadline: Instant,
     ) -> Result<(), SendErrorKind> {
-        self.ask_for_confirmations();
-
         let losses = self.losses();
+        let mut state = State::enter(&self.state).ok_or_else(|| self.late())?;
+        state.session.await_confirmations(clock());
+
         let mut awaited = None;
-        let outcome = self.await_session(deadline, |session| {
+        let outcome = self.send_and_await_session(state, deadline, |session| {
             let (acknowledged, sent) = session.outbox.messages_of(app);
 
             // Waits only for the messages that had been sent when this closure first ran. Otherwise, other
@@ -359,23 +361,7 @@ impl Connection {
 
             (acknowledged >= awaited.min(sent)).then_some(Ok(()))
         });
-        match outcome {
-            Some((outcome, _)) => outcome,
-            None => Err(self.late()),
-        }
-    }
-
-    /// Makes the peer confirm messages without delay. This thread also sends what a burst has left to the worker.
-    fn ask_for_confirmations(&self) {
-        let Some(mut state) = State::enter(&self.state).filter(|state| !state.is_over()) else {
-            return;
-        };
-
-        let now = clock();
-        state.session.await_confirmations(now);
-        if state.session.outbox.has_work() {
-            self.send_now(state, now);
-        }
+        outcome.unwrap_or_else(|| Err(self.late()))
     }
 
     // ---- pings
@@ -390,7 +376,7 @@ impl Connection {
         self.note_use();
         self.send_now(state, now);
 
-        match answered.recv_deadline(deadline) {
+        match yielding::receive(&answered, Some(deadline)) {
             Ok(round_trip) => Ok(round_trip),
             Err(RecvTimeoutError::Timeout) => Err(late(self.peer_name()).into()),
             Err(RecvTimeoutError::Disconnected) => {

@@ -4,4 +4,4 @@
 
 pub(super) use std::sync::atomic::AtomicU64;
 
-pub(super) use parking_lot::{Condvar, Mutex};
+pub(super) use crate::sys::lock::{Condvar, Mutex};

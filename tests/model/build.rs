@@ -7,11 +7,30 @@
 use std::{env, fs, path::Path};
 
 /// Only the stress test uses the copy of `sync.rs`. The model checker brings its own locks.
-const FILES: [&str; 4] = ["due.rs", "reader.rs", "slot.rs", "sync.rs"];
+const FILES: [&str; 5] = [
+    "sys/lock/futex.rs",
+    "transport/due.rs",
+    "transport/reader.rs",
+    "transport/slot.rs",
+    "transport/sync.rs",
+];
+
+/// Gives `futex.rs` the locks and atomics of the model. With all its spins, a thread would hardly ever get to sleep.
+const FUTEX_IN_A_MODEL: [(&str, &str); 3] = [
+    ("use parking_lot::{", "use crate::sync::{AtomicU32, "),
+    ("{AtomicU32, Ordering::SeqCst}", "Ordering::SeqCst"),
+    ("0..MAX_SPINS", "0..1"),
+];
 
 /// The name of each bug, its file, the original text and its replacement. `src/main.rs` says which test must find the
 /// bug.
-const PLANTED: [(&str, &str, &str, &str); 5] = [
+const PLANTED: [(&str, &str, &str, &str); 6] = [
+    (
+        "wakes_before_the_sleep",
+        "futex.rs",
+        "drop(self.gate.lock());",
+        "",
+    ),
     (
         "sleeps_although_filled",
         "slot.rs",
@@ -45,20 +64,24 @@ const PLANTED: [(&str, &str, &str, &str); 5] = [
 ];
 
 fn main() {
-    let source = Path::new("../../src/transport");
+    let source = Path::new("../../src");
     let out = env::var("OUT_DIR").expect("cargo sets it");
     let names = PLANTED.iter().map(|(name, ..)| *name);
     for name in std::iter::once("real").chain(names) {
         let folder = Path::new(&out).join(name);
         fs::create_dir_all(&folder).expect("the folder is cargo's");
-        for file in FILES {
-            println!("cargo::rerun-if-changed={}", source.join(file).display());
-            let mut code = fs::read_to_string(source.join(file)).expect("the library is here");
+        for path in FILES {
+            let (_, file) = path.rsplit_once('/').expect("it is in a folder");
+            println!("cargo::rerun-if-changed={}", source.join(path).display());
+            let mut code = fs::read_to_string(source.join(path)).expect("the library is here");
+            if file == "futex.rs" {
+                for (there, instead) in FUTEX_IN_A_MODEL {
+                    code = replace_once(&code, there, instead);
+                }
+            }
             for (bug, place, there, instead) in PLANTED {
                 if bug == name && place == file {
-                    let count = code.matches(there).count();
-                    assert_eq!(count, 1, "{bug}: {file} has this {count} times: {there}");
-                    code = code.replace(there, instead);
+                    code = replace_once(&code, there, instead);
                 }
             }
             // Comments that start with `//!` are only valid at the beginning of a file, but this code is included in
@@ -68,4 +91,10 @@ fn main() {
             fs::write(folder.join(file), code).expect("the folder is cargo's");
         }
     }
+}
+
+fn replace_once(code: &str, there: &str, instead: &str) -> String {
+    let count = code.matches(there).count();
+    assert_eq!(count, 1, "the library has this {count} times: {there}");
+    code.replace(there, instead)
 }

@@ -12,3 +12,10 @@ mod swim_scenarios;
     not(feature = "portable")
 ))]
 mod transport;
+#[cfg(all(
+    target_os = "linux",
+    target_env = "gnu",
+    target_pointer_width = "64",
+    not(feature = "portable")
+))]
+mod waiting;

@@ -8,7 +8,10 @@ use super::{Lease, Leases, Phase, check_name, claims::CampaignId, clocks};
 use crate::{
     lease::{LeaseLoss, error::LeaseError},
     names::NodeId,
-    sys::waker::{deadline_after, now},
+    sys::{
+        waker::{deadline_after, now},
+        yielding,
+    },
 };
 
 /// The time that the voters get for their answers if the timeout is zero. Such a call could otherwise never succeed.
@@ -104,7 +107,7 @@ impl Campaign {
                 self.await_decision()?;
                 self.events.recv_timeout(Duration::ZERO)
             } else {
-                self.events.recv_deadline(deadline)
+                yielding::receive(&self.events, Some(deadline))
             };
 
             match received {

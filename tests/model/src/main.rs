@@ -1,7 +1,7 @@
 //! Checks how the threads of a connection hand work to each other. No thread may miss a wake-up or wait for ever,
 //! whatever the order of their steps.
 //!
-//! The code is the library's own, from `src/transport/{slot,reader,due}.rs`. The module `sync` replaces its
+//! The code is the library's own, from `src/transport/{slot,reader,due}.rs` and `src/sys/lock/futex.rs`. The module `sync` replaces its
 //! locks and atomics, so that this program decides which thread runs next.
 //!
 //! A model is a small program with a few threads that use this code (`models.rs`). If a model has few steps, it runs in
@@ -35,6 +35,7 @@ macro_rules! code {
         mod $name {
             use crate::sync;
             mod due { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/due.rs")); }
+            mod futex { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/futex.rs")); }
             mod reader { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/reader.rs")); }
             mod slot { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/slot.rs")); }
             include!("models.rs");
@@ -44,6 +45,7 @@ macro_rules! code {
 
 code!(
     real,
+    wakes_before_the_sleep,
     sleeps_although_filled,
     looks_before_it_sets,
     plans_without_a_second_look,
@@ -102,7 +104,11 @@ fn main() {
         in_all_orders(name, model);
     }
 
-    let large: [(&str, fn()); 2] = [
+    let large: [(&str, fn()); 3] = [
+        (
+            "each thread gets the lock alone",
+            real::each_thread_gets_the_lock_alone,
+        ),
         (
             "all callers get their replies",
             real::all_callers_get_their_replies,
@@ -118,7 +124,11 @@ fn main() {
 
     println!("what the scheduler reports from here on are bugs that were planted");
     std::panic::set_hook(Box::new(|_| {}));
-    let planted: [(&str, fn()); 5] = [
+    let planted: [(&str, fn()); 6] = [
+        (
+            "wakes_before_the_sleep",
+            wakes_before_the_sleep::each_thread_gets_the_lock_alone,
+        ),
         (
             "sleeps_although_filled",
             sleeps_although_filled::whoever_waits_for_a_slot_is_woken,

@@ -5,18 +5,19 @@
 // `src/bin/stress.rs` also includes this file, and runs the models with real threads.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::SeqCst},
     time::{Duration, Instant},
 };
 
 use self::{
     due::Due,
+    futex::FutexLock,
     reader::{Reader, Reading},
     slot::Slot,
 };
 use crate::{
     mpsc,
-    sync::{Condvar, Mutex},
+    sync::{AtomicU32, Condvar, Mutex},
     thread,
 };
 
@@ -33,6 +34,28 @@ pub(crate) fn whoever_waits_for_a_slot_is_woken() {
     slot.wait(far());
     assert_eq!(slot.take(), Some(7));
     filler.join().expect("it does not panic");
+}
+
+/// Three threads contend for a lock, so that two can sleep at once.
+pub(crate) fn each_thread_gets_the_lock_alone() {
+    let lock = Arc::new(FutexLock::new());
+    let holders = Arc::new(AtomicU32::new(0));
+    let mut threads = Vec::new();
+    for _ in 0..3 {
+        let lock = Arc::clone(&lock);
+        let holders = Arc::clone(&holders);
+        threads.push(thread::spawn(move || {
+            assert!(lock.lock(None));
+            assert_eq!(holders.fetch_add(1, SeqCst), 0);
+            holders.fetch_sub(1, SeqCst);
+            lock.unlock();
+        }));
+    }
+
+    for thread in threads {
+        thread.join().expect("it does not panic");
+    }
+    assert!(lock.try_lock());
 }
 
 /// The data that all threads of a model share. The threads are the callers, the connection's own thread, the timer and

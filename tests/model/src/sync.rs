@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-pub(crate) use shuttle::sync::atomic::AtomicU64;
+pub(crate) use shuttle::sync::atomic::{AtomicU32, AtomicU64};
 
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(shuttle::sync::Mutex<T>);
@@ -15,7 +15,7 @@ pub(crate) struct Mutex<T>(shuttle::sync::Mutex<T>);
 pub(crate) struct MutexGuard<'a, T>(Option<shuttle::sync::MutexGuard<'a, T>>);
 
 impl<T> Mutex<T> {
-    pub(crate) fn new(value: T) -> Self {
+    pub(crate) const fn new(value: T) -> Self {
         Self(shuttle::sync::Mutex::new(value))
     }
 
@@ -52,8 +52,8 @@ impl Waited {
 }
 
 impl Condvar {
-    pub(crate) fn new() -> Self {
-        Self::default()
+    pub(crate) const fn new() -> Self {
+        Self(shuttle::sync::Condvar::new())
     }
 
     pub(crate) fn notify_one(&self) {

@@ -11,7 +11,9 @@ use super::{
 };
 
 /// The candidates that all others are compared with. A chart uses the first one that has results.
-const BASES: [&str; 7] = ["quinn", "tcp_tls", "quiche", "udp", "nats", "earlier", "nodosum"];
+const BASES: [&str; 7] = [
+    "quinn", "tcp_tls", "quiche", "udp", "nats", "earlier", "nodosum",
+];
 
 /// The cell for a figure that was not measured.
 const MISSING: &str = "-";

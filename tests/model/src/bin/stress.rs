@@ -10,7 +10,13 @@
 
 use std::{sync::mpsc, thread};
 
+#[path = "../../../../src/sys"]
+mod sys {
+    pub(crate) mod lock;
+}
+
 mod sync {
+    pub(crate) use std::sync::atomic::AtomicU32;
     include!(concat!(env!("OUT_DIR"), "/real/sync.rs"));
 }
 
@@ -18,6 +24,9 @@ mod real {
     use crate::sync;
     mod due {
         include!(concat!(env!("OUT_DIR"), "/real/due.rs"));
+    }
+    mod futex {
+        include!(concat!(env!("OUT_DIR"), "/real/futex.rs"));
     }
     mod reader {
         include!(concat!(env!("OUT_DIR"), "/real/reader.rs"));
@@ -31,7 +40,11 @@ mod real {
 const TIMES: usize = 2_000;
 
 fn main() {
-    let models: [(&str, fn()); 4] = [
+    let models: [(&str, fn()); 5] = [
+        (
+            "each thread gets the lock alone",
+            real::each_thread_gets_the_lock_alone,
+        ),
         (
             "whoever waits for a slot is woken",
             real::whoever_waits_for_a_slot_is_woken,

@@ -62,6 +62,7 @@ pub(super) struct Scheduler {
     /// In the order in which they began to wait.
     waiting: Vec<Waiter>,
     switches: u64,
+    time_slice: Option<Duration>,
     rng: Rng,
 }
 
@@ -129,6 +130,11 @@ pub(super) fn host() -> Host {
     HOST.get()
 }
 
+/// Makes each yield last for `slice`, as if it gave the CPU to a computation.
+pub fn occupy_cpus(slice: Duration) {
+    lock().scheduler.time_slice = Some(slice);
+}
+
 pub(crate) fn switches() -> u64 {
     lock().scheduler.switches
 }
@@ -177,6 +183,10 @@ pub fn futex_wake(futex: usize, max: usize) -> usize {
 /// Lets another thread run, if one is ready.
 pub fn yield_now() {
     let mut kernel = lock();
+    if let Some(slice) = kernel.scheduler.time_slice {
+        drop(kernel);
+        return sleep_until(now() + slice);
+    }
     if let Some(next) = kernel.scheduler.take_ready() {
         kernel.scheduler.ready.push(current());
         hand_over(kernel, next);
@@ -246,6 +256,7 @@ impl Scheduler {
             ready: Vec::new(),
             waiting: Vec::new(),
             switches: 0,
+            time_slice: None,
             rng: Rng::new(seed),
         }
     }

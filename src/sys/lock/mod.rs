@@ -1,0 +1,92 @@
+//! A mutex and a condition variable for the locks that threads contend for on the path of each call.
+//!
+//! They have the interface of `parking_lot`, and sleep by its means. Two things differ:
+//!
+//! - **A thread that waits for the mutex never yields.** That of `parking_lot` yields up to seven times before it
+//!   sleeps, which is [slow on a busy CPU](super::yielding). That of `std` has no timeout.
+//! - **A notified thread wakes only when the notifier has released all of these mutexes.** Otherwise, it would preempt
+//!   the notifier, find the mutex locked, and sleep again.
+//!
+//! The mutex is not fair, because a thread that was handed the lock would hold it while it waits for a CPU.
+
+mod condvar;
+mod futex;
+#[cfg(test)]
+mod tests;
+mod wake_ups;
+
+use std::time::{Duration, Instant};
+
+use parking_lot::lock_api::{self, GuardNoSend, RawMutex as _};
+
+pub(crate) use self::condvar::Condvar;
+use self::futex::FutexLock;
+
+pub(crate) type Mutex<T> = lock_api::Mutex<RawMutex, T>;
+pub(crate) type MutexGuard<'a, T> = lock_api::MutexGuard<'a, RawMutex, T>;
+
+pub(crate) struct RawMutex(FutexLock);
+
+impl RawMutex {
+    #[cold]
+    fn lock_contended(&self, deadline: Option<Instant>) -> bool {
+        let is_locked = self.0.lock(deadline);
+        if is_locked {
+            wake_ups::note_locked();
+        }
+        is_locked
+    }
+}
+
+#[expect(
+    unsafe_code,
+    reason = "the guards of `lock_api` rely on mutual exclusion"
+)]
+// SAFETY: A `FutexLock` has one holder at a time, and without a deadline, its `lock` cannot fail.
+unsafe impl lock_api::RawMutex for RawMutex {
+    const INIT: Self = Self(FutexLock::new());
+
+    // Each thread counts the mutexes that it holds.
+    type GuardMarker = GuardNoSend;
+
+    #[inline]
+    fn lock(&self) {
+        if !self.try_lock() {
+            self.lock_contended(None);
+        }
+    }
+
+    #[inline]
+    fn try_lock(&self) -> bool {
+        let is_locked = self.0.try_lock();
+        if is_locked {
+            wake_ups::note_locked();
+        }
+        is_locked
+    }
+
+    #[inline]
+    unsafe fn unlock(&self) {
+        self.0.unlock();
+        wake_ups::note_unlocked();
+    }
+}
+
+#[expect(
+    unsafe_code,
+    reason = "the guards of `lock_api` rely on mutual exclusion"
+)]
+// SAFETY: Both functions return true only if they have taken the `FutexLock`.
+unsafe impl lock_api::RawMutexTimed for RawMutex {
+    type Duration = Duration;
+    type Instant = Instant;
+
+    #[expect(clippy::disallowed_methods, reason = "threads wait by the real clock")]
+    fn try_lock_for(&self, timeout: Duration) -> bool {
+        self.try_lock() || self.lock_contended(Instant::now().checked_add(timeout))
+    }
+
+    fn try_lock_until(&self, deadline: Instant) -> bool {
+        self.try_lock() || self.lock_contended(Some(deadline))
+    }
+}
