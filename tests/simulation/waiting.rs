@@ -18,7 +18,7 @@ use kit::worlds::transport::{
 use nodosum::{
     App, NodeId, SendErrorKind,
     crossbeam_channel::{bounded, never, select},
-    transport::Config,
+    unversioned::transport::Config,
 };
 
 const TIME_SLICE: Duration = Duration::from_millis(3);

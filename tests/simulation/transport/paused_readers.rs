@@ -47,14 +47,16 @@ fn pause_after_header(pair: &Pair, count: usize) -> Vec<[Stream; 2]> {
 
 /// Returns the rate in Mbit/s at which a reader gets 16 MiB.
 fn rate([mut writer, mut reader]: [Stream; 2]) -> f64 {
-    thread::spawn(move || while writer.write_all(&FILE).is_ok() {});
     let began_at = now();
-    reader.read_exact(&mut vec![0; 16 << 20]).unwrap();
-    let mbit = f64::from(16 << 20) * 8e-6 / (now() - began_at).as_secs_f64();
+    let took = thread::scope(|scope| {
+        scope.spawn(move || while writer.write_all(&FILE).is_ok() {});
+        reader.read_exact(&mut vec![0; 16 << 20]).unwrap();
+        reader.stop();
+        now() - began_at
+    });
 
-    drop(reader);
     thread::sleep(SECOND);
-    mbit
+    f64::from(16 << 20) * 8e-6 / took.as_secs_f64()
 }
 
 #[test]
