@@ -48,7 +48,7 @@ use crate::{
     node::{Builder, Node},
     observe::rows::{MemberInfo, MemberStatus},
     sys::{exclusive::Exclusive, open_files::raise_open_files_limit},
-    transport::gate::Network,
+    transport::socket::gate::Network,
 };
 
 /// The limit for every wait. A cluster normally converges within seconds, but the hosts of CI services can be slow.

@@ -19,7 +19,7 @@ use crate::{
     membership, mesh,
     names::{Fingerprint, NodeId},
     sys::group,
-    transport::{self, gate::Gate},
+    transport::{self, socket::gate::Gate},
     trust::{Identity, Issuer, Policy},
 };
 

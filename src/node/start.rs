@@ -32,7 +32,7 @@ use crate::{
     },
     roster::{Image, disk::StateDir},
     sys::{random_bytes, threads, udp::Offload, waker::Waker},
-    transport::{Context, Endpoint, Notice, millis, quic_config, timer},
+    transport::{Context, Endpoint, Notice, millis, quic_config, threads::timer},
     trust,
     wire::record::{PROTOCOL_VERSIONS, Record, VerifiedRecord, fitting_apps},
 };

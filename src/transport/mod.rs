@@ -29,38 +29,24 @@
 //! restart. The peer then answers with a stateless reset. [`CloseReason`](crate::CloseReason) lists
 //! all reasons.
 //!
+//! | folder | holds |
+//! |---|---|
+//! | `endpoint` | the listener, and all that a new connection needs |
+//! | `session` | the state of one connection, without socket, lock or thread |
+//! | `calls` | what applications do with a connection, and what it delivers to them |
+//! | `threads` | who works on a connection, and when |
+//! | `socket` | the way of datagrams to the network |
+//!
 //! The transport does not know the members of the cluster. The reactor tells the transport which
 //! address to dial. The transport tells the reactor which node has answered.
 
-mod buffers;
-mod burst;
 mod calls;
 mod config;
 pub(crate) mod connection;
-mod delivery;
-mod distance;
-mod drive;
-mod due;
-mod ending;
 pub(crate) mod endpoint;
-mod enrollment;
-pub(crate) mod gate;
-mod history;
-mod quic;
-mod raw;
-mod reader;
-mod replies;
-mod requests;
-mod role;
-mod sender;
 mod session;
-mod slot;
-mod stop;
-mod sync;
-pub(crate) mod timer;
-mod tls;
-pub mod token;
-mod workers;
+pub(crate) mod socket;
+pub(crate) mod threads;
 
 use std::{
     collections::BTreeSet,
@@ -76,19 +62,20 @@ use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
 pub(crate) use calls::Rejected;
+pub(crate) use calls::history::History;
+pub(crate) use calls::requests::{Callback, RequestOptions, SentRequest};
 pub(crate) use config::MAX_WAIT_MS;
 use config::MIN_DATAGRAM_BYTES;
 pub use config::{Config, MAX_WORKERS};
 pub(crate) use connection::{Connection, Counted};
 pub(crate) use endpoint::Endpoint;
-pub(crate) use enrollment::ask_for_certificate;
-pub(crate) use history::History;
-pub(crate) use quic::{QUICHE_VERSION, quic_config};
-pub(crate) use requests::{Callback, RequestOptions, SentRequest};
-pub(crate) use role::{holds_lock, must_not_wait, run_inline};
+pub(crate) use endpoint::enrollment::ask_for_certificate;
+pub(crate) use endpoint::quic::{QUICHE_VERSION, quic_config};
+pub use endpoint::token;
 pub(crate) use session::outbox::send_stream::Unit;
 use session::outbox::withdrawal::Withdrawal;
-pub(crate) use workers::IDLE_THREADS;
+pub(crate) use threads::role::{holds_lock, must_not_wait, run_inline};
+pub(crate) use threads::workers::IDLE_THREADS;
 
 use crate::{
     delivery::inbox::Registry,
@@ -174,8 +161,8 @@ pub(crate) struct Context {
     pub(crate) counters: Arc<Counters>,
     /// The optional features of the operating system that this node uses.
     pub(crate) offload: Offload,
-    pub(crate) timer: Arc<timer::Timer>,
-    pub(crate) gate: gate::Gate,
+    pub(crate) timer: Arc<threads::timer::Timer>,
+    pub(crate) gate: socket::gate::Gate,
 }
 
 impl Context {

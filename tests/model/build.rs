@@ -9,10 +9,10 @@ use std::{env, fs, path::Path};
 /// Only the stress test uses the copy of `sync.rs`. The model checker brings its own locks.
 const FILES: [&str; 5] = [
     "sys/lock/futex.rs",
-    "transport/due.rs",
-    "transport/reader.rs",
-    "transport/slot.rs",
-    "transport/sync.rs",
+    "transport/threads/due.rs",
+    "transport/threads/reader.rs",
+    "transport/threads/slot.rs",
+    "transport/threads/sync.rs",
 ];
 
 /// Gives `futex.rs` the locks and atomics of the model. With all its spins, a thread would hardly ever get to sleep.

@@ -11,7 +11,7 @@ use crate::{
     names::NodeId,
     observe::counts::DropReason,
     schedule::Timing,
-    transport::requests::{Awaited, Outcome},
+    transport::calls::requests::{Awaited, Outcome},
     wire::{
         control::{Hello, StreamRefusal},
         framing::RequestHead,

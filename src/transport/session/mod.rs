@@ -44,7 +44,7 @@ pub(super) use self::{
     path::{acks::LITTLE_BYTES, pace::MIN_ROOM_BYTES, probe::Probe},
     streams::raw_read::RawRead,
 };
-use super::{Config, Counters, Notice, quic::Quic};
+use super::{Config, Counters, Notice, endpoint::quic::Quic};
 use crate::{
     names::{ConnectionId, NodeId},
     observe::rows::{ConnectionInfo, ConnectionState, Side, TransportCounts},

@@ -86,11 +86,13 @@ mod of_two {
         schedule::{Reservation, Timing},
         transport::{
             Command,
-            distance::{Distance, LAN_ROUND_TRIP},
-            quic::quic_config,
-            requests::{Awaited, Outcome, Waiter},
+            calls::requests::{Awaited, Outcome, Waiter},
+            endpoint::{
+                distance::{Distance, LAN_ROUND_TRIP},
+                quic::quic_config,
+                token::ID_BYTES,
+            },
             session::{life::health::SentPing, outbox::send_stream::Unit, path::pace::SEND_AHEAD},
-            token::ID_BYTES,
         },
         trust::testing::Authority,
         wire::{

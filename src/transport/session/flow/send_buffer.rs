@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use crate::{
     delivery::memory::{Budgets, Charge},
-    transport::quic::Quic,
+    transport::endpoint::quic::Quic,
 };
 
 /// Every connection may have this much, even while the budget of the process is used up.

@@ -8,7 +8,7 @@ use crate::{
     observe::rows::Side,
     transport::{
         Notice,
-        quic::ENROLLMENT_ALPN,
+        endpoint::quic::ENROLLMENT_ALPN,
         session::{Host, Phase, Refusal, Session, refusal},
     },
     trust,

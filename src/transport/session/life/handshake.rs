@@ -14,8 +14,8 @@ use crate::{
     observe::rows::Side,
     transport::{
         Notice,
+        endpoint::tls,
         session::{Host, Phase, Refusal, Session, Turn, outbox::CONTROL, protocol, refusal},
-        tls,
     },
     trust,
     wire::{

@@ -6,7 +6,7 @@ use super::{
     Outbox, find,
     send_stream::{Confirmation, SendStream, Unit},
 };
-use crate::{delivery::inbox::MAX_APPS, transport::slot::Slot, wire::framing::StreamKind};
+use crate::{delivery::inbox::MAX_APPS, transport::threads::slot::Slot, wire::framing::StreamKind};
 
 /// The maximum number of *refusals* that this node remembers for a connection. A refusal means that the peer has
 /// rejected an application's stream of messages, because the peer does not have that application.

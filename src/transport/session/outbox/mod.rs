@@ -48,7 +48,7 @@ use super::{
 use crate::{
     delivery::inbox::MAX_APPS,
     schedule::{Claim, Congestion, Reservation, Shares, WaitList},
-    transport::{Budgets, Config, quic::DATAGRAM_QUEUE, requests::Awaited},
+    transport::{Budgets, Config, calls::requests::Awaited, endpoint::quic::DATAGRAM_QUEUE},
     wire::{
         control::{Control, Window},
         framing::{self, StreamKind},

@@ -12,9 +12,9 @@ use crate::{
     error::StreamError,
     schedule::Reservation,
     transport::{
-        buffers,
         session::streams::raw_table::{MAX_STREAMS_OF_OLD_PEER, Opener, RawStream, Writing},
-        slot::Slot,
+        socket::buffers,
+        threads::slot::Slot,
     },
     wire::{
         control::Done,

@@ -18,7 +18,7 @@ use super::withdrawal::Line;
 use crate::{
     delivery::{request_queue::Pause, stream::MAX_STREAMS},
     schedule::{Flow, buffers::queue_limit},
-    transport::{Budget, Budgets, buffers, slot::Slot},
+    transport::{Budget, Budgets, socket::buffers, threads::slot::Slot},
     wire::framing::{self, Preamble, StreamKind},
 };
 

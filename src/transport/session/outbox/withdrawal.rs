@@ -17,7 +17,7 @@ use std::{
 use super::{MAX_BYTES_FOR_OPTIONAL, Outbox};
 use crate::{
     schedule::{Congestion, Timing},
-    transport::requests::Awaited,
+    transport::calls::requests::Awaited,
     wire::{control::Control, framing::StreamKind},
 };
 

@@ -17,9 +17,8 @@ use super::{
 use crate::transport::{
     MIN_DATAGRAM_BYTES,
     config::MAX_DATAGRAM_BYTES,
-    quic::Quic,
+    endpoint::{quic::Quic, token::ID_BYTES},
     session::{Phase, Refusal, Session},
-    token::ID_BYTES,
 };
 
 /// How early a paced packet may leave. The lead absorbs a late wake-up, because quiche never makes up for lost time. It

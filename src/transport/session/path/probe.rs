@@ -1,12 +1,14 @@
-//! Holds back the handshake of a dial until the [distance](crate::transport::distance) of the peer is known, and notices
+//! Holds back the handshake of a dial until the [distance](crate::transport::endpoint::distance) of the peer is known, and notices
 //! later if that measurement was wrong.
 
 use std::time::{Duration, Instant};
 
 use crate::transport::{
     Notice,
-    distance::{self, LAN_ROUND_TRIP},
-    quic::Quic,
+    endpoint::{
+        distance::{self, LAN_ROUND_TRIP},
+        quic::Quic,
+    },
     session::Session,
 };
 

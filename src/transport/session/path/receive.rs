@@ -6,9 +6,8 @@ use crate::{
     observe::rows::Side,
     transport::{
         Datagram, Notice,
-        quic::DATAGRAM_QUEUE,
+        endpoint::{quic::DATAGRAM_QUEUE, token::ID_BYTES},
         session::{Host, MAX_KEPT_NOTICES, Session},
-        token::ID_BYTES,
     },
     wire::close::CloseReason,
 };

@@ -16,7 +16,7 @@ use crate::{
     observe::rows::Side,
     transport::{
         Notice,
-        quic::{DATAGRAM_QUEUE, Quic},
+        endpoint::quic::{DATAGRAM_QUEUE, Quic},
         session::{
             Host, MAX_KEPT_NOTICES, Phase, Refusal, Session, Taken, Turn,
             flow::windows::Progress,
@@ -24,7 +24,7 @@ use crate::{
             outbox::{self, CONTROL},
             protocol, refusal,
         },
-        slot::Slot,
+        threads::slot::Slot,
     },
     wire::{
         close::CloseCode,

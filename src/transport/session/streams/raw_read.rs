@@ -15,7 +15,7 @@ use crate::{
     error::StreamError,
     transport::{
         session::{Session, outbox::NOBODY_TAKES_IT},
-        slot::Slot,
+        threads::slot::Slot,
     },
     wire::{
         control::{Control, Done, StreamRefusal},

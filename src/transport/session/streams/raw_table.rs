@@ -23,7 +23,7 @@ use crate::{
     },
     error::StreamError,
     schedule::{Places, Reservation},
-    transport::slot::Slot,
+    transport::threads::slot::Slot,
     wire::control::{Done, StreamRefusal},
 };
 

@@ -23,12 +23,13 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{connection::Connection, drive::AfterTurn};
+use super::drive::AfterTurn;
 use crate::{
     sys::{
         threads,
         waker::{PollSet, Woken},
     },
+    transport::connection::Connection,
     wire::close::CloseReason,
 };
 
@@ -40,12 +41,12 @@ pub(crate) const IDLE_THREADS: usize = 2;
 static STARTED: AtomicUsize = AtomicUsize::new(0);
 
 /// A node's shared worker threads. Each of them serves several connections.
-pub(super) struct Workers(Vec<Arc<Shared>>);
+pub(in crate::transport) struct Workers(Vec<Arc<Shared>>);
 
 /// A worker that serves several connections. It has a thread only while it has connections.
-pub(super) struct Shared {
+pub(in crate::transport) struct Shared {
     /// The poll set of this worker's connections. The key of each entry is the connection's id.
-    pub(super) set: PollSet,
+    pub(in crate::transport) set: PollSet,
     served: Mutex<Served>,
     /// True if this worker serves only connections that no application has used.
     is_for_idle: bool,
@@ -60,7 +61,7 @@ struct Served {
 impl Workers {
     /// Prepares `threads` shared worker threads, but does not start them. If `threads` is 0, each connection that
     /// applications use gets a thread of its own, and the unused connections share `IDLE_THREADS` threads.
-    pub(super) fn new(threads: usize) -> io::Result<Self> {
+    pub(in crate::transport) fn new(threads: usize) -> io::Result<Self> {
         let is_for_idle = threads == 0;
         let count = if is_for_idle { IDLE_THREADS } else { threads };
 
@@ -76,7 +77,7 @@ impl Workers {
     }
 
     /// Returns the worker that has the fewest connections.
-    pub(super) fn least_busy(&self) -> &Arc<Shared> {
+    pub(in crate::transport) fn least_busy(&self) -> &Arc<Shared> {
         self.0
             .iter()
             .min_by_key(|worker| worker.served.lock().connections.len())
@@ -84,7 +85,7 @@ impl Workers {
     }
 
     /// Hands over the threads. A thread ends by itself soon after it has no connections left.
-    pub(super) fn take_threads(&self) -> impl Iterator<Item = threads::Handle> {
+    pub(in crate::transport) fn take_threads(&self) -> impl Iterator<Item = threads::Handle> {
         self.0
             .iter()
             .filter_map(|it| it.served.lock().thread.take())
@@ -94,7 +95,10 @@ impl Workers {
 impl Shared {
     /// Gives a connection to this worker. A worker without connections has no thread, so this function
     /// starts one in that case.
-    pub(super) fn give(self: &Arc<Self>, connection: Arc<Connection>) -> io::Result<()> {
+    pub(in crate::transport) fn give(
+        self: &Arc<Self>,
+        connection: Arc<Connection>,
+    ) -> io::Result<()> {
         let mut served = self.served.lock();
         if served.connections.is_empty() {
             served.thread = Some(self.spawn()?);

@@ -1,8 +1,15 @@
 //! What applications do with a connection: they send messages and datagrams, and open streams.
-//! [`requests`](super::requests) and [`replies`](super::replies) work in the same way.
+//! [`requests`](self::requests) and [`replies`](self::replies) work in the same way.
 //!
 //! Each of these calls puts its data into the outbox. If the outbox is full, most calls wait for room. Then the calling
-//! thread sends the data itself, unless another thread is sending ([`drive`](super::drive)).
+//! thread sends the data itself, unless another thread is sending ([`drive`](super::threads::drive)).
+
+pub(super) mod delivery;
+pub(super) mod history;
+pub(super) mod raw;
+mod replies;
+pub(super) mod requests;
+mod stop;
 
 use std::{
     sync::{Arc, Weak},
@@ -11,11 +18,10 @@ use std::{
 
 use crossbeam_channel::RecvTimeoutError;
 
+use self::raw::RawPipe;
 use super::{
     connection::{Connection, Guard, State, clock},
-    quic::DATAGRAM_QUEUE,
-    raw::RawPipe,
-    role::must_not_wait,
+    endpoint::quic::DATAGRAM_QUEUE,
     session::{
         MIN_ROOM_BYTES, Phase, Session,
         outbox::{
@@ -23,7 +29,7 @@ use super::{
             send_stream::{Confirmation, Unit},
         },
     },
-    slot::Slot,
+    threads::{role::must_not_wait, slot::Slot},
 };
 use crate::{
     delivery::work::Admission,

@@ -2,14 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use super::{
-    connection::{Connection, Guard, clock},
-    role::{Role, holds_lock},
-    session::Phase,
-};
-use crate::delivery::{
-    inbox::Owner,
-    work::{LocalWork, Scope, SentWork},
+use crate::{
+    delivery::{
+        inbox::Owner,
+        work::{LocalWork, Scope, SentWork},
+    },
+    transport::{
+        connection::{Connection, Guard, clock},
+        session::Phase,
+        threads::role::{Role, holds_lock},
+    },
 };
 
 /// How long after its deadline a survey still waits for the lock. Only a logger that blocks holds it for so long.
@@ -42,7 +44,7 @@ impl Connection {
     }
 
     /// Returns false for the library's own applications, which work until the node has left.
-    pub(super) fn is_of_program(&self, app: &str) -> bool {
+    pub(in crate::transport) fn is_of_program(&self, app: &str) -> bool {
         let inbox = self.context.registry.get(app);
         inbox.is_none_or(|it| it.owner != Owner::Library)
     }

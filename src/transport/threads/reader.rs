@@ -52,7 +52,7 @@ pub(super) enum Reader {
 /// Tracks which thread reads a connection's socket. `left_at` is when a `Reader::Caller` last got
 /// what it waited for, or when a thread last made a large write to a stream.
 #[derive(Debug, Default)]
-pub(super) struct Reading {
+pub(crate) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
     /// Counts large stream writes in a row. A pause between two writes only halves the count, because
@@ -68,14 +68,14 @@ pub(super) struct Reading {
 impl Reading {
     /// Notes that the calling thread now reads the socket, normally to wait for a reply. No other thread may be waiting
     /// on the socket. `is_quiet` is true if the peer has sent no message or request lately.
-    pub(super) fn take(&mut self, now: Instant, is_quiet: bool) {
+    pub(crate) fn take(&mut self, now: Instant, is_quiet: bool) {
         let in_loop = is_quiet && self.is_in_loop(now);
         self.by = Reader::Caller { in_loop };
     }
 
     /// Notes that the caller has received its reply and no longer reads the socket. `is_quiet` is
     /// true if the peer will probably send nothing soon.
-    pub(super) fn leave(&mut self, now: Instant, is_quiet: bool) {
+    pub(crate) fn leave(&mut self, now: Instant, is_quiet: bool) {
         self.left_at = Some(now);
         self.by = match self.by {
             Reader::Caller { in_loop: true } if is_quiet => Reader::Vacant(now),
@@ -116,7 +116,7 @@ impl Reading {
 
     /// Gives a vacant socket (one that no thread reads) back to the worker thread after [`VACANT`].
     /// Does so at once if `is_awaited`, which means that a request or a thread waits for the peer.
-    pub(super) fn look(&mut self, now: Instant, is_awaited: bool) {
+    pub(crate) fn look(&mut self, now: Instant, is_awaited: bool) {
         if let Reader::Vacant(since) = self.by
             && (is_awaited || now >= since + VACANT)
         {
@@ -128,7 +128,7 @@ impl Reading {
     ///
     /// A caller that sends requests in a loop stops reading when its reply arrives. The check is
     /// scheduled while that caller is still reading, so that it does not have to wake the timer later.
-    pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),
             Reader::Caller { in_loop: true } => Some(now + VACANT),

@@ -15,12 +15,8 @@ use std::{
 };
 
 use super::{
-    Connection,
-    connection::{Guard, clock},
     raw::RawPipe,
     requests::{Awaited, Callback, Outcome, Waiter},
-    role::Role,
-    session::{Host, Refusal, Taken, outbox::Outbox, refusal},
 };
 use crate::{
     delivery::{
@@ -34,6 +30,12 @@ use crate::{
     names::NodeId,
     observe::counts::DropReason,
     schedule::{Rejection, Timing},
+    transport::{
+        Connection,
+        connection::{Guard, clock},
+        session::{Host, Refusal, Taken, outbox::Outbox, refusal},
+        threads::role::Role,
+    },
     trust,
     wire::{
         close::CloseCode,
@@ -52,7 +54,7 @@ const MAX_SPARE_EFFECTS: usize = 64;
 
 /// Work that must wait until the connection's lock is released, because most of this work runs
 /// application code.
-pub(super) enum Effect {
+pub(in crate::transport) enum Effect {
     /// The outcome of a request, and the application's function that receives this outcome.
     Reply { then: Callback, outcome: Outcome },
     /// A request for an *inline* handler, which runs on the thread that has received the request.
@@ -76,32 +78,32 @@ pub(super) enum Effect {
 /// The state that one connection needs to deliver received data to applications. `effects` queues
 /// work that must wait until the connection is unlocked, such as calls of inline handlers.
 #[derive(Default)]
-pub(super) struct Delivery {
-    pub(super) effects: VecDeque<Effect>,
+pub(in crate::transport) struct Delivery {
+    pub(in crate::transport) effects: VecDeque<Effect>,
     /// True while a thread does the work in `effects`. The same thread must also do the work that
     /// is added during this time. Otherwise, the work could be done in the wrong order.
-    pub(super) is_running: bool,
+    pub(in crate::transport) is_running: bool,
     /// The inbox that last received data. The next data is probably for the same application, so
     /// this saves a search.
-    pub(super) recent: Option<Arc<Inbox>>,
+    pub(in crate::transport) recent: Option<Arc<Inbox>>,
     /// When the peer last sent a message, a request or a datagram to an application.
-    pub(super) asked_at: Option<Instant>,
+    pub(in crate::transport) asked_at: Option<Instant>,
 }
 
 impl Delivery {
     /// Returns whether `effects` contains work, such as calls of inline handlers, and no thread is doing that work.
-    pub(super) fn has_work(&self) -> bool {
+    pub(in crate::transport) fn has_work(&self) -> bool {
         !self.effects.is_empty() && !self.is_running
     }
 
     /// Returns true if the peer has ever sent a message, a request or a datagram to an application.
     /// Also returns true if `effects` contains work, such as a reply for a callback.
-    pub(super) fn is_used(&self) -> bool {
+    pub(in crate::transport) fn is_used(&self) -> bool {
         self.asked_at.is_some() || !self.effects.is_empty()
     }
 
     /// Returns whether the peer has sent a message, a request or a datagram to an application within the last `span`.
-    pub(super) fn is_asked(&self, span: Duration, now: Instant) -> bool {
+    pub(in crate::transport) fn is_asked(&self, span: Duration, now: Instant) -> bool {
         self.asked_at.is_some_and(|at| now < at + span)
     }
 }
@@ -109,7 +111,7 @@ impl Delivery {
 impl Connection {
     /// Runs the queued *effects* in order. An effect is work that must run without the connection's lock, such as a
     /// call of an inline handler. Does nothing if another thread is already running the effects.
-    pub(super) fn run_effects<'a>(
+    pub(in crate::transport) fn run_effects<'a>(
         &'a self,
         mut state: Guard<'a>,
         buffer: &mut [u8],
@@ -184,14 +186,14 @@ impl Effect {
 
 /// Gives the session of one connection access to the rest of the node, for example to the
 /// applications.
-pub(super) struct NodeHost<'a> {
+pub(in crate::transport) struct NodeHost<'a> {
     connection: &'a Connection,
     delivery: &'a mut Delivery,
     now: Instant,
 }
 
 impl<'a> NodeHost<'a> {
-    pub(super) fn new(
+    pub(in crate::transport) fn new(
         connection: &'a Connection,
         delivery: &'a mut Delivery,
         now: Instant,

@@ -29,17 +29,17 @@ static KEPT: Mutex<Vec<Box<[u8]>>> = Mutex::new(Vec::new());
 /// A buffer of [`RECEIVE_BYTES`] bytes. When this value is dropped, its memory goes back to this
 /// module, so that [`take`] can return it again.
 #[derive(Debug)]
-pub(super) struct Buffer(pub(super) Box<[u8]>);
+pub(in crate::transport) struct Buffer(pub(in crate::transport) Box<[u8]>);
 
 /// Returns a buffer. The buffer can contain old data.
-pub(super) fn take() -> Buffer {
+pub(in crate::transport) fn take() -> Buffer {
     let kept = KEPT.lock().pop();
     Buffer(kept.unwrap_or_else(|| vec![0; RECEIVE_BYTES].into_boxed_slice()))
 }
 
 /// Copies `bytes`. The copy uses a pooled buffer (64 KiB) only if `bytes` fill at least 7/8 of it. Otherwise, a 1 KiB
 /// message could occupy 64 KiB, but count as only 1 KiB against the connection's memory limit.
-pub(super) fn copy_of(bytes: &[u8]) -> Bytes {
+pub(in crate::transport) fn copy_of(bytes: &[u8]) -> Bytes {
     if bytes.len() < RECEIVE_BYTES / 8 * 7 || bytes.len() > RECEIVE_BYTES {
         return Bytes::copy_from_slice(bytes);
     }
@@ -51,7 +51,7 @@ pub(super) fn copy_of(bytes: &[u8]) -> Bytes {
 /// Wraps bytes that belong to an application. If the application's `Drop` code for these bytes
 /// panics, the wrapper catches the panic. Otherwise, the panic would hit a thread that holds locks
 /// and also sends the data of other callers.
-pub(super) fn lent(bytes: Bytes) -> Bytes {
+pub(in crate::transport) fn lent(bytes: Bytes) -> Bytes {
     Bytes::from_owner(Wrapper {
         bytes,
         _in_flight: None,
@@ -61,7 +61,7 @@ pub(super) fn lent(bytes: Bytes) -> Bytes {
 /// Wraps the last bytes that this node sends on a stream, so that the caller can tell when they have arrived. The
 /// wrapper holds a clone of `in_flight`. When the peer has acknowledged all bytes of the stream, quiche drops the
 /// wrapper. The caller then sees the reference count of `in_flight` fall.
-pub(super) fn end(bytes: &'static [u8], in_flight: &Arc<()>) -> Bytes {
+pub(in crate::transport) fn end(bytes: &'static [u8], in_flight: &Arc<()>) -> Bytes {
     Bytes::from_owner(Wrapper {
         bytes: bytes.into(),
         _in_flight: Some(Arc::clone(in_flight)),

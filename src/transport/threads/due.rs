@@ -26,7 +26,7 @@ pub(super) type Time = u64;
 const LOOKING: Time = 0;
 
 #[derive(Debug)]
-pub(super) struct Due {
+pub(crate) struct Due {
     at: AtomicU64,
     look_at: AtomicU64,
 }
@@ -34,7 +34,7 @@ pub(super) struct Due {
 impl Due {
     /// Returns a `Due` without a deadline, for a new connection. The timer has nothing to do yet,
     /// because the worker runs the connection's first turn.
-    pub(super) fn never() -> Self {
+    pub(crate) fn never() -> Self {
         Self {
             at: AtomicU64::new(Time::MAX),
             look_at: AtomicU64::new(LOOKING),
@@ -46,13 +46,13 @@ impl Due {
     ///
     /// A caller that does not know the exact time sets a time in the near future. The timer then
     /// checks the connection again.
-    pub(super) fn set(&self, at: Time) -> bool {
+    pub(crate) fn set(&self, at: Time) -> bool {
         self.at.store(at, SeqCst);
         at < self.look_at.load(SeqCst)
     }
 
     /// Returns the time at which the connection next needs work.
-    pub(super) fn at(&self) -> Time {
+    pub(crate) fn at(&self) -> Time {
         self.at.load(SeqCst)
     }
 

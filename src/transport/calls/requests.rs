@@ -6,14 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{
-    calls::Requested,
-    connection::{Connection, Guard, clock},
-    millis,
-    role::must_not_wait,
-    session::outbox::send_stream::Unit,
-    slot::Slot,
-};
+use super::Requested;
 use crate::{
     delivery::{
         inbox::{Inbox, Registry},
@@ -23,6 +16,12 @@ use crate::{
     names::NodeId,
     schedule::Reservation,
     sys::waker::deadline_after,
+    transport::{
+        connection::{Connection, Guard, clock},
+        millis,
+        session::outbox::send_stream::Unit,
+        threads::{role::must_not_wait, slot::Slot},
+    },
     wire::framing::{MAX_REQUEST_HEAD_BYTES, RequestHead, StreamKind},
 };
 
@@ -71,30 +70,30 @@ impl<'a> RequestOptions<'a> {
 }
 
 /// The result of a request: the reply or an error.
-pub(super) type Outcome = Result<Vec<u8>, RequestError>;
+pub(in crate::transport) type Outcome = Result<Vec<u8>, RequestError>;
 
 /// A function that the connection calls with the outcome of a request.
 pub(crate) type Callback = Box<dyn FnOnce(Outcome) + Send>;
 
 /// The place to which the connection delivers the outcome of a request.
-pub(super) enum Waiter {
+pub(in crate::transport) enum Waiter {
     Slot(Arc<Slot<Outcome>>),
     Callback(Callback),
 }
 
 /// A request that waits for its reply.
-pub(super) struct Awaited {
-    pub(super) id: u64,
-    pub(super) waiter: Waiter,
-    pub(super) deadline: Instant,
-    pub(super) timeout: Duration,
+pub(in crate::transport) struct Awaited {
+    pub(in crate::transport) id: u64,
+    pub(in crate::transport) waiter: Waiter,
+    pub(in crate::transport) deadline: Instant,
+    pub(in crate::transport) timeout: Duration,
     tracking: Tracking,
 }
 
 impl Awaited {
     /// Returns the time at which the connection must fail the request with a timeout. Returns `None` if a thread waits
     /// for the reply, because that thread checks the deadline itself.
-    pub(super) fn expires_at(&self) -> Option<Instant> {
+    pub(in crate::transport) fn expires_at(&self) -> Option<Instant> {
         match self.waiter {
             Waiter::Slot(_) => None,
             Waiter::Callback(_) => Some(self.deadline),
@@ -102,7 +101,7 @@ impl Awaited {
     }
 
     /// Adds the outcome to the statistics, and returns the waiter.
-    pub(super) fn over(self, outcome: &Outcome, now: Instant) -> Waiter {
+    pub(in crate::transport) fn over(self, outcome: &Outcome, now: Instant) -> Waiter {
         self.tracking.end(outcome.as_ref().err(), now);
         self.waiter
     }

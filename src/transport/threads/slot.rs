@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::sync::{Condvar, Mutex};
 
 #[derive(Debug)]
-pub(super) struct Slot<T> {
+pub(crate) struct Slot<T> {
     outcome: Mutex<Option<T>>,
     filled: Condvar,
 }
@@ -21,21 +21,21 @@ impl<T> Default for Slot<T> {
 }
 
 impl<T> Slot<T> {
-    pub(super) fn fill(&self, outcome: T) {
+    pub(crate) fn fill(&self, outcome: T) {
         *self.outcome.lock() = Some(outcome);
         self.filled.notify_one();
     }
 
-    pub(super) fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.outcome.lock().is_some()
     }
 
-    pub(super) fn take(&self) -> Option<T> {
+    pub(crate) fn take(&self) -> Option<T> {
         self.outcome.lock().take()
     }
 
     /// Sleeps until another thread fills the slot, or until `deadline`.
-    pub(super) fn wait(&self, deadline: Instant) {
+    pub(crate) fn wait(&self, deadline: Instant) {
         let mut outcome = self.outcome.lock();
         while outcome.is_none() {
             if self.filled.wait_until(&mut outcome, deadline).timed_out() {

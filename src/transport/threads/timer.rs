@@ -24,8 +24,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{connection::Connection, due::Time};
-use crate::sys::threads;
+use super::due::Time;
+use crate::{sys::threads, transport::connection::Connection};
 
 /// Keeps the timer's thread running. Each node of the process holds a reference to this value.
 pub(crate) struct Running {
@@ -124,7 +124,7 @@ impl Timer {
     }
 
     /// Makes the timer's thread watch the deadlines of `connection` from now on.
-    pub(super) fn add(&self, connection: &Arc<Connection>) {
+    pub(in crate::transport) fn add(&self, connection: &Arc<Connection>) {
         self.plan(&mut self.lock(), Arc::clone(connection));
     }
 

@@ -19,11 +19,8 @@ use boring::{
     x509::{X509StoreContext, X509StoreContextRef},
 };
 
-use super::{
-    Config,
-    quic::{ENROLLMENT_ALPN, Quic},
-};
-use crate::trust::Identity;
+use super::quic::{ENROLLMENT_ALPN, Quic};
+use crate::{transport::Config, trust::Identity};
 
 /// Returns true if the connection's key may encrypt only a limited number of packets (the AEAD confidentiality limit).
 /// This limit exists for AES-GCM. A ChaCha20 key can encrypt more packets than a connection can send (RFC 9001 §6.6).
@@ -31,7 +28,7 @@ use crate::trust::Identity;
 /// QUIC also limits the number of received packets that fail authentication (the integrity limit). quiche does not
 /// count them, so this node does not enforce that limit. An attacker would have to send very many: at a million forged
 /// packets per second, an AES-GCM key is safe for 142 years, and a ChaCha20 key for 19 hours.
-pub(super) fn has_key_limit(quic: &mut Quic) -> bool {
+pub(in crate::transport) fn has_key_limit(quic: &mut Quic) -> bool {
     let tls: &mut SslRef = quic.as_mut();
     let cipher = tls.current_cipher();
     cipher.is_none_or(|cipher| !cipher.name().contains("CHACHA20"))
@@ -101,7 +98,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        transport::{quic_config, token::ID_BYTES},
+        transport::{endpoint::token::ID_BYTES, quic_config},
         trust::testing::Authority,
     };
 

@@ -10,16 +10,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{
-    Connection, Notice,
-    connection::{State, clock},
-    drive::RETRY_AFTER,
-    session::outbox::Outbox,
-    timer::Precision,
-};
+use super::{drive::RETRY_AFTER, timer::Precision};
 use crate::{
     observe::counts::DropReason,
     sys::{AsFd, udp},
+    transport::{
+        Connection, Notice,
+        connection::{State, clock},
+        session::outbox::Outbox,
+    },
     wire::close::CloseReason,
 };
 
@@ -33,7 +32,7 @@ const CLOSE_REPEATS: [Duration; 2] = [Duration::from_millis(20), Duration::from_
 impl Connection {
     /// Ends the connection, and tells the waiting callers and the reactor. Does nothing if it has already ended.
     #[cold]
-    pub(super) fn end(&self, reason: CloseReason) {
+    pub(in crate::transport) fn end(&self, reason: CloseReason) {
         self.contain(|| {
             let mut state = self.state.lock();
             let now = clock();
@@ -78,7 +77,7 @@ impl Connection {
     }
 
     /// Counts all unacknowledged messages as lost, and returns their number.
-    pub(super) fn count_losses(&self, outbox: &Outbox) -> u64 {
+    pub(in crate::transport) fn count_losses(&self, outbox: &Outbox) -> u64 {
         let all = outbox.unacknowledged();
         self.context
             .count(|counts| counts.messages_unacknowledged += all);
@@ -93,7 +92,7 @@ impl Connection {
         all
     }
 
-    pub(super) fn count_lost(&self, app: &str, reason: DropReason, messages: u64) {
+    pub(in crate::transport) fn count_lost(&self, app: &str, reason: DropReason, messages: u64) {
         let registry = &self.context.registry;
         registry.stats_of(app).drop_for(reason, messages);
         if self.is_of_program(app) {
@@ -137,7 +136,7 @@ impl Connection {
 
     /// Drops `self`, which is the timer's reference to the ended connection. Then tells the reactor
     /// that the connection is gone.
-    pub(super) fn leave(self: Arc<Self>) {
+    pub(in crate::transport) fn leave(self: Arc<Self>) {
         let context = Arc::clone(&self.context);
         let connection = self.id;
         drop(self);

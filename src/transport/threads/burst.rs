@@ -36,7 +36,7 @@ struct Series {
 
 /// The recent calls on one connection.
 #[derive(Debug, Default)]
-pub(super) struct Calls {
+pub(in crate::transport) struct Calls {
     last_at: Option<Instant>,
     last_in_burst_at: Option<Instant>,
     credits: u32,
@@ -46,7 +46,7 @@ pub(super) struct Calls {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Situation {
     /// When the last packet of the peer arrived.
-    pub(super) heard_at: Instant,
+    pub(in crate::transport) heard_at: Instant,
     /// True if another thread is sending or about to.
     pub(super) is_taken_along: bool,
 }

@@ -15,11 +15,13 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{
-    Connection,
-    session::outbox::{MAX_REFUSALS, Undelivered},
+use crate::{
+    observe::rows::ConnectionState,
+    transport::{
+        Connection,
+        session::outbox::{MAX_REFUSALS, Undelivered},
+    },
 };
-use crate::observe::rows::ConnectionState;
 
 /// Counts the lost messages to one peer, by application name. If the map grows beyond
 /// [`MAX_REFUSALS`] entries, it keeps only the applications that are registered on this node.
@@ -33,10 +35,10 @@ pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
 /// no call is waiting, the next call reports the loss.
 #[derive(Debug, Default)]
 pub(crate) struct Loss {
-    pub(super) messages: u64,
-    pub(super) reported: u64,
+    pub(in crate::transport) messages: u64,
+    pub(in crate::transport) reported: u64,
     /// True if the most recent loss happened because the peer had no such application.
-    pub(super) was_refused: bool,
+    pub(in crate::transport) was_refused: bool,
 }
 
 /// The information that a new connection needs about earlier connections to the same peer.
@@ -122,7 +124,7 @@ impl Connection {
 
     /// Removes dropped connections from `History::replaced`. This frees their memory, which stays
     /// allocated as long as a weak reference exists.
-    pub(super) fn forget_gone(&self) {
+    pub(in crate::transport) fn forget_gone(&self) {
         let replaced = &mut self.history.lock().replaced;
         replaced.retain(|connection| connection.strong_count() > 0);
     }
@@ -132,7 +134,7 @@ impl Connection {
     }
 
     #[cold]
-    pub(super) fn add_loss(&self, lost: Undelivered) {
+    pub(in crate::transport) fn add_loss(&self, lost: Undelivered) {
         if lost.messages == 0 {
             return;
         }

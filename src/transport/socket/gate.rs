@@ -15,7 +15,7 @@ pub(crate) use self::present::{Gate, Network};
 mod absent {
     use std::net::SocketAddr;
 
-    use crate::transport::sender::Path;
+    use crate::transport::socket::sender::Path;
 
     #[derive(Debug, Clone, Default)]
     pub(crate) struct Gate {}
@@ -45,7 +45,7 @@ mod present {
 
     use parking_lot::{Condvar, Mutex, RwLock};
 
-    use crate::{names::NodeId, transport::sender::Path};
+    use crate::{names::NodeId, transport::socket::sender::Path};
 
     /// The network of one test cluster.
     #[derive(Debug, Default)]

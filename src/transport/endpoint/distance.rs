@@ -18,15 +18,15 @@ use std::{net::SocketAddr, time::Duration};
 
 use quiche::CongestionControlAlgorithm;
 
-use super::{
-    Config, MIN_DATAGRAM_BYTES, config::ETHERNET_DATAGRAM_BYTES, quic::INITIAL_WINDOW_PACKETS,
-    token::ID_BYTES,
+use super::{quic::INITIAL_WINDOW_PACKETS, token::ID_BYTES};
+use crate::{
+    sys::is_without,
+    transport::{Config, MIN_DATAGRAM_BYTES, config::ETHERNET_DATAGRAM_BYTES},
 };
-use crate::sys::is_without;
 
 /// A peer is on the LAN if it answers a probe within this time. That leaves room for two threads to wake up, and Reno
 /// still fills a path of this length. It is also the longest that a probe delays a dial.
-pub(super) const LAN_ROUND_TRIP: Duration = Duration::from_millis(5);
+pub(in crate::transport) const LAN_ROUND_TRIP: Duration = Duration::from_millis(5);
 
 /// The first bytes of the connection id of a dialler whose peer is on its LAN. Earlier releases draw them at random.
 const LAN_MARK: &[u8] = b"lan";
@@ -38,7 +38,7 @@ const RESERVED_VERSION: u32 = 0x0a0a_0a0a;
 const LONG_HEADER: u8 = 0xc0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Distance {
+pub(in crate::transport) enum Distance {
     SameHost,
     Lan,
     /// Also if the distance is unknown, because BBR is slow on a LAN, but Reno can be useless on a long path.
@@ -47,7 +47,7 @@ pub(super) enum Distance {
 
 impl Distance {
     /// Returns the distance between two addresses, if it needs no probe.
-    pub(super) fn known(local: SocketAddr, peer: SocketAddr) -> Option<Self> {
+    pub(in crate::transport) fn known(local: SocketAddr, peer: SocketAddr) -> Option<Self> {
         let peer = peer.ip().to_canonical();
         let is_same_host = peer.is_loopback() || peer == local.ip().to_canonical();
 
@@ -70,7 +70,7 @@ impl Distance {
     }
 
     /// Makes a random connection id tell the acceptor this distance.
-    pub(super) fn mark(self, mut id: [u8; ID_BYTES]) -> [u8; ID_BYTES] {
+    pub(in crate::transport) fn mark(self, mut id: [u8; ID_BYTES]) -> [u8; ID_BYTES] {
         if self == Self::Lan {
             id[..LAN_MARK.len()].copy_from_slice(LAN_MARK);
         }
@@ -117,7 +117,7 @@ impl Distance {
     ///
     /// quiche's CUBIC undoes a reduction of its window unless a fifth of the window was lost. That is the fastest way
     /// within one host, but on a switch it crowds TCP out.
-    pub(super) fn controller(self) -> CongestionControlAlgorithm {
+    pub(in crate::transport) fn controller(self) -> CongestionControlAlgorithm {
         match self {
             Self::SameHost => CongestionControlAlgorithm::CUBIC,
             Self::Lan => CongestionControlAlgorithm::Reno,
@@ -127,7 +127,7 @@ impl Distance {
 }
 
 /// Returns a datagram that a QUIC server answers at once with its list of versions, without keeping any state.
-pub(super) fn probe(id: &[u8]) -> Vec<u8> {
+pub(in crate::transport) fn probe(id: &[u8]) -> Vec<u8> {
     let mut datagram = vec![LONG_HEADER];
     datagram.extend(RESERVED_VERSION.to_be_bytes());
     datagram.extend(both_ids(id));
@@ -136,7 +136,7 @@ pub(super) fn probe(id: &[u8]) -> Vec<u8> {
 }
 
 /// Returns true if `datagram` is a version negotiation that answers the probe with this id.
-pub(super) fn is_answer(datagram: &[u8], id: &[u8]) -> bool {
+pub(in crate::transport) fn is_answer(datagram: &[u8], id: &[u8]) -> bool {
     match datagram {
         [first, 0, 0, 0, 0, ids @ ..] => first & 0x80 != 0 && ids.starts_with(&both_ids(id)),
         _ => false,

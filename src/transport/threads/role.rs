@@ -4,7 +4,7 @@
 use std::cell::Cell;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
+pub(in crate::transport) enum Role {
     /// The thread may block. It belongs to the application, or it runs a handler that is not inline.
     Free,
     /// The thread runs an inline handler, or other code that must not wait. If a connection has called
@@ -25,7 +25,7 @@ impl Role {
     }
 
     /// Runs `act` in this role. The thread gets its earlier role back, even after a panic.
-    pub(super) fn play<T>(self, act: impl FnOnce() -> T) -> T {
+    pub(in crate::transport) fn play<T>(self, act: impl FnOnce() -> T) -> T {
         let _earlier = Earlier(ROLE.replace(self));
         act()
     }

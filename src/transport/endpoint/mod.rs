@@ -22,6 +22,12 @@
 //!
 //! All functions in this module run on the reactor. So none of them waits for the network.
 
+pub(super) mod distance;
+pub(super) mod enrollment;
+pub(super) mod quic;
+pub(super) mod tls;
+pub mod token;
+
 use std::{
     collections::{BTreeMap, HashMap},
     io,
@@ -30,6 +36,18 @@ use std::{
     time::{Duration, Instant},
 };
 
+use self::{
+    distance::Distance,
+    quic::Quic,
+    tls::closing_config,
+    token::{ID_BYTES, ResetTokens, RetryTokens},
+};
+use super::{
+    Command, Connection, Context, Datagram, connection,
+    session::{Probe, Start},
+    socket::sender::Path,
+    threads::{timer, workers::Workers},
+};
 use crate::{
     names::{ConnectionId, Fingerprint, NodeId, full_name},
     observe::rows::Side,
@@ -37,17 +55,6 @@ use crate::{
     sys::{
         random_bytes, threads,
         udp::{self, BoundSocket, Listener},
-    },
-    transport::{
-        Command, Connection, Context, Datagram, connection,
-        distance::Distance,
-        quic::Quic,
-        sender::Path,
-        session::{Probe, Start},
-        timer,
-        tls::closing_config,
-        token::{ID_BYTES, ResetTokens, RetryTokens},
-        workers::Workers,
     },
     trust::DenyList,
     wire::close::CloseCode,

@@ -2,16 +2,19 @@
 
 use bytes::Bytes;
 
-use super::{Config, millis, tls::tls_context};
-use crate::trust::Identity;
+use super::tls::tls_context;
+use crate::{
+    transport::{Config, millis},
+    trust::Identity,
+};
 
 /// A quiche connection that does not copy outgoing bytes.
-pub(super) type Quic = quiche::Connection<Pieces>;
+pub(in crate::transport) type Quic = quiche::Connection<Pieces>;
 
 /// Makes quiche store outgoing bytes as [`Bytes`]. A `Bytes` value refers to the sender's memory,
 /// so quiche does not copy the bytes.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Pieces;
+pub(in crate::transport) struct Pieces;
 
 impl quiche::BufFactory for Pieces {
     type Buf = Bytes;
@@ -28,20 +31,20 @@ impl quiche::BufFactory for Pieces {
 
 /// The maximum number of application datagrams that a connection queues in each direction. If the queue of received
 /// datagrams is full, quiche drops the oldest one. If the queue for sending is full, the application gets an error.
-pub(super) const DATAGRAM_QUEUE: usize = 256;
+pub(in crate::transport) const DATAGRAM_QUEUE: usize = 256;
 
 /// The maximum size of a datagram that a peer can send to this node. The value is as large as possible, so that only
 /// the path MTU limits the size.
 const MAX_RECEIVED_DATAGRAM_BYTES: usize = crate::sys::udp::MAX_BATCH_BYTES;
 
 /// The first congestion window. A request or a reply of 40 KB needs no second round trip.
-pub(super) const INITIAL_WINDOW_PACKETS: usize = 32;
+pub(in crate::transport) const INITIAL_WINDOW_PACKETS: usize = 32;
 
 /// The name of this protocol in the TLS handshake (ALPN, RFC 7301).
 pub(crate) const ALPN: &[u8] = b"nodosum/1";
 
 /// The name of the protocol in which somebody asks a member for a certificate.
-pub(super) const ENROLLMENT_ALPN: &[u8] = b"nodosum-enroll/1";
+pub(in crate::transport) const ENROLLMENT_ALPN: &[u8] = b"nodosum-enroll/1";
 
 /// The version of quiche that this build uses. quiche does not export its version, so this text
 /// must be the same as in Cargo.lock.

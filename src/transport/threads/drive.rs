@@ -24,14 +24,9 @@ use std::{
 use crossbeam_channel::TrySendError;
 
 use super::{
-    Change, Command, Connection, Notice, buffers,
     burst::{self, Situation},
-    connection::{Guard, State, clock},
-    delivery::NodeHost,
     reader::Reader,
     role::{Role, holds_lock, must_not_wait},
-    sender::Sender,
-    session::{LITTLE_BYTES, MAX_KEPT_NOTICES, Session, Turn},
     slot::Slot,
     timer::Precision,
 };
@@ -42,6 +37,13 @@ use crate::{
         udp::{self, RECEIVE_TIMEOUT, Received},
         waker::{Interest, PollSet, Poller, Woken, back_off_after, deadline_after},
         yielding::try_yield,
+    },
+    transport::{
+        Change, Command, Connection, Notice,
+        calls::delivery::NodeHost,
+        connection::{Guard, State, clock},
+        session::{LITTLE_BYTES, MAX_KEPT_NOTICES, Session, Turn},
+        socket::{buffers, sender::Sender},
     },
     wire::close::{CloseCode, CloseReason},
 };
@@ -134,7 +136,7 @@ impl Connection {
     // ---- sending
 
     /// Sends what the caller has just put into the outbox.
-    pub(super) fn send_queued(&self, mut state: Guard<'_>) {
+    pub(in crate::transport) fn send_queued(&self, mut state: Guard<'_>) {
         self.note_use();
         // If the caller is an inline handler of this connection, there is nothing to do. Its thread sends the data
         // later, together with the results of the other handlers.
@@ -177,7 +179,7 @@ impl Connection {
     ///
     /// In a bulk transfer, this thread first reads the peer's acknowledgements itself. Waking the
     /// worker for each acknowledgement would slow the transfer by a tenth.
-    pub(super) fn send_written(&self, mut state: Guard<'_>, bytes: usize) {
+    pub(in crate::transport) fn send_written(&self, mut state: Guard<'_>, bytes: usize) {
         let now = clock();
         let is_bulk = bytes > LITTLE_BYTES && state.is_quiet(now) && self.waiting.load(SeqCst) == 0;
         if !is_bulk || !state.reading.touch(now) {
@@ -193,13 +195,13 @@ impl Connection {
     }
 
     /// Sends the data in the outbox on the calling thread, instead of waking the worker to send it.
-    pub(super) fn send_now(&self, mut state: Guard<'_>, now: Instant) {
+    pub(in crate::transport) fn send_now(&self, mut state: Guard<'_>, now: Instant) {
         self.contain(move || self.finish_turn(&mut state, &mut buffers::take().0, now));
     }
 
     /// Calls `act` with the session, and then sends what `act` has added. Returns `None` if the connection has ended,
     /// if the turn panics, or if this thread already holds the lock of a connection ([`State::enter`]).
-    pub(super) fn with_session<T>(
+    pub(in crate::transport) fn with_session<T>(
         &self,
         act: impl FnOnce(&mut Session, &mut Turn<'_>) -> T,
     ) -> Option<T> {
@@ -215,7 +217,10 @@ impl Connection {
 
     /// Calls `act` with the session, and then sends what `act` has added. If this thread already holds the lock of any
     /// connection, the worker calls `act` later instead.
-    pub(super) fn change(&self, act: impl FnOnce(&mut Session, Instant) + Send + 'static) {
+    pub(in crate::transport) fn change(
+        &self,
+        act: impl FnOnce(&mut Session, Instant) + Send + 'static,
+    ) {
         self.note_use();
         if holds_lock() {
             self.command(Command::Change(Change(Box::new(act))));
@@ -257,7 +262,12 @@ impl Connection {
     }
 
     /// Sends the waiting data, and plans the next turn. If another thread is sending, leaves both to that thread.
-    pub(super) fn finish_turn(&self, state: &mut Guard<'_>, buffer: &mut [u8], mut now: Instant) {
+    pub(in crate::transport) fn finish_turn(
+        &self,
+        state: &mut Guard<'_>,
+        buffer: &mut [u8],
+        mut now: Instant,
+    ) {
         let Some(mut sender) = state.sender.take() else {
             state.has_more = true;
             self.watch(state);
@@ -394,7 +404,7 @@ impl Connection {
 
     /// Sets the socket events that wake the worker. The worker waits for such events only while it is
     /// the thread that reads the socket (`Reader::Worker`). Returns `false` if the kernel refuses.
-    pub(super) fn watch(&self, state: &mut State) -> bool {
+    pub(in crate::transport) fn watch(&self, state: &mut State) -> bool {
         // During a pause of pacing, room in the socket would wake the worker again and again in vain.
         let needs_room = state.is_socket_full() && state.session.path.pace.paused_until.is_none();
         let interest = match state.reading.by {
@@ -443,7 +453,7 @@ impl Connection {
     /// If this thread reads the socket and finds `slot` filled, it calls `then` before its next send.
     /// Data that `then` queues can thus share a datagram with the ACK. The caller must also handle the
     /// case that `then` did not run.
-    pub(super) fn send_and_wait<T>(
+    pub(in crate::transport) fn send_and_wait<T>(
         &self,
         state: Guard<'_>,
         slot: &Slot<T>,
@@ -465,7 +475,12 @@ impl Connection {
 
     /// Does the same as [`send_and_wait`](Self::send_and_wait) for a request while other threads wait for the peer too.
     /// Their replies often come together, so that their next requests make a burst.
-    pub(super) fn send_among_others<T>(&self, state: Guard<'_>, slot: &Slot<T>, deadline: Instant) {
+    pub(in crate::transport) fn send_among_others<T>(
+        &self,
+        state: Guard<'_>,
+        slot: &Slot<T>,
+        deadline: Instant,
+    ) {
         self.waiting.fetch_add(1, SeqCst);
         self.send_queued(state);
         slot.wait(deadline);
@@ -474,7 +489,7 @@ impl Connection {
 
     /// Does the same as [`send_and_wait`](Self::send_and_wait), but waits until `look` finds something in the session, as
     /// in [`await_session`](Self::await_session). It runs no handlers, because the caller may hold a lock that they take.
-    pub(super) fn send_and_await_session<T>(
+    pub(in crate::transport) fn send_and_await_session<T>(
         &self,
         state: Guard<'_>,
         deadline: Instant,
@@ -526,7 +541,7 @@ impl Connection {
 
     /// Sends the replies of a handler thread. If the peer sends one request after another, this thread then reads the
     /// socket until `has_work` returns true. This saves the switch from the worker to the handler thread.
-    pub(super) fn attend_as_handler(&self, has_work: &dyn Fn() -> bool) {
+    pub(in crate::transport) fn attend_as_handler(&self, has_work: &dyn Fn() -> bool) {
         let mut state = self.state.lock();
         let now = clock();
         let is_series = state.reading.is_offered(RECEIVE_TIMEOUT, now);
@@ -809,7 +824,7 @@ impl Connection {
     /// Runs one turn of the connection on the timer thread. Returns `false` if the connection has ended
     /// and no longer needs the timer.
     #[cold]
-    pub(super) fn look(&self, now: Instant) -> bool {
+    pub(in crate::transport) fn look(&self, now: Instant) -> bool {
         // If another thread holds the lock or is sending (`sender` is `None`), the timer thread does not
         // wait, but tries again after `RETRY_AFTER`. This is only a fallback: the other thread normally
         // sets the timer itself when it is done.

@@ -20,9 +20,8 @@ use crate::{
     sys::lock::Mutex,
     transport::{
         connection::{Connection, Guard, State, clock},
-        role::must_not_wait,
         session::{Phase, RawRead, Session, outbox::Outbox},
-        slot::Slot,
+        threads::{role::must_not_wait, slot::Slot},
     },
     wire::{
         close::{CloseCode, CloseReason},
@@ -44,7 +43,7 @@ pub(crate) struct RawPipe {
 }
 
 impl RawPipe {
-    pub(super) fn new(connection: &Connection, id: u64) -> Self {
+    pub(in crate::transport) fn new(connection: &Connection, id: u64) -> Self {
         Self {
             connection: connection.weak(),
             state: Arc::clone(&connection.state),

@@ -14,7 +14,7 @@ const MAX_ICMP_ERRORS: usize = udp::MAX_SEGMENTS;
 
 /// The socket that a connection uses.
 #[derive(Debug)]
-pub(super) enum Path {
+pub(in crate::transport) enum Path {
     /// The connection's own socket. This socket is connected to the peer.
     Own(UdpSocket),
     /// The listener's socket, the peer's address, and the local address to which the peer sends. The reactor reads this
@@ -26,7 +26,7 @@ pub(super) enum Path {
 }
 
 impl Path {
-    pub(super) fn send(&self, bytes: &[u8]) -> io::Result<usize> {
+    pub(in crate::transport) fn send(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Own(socket) => udp::send(socket, bytes),
             Self::Shared(socket, peer, asked) => socket.answer(bytes, *peer, *asked),
@@ -49,7 +49,7 @@ impl Path {
         self.send(bytes)
     }
 
-    pub(super) fn own(&self) -> Option<&UdpSocket> {
+    pub(in crate::transport) fn own(&self) -> Option<&UdpSocket> {
         match self {
             Self::Own(socket) => Some(socket),
             Self::Shared(..) => None,
@@ -60,28 +60,28 @@ impl Path {
 
     /// Sets the GSO segment size, so that the kernel splits each send into datagrams of `segment` bytes. Returns
     /// `false` if the kernel refuses, or if the connection uses the listener's socket.
-    pub(super) fn cut_to(&self, segment: usize) -> bool {
+    pub(in crate::transport) fn cut_to(&self, segment: usize) -> bool {
         let socket = self.own();
         socket.is_some_and(|socket| udp::set_gso_segment(socket, segment).is_ok())
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Sender {
+pub(in crate::transport) struct Sender {
     /// Datagrams that the socket has not accepted yet. Each of them has `unsent_segment` bytes, but
     /// the last may be shorter.
-    pub(super) unsent: Vec<u8>,
+    pub(in crate::transport) unsent: Vec<u8>,
     unsent_segment: usize,
     /// The GSO segment size that is currently set on the socket, in bytes. `None` if GSO is turned off there.
     segment: Option<usize>,
     /// True if one send can contain several datagrams.
-    pub(super) gso: bool,
+    pub(in crate::transport) gso: bool,
 }
 
 impl Sender {
     /// Creates a sender. If `gso` is true, the kernel splits each send into datagrams of `segment`
     /// bytes.
-    pub(super) fn new(gso: bool, segment: usize) -> Self {
+    pub(in crate::transport) fn new(gso: bool, segment: usize) -> Self {
         Self {
             segment: Some(segment),
             gso,
@@ -90,14 +90,14 @@ impl Sender {
     }
 
     /// Returns true if some datagrams are waiting because the socket's send buffer was full.
-    pub(super) fn is_full(&self) -> bool {
+    pub(in crate::transport) fn is_full(&self) -> bool {
         !self.unsent.is_empty()
     }
 
     /// Tries again to send the datagrams that did not fit into the socket's send buffer. Like [`send`](Self::send),
     /// returns true if the peer's host has reported a closed port.
     #[cold]
-    pub(super) fn retry(&mut self, path: &Path) -> bool {
+    pub(in crate::transport) fn retry(&mut self, path: &Path) -> bool {
         let unsent = std::mem::take(&mut self.unsent);
         self.send(path, &unsent, self.unsent_segment)
     }
@@ -105,7 +105,7 @@ impl Sender {
     /// Sends `batch`, which consists of datagrams of `segment` bytes. Only the last datagram may be
     /// shorter. If the socket's send buffer is full, keeps the unsent datagrams for later. Returns true
     /// if the peer's host has reported a closed port.
-    pub(super) fn send(&mut self, path: &Path, batch: &[u8], segment: usize) -> bool {
+    pub(in crate::transport) fn send(&mut self, path: &Path, batch: &[u8], segment: usize) -> bool {
         // With GSO, the kernel cuts each send into pieces of `self.segment` bytes. `fits` is true if those pieces would
         // be exactly the datagrams of `batch`.
         let fits = if batch.len() > segment {

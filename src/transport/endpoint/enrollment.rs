@@ -17,11 +17,12 @@ use std::{
 
 use boring::ssl::{SslContextBuilder, SslMethod, SslVerifyMode};
 
-use super::{quic::ENROLLMENT_ALPN, session::classify, token::ID_BYTES};
+use super::{quic::ENROLLMENT_ALPN, token::ID_BYTES};
 use crate::{
     error::EnrollError,
     observe::certificates::IssuerRefusal,
     sys::{address, random_bytes, resolver::Lookups},
+    transport::session::classify,
     trust::{Applicant, Identity, Proof, Setback, certified_names},
     wire::{
         close::{CloseCode, CloseReason},

@@ -5,16 +5,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{
-    connection::{Connection, Guard, State, clock},
-    session::{
-        Session,
-        outbox::{Outbox, send_stream::Unit},
-    },
-};
 use crate::{
     delivery::request::{Answer, Replier},
     observe::counts::DropReason,
+    transport::{
+        connection::{Connection, Guard, State, clock},
+        session::{
+            Session,
+            outbox::{Outbox, send_stream::Unit},
+        },
+    },
     wire::framing::{self, ReplyStatus, StreamKind},
 };
 
