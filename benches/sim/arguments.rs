@@ -25,7 +25,7 @@ usage: ./run bench sim [OPTIONS]
   --planted       plant each fault of tests/planted in a copy of the source and count the seeds
                   (default 10000) until one breaks, from three beginnings
   --only NAME     with --planted: this fault alone
-  -o json         print the result as JSON
+  -o json         print the result of a campaign as JSON
 
 example: ./run bench sim --seeds 20000 --from 1000000
 ";

@@ -125,6 +125,7 @@ fn play_verbosely<W: World>(world: &W, script: &W::Script) -> ExitCode {
     if let Some(recovery) = outcome.recovery {
         println!("agreed {:?} after the faults", recovery.took);
     }
+    println!("no rule was broken");
     ExitCode::SUCCESS
 }
 

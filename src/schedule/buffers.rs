@@ -45,8 +45,8 @@ pub(crate) fn smaller_share(first: Option<usize>, second: Option<usize>) -> Opti
     first.into_iter().chain(second).min()
 }
 
-/// Returns how many unread bytes a stream may have. `kept_up_bytes` is what its reader had read when it last had to wait for
-/// more, or 0 if it has paused since.
+/// Returns how many unread bytes a stream may have. `kept_up_bytes` is what its reader had read when it last wanted more than
+/// was there, or 0 if it has paused since.
 pub(crate) fn window(share: usize, kept_up_bytes: u64) -> usize {
     let earned = usize::try_from(kept_up_bytes)
         .unwrap_or(usize::MAX)

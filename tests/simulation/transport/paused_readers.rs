@@ -137,6 +137,17 @@ fn the_head_of_a_backlog_keeps_the_initial_window_although_the_budget_is_used_up
 
             let mbit = rate(paused.pop().unwrap());
             assert!(mbit > 40.0, "{mbit}");
+
+            // A player reads once for each tick, and so never has to wait.
+            let [mut writer, mut reader] = open(&pair);
+            writer.write_all(&FILE[..500_000]).unwrap();
+            let mut bytes = 0;
+            for _ in 0..4 {
+                thread::sleep(SECOND / 2);
+                reader.peek(&mut [0]).unwrap();
+                bytes = reader.read(&mut [0; 65_536]).unwrap();
+            }
+            assert_eq!(bytes, 65_536);
         });
     });
 }

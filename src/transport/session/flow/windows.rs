@@ -69,7 +69,7 @@ impl Windows {
 /// How far this node has read a stream.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// The bytes that were taken from quiche, and their number when the reader last had to wait for more.
+    /// The bytes that were taken from quiche, and their number when the reader last wanted more than was there.
     taken_bytes: u64,
     kept_up_bytes: u64,
     /// True if the reader has read or waited since the last measurement.
@@ -87,7 +87,7 @@ impl Progress {
     }
 
     /// Notes that the reader has got all that has arrived, and wants more.
-    pub(crate) fn note_waiting(&mut self) {
+    pub(crate) fn note_caught_up(&mut self) {
         self.kept_up_bytes = self.taken_bytes;
         self.is_active = true;
         self.has_paused = false;

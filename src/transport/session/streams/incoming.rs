@@ -342,7 +342,7 @@ impl Session {
             Reading::Waiting => {
                 // The reader of a raw stream is its application.
                 if !incoming.is(StreamKind::Raw) {
-                    incoming.progress.note_waiting();
+                    incoming.progress.note_caught_up();
                 }
                 self.put_back(turn.host, id, incoming)
             }

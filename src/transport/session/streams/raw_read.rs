@@ -108,7 +108,7 @@ impl Session {
 
     /// Reads bytes from the raw stream `id` into `buffer`, for an application.
     pub(crate) fn read_raw(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
-        let read = self.take_bytes(id, buffer);
+        let read = self.take_arrived(id, buffer);
         match read {
             RawRead::Done(Ok(0)) => {
                 self.end_reading(id, None);
@@ -130,22 +130,32 @@ impl Session {
 
     /// Does the same as [`read_raw`](Self::read_raw), but the next read gets the bytes again.
     pub(crate) fn peek_raw(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
-        let mut read = self.take_bytes(id, buffer);
-        if let RawRead::Done(Ok(count @ 1..)) = &mut read {
-            // The bytes of an earlier peek come by themselves, and more may have arrived since.
-            if *count < buffer.len()
-                && let RawRead::Done(Ok(more)) = self.take_bytes(id, &mut buffer[*count..])
-            {
-                *count += more;
-            }
-            if let Some(Some(incoming)) = self.inbound.streams.get_mut(&id) {
-                incoming
-                    .leftover
-                    .splice(..0, buffer[..*count].iter().copied());
-            }
+        let read = self.take_arrived(id, buffer);
+        if let RawRead::Done(Ok(count)) = read
+            && let Some(Some(incoming)) = self.inbound.streams.get_mut(&id)
+        {
+            incoming
+                .leftover
+                .splice(..0, buffer[..count].iter().copied());
         }
 
         self.note_read(id);
+        read
+    }
+
+    /// Fills `buffer` as far as bytes have arrived. Those of an earlier peek come by themselves, so this may take two steps.
+    fn take_arrived(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
+        let has_leftover = self
+            .incoming_at(id)
+            .is_some_and(|it| !it.leftover.is_empty());
+        let mut read = self.take_bytes(id, buffer);
+        if has_leftover
+            && let RawRead::Done(Ok(count)) = &mut read
+            && *count < buffer.len()
+            && let RawRead::Done(Ok(more)) = self.take_bytes(id, &mut buffer[*count..])
+        {
+            *count += more;
+        }
         read
     }
 
@@ -194,6 +204,9 @@ impl Session {
         match read_quic(&mut self.quic, id, buffer) {
             Ok((count, false)) => {
                 incoming.progress.note_taken(count);
+                if count < buffer.len() {
+                    incoming.progress.note_caught_up();
+                }
                 self.path.pace.note_read(count, self.config.stream_window);
                 return RawRead::Done(Ok(count));
             }
@@ -210,7 +223,7 @@ impl Session {
             }
             Err(quiche::Error::Done) => {
                 self.path.pace.note_read_all();
-                incoming.progress.note_waiting();
+                incoming.progress.note_caught_up();
                 return incoming.wait();
             }
             // This node has opened the stream, but has not sent anything on it yet. So QUIC does not
