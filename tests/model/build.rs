@@ -15,11 +15,10 @@ const FILES: [&str; 5] = [
     "transport/sync.rs",
 ];
 
-/// Gives `futex.rs` the locks and atomics of the model. With all its spins, a thread would hardly ever get to sleep.
-const FUTEX_IN_A_MODEL: [(&str, &str); 3] = [
+/// Gives `futex.rs` the locks and atomics of the model.
+const FUTEX_IN_A_MODEL: [(&str, &str); 2] = [
     ("use parking_lot::{", "use crate::sync::{AtomicU32, "),
     ("{AtomicU32, Ordering::SeqCst}", "Ordering::SeqCst"),
-    ("0..MAX_SPINS", "0..1"),
 ];
 
 /// The name of each bug, its file, the original text and its replacement. `src/main.rs` says which test must find the

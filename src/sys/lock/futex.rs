@@ -2,7 +2,6 @@
 //! the threads.
 
 use std::{
-    hint,
     sync::atomic::{AtomicU32, Ordering::SeqCst},
     time::Instant,
 };
@@ -68,9 +67,6 @@ const LOCKED: u32 = 1;
 /// The lock is taken, and threads may sleep for it.
 const CONTENDED: u32 = 2;
 
-/// A thread looks this often for the lock before it sleeps. That takes a few microseconds, and so less than a sleep.
-const MAX_SPINS: u32 = 100;
-
 pub(super) struct FutexLock(Futex);
 
 impl FutexLock {
@@ -86,16 +82,16 @@ impl FutexLock {
             .is_ok()
     }
 
-    /// Returns false if another thread still has the lock at `deadline`.
-    pub(super) fn lock(&self, deadline: Option<Instant>) -> bool {
-        for _ in 0..MAX_SPINS {
-            match self.0.value.load(SeqCst) {
-                FREE if self.try_lock() => return true,
-                CONTENDED => break,
-                _ => hint::spin_loop(),
-            }
-        }
+    pub(super) fn is_free(&self) -> bool {
+        self.0.value.load(SeqCst) == FREE
+    }
 
+    pub(super) fn may_have_sleepers(&self) -> bool {
+        self.0.value.load(SeqCst) == CONTENDED
+    }
+
+    /// Sleeps until it has the lock. Returns false if another thread still has it at `deadline`.
+    pub(super) fn lock(&self, deadline: Option<Instant>) -> bool {
         // This thread cannot know whether others sleep too, so it takes the lock as contended.
         while self.0.value.swap(CONTENDED, SeqCst) != FREE {
             if !self.0.wait(CONTENDED, deadline) {

@@ -2,8 +2,8 @@
 //!
 //! They have the interface of `parking_lot`, and sleep by its means. Two things differ:
 //!
-//! - **A thread that waits for the mutex never yields.** That of `parking_lot` yields up to seven times before it
-//!   sleeps, which is [slow on a busy CPU](super::yielding). That of `std` has no timeout.
+//! - **A thread that waits for the mutex yields only [while that is quick](super::yielding).** The mutex of
+//!   `parking_lot` also yields on a busy CPU, and that of `std` has no timeout.
 //! - **A notified thread wakes only when the notifier has released all of these mutexes.** Otherwise, it would preempt
 //!   the notifier, find the mutex locked, and sleep again.
 //!
@@ -15,21 +15,45 @@ mod futex;
 mod tests;
 mod wake_ups;
 
-use std::time::{Duration, Instant};
+use std::{
+    hint,
+    time::{Duration, Instant},
+};
 
 use parking_lot::lock_api::{self, GuardNoSend, RawMutex as _};
 
 pub(crate) use self::condvar::Condvar;
 use self::futex::FutexLock;
+use super::yielding::try_yield;
 
 pub(crate) type Mutex<T> = lock_api::Mutex<RawMutex, T>;
 pub(crate) type MutexGuard<'a, T> = lock_api::MutexGuard<'a, RawMutex, T>;
+
+/// A thread spins and then yields this often before it sleeps, as in `parking_lot`. Without the yields, or with longer
+/// spins, a flood of messages is up to a quarter slower.
+const MAX_SPINS: u32 = 14;
+const MAX_YIELDS: u32 = 7;
 
 pub(crate) struct RawMutex(FutexLock);
 
 impl RawMutex {
     #[cold]
     fn lock_contended(&self, deadline: Option<Instant>) -> bool {
+        for attempt in 0..MAX_SPINS + MAX_YIELDS {
+            if self.0.may_have_sleepers() {
+                break;
+            }
+
+            if attempt < MAX_SPINS {
+                hint::spin_loop();
+            } else if !try_yield(|| 0) {
+                break;
+            }
+            if self.0.is_free() && self.try_lock() {
+                return true;
+            }
+        }
+
         let is_locked = self.0.lock(deadline);
         if is_locked {
             wake_ups::note_locked();

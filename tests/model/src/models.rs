@@ -45,7 +45,7 @@ pub(crate) fn each_thread_gets_the_lock_alone() {
         let lock = Arc::clone(&lock);
         let holders = Arc::clone(&holders);
         threads.push(thread::spawn(move || {
-            assert!(lock.lock(None));
+            assert!(lock.try_lock() || lock.lock(None));
             assert_eq!(holders.fetch_add(1, SeqCst), 0);
             holders.fetch_sub(1, SeqCst);
             lock.unlock();

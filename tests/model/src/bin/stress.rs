@@ -13,6 +13,13 @@ use std::{sync::mpsc, thread};
 #[path = "../../../../src/sys"]
 mod sys {
     pub(crate) mod lock;
+
+    /// Threads never yield here, so that they reach the code that sleeps more often.
+    mod yielding {
+        pub(crate) fn try_yield(_gathered: impl FnOnce() -> usize) -> bool {
+            false
+        }
+    }
 }
 
 mod sync {
