@@ -47,6 +47,13 @@ impl App {
             {
                 inbox.running_handlers.fetch_add(1, Relaxed);
                 catch_panic(inbox, || handler(message));
+                // The thread stays counted while messages wait, because each write to the inbox disturbs the cache of the
+                // thread that fills it.
+                while !inbox.is_gone()
+                    && let Ok(message) = inbox.messages.try_recv()
+                {
+                    catch_panic(inbox, || handler(message));
+                }
                 inbox.running_handlers.fetch_sub(1, Relaxed);
             }
         })

@@ -213,10 +213,11 @@ impl Budget {
     }
 
     fn release(&self, permit: &Permit) {
+        let reader = thread::current().id();
         let mut state = self.state.lock();
         state.held -= permit.bytes;
         state.items -= 1;
-        state.reader = Some(thread::current().id());
+        state.reader = Some(reader);
         if permit.epoch != state.epoch {
             state.accepted_items -= 1;
         }
