@@ -1085,17 +1085,14 @@ fn sources(dir: &Path) -> Vec<(String, String)> {
 }
 
 #[test]
-fn the_program_uses_no_internal_module_and_its_flags_know_no_command() {
+fn the_program_uses_no_core_of_a_node_and_its_flags_know_no_command() {
     let internal = [
-        "unversioned",
         "cluster",
         "lease",
         "membership",
         "mesh",
         "roster",
-        "transport",
-        "trust",
-        "wire",
+        "schedule",
     ];
     let commands = ["admin", "ask", "local", "serve"];
 
