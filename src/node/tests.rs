@@ -8,7 +8,6 @@ use std::{
 use crate::{
     apps::{app::PendingReply, events::EventKind, subscribers::Events},
     ca::Authority,
-    delivery::stream::MAX_STREAMS,
     error::{
         CommandError, IdentityError, NotReady, RegisterError, RequestError, SendErrorKind,
         StartError,
@@ -65,8 +64,6 @@ fn connected(count: usize) -> Vec<Node> {
 fn two_with_few_streams() -> Vec<Node> {
     let config = transport::Config {
         max_bidi_streams: FEW_STREAMS as u64,
-        // The connection must outlast a peer that stands still, however slow the host is.
-        idle_timeout: 10 * TIMEOUT,
         ..transport::Config::default()
     };
     connected_with(2, &config)
@@ -477,35 +474,6 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
         let is_wrong = |error: &&String| !error.contains("ended");
         let wrong: Vec<_> = errors.iter().filter(is_wrong).collect();
         assert_eq!(wrong.len(), 0, "for example {:?}", wrong[0]);
-    }
-}
-
-#[test]
-fn streams_that_are_opened_and_dropped_do_not_pile_up_while_the_peer_stands_still() {
-    for is_reset in [false, true] {
-        let nodes = two_with_few_streams();
-        let [here, there] = [0, 1].map(|i| nodes[i].register("orders").unwrap());
-        let to = nodes[1].id();
-        here.flush(to, TIMEOUT).unwrap();
-        let far = nodes[1].shared().snapshot.peer(nodes[0].id()).unwrap();
-        let standstill = far.hold();
-
-        let mut opened = 0;
-        let error = loop {
-            match here.open_stream(to, Duration::from_millis(200)) {
-                Ok(stream) if is_reset => stream.reset(1),
-                Ok(stream) => drop(stream),
-                Err(error) => break error,
-            }
-            opened += 1;
-            assert!(opened <= MAX_STREAMS);
-        };
-        let peer = to.clone();
-        assert_eq!(error, SendErrorKind::TooManyStreams { peer, max: opened });
-
-        drop(standstill);
-        drop(there.streams().recv_timeout(TIMEOUT).unwrap());
-        drop(here.open_stream(to, TIMEOUT).unwrap());
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use crate::{
     names::{BootId, ConnectionId, NodeId},
+    observe::rows::MemberStatus,
     reactor::Reactor,
     transport::Command,
     wire::close::{CloseCode, CloseReason},
@@ -51,6 +52,14 @@ impl Reactor {
             },
         );
         self.end_streams_if_restarted(&node);
+
+        // A replaced connection is parked only at its idle timeout, and an operator can be quicker than that.
+        if let Some(member) = self.cluster.swim.member(&node)
+            && member.status == MemberStatus::Left
+            && !member.record.record.left
+        {
+            self.end_streams_of(&node);
+        }
     }
 
     /// Ends the streams that wait for another process than the one in the member's record.

@@ -27,7 +27,10 @@ use kit::{
         nodes::{self, LONG},
     },
 };
-use nodosum::{App, ConnectionState, Node, NodeId, Stream, unversioned::transport::Config};
+use nodosum::{
+    App, ConnectionState, Node, NodeId, SendErrorKind, Stream, StreamError,
+    unversioned::transport::Config,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -326,6 +329,68 @@ fn a_path_that_shrinks_during_the_search_for_its_mtu_ends_with_the_right_size() 
 
                 thread::sleep(5 * SECOND);
                 assert_eq!(pair.nodes[0].connections()[0].mtu_bytes, 1_272);
+            }
+        });
+    });
+}
+
+#[test]
+fn a_kept_stream_on_a_replaced_connection_does_not_wait_for_a_peer_that_is_forced_out() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            network::change_both(0, 1, |link| link.delay = Duration::from_millis(5));
+            let pair = Pair::start(&Config {
+                idle_timeout: 100 * SECOND,
+                keep_streams_for: Some(LONG),
+                ..Config::default()
+            });
+            network::change_both(0, 1, |link| *link = network::Link::default());
+            let mut stream = pair.sender.open_stream(&pair.to, LONG).unwrap();
+            thread::sleep(8 * SECOND);
+            assert!(has_replaced_connection(&pair.nodes[0]));
+
+            network::change_both(0, 1, |link| link.is_down = true);
+            thread::sleep(90 * SECOND);
+            pair.nodes[0].force_leave(&pair.to).unwrap();
+
+            stream.set_read_timeout(Some(20 * SECOND));
+            let error = stream.read(&mut [0]).unwrap_err();
+            assert!(
+                matches!(
+                    StreamError::of(&error),
+                    Some(StreamError::Disconnected { .. })
+                ),
+                "{error}"
+            );
+        });
+    });
+}
+
+#[test]
+fn streams_that_are_opened_and_dropped_do_not_pile_up_while_the_peer_stands_still() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            for is_reset in [false, true] {
+                // Most of the streams must also wait for QUIC.
+                let pair = Pair::start(&Config {
+                    max_bidi_streams: 128,
+                    ..Config::default()
+                });
+                network::change_both(0, 1, |link| link.is_down = true);
+
+                for _ in 0..1_024 {
+                    let stream = pair.sender.open_stream(&pair.to, SECOND).unwrap();
+                    if is_reset {
+                        stream.reset(1);
+                    }
+                }
+                let error = pair.sender.open_stream(&pair.to, SECOND / 5).unwrap_err();
+                let peer = pair.to.clone();
+                assert_eq!(error, SendErrorKind::TooManyStreams { peer, max: 1_024 });
+
+                network::change_both(0, 1, |link| link.is_down = false);
+                drop(pair.receiver.streams().recv_timeout(LONG).unwrap());
+                drop(pair.sender.open_stream(&pair.to, LONG).unwrap());
             }
         });
     });
