@@ -71,7 +71,7 @@ pub(crate) enum Taken {
     Unwanted,
 }
 
-/// What most functions of [`Session`] need during a turn.
+/// What most functions of [`Session`](super::Session) need during a turn.
 pub(crate) struct Turn<'a> {
     pub(crate) host: &'a mut dyn Host,
     /// A buffer for the bytes that the session reads from a stream.

@@ -5,7 +5,7 @@ use crate::{
     wire::close::AEAD_LIMIT_REACHED,
 };
 
-/// The unit of [`Config::max_packets`], which limits how much data one key may encrypt. This many
+/// The unit of `Config::max_packets`, which limits how much data one key may encrypt. This many
 /// bytes count as one packet, whatever size the real packets have.
 const FULL_PACKET_BYTES: u64 = 2_048;
 
