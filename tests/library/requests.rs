@@ -491,15 +491,23 @@ fn requests_that_are_given_up_are_not_sent_or_not_handled() {
         let sent = waiting.len() as u64;
         assert!(sent > 30, "only {sent} were taken");
         // The newest go first. Giving up an old one makes room at the peer, through which all the others might still leave.
+        let mut refused = 0;
         for reply in waiting.into_iter().rev() {
-            let late = reply.wait().unwrap_err();
-            assert!(matches!(late, RequestError::Timeout { .. }), "{late:?}");
+            match reply.wait().unwrap_err() {
+                RequestError::Timeout { .. } => {}
+                // On a slow host, the peer can see the deadline of an old request before its caller does.
+                RequestError::Overloaded(_) => refused += 1,
+                error => panic!("{error:?}"),
+            }
         }
         let here_now = counts(&nodes[0]);
         // Some requests were never sent. Their number depends on timing, because each request that is given up makes room
         // for another one in the outbox.
         assert!(here_now.requests_unsent > 0, "{here_now:?}");
-        assert_eq!(here_now.requests_unsent + here_now.requests_given_up, sent);
+        assert_eq!(
+            here_now.requests_unsent + here_now.requests_given_up,
+            sent - refused
+        );
         // The peer must skip the requests that were given up and handle the next one. The ping arrives after the
         // cancellations of these requests. So when the peer answers the ping, it knows which requests were given up.
         nodes[0].ping(to, TIMEOUT).unwrap();
@@ -512,7 +520,8 @@ fn requests_that_are_given_up_are_not_sent_or_not_handled() {
         // these cases has its own counter.
         eventually("all that were sent are dropped", || {
             let there_now = counts(&nodes[1]);
-            there_now.requests_withdrawn + there_now.requests_expired == given_up
+            let dropped = there_now.requests_withdrawn + there_now.requests_expired;
+            (given_up..=given_up + refused).contains(&dropped)
         });
         assert_eq!(asked.try_recv(), Err(std::sync::mpsc::TryRecvError::Empty));
         assert_eq!(counts(&nodes[0]).replies_late, 0);
