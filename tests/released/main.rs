@@ -14,6 +14,7 @@ mod traits;
 mod v0_1_1;
 mod v0_1_2;
 mod v0_1_3;
+mod v0_1_4;
 
 use std::{
     borrow::Borrow,

@@ -20,6 +20,7 @@ enum OldRelease {
     Protocol3,
     Version011,
     Version012,
+    Version013,
 }
 
 impl OldRelease {
@@ -30,6 +31,7 @@ impl OldRelease {
             3 if version == "0.1.0" => Some(Self::Protocol3),
             3 => Some(Self::Version011),
             4 => Some(Self::Version012),
+            5 if version == "0.1.3" => Some(Self::Version013),
             _ => None,
         }
     }
@@ -53,6 +55,9 @@ impl OldRelease {
             }
             Self::Version012 => {
                 "0.1.2 takes only 64 streams of a peer, and resets further ones without telling a sender that only writes"
+            }
+            Self::Version013 => {
+                "0.1.3 leaves before it has finished its work, so it can lose confirmed messages when it stops"
             }
         }
     }
@@ -108,19 +113,21 @@ mod tests {
         let found = findings(&[
             json!({"node": "n1", "protocol": 3, "version": "0.1.1"}),
             json!({"node": "n6", "protocol": 4}),
-            json!({"node": "n7", "protocol": 5}),
+            json!({"node": "n7", "protocol": 5, "version": "0.1.3"}),
+            json!({"node": "n8", "protocol": 5, "version": env!("CARGO_PKG_VERSION")}),
             json!({"node": "n2", "protocol": 3}),
             json!({"node": "n3", "protocol": 2}),
             json!({"node": "n4", "protocol": 2}),
             json!({"node": "n5", "protocol": 1, "status": "left"}),
         ]);
 
-        assert_eq!(found.len(), 4);
+        assert_eq!(found.len(), 5);
         for (finding, start) in found.iter().zip([
             "n3, n4: protocol 2 ",
             "n2: 0.1.0 ",
             "n1: 0.1.1 ",
             "n6: 0.1.2 ",
+            "n7: 0.1.3 ",
         ]) {
             assert_eq!(finding["level"], "warn");
             assert!(
