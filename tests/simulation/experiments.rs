@@ -92,6 +92,18 @@ fn missed_accuracy(false_positives: f64) -> Vec<String> {
 }
 
 #[test]
+fn a_crash_in_a_large_cluster_has_limits_of_its_own() {
+    assert!(missed_detection(1_000, 6.2).is_empty());
+    assert_eq!(missed_detection(1_000, 6.4).len(), 1);
+    assert_eq!(missed_detection(256, 3.1).len(), 1, "a full mesh");
+
+    for (seconds, misses) in [(3.3, 0), (3.4, 1)] {
+        let median = Row::new("known_everywhere_p50", 1_000, seconds, "s");
+        assert_eq!(promises::missed("E2", &[median]).len(), misses);
+    }
+}
+
+#[test]
 fn a_promise_that_is_not_kept_is_told() {
     assert!(missed_detection(100, 2.9).is_empty());
     assert!(missed_detection(10, 4.0).is_empty(), "another size");

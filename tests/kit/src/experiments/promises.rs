@@ -1,6 +1,7 @@
 //! The limits that docs/GOSSIP-BENCHMARKS.md promises for the figures of the experiments.
 //!
-//! Each limit holds from a certain cluster size on. Smaller clusters and the tiny runs of `--quick` are not checked.
+//! Each limit holds from a certain cluster size on, until one for larger clusters replaces it.
+//! Smaller clusters and the tiny runs of `--quick` are not checked.
 
 use self::Limit::{AtLeast, AtMost, Published};
 use super::Row;
@@ -35,6 +36,15 @@ const fn promise(
     }
 }
 
+// The steps from a crash until 1,000 members know of it, in seconds; the page derives them. They are not read from the
+// settings, so that slower timers cannot raise their own limit.
+const PING_INTERVAL: f64 = 3.2;
+const MEDIAN_FIRST_PING: f64 = 0.27;
+const EXPEDITED_PROBE: f64 = 0.5;
+const GOSSIP_TO_ALL: f64 = 8.0 * 0.2;
+const SUSPICION_FLOOR: f64 = 1.0;
+const AFTER_FIRST_PING: f64 = EXPEDITED_PROBE + GOSSIP_TO_ALL + SUSPICION_FLOOR;
+
 #[rustfmt::skip]
 const PROMISES: &[Promise] = &[
     promise("E1", "false_positives", 100, AtMost(0.0)),
@@ -43,6 +53,8 @@ const PROMISES: &[Promise] = &[
     promise("E1", "false_positives_at_healthy_stressed_4", 100, AtMost(0.0)),
     promise("E1", "false_positives_at_healthy_stressed_8", 100, AtMost(0.0)),
     promise("E2", "known_everywhere_p99", 100, AtMost(3.0)),
+    promise("E2", "known_everywhere_p50", 1_000, AtMost(MEDIAN_FIRST_PING + AFTER_FIRST_PING)),
+    promise("E2", "known_everywhere_p99", 1_000, AtMost(PING_INTERVAL + AFTER_FIRST_PING)),
     promise("E3", "equal_views_after", 2_000, AtMost(45.0)),
     promise("E5", "ingress_flip_flop_healthy_removed", 200, AtMost(0.0)),
     promise("E5", "egress_80_healthy_removed", 200, AtMost(0.0)),
@@ -86,16 +98,18 @@ impl Limit {
 /// Returns a sentence for each promise that the rows break.
 pub fn missed(experiment: &str, rows: &[Row]) -> Vec<String> {
     let mut sentences = Vec::new();
-    for promise in PROMISES {
-        for row in rows {
-            if promise.covers(experiment, row)
-                && let Some(bound) = promise.limit.missed_by(row)
-            {
-                sentences.push(format!(
-                    "{} at {} members: nodosum has {:.3}, the limit is {bound:.3} {}",
-                    row.metric, row.nodes, row.value, row.unit
-                ));
-            }
+    for row in rows {
+        let promise = PROMISES
+            .iter()
+            .filter(|promise| promise.covers(experiment, row))
+            .max_by_key(|promise| promise.min_nodes);
+        if let Some(promise) = promise
+            && let Some(bound) = promise.limit.missed_by(row)
+        {
+            sentences.push(format!(
+                "{} at {} members: nodosum has {:.3}, the limit is {bound:.3} {}",
+                row.metric, row.nodes, row.value, row.unit
+            ));
         }
     }
     sentences
