@@ -288,6 +288,10 @@ impl Decoder {
                 return Ok(Some(Cow::Borrowed(body)));
             }
 
+            // Inboxes count a payload by its length, so the buffer must not double past the end of the unit.
+            if !more && self.unit.len() + left <= 2 * self.unit.capacity() {
+                self.unit.reserve_exact(left);
+            }
             self.unit.extend_from_slice(body);
             if take < left {
                 return Ok(None);
@@ -468,6 +472,18 @@ mod tests {
         let mut bytes = Vec::new();
         encode_unit(head, payload, |frame| bytes.extend(frame));
         bytes
+    }
+
+    #[test]
+    fn a_frame_that_arrives_in_pieces_takes_no_more_memory_than_its_length() {
+        let bytes = frames(&[], &vec![7; 60_000]);
+        for piece_bytes in [100, 1_400, 29_000, 59_000] {
+            let mut decoder = Decoder::new(MAX_FRAME_BYTES);
+            let unit = bytes
+                .chunks(piece_bytes)
+                .find_map(|mut piece| decoder.unit(&mut piece).unwrap());
+            assert_eq!(unit.unwrap().into_owned().capacity(), 60_000);
+        }
     }
 
     #[test]

@@ -21,6 +21,9 @@ const MIB: usize = 1 << 20;
 /// What glibc adds to a small block on average.
 const BLOCK_OVERHEAD_BYTES: usize = 16;
 
+/// What no limit counts when all are full: the last request beyond each, quiche's pieces, and the buffers for sockets.
+const UNCOUNTED_BYTES: usize = 2 * MIB;
+
 /// A sender that finds no room for this long has filled everything on its way.
 const FULL_AFTER: Duration = Duration::from_secs(1);
 
@@ -166,7 +169,7 @@ fn the_smallest_items_take_what_the_manual_says() {
             (
                 "requests to a stuck handler",
                 requests_to_a_stuck_handler(60_000),
-                (16 + 1 + 16 + 1 + 4) * MIB,
+                (16 + 1 + 16 + 1 + 4) * MIB + UNCOUNTED_BYTES,
             ),
             (
                 "a stream of 1 KiB pieces",
