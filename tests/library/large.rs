@@ -233,7 +233,8 @@ fn choices_and_leases_count_members_without_a_connection() {
         assert_eq!(all.len(), MEMBERS);
         assert_eq!(owners(node).len(), MEMBERS);
         assert_eq!(owners(node), owners(&nodes[0].0));
-        assert!(node.majority());
+        // Three or four connections are the sample, so two late answers tip it for a moment.
+        eventually("a majority answers", || node.majority());
     }
     let mut last = 0;
     for (node, _) in &nodes {
