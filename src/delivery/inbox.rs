@@ -77,6 +77,11 @@ pub(crate) const MAX_APPS: usize = 32;
 /// A thread that waits for room in an inbox checks at this interval whether the inbox is closed.
 const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
+thread_local! {
+    /// `thread::current` would count a reference for each message.
+    static THREAD_ID: ThreadId = thread::current().id();
+}
+
 /// Counts the bytes that messages or requests use in an inbox, and lists the connections that wait
 /// for room.
 #[derive(Debug, Default)]
@@ -214,7 +219,7 @@ impl Budget {
     }
 
     fn release(&self, permit: &Permit) {
-        let reader = thread::current().id();
+        let reader = THREAD_ID.with(|id| *id);
         let mut state = self.state.lock();
         state.held -= permit.bytes;
         state.items -= 1;
@@ -522,6 +527,10 @@ impl Inbox {
     }
 
     pub(crate) fn inline_messages(&self) -> Option<Arc<InlineMessages>> {
+        // This spares the messages for a channel the lock.
+        if !self.takes_messages.load(Relaxed) {
+            return None;
+        }
         self.inline_messages.read().clone()
     }
 

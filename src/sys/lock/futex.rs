@@ -86,10 +86,6 @@ impl FutexLock {
         self.0.value.load(SeqCst) == FREE
     }
 
-    pub(super) fn may_have_sleepers(&self) -> bool {
-        self.0.value.load(SeqCst) == CONTENDED
-    }
-
     /// Sleeps until it has the lock. Returns false if another thread still has it at `deadline`.
     pub(super) fn lock(&self, deadline: Option<Instant>) -> bool {
         // This thread cannot know whether others sleep too, so it takes the lock as contended.

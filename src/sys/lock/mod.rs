@@ -24,29 +24,27 @@ use parking_lot::lock_api::{self, GuardNoSend, RawMutex as _};
 
 pub(crate) use self::condvar::Condvar;
 use self::futex::FutexLock;
-use super::yielding::try_yield;
+use super::yielding::try_yield_for_lock;
 
 pub(crate) type Mutex<T> = lock_api::Mutex<RawMutex, T>;
 pub(crate) type MutexGuard<'a, T> = lock_api::MutexGuard<'a, RawMutex, T>;
 
-/// A thread spins and then yields this often before it sleeps, as in `parking_lot`. Without the yields, or with longer
-/// spins, a flood of messages is up to a quarter slower.
-const MAX_SPINS: u32 = 14;
-const MAX_YIELDS: u32 = 7;
+/// A thread looks at the lock after each of these numbers of spins, and then yields this often before it sleeps, as in
+/// `parking_lot`. Without the yields, or with longer spins, a flood of messages is up to a quarter slower.
+const SPINS: [u32; 3] = [2, 4, 8];
+const MAX_YIELDS: usize = 7;
 
 pub(crate) struct RawMutex(FutexLock);
 
 impl RawMutex {
     #[cold]
     fn lock_contended(&self, deadline: Option<Instant>) -> bool {
-        for attempt in 0..MAX_SPINS + MAX_YIELDS {
-            if self.0.may_have_sleepers() {
-                break;
-            }
-
-            if attempt < MAX_SPINS {
-                hint::spin_loop();
-            } else if !try_yield(|| 0) {
+        for attempt in 0..SPINS.len() + MAX_YIELDS {
+            if let Some(&spins) = SPINS.get(attempt) {
+                for _ in 0..spins {
+                    hint::spin_loop();
+                }
+            } else if !try_yield_for_lock() {
                 break;
             }
             if self.0.is_free() && self.try_lock() {

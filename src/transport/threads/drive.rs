@@ -155,8 +155,10 @@ impl Connection {
         };
         let is_in_burst = state.calls.begin(now, situation);
         if is_taken_along {
-            if self.burst_calls.load(Relaxed) > 0 {
-                self.burst_calls.fetch_add(1, Relaxed);
+            // The count is only a hint, and not worth an atomic addition.
+            let calls = self.burst_calls.load(Relaxed);
+            if calls > 0 {
+                self.burst_calls.store(calls + 1, Relaxed);
             }
             return;
         }
