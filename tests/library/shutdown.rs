@@ -323,13 +323,14 @@ fn a_dropped_node_delivers_what_was_flushed_to_a_reader_that_pauses() {
     let mut stream = writer.open_stream(nodes[0].id(), TIMEOUT).unwrap();
     stream.write_all(&vec![0; 900_000]).unwrap();
     stream.flush().unwrap();
+    stream.write_all(b"end").unwrap();
     drop(stream);
 
     thread::scope(|scope| {
         scope.spawn(|| nodes.truncate(1));
         for_a_while(2 * SECOND);
         let mut accepted = reader.streams().recv_timeout(TIMEOUT).unwrap();
-        assert_eq!(accepted.read_to_end(&mut Vec::new()).unwrap(), 900_000);
+        assert_eq!(accepted.read_to_end(&mut Vec::new()).unwrap(), 900_003);
     });
 }
 

@@ -86,13 +86,7 @@ impl Session {
                 work.messages += stream.unacknowledged();
                 work.queued_bytes += stream.queued_bytes;
             }
-            if !stream.is_settled()
-                && self
-                    .outbox
-                    .raws
-                    .get(stream.id)
-                    .is_some_and(|it| it.is_flushed)
-            {
+            if !stream.is_settled() && stream.offset < stream.flushed_end {
                 work.has_flushed_bytes = true;
             }
         }

@@ -159,14 +159,13 @@ impl Outbox {
             bytes => stream.push_bytes(&bytes.as_ref()[..room]),
         }
         raw.written_bytes += room as u64;
-        raw.is_flushed = false;
         self.give_turn(id);
         Ok(Some(room))
     }
 
     pub(crate) fn note_flushed(&mut self, id: u64) {
-        if let Some(raw) = self.raws.get_mut(id) {
-            raw.is_flushed = true;
+        if let Some(stream) = find(&mut self.streams, id) {
+            stream.flushed_end = stream.offset + stream.queued_bytes as u64;
         }
     }
 

@@ -80,6 +80,8 @@ pub(crate) struct SendStream {
     pub(super) preamble_left: usize,
     /// The number of bytes that QUIC has taken.
     pub(crate) offset: u64,
+    /// The offset up to which the application has flushed this raw stream.
+    pub(crate) flushed_end: u64,
     /// The end of the window that the peer has last named in a `Window` frame.
     pub(crate) window_end: Option<u64>,
     /// True while a raw or sync stream is in the outbox's list of turns, or stalled.
@@ -131,6 +133,7 @@ impl SendStream {
             app_queued_bytes: None,
             preamble_left: 0,
             offset: 0,
+            flushed_end: 0,
             window_end: None,
             has_turn: false,
             opened: false,

@@ -64,8 +64,6 @@ pub(crate) struct RawStream {
     pub(super) has_left_unread: bool,
     pub(crate) writing: Writing,
     pub(crate) written_bytes: u64,
-    /// True if the application has flushed since its last write.
-    pub(crate) is_flushed: bool,
     /// Set once the peer reads no more.
     pub(crate) peer_done: Option<Done>,
     /// The threads that wait for that.
@@ -199,7 +197,6 @@ impl RawTable {
             has_left_unread: false,
             writing: Writing::Open,
             written_bytes: 0,
-            is_flushed: false,
             peer_done: None,
             confirmers: Vec::new(),
             leftover: None,
