@@ -26,7 +26,11 @@ use crate::{
 /// The maximum number of unread bytes in each direction. A stream to another node has the same limit by default.
 const MAX_UNREAD_BYTES: usize = 512 << 10;
 
-/// An empty buffer saves an allocation, but no budget counts it. So an application with more streams than this keeps none.
+/// The streams of one application have a budget of their own too, as those of a connection have. So they leave half of
+/// the default budget of the process to the peers.
+const APP_BUDGET_BYTES: usize = 128 << 20;
+
+/// Spare capacity saves allocations, but no budget counts it. So an application with more streams than this keeps little.
 const MAX_KEPT_BUFFERS: usize = 16;
 
 /// Counts the streams that one application has to its own node, and their unread bytes.
@@ -69,7 +73,8 @@ impl OwnStreams {
     }
 
     fn window(&self, kept_up_bytes: u64) -> usize {
-        match self.unread.budget.share() {
+        let of_app = buffers::share(APP_BUDGET_BYTES, self.unread.bytes());
+        match buffers::smaller_share(of_app, self.unread.budget.share()) {
             Some(share) if buffers::has_backlog(self.unread.bytes(), MAX_UNREAD_BYTES) => {
                 buffers::window(share, kept_up_bytes).min(MAX_UNREAD_BYTES)
             }
@@ -287,10 +292,11 @@ impl Pipe for Half {
         state.note_wanted(buffer.len());
         let count = state.bytes.read(buffer)?;
         self.streams().unread.release(count);
+
         // Each place holds a reference.
-        if state.bytes.is_empty() && Arc::strong_count(&self.flows.place.streams) > MAX_KEPT_BUFFERS
-        {
-            state.bytes = VecDeque::new();
+        let has_many = Arc::strong_count(&self.flows.place.streams) > MAX_KEPT_BUFFERS;
+        if has_many && state.bytes.len() <= state.bytes.capacity() / 4 {
+            state.bytes.shrink_to_fit();
         }
         if count == 0 && state.reader == Reader::Reading {
             state.reader = Reader::HasAll;
@@ -456,6 +462,27 @@ mod tests {
 
         drop(stalled);
         assert_eq!(budgets.used(), 0);
+    }
+
+    #[test]
+    fn readers_that_pause_after_a_start_leave_half_of_the_budget_and_free_what_they_read() {
+        let budgets = Budgets::new(None);
+        let streams = OwnStreams::new(&budgets);
+        let mut file = vec![0; MAX_UNREAD_BYTES];
+
+        let paused: Vec<_> = (0..400).map(|_| open_among(&streams)).collect();
+        for (_, [writer, reader]) in &paused {
+            for _ in 0..2 {
+                let written = (&*writer).write(&file[..20_000]).unwrap();
+                assert_eq!((&*reader).read(&mut file).unwrap(), written);
+            }
+            assert!((&*writer).write(&file).unwrap() > 20_000);
+        }
+        assert!(budgets.unread.used() < budgets.unread.limit() / 2);
+
+        let (flows, [_, reader]) = &paused[0];
+        (&*reader).read_exact(&mut file[1..]).unwrap();
+        assert!(flows.directions[0].state.lock().bytes.capacity() < 1_024);
     }
 
     #[test]
