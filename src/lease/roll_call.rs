@@ -150,8 +150,13 @@ impl RollCall {
                 Some(VoterState::Voting) => answering += 1,
                 None | Some(VoterState::Starting { .. }) => {}
                 Some(state) => {
-                    // A node without voters refuses by having no application that could take the question.
-                    if presence != Presence::Absent && state != VoterState::NoAnswer {
+                    let has_answered = match state {
+                        VoterState::NoAnswer => false,
+                        // A node without voters refuses by having no application that could take the question.
+                        VoterState::Unreachable(_) => matches!(presence, Presence::Connected(_)),
+                        _ => true,
+                    };
+                    if has_answered {
                         answering += 1;
                     }
                     missing.insert(voter.clone(), state);
@@ -197,5 +202,41 @@ fn process_to_ask(config: &Config, presence: Presence) -> Option<BootId> {
         Presence::Connected(process) => Some(process),
         Presence::OnDemand(process) if config.is_voter() => Some(process),
         Presence::OnDemand(_) | Presence::Absent => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_question_that_cannot_be_delivered_is_a_refusal_only_over_a_connection() {
+        let voter = NodeId::new("n1").unwrap();
+        let config = Config {
+            node: NodeId::new("n2").unwrap(),
+            voters: [voter.clone()].into(),
+            lease_time: Duration::from_secs(10),
+            process: 1,
+        };
+        let now = Now {
+            uptime: Uptime::default(),
+            wall: Duration::ZERO,
+        };
+        let boot = BootId::from_slice(&[1; 16]).unwrap();
+
+        let mut calls = RollCall::default();
+        calls.ask(
+            now,
+            &config,
+            |_| Presence::Connected(boot),
+            &mut Output::default(),
+        );
+        calls.handle_unreachable(now, &voter, "it took no question");
+
+        let reaches_quorum = |presence| calls.attendance(now, &config, |_| presence).reaches_quorum;
+        assert!(reaches_quorum(Presence::Connected(boot)));
+        assert!(!reaches_quorum(Presence::OnDemand(boot)));
     }
 }
