@@ -793,10 +793,10 @@ impl Registry {
             .collect()
     }
 
-    /// Refuses the work of peers from now on, and notes which messages the node has accepted.
-    pub(crate) fn begin_stop(&self) {
+    /// Refuses the work of peers as far as `step` says, and notes which messages the node has accepted.
+    pub(crate) fn refuse_peers(&self, step: Admission) {
         let apps = self.apps.write();
-        self.admission.set(Admission::OwnNode);
+        self.admission.set(step);
         self.version.fetch_add(1, Relaxed);
         drop(apps);
 

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Admission {
     All,
-    /// The messages, requests, streams and queries of peers are refused.
+    /// The requests, streams and queries of peers are refused. Their messages are not, because a reply may depend on one.
+    Messages,
+    /// All work of peers is refused.
     OwnNode,
     /// Only handler threads can still call this node itself, or open a stream.
     Handlers,
@@ -22,8 +24,9 @@ impl SharedAdmission {
     pub(crate) fn get(&self) -> Admission {
         match self.0.load(SeqCst) {
             0 => Admission::All,
-            1 => Admission::OwnNode,
-            2 => Admission::Handlers,
+            1 => Admission::Messages,
+            2 => Admission::OwnNode,
+            3 => Admission::Handlers,
             _ => Admission::Nothing,
         }
     }
@@ -68,6 +71,8 @@ impl LocalWork {
 pub(crate) struct SentWork {
     pub(crate) messages: u64,
     pub(crate) requests: usize,
+    /// True if one of the requests is older than the stop.
+    pub(crate) has_older_request: bool,
     /// The unsent bytes of both, which show that a large one moves.
     pub(crate) queued_bytes: usize,
     /// True while a finished stream has not reached its peer.

@@ -18,7 +18,7 @@ impl Node {
     /// members, ordered by name.
     ///
     /// This node can always reach itself. It can reach an alive or suspected member if it has a connection to that
-    /// member, or would open one on demand (in a large cluster).
+    /// member, or would open one on demand (in a large cluster). A peer that has begun to stop does not count.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -60,7 +60,10 @@ impl Node {
     /// The owners change only when a member comes, dies or leaves
     /// ([`MemberUp`](crate::EventKind::MemberUp), [`MemberDead`](crate::EventKind::MemberDead),
     /// [`MemberLeft`](crate::EventKind::MemberLeft)), and when the answers of `may_own` change. When a subscriber gets
-    /// such an event, this function already returns the new owners. A node that has just started knows only itself. So
+    /// such an event, this function already returns the new owners. A member that [stops](Self::shutdown) takes no new work, so
+    /// it owns nothing from then on, for itself and for all nodes that are connected to it.
+    ///
+    /// A node that has just started knows only itself. So
     /// first wait for [`Ready::InContact`](crate::Ready::InContact), or call [`wait_for`](Self::wait_for).
     ///
     /// ```
@@ -90,11 +93,18 @@ impl Node {
         count: usize,
         may_own: impl Fn(&MemberInfo) -> bool,
     ) -> Vec<NodeId> {
-        let members = self.handle.shared.snapshot.view();
+        let snapshot = &self.handle.shared.snapshot;
+        let mut stopping = snapshot.stopping_peers();
+        if snapshot.registry.is_stopping() {
+            stopping.push(self.id().clone());
+        }
+
+        let members = snapshot.view();
         let candidates = members
             .iter()
             .filter(|member| member.status.is_here() && may_own(member))
-            .map(|member| &member.node);
+            .map(|member| &member.node)
+            .filter(|node| !stopping.contains(node));
         rank(key.as_ref(), count, candidates)
     }
 

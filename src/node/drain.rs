@@ -4,6 +4,7 @@
 //! tell such a thread from one that would call for ever. So it narrows its [`Admission`] in three steps:
 //!
 //! 1. It refuses peers, and waits for the work that it has accepted. The program can do everything meanwhile.
+//!    Messages still get in while requests are open, because a reply may depend on them, as in Raft.
 //! 2. It takes new work only from its handler threads, and waits for what the first step has left behind.
 //! 3. It takes nothing, and waits until its peers have what it has sent.
 //!
@@ -126,17 +127,14 @@ impl<'a> Drain<'a> {
         let registry = &shared.snapshot.registry;
         let lost_before = registry.lost_messages.load(Relaxed);
 
-        registry.begin_stop();
+        registry.refuse_peers(Admission::Messages);
         registry.stop_requests_by(Some(deadline));
         shared.apps.loopback.mark_accepted();
-        shared.apps.advertise_apps();
         if let Some(leases) = &shared.leases {
             leases.withdraw_standbys(limits.stalled);
         }
-        // If the reactor has ended, the leave reports that.
-        let _ = shared.send_command(deadline, |reactor, _| reactor.begin_drain());
 
-        Self {
+        let drain = Self {
             shared,
             limits,
             started_at,
@@ -144,7 +142,13 @@ impl<'a> Drain<'a> {
             local: Standstill::new(LocalWork::default()),
             lost_before,
             untaken_streams: 0,
-        }
+        };
+        drain.refuse_messages_if_due();
+        shared.apps.advertise_apps();
+
+        // If the reactor has ended, the leave reports that.
+        let _ = shared.send_command(deadline, |reactor, _| reactor.begin_drain());
+        drain
     }
 
     /// Takes the three steps. The first also lasts while `has_jobs` returns true, which learns whether the node is busy.
@@ -152,8 +156,9 @@ impl<'a> Drain<'a> {
         let registry = &self.shared.snapshot.registry;
 
         self.wait_while(|drain| {
+            drain.refuse_messages_if_due();
             let is_busy = drain.awaits_local(Scope::Accepted);
-            has_jobs(is_busy) || is_busy
+            has_jobs(is_busy) || is_busy || registry.admission.get() == Admission::Messages
         });
 
         // Work that does not shrink comes from handlers that keep calling themselves.
@@ -211,6 +216,29 @@ impl<'a> Drain<'a> {
             let pause = (self.started_at.elapsed() / 10).clamp(MIN_PAUSE, MAX_PAUSE);
             thread::sleep(pause.min(remaining));
         }
+    }
+
+    fn refuse_messages_if_due(&self) {
+        let registry = &self.shared.snapshot.registry;
+        if registry.admission.get() == Admission::Messages && !self.may_need_messages() {
+            registry.refuse_peers(Admission::OwnNode);
+            self.shared.apps.advertise_apps();
+        }
+    }
+
+    /// Returns true while a request from before the stop is open.
+    fn may_need_messages(&self) -> bool {
+        // The other half is for handling the messages.
+        let elapsed = self.started_at.elapsed();
+        if elapsed >= self.limits.handlers.min(self.limits.total / 2) {
+            return false;
+        }
+        if self.survey_local(Scope::Accepted).requests > 0 {
+            return true;
+        }
+
+        // A request of this node may be a long poll, which must not hold up the other steps.
+        elapsed < MIN_STANDSTILL && self.survey_sent().has_older_request
     }
 
     fn awaits_local(&mut self, scope: Scope) -> bool {

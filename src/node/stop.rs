@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    delivery::work::{Admission, SentWork, Unfinished},
+    delivery::work::{Admission, LocalWork, Scope, SentWork, Unfinished},
     error::CommandError,
     node::{
         Handle, Node,
@@ -100,7 +100,8 @@ impl Node {
     ///
     /// The requests, messages and streams of peers are refused, so that they can go to another node. Handlers work through
     /// their inboxes, and open streams go on. They can call other nodes, take leases and write state meanwhile. When they are
-    /// done, the program's new calls fail with `Stopped`, and the node delivers what it has sent.
+    /// done, the program's new calls fail with `Stopped`, and the node delivers what it has sent. A reply can depend on
+    /// messages, so those of a plain `send` still get in while requests are open, for up to half of the time.
     ///
     /// All this may use the whole `timeout`, less a second for the leave. The report counts what is left. The node gives up
     /// earlier only if nothing moves:
@@ -131,6 +132,15 @@ impl Node {
         let limits = Limits::of(timeout);
         self.handle
             .shutdown(timeout, StopMode::Graceful { limits, has_jobs })
+    }
+
+    /// Returns true if an application has a message, request or query in hand. Only the program `nodosum` uses this call.
+    #[doc(hidden)]
+    pub fn has_work(&self) -> bool {
+        let shared = &self.handle.shared;
+        let mut work = LocalWork::default();
+        shared.snapshot.registry.survey(Scope::All, &mut work);
+        work.items() + shared.queries.unanswered() > 0
     }
 
     /// Stops the node immediately, like `kill -9`. The node does not tell its peers that it stops. Use this call to

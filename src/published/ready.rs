@@ -77,12 +77,14 @@ impl Snapshot {
     ) -> Result<Vec<NodeId>, NotReady> {
         let mut reached = Vec::new();
         let mut unreachable = Vec::new();
+        let mut stopping = Vec::new();
         let has_enough = self.wait_until(timeout, || {
+            stopping = self.stopping_peers();
             (reached, unreachable) = self
                 .members()
                 .into_iter()
                 .filter(&is_wanted)
-                .partition(is_reachable);
+                .partition(|member| is_reachable(member) && !stopping.contains(&member.node));
             reached.len() >= count
         })?;
         if has_enough {
@@ -95,6 +97,9 @@ impl Snapshot {
         )];
         for member in unreachable {
             missing.push(match member.status {
+                status if status.is_here() && stopping.contains(&member.node) => {
+                    format!("{} is stopping", member.node)
+                }
                 MemberStatus::Alive | MemberStatus::Suspect => self.why_unconnected(&member.node),
                 status => format!("{} is {status}", member.node),
             });

@@ -341,7 +341,8 @@ pub enum Control {
     /// ends this. Older nodes skip this frame.
     #[prost(bool, tag = "55")]
     DelayAcks(bool),
-    /// The sender is stopping, and refuses new messages, requests and streams. Older nodes skip this frame.
+    /// The sender is stopping, and refuses new requests and streams. With `true`, it refuses messages too.
+    /// Older nodes skip this frame.
     #[prost(bool, tag = "58")]
     Stopping(bool),
     /// Offers, fetches and answers of shared state; see [`Hello::shares_state`].

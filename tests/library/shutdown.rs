@@ -85,6 +85,12 @@ fn await_leave(observer: &Node) {
     });
 }
 
+fn await_sole_owner(observer: &Node) {
+    eventually("n1 owns all keys", || {
+        observer.owners("key", 2, |_| true) == [id("n1")]
+    });
+}
+
 /// Sends 15 messages, of which the peer's inbox takes 10.
 fn overfill(app: &App, to: &str) {
     for _ in 0..15 {
@@ -186,6 +192,83 @@ fn a_request_is_finished_by_a_full_member_on_any_thread() {
 
     assert_eq!(reply.wait(), Ok(Vec::new()));
     assert_eq!(client.messages().try_recv().unwrap().payload, b"entry");
+}
+
+#[test]
+fn plain_messages_get_in_only_while_a_reply_may_depend_on_them() {
+    let (cluster, [follower, leader]) = pair();
+    let n2 = id("n2");
+    let (hand_over, requests) = unbounded();
+    leader
+        .on_request_later(1, move |_, responder| hand_over.send(responder).unwrap())
+        .unwrap();
+    let reply = follower.request_async(&n2, "", TIMEOUT).unwrap();
+    let responder = requests.recv_timeout(TIMEOUT).unwrap();
+
+    stop_cleanly(cluster.node("n2"), || {
+        let refusal = SendErrorKind::NotConnected(id("n2"));
+        await_sole_owner(cluster.node("n1"));
+        let confirmed = follower.send_confirmed(&n2, "new", TIMEOUT);
+        assert_eq!(confirmed.unwrap_err().kind, refusal);
+
+        follower.send(&n2, "appended", TIMEOUT).unwrap();
+        let vote = leader.messages().recv_timeout(TIMEOUT).unwrap();
+        responder.reply(Ok(vote.payload));
+
+        eventually("messages are refused", || {
+            follower
+                .send(&n2, "late", TIMEOUT)
+                .is_err_and(|error| error.kind == refusal)
+        });
+        leader.messages().try_iter().for_each(drop);
+    });
+
+    assert_eq!(reply.wait().unwrap(), b"appended");
+}
+
+#[test]
+fn a_stopping_node_owns_nothing_until_it_has_restarted() {
+    let (mut cluster, [producer, consumer]) = pair();
+    producer.send_confirmed(&id("n2"), "", TIMEOUT).unwrap();
+
+    stop_cleanly(cluster.node("n2"), || {
+        await_sole_owner(cluster.node("n1"));
+        await_sole_owner(cluster.node("n2"));
+        let reached = cluster.node("n1").wait_for(1, |_| true, TIMEOUT);
+        assert_eq!(reached.unwrap(), [id("n1")]);
+        consumer.messages().recv().unwrap();
+    });
+
+    cluster.restart("n2");
+    eventually("it owns keys again", || {
+        cluster.node("n1").owners("key", 2, |_| true).len() == 2
+    });
+}
+
+#[test]
+fn the_callback_of_an_awaited_reply_can_still_send() {
+    let (cluster, [client, server]) = pair();
+    let (hand_over, requests) = unbounded();
+    server
+        .on_request_later(1, move |_, responder| hand_over.send(responder).unwrap())
+        .unwrap();
+    let own = client.clone();
+    let commit = move |_| own.send(&id("n2"), "commit", TIMEOUT).unwrap();
+    client.request_then(&id("n2"), "", TIMEOUT, commit).unwrap();
+    let responder = requests.recv_timeout(TIMEOUT).unwrap();
+    let _other = client.request_async(&id("n2"), "", TIMEOUT).unwrap();
+
+    stop_cleanly(cluster.node("n1"), || {
+        eventually("it takes no more calls", || {
+            client.send(&id("n2"), "", TIMEOUT).is_err()
+        });
+        responder.reply(Ok(Vec::new()));
+        while server.messages().recv_timeout(TIMEOUT).unwrap().payload != b"commit" {}
+        requests
+            .recv_timeout(TIMEOUT)
+            .unwrap()
+            .reply(Ok(Vec::new()));
+    });
 }
 
 #[test]

@@ -231,14 +231,17 @@ impl<'a> NodeHost<'a> {
         inbox
     }
 
-    /// Returns the inbox for a new message or stream. A stopping node has none.
-    fn open_inbox(&mut self, app: &str) -> Option<Arc<Inbox>> {
-        self.inbox(app).filter(|inbox| !self.refuses(inbox))
+    /// Returns the inbox for a new message. A stopping node soon has none.
+    fn message_inbox(&mut self, app: &str) -> Option<Arc<Inbox>> {
+        let registry = &self.connection.context.registry;
+        self.inbox(app)
+            .filter(|inbox| !registry.restricts(inbox, Admission::OwnNode))
     }
 
+    /// Returns true if the node is stopping, and gives this application no new request or stream.
     fn refuses(&self, inbox: &Inbox) -> bool {
         let registry = &self.connection.context.registry;
-        registry.restricts(inbox, Admission::OwnNode)
+        registry.restricts(inbox, Admission::Messages)
     }
 }
 
@@ -290,12 +293,12 @@ impl Host for NodeHost<'_> {
     }
 
     fn open_messages(&mut self, app: &str) -> Option<StreamOrder> {
-        let inbox = self.open_inbox(app)?;
+        let inbox = self.message_inbox(app)?;
         Some(inbox.message_streams.open(self.connection.peer_name()))
     }
 
     fn take_message(&mut self, app: &str, payload: Cow<'_, [u8]>) -> Taken {
-        let Some(inbox) = self.open_inbox(app) else {
+        let Some(inbox) = self.message_inbox(app) else {
             return Taken::Unwanted;
         };
 
@@ -432,7 +435,10 @@ impl Host for NodeHost<'_> {
     }
 
     fn take_stream(&mut self, app: &str, id: u64) -> Result<(), StreamRefusal> {
-        let inbox = self.open_inbox(app).ok_or(StreamRefusal::NoApplication)?;
+        let inbox = self
+            .inbox(app)
+            .filter(|inbox| !self.refuses(inbox))
+            .ok_or(StreamRefusal::NoApplication)?;
         if !inbox.takes_streams() {
             inbox.stats.drop_for(DropReason::InboxFull, 1);
             return Err(StreamRefusal::Overloaded);
@@ -453,8 +459,12 @@ impl Host for NodeHost<'_> {
         self.connection.context.registry.get(app).is_some()
     }
 
-    fn is_stopping(&self) -> bool {
-        self.connection.context.registry.is_stopping()
+    fn admission(&self) -> Admission {
+        self.connection.context.registry.admission.get()
+    }
+
+    fn note_peer_stopping(&self) {
+        self.connection.is_peer_stopping.store(true, Relaxed);
     }
 
     fn count_refused(&self, app: &str, messages: u64) {

@@ -121,7 +121,7 @@ impl Connection {
                 if !has_backlog(session, StreamKind::Messages, app) {
                     return Some(Ok(false));
                 }
-                if let Err(refusal) = self.check_admission(&session.outbox, app) {
+                if let Err(refusal) = self.check_admission(&session.outbox, app, slot.is_some()) {
                     return Some(Err(refusal));
                 }
                 if session.extends_backlogs() && session.outbox.extend_backlog(app, unit) {
@@ -147,11 +147,22 @@ impl Connection {
 
     /// Fails if one of the two nodes is stopping, and takes no new message or stream of `app`. The lock is held, so a stop of
     /// this node waits for everything that passes.
-    fn check_admission(&self, outbox: &Outbox, app: &str) -> Result<(), SendErrorKind> {
-        if outbox.is_peer_stopping && self.is_of_program(app) {
+    ///
+    /// A call that `can_fail_over` learns its outcome, so it fails even while the peer still takes messages.
+    fn check_admission(
+        &self,
+        outbox: &Outbox,
+        app: &str,
+        can_fail_over: bool,
+    ) -> Result<(), SendErrorKind> {
+        let is_refused = outbox.peer_refuses_messages || (can_fail_over && self.is_peer_stopping());
+        if is_refused && self.is_of_program(app) {
             return Err(SendErrorKind::NotConnected(self.peer_name()));
         }
-        if self.context.registry.admission.get() == Admission::Nothing && self.is_of_program(app) {
+
+        // A reply's callback may still send, because it completes a request for which the stop has waited.
+        let is_closed = self.context.registry.admission.get() == Admission::Nothing;
+        if is_closed && !must_not_wait() && self.is_of_program(app) {
             return Err(SendErrorKind::Stopped);
         }
         Ok(())
@@ -234,7 +245,7 @@ impl Connection {
         }
 
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
-            self.check_admission(outbox, app)?;
+            self.check_admission(outbox, app, slot.is_some())?;
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
                 // The peer has refused earlier messages. A caller with a `slot` learns the fate of its own message, so
@@ -279,7 +290,7 @@ impl Connection {
             Some(Confirmation::Refused | Confirmation::Dropped) => {
                 let outbox = &mut self.state.lock().session.outbox;
                 outbox.report_one_refused(app);
-                self.check_admission(outbox, app)?;
+                self.check_admission(outbox, app, true)?;
                 self.no_application(app)
             }
             Some(Confirmation::Lost) => {
@@ -401,7 +412,7 @@ impl Connection {
         loop {
             let (opened, mut state) =
                 self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
-                    self.check_admission(outbox, app)?;
+                    self.check_admission(outbox, app, true)?;
                     Ok(Some(outbox.open_raw(app, &reservation)))
                 })?;
             let slot = match opened {

@@ -1,6 +1,9 @@
 //! What a stopping node asks of its connections.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
 
 use crate::{
     delivery::{
@@ -18,6 +21,10 @@ use crate::{
 const LOCK_GRACE: Duration = Duration::from_millis(100);
 
 impl Connection {
+    pub(crate) fn is_peer_stopping(&self) -> bool {
+        self.is_peer_stopping.load(Relaxed)
+    }
+
     /// Adds what the program has yet to do for this peer.
     pub(crate) fn survey_local(&self, scope: Scope, deadline: Instant, work: &mut LocalWork) {
         if let Some(mut state) = self.lock_if_open(deadline) {

@@ -48,7 +48,9 @@ impl Session {
                 self.outbox.peer_awaits = Some(requests);
                 self.outbox.has_changed = true;
             }
-            Control::Stopping(_) => self.on_peer_stopping(),
+            Control::Stopping(refuses_messages) => {
+                self.on_peer_stopping(turn.host, refuses_messages)
+            }
             Control::Apps(apps) => turn.host.take_apps(apps.names),
             Control::Throttle(is_on) => self.on_throttle(is_on),
             Control::Narrow(narrow) => self.on_narrow(&narrow),

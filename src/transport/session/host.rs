@@ -7,7 +7,7 @@ use std::{
 
 use super::{Refusal, outbox::Outbox};
 use crate::{
-    delivery::{inbox::Permit, order::StreamOrder},
+    delivery::{inbox::Permit, order::StreamOrder, work::Admission},
     names::NodeId,
     observe::counts::DropReason,
     schedule::Timing,
@@ -54,7 +54,8 @@ pub(crate) trait Host {
     /// Charges an application for a stream that outlives its connection, until the result is dropped.
     fn keep_stream(&mut self, app: &str, bytes: usize) -> Option<Permit>;
     fn has_app(&self, app: &str) -> bool;
-    fn is_stopping(&self) -> bool;
+    fn admission(&self) -> Admission;
+    fn note_peer_stopping(&self);
     /// Counts messages of this node that the peer has refused.
     fn count_refused(&self, app: &str, messages: u64);
     /// Counts all unacknowledged messages as lost, and returns their number.

@@ -80,7 +80,7 @@ mod of_two {
         *,
     };
     use crate::{
-        delivery::{inbox::Permit, order::StreamOrder, stream::Given},
+        delivery::{inbox::Permit, order::StreamOrder, stream::Given, work::Admission},
         names::{BootId, ClusterName},
         observe::counts::DropReason,
         schedule::{Reservation, Timing},
@@ -183,8 +183,9 @@ mod of_two {
         fn lose_messages(&self, outbox: &Outbox) -> u64 {
             outbox.unacknowledged()
         }
-        fn is_stopping(&self) -> bool {
-            false
+        fn note_peer_stopping(&self) {}
+        fn admission(&self) -> Admission {
+            Admission::All
         }
         fn count_refused(&self, _: &str, _: u64) {}
         fn count_dropped(&self, _: &str, _: DropReason, _: u64) {}

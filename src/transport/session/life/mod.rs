@@ -34,7 +34,7 @@ pub(super) struct Life {
     pub(super) health: Health,
     /// The version of the application list that this node last sent to the peer.
     advertised_apps: Option<u64>,
-    has_announced_stop: bool,
+    announced_stop: Option<stop::Announced>,
     /// True if applications were ever allowed to use the connection.
     was_in_use: bool,
     pub(super) eviction: Eviction,
@@ -58,7 +58,7 @@ impl Life {
             peer_clock: PeerClock::new(now),
             health: Health::new(now),
             advertised_apps: None,
-            has_announced_stop: false,
+            announced_stop: None,
             was_in_use: false,
             eviction: Eviction::default(),
             peer_drained: PeerDrained::NotYet,

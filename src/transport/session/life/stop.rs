@@ -1,7 +1,7 @@
 //! Tells the peer that this node is stopping, and counts the work that is left on the connection.
 
 use crate::{
-    delivery::work::{LocalWork, Scope, SentWork},
+    delivery::work::{Admission, LocalWork, Scope, SentWork},
     transport::session::{
         Host, RawRead, Session,
         streams::raw_table::{Opener, Writing},
@@ -9,20 +9,41 @@ use crate::{
     wire::{control::Control, framing::StreamKind},
 };
 
+/// What this node has told the peer about its stop.
+pub(super) struct Announced {
+    refuses_messages: bool,
+    /// The id of the newest request that this node awaited when it first did.
+    last_request: Option<u64>,
+}
+
 impl Session {
-    /// Sends `Stopping` once, so that the peer's calls fail before they have sent anything.
+    /// Sends `Stopping` whenever this node refuses more, so that the peer's calls fail before they have sent anything.
     pub(crate) fn announce_stop_if_due(&mut self, host: &dyn Host) {
-        let is_up = self.phase.is_established();
-        if host.is_stopping() && is_up && !self.life.has_announced_stop {
-            self.life.has_announced_stop = true;
-            self.outbox.raws.mark_accepted();
-            self.outbox.push_control(Control::Stopping(true));
+        let admission = host.admission();
+        if admission == Admission::All || !self.phase.is_established() {
+            return;
         }
+
+        let refuses_messages = admission > Admission::Messages;
+        match &mut self.life.announced_stop {
+            Some(announced) if announced.refuses_messages || !refuses_messages => return,
+            Some(announced) => announced.refuses_messages = true,
+            None => {
+                self.outbox.raws.mark_accepted();
+                self.life.announced_stop = Some(Announced {
+                    refuses_messages,
+                    last_request: self.outbox.requests.iter().map(|it| it.id).max(),
+                });
+            }
+        }
+        self.outbox
+            .push_control(Control::Stopping(refuses_messages));
     }
 
     #[cold]
-    pub(crate) fn on_peer_stopping(&mut self) {
-        self.outbox.is_peer_stopping = true;
+    pub(crate) fn on_peer_stopping(&mut self, host: &dyn Host, refuses_messages: bool) {
+        host.note_peer_stopping();
+        self.outbox.peer_refuses_messages = refuses_messages;
         self.outbox.has_changed = true;
         self.outbox.dismiss_openers();
     }
@@ -31,7 +52,7 @@ impl Session {
     pub(crate) fn survey_local(&mut self, scope: Scope, work: &mut LocalWork) {
         work.requests += self.outbox.asked.len();
 
-        let counts_all = scope == Scope::All || !self.life.has_announced_stop;
+        let counts_all = scope == Scope::All || self.life.announced_stop.is_none();
         let held: Vec<u64> = self
             .outbox
             .raws
@@ -90,9 +111,16 @@ impl Session {
                 work.has_flushed_bytes = true;
             }
         }
-        for (app, requests) in self.outbox.requests.counts() {
-            if counts(app) {
-                work.requests += requests;
+
+        let announced = self.life.announced_stop.as_ref();
+        for (app, requests) in self.outbox.requests.by_app() {
+            if let Some(oldest) = requests.front()
+                && counts(app)
+            {
+                work.requests += requests.len();
+                if announced.is_none_or(|it| Some(oldest.id) <= it.last_request) {
+                    work.has_older_request = true;
+                }
             }
         }
         if self.outbox.is_ending() {

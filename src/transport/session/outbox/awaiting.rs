@@ -36,9 +36,9 @@ impl Awaiting {
         self.apps.iter().flat_map(|it| &it.requests)
     }
 
-    /// Returns the number of requests of each application.
-    pub(crate) fn counts(&self) -> impl Iterator<Item = (&str, usize)> {
-        self.apps.iter().map(|it| (&*it.app, it.requests.len()))
+    /// Returns the requests of each application, the oldest first.
+    pub(crate) fn by_app(&self) -> impl Iterator<Item = (&str, &VecDeque<Awaited>)> {
+        self.apps.iter().map(|it| (&*it.app, &it.requests))
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<&Awaited> {

@@ -160,8 +160,8 @@ pub(crate) struct Outbox {
     /// The number of replies that the peer still expects from this node. The peer reports this number while this node
     /// is leaving the cluster. `None` if the peer has not reported it.
     pub(crate) peer_awaits: Option<u64>,
-    /// True if the peer has said that it takes no new messages and streams.
-    pub(crate) is_peer_stopping: bool,
+    /// True if the peer has said that it is stopping, and takes no more messages.
+    pub(crate) peer_refuses_messages: bool,
     /// The number of threads that wait for room on a raw stream.
     pub(crate) blocked_writers: usize,
     /// True if the outbox or the session's phase has changed. Threads that wait for such a change must then be woken.

@@ -16,7 +16,7 @@ mod sys {
 
     /// Threads never yield here, so that they reach the code that sleeps more often.
     mod yielding {
-        pub(crate) fn try_yield(_gathered: impl FnOnce() -> usize) -> bool {
+        pub(crate) fn try_yield_for_lock() -> bool {
             false
         }
     }
