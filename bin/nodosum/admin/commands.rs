@@ -252,9 +252,9 @@ fn absence(node: &Node, peer: &NodeId) -> Failure {
         Err(error) => return error.into(),
     };
 
-    // Only a stopping peer gives this error over a connection.
+    // Only a stopping peer gives this error over a connection. Scripts know from the first words that nothing has run.
     if found.membership.status.is_here() && node.peers().iter().any(|it| it.node == *peer) {
-        return Failure::failed(format!("{peer} is stopping, and takes no new work"));
+        return Failure::failed(format!("no connection to {peer}, which is stopping"));
     }
 
     let mut message = format!(

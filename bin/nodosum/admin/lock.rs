@@ -7,7 +7,7 @@ use std::{io, mem, os::unix::net::UnixStream, time::Duration};
 use nodosum::{Lease, LeaseError, Node};
 
 use super::{
-    jobs::{Jobs, Phase},
+    jobs::{Jobs, Origin, Phase},
     lines::Lines,
     liveness::has_stopped,
     protocol::{LockReply, LockRequest, RELEASE_TIMEOUT},
@@ -42,6 +42,7 @@ pub(super) fn serve(
     let mut locker = Locker {
         node,
         jobs,
+        origin: Origin::of_new_lock(node),
         client,
         lines: Lines::new(stream),
         dialogue,
@@ -50,7 +51,7 @@ pub(super) fn serve(
     };
 
     while let Some(lease) = locker.acquire(name)? {
-        let job = jobs.admit().ok_or(LeaseError::Stopped)?;
+        let job = jobs.admit(locker.origin).ok_or(LeaseError::Stopped)?;
         if locker.offer(&lease) {
             locker.hold(&lease);
             release(lease);
@@ -80,6 +81,7 @@ fn release(lease: Lease) {
 struct Locker<'a> {
     node: &'a Node,
     jobs: &'a Jobs,
+    origin: Origin,
     client: &'a UnixStream,
     lines: Lines,
     dialogue: bool,
@@ -98,7 +100,7 @@ impl Locker<'_> {
         let mut reported = None;
         let mut timeout = self.deadline.remaining().min(WAITING_INTERVAL);
         loop {
-            if self.jobs.phase() != Phase::Open {
+            if self.jobs.phase(self.origin) != Phase::Open {
                 return Err(LeaseError::Stopped);
             }
 
@@ -175,7 +177,10 @@ impl Locker<'_> {
     fn hold(&mut self, lease: &Lease) {
         let mut is_asked_to_exit = false;
         while lease.is_held() {
-            if self.dialogue && !is_asked_to_exit && self.jobs.phase() == Phase::Terminating {
+            if self.dialogue
+                && !is_asked_to_exit
+                && self.jobs.phase(self.origin) == Phase::Terminating
+            {
                 self.lines.send(&LockReply::Stopping);
                 is_asked_to_exit = true;
             }

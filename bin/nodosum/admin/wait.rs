@@ -61,6 +61,9 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
     if is_unready {
         missing.push("not ready".to_owned());
     }
+    if wanted.joined && status.leaving {
+        missing.push("this node is stopping".to_owned());
+    }
     let needs_contact = wanted.in_contact || (wanted.voting && voter_state.is_some());
     if let Err(why) = status.contact
         && (is_unready || needs_contact || (wanted.joined && !status.joined))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use nodosum::RequestError;
 use rustix::process::Signal;
 
-use crate::actions::running::{GATE, Running, await_file, open_gate, program};
+use crate::actions::running::{GATE, Running, await_file, error_of, open_gate, program};
 use kit::{
     nodes::id,
     processes::{Node, Site},
@@ -56,6 +56,41 @@ fn a_worker_has_a_full_member_until_it_has_answered() {
     n1.text(&["lock", "account", "--", "true"]);
     open_gate(&site);
     assert_eq!(reply.wait().unwrap(), b"done\n");
+    assert!(n1.ended(TIMEOUT).success());
+}
+
+#[test]
+fn a_busy_node_fails_its_probe_and_ends_only_the_jobs_that_are_not_its_workers() {
+    let site = Site::new(crate::PROGRAM, "stopping-jobs");
+    let flags = [
+        "--leave-timeout",
+        "10m",
+        "--voter",
+        "n1",
+        "--lease-time",
+        "6s",
+    ];
+    let mut n1 = start(&site, &flags);
+    let job = |name: &str| {
+        let script = format!("trap 'echo > {name}-ended; exit' TERM; echo > {name}; {GATE}");
+        let running = Running::script(&n1, &["lock", name], &script);
+        await_file(&site, name);
+        running
+    };
+    let _standalone = job("backup");
+    let script = format!("echo > begun; {GATE}");
+    let _receive = Running::script(&n1, &["receive", "mail", "--timeout", "10m"], &script).ready();
+    n1.text(&["send", "--to", "n1", "--app", "mail", "hello"]);
+    await_file(&site, "begun");
+    let _of_worker = job("mailbox");
+
+    terminate(&n1);
+
+    await_file(&site, "backup-ended");
+    let probe = n1.client(&["wait", "--joined", "--timeout", "500ms"]);
+    assert!(error_of(&probe, 4).contains("is stopping"));
+    assert!(!site.path("mailbox-ended").exists());
+    open_gate(&site);
     assert!(n1.ended(TIMEOUT).success());
 }
 
