@@ -60,11 +60,11 @@ impl Node {
     /// The owners change only when a member comes, dies or leaves
     /// ([`MemberUp`](crate::EventKind::MemberUp), [`MemberDead`](crate::EventKind::MemberDead),
     /// [`MemberLeft`](crate::EventKind::MemberLeft)), and when the answers of `may_own` change. When a subscriber gets
-    /// such an event, this function already returns the new owners. A member that [stops](Self::shutdown) takes no new work, so
-    /// it owns nothing from then on, for itself and for all nodes that are connected to it.
-    ///
-    /// A node that has just started knows only itself. So
+    /// such an event, this function already returns the new owners. A node that has just started knows only itself. So
     /// first wait for [`Ready::InContact`](crate::Ready::InContact), or call [`wait_for`](Self::wait_for).
+    ///
+    /// A member that [stops](Self::shutdown) takes no new work. So it and the nodes that are connected to it count it as
+    /// gone at once, before the event. Other nodes do so when it has left. On the last node, the result is then empty.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -6,7 +6,7 @@
 //! 1. It refuses peers, and waits for the work that it has accepted. The program can do everything meanwhile.
 //!    Messages still get in while requests are open, because a reply may depend on them, as in Raft.
 //! 2. It takes new work only from its handler threads, and waits for what the first step has left behind.
-//! 3. It takes nothing, and waits until its peers have what it has sent.
+//! 3. It takes only the messages of reply callbacks, and waits until its peers have what it has sent.
 //!
 //! All steps share one deadline. Before it, the node gives up only what stands still, and may never move; see [`Limits`].
 //! It polls, so that a running node need not signal the end of each piece of work.
@@ -157,8 +157,9 @@ impl<'a> Drain<'a> {
 
         self.wait_while(|drain| {
             drain.refuse_messages_if_due();
-            let is_busy = drain.awaits_local(Scope::Accepted);
-            has_jobs(is_busy) || is_busy || registry.admission.get() == Admission::Messages
+            let takes_messages = registry.admission.get() == Admission::Messages;
+            let is_busy = drain.awaits_local(Scope::Accepted) || takes_messages;
+            has_jobs(is_busy) || is_busy
         });
 
         // Work that does not shrink comes from handlers that keep calling themselves.
