@@ -112,7 +112,7 @@ struct Seed {
     dials: BTreeMap<ConnectionId, SocketAddr>,
     /// True after the first attempt has ended.
     has_been_tried: bool,
-    /// True if the last lookup has found no address.
+    /// True if the last lookup has found no address in time.
     is_unknown: bool,
     /// True if the current attempt has already found a node.
     is_reached: bool,
@@ -309,6 +309,10 @@ impl Mesh {
         }
 
         let seed = self.seeds.seed_mut(name);
+        // A container has its name a moment before it listens. Failed lookups must not delay the second dial.
+        if seed.is_unknown && !is_unknown {
+            seed.failures = 0;
+        }
         seed.is_unknown = is_unknown;
         seed.error = error;
         seed.untried = addrs.into();
@@ -427,7 +431,9 @@ impl Mesh {
                 SeedState::Waiting => self.try_seed(now, &name),
                 SeedState::Resolving => {
                     let why = format!("not resolved within {RESOLVE_TIMEOUT:?}");
-                    self.seeds.seed_mut(&name).error = Some(why);
+                    let seed = self.seeds.seed_mut(&name);
+                    seed.error = Some(why);
+                    seed.is_unknown = true;
                     self.end_attempt(now, &name);
                 }
                 SeedState::Dialling => self.try_next_address(now, &name),

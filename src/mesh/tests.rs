@@ -1549,6 +1549,22 @@ fn a_name_that_is_not_resolved_in_time_fails_and_its_late_addresses_are_dialled(
 }
 
 #[test]
+fn a_name_that_appears_late_begins_its_backoff_anew() {
+    let mut story = Story::new();
+    let failures = |story: &Story| story.mesh.seeds().next().unwrap().failures;
+    story.join(&["s:1"]);
+    story.pass(60 * SECOND);
+    assert!(failures(&story) >= 8);
+
+    for refusals in 1..=3 {
+        story.resolved("s:1", &[addr(1)]);
+        let dial = story.dials()[0].0;
+        story.down(dial, CloseReason::Refused);
+        assert_eq!(failures(&story), refusals);
+    }
+}
+
+#[test]
 fn a_seed_that_is_this_node_fails_but_is_no_failure_of_the_join() {
     let mut story = Story::new();
     story.join(&["me:1"]);

@@ -377,13 +377,20 @@ fn bad_volumes(image: &Image, _: Length) -> Outcome<String> {
 
 fn late_names(image: &Image, length: Length) -> Outcome<String> {
     let cluster = Cluster::new(image, "late")?;
-    let seed = ["--env", "NODOSUM_SEED=n2:7946"];
+    // An engine without a route to the outside does not answer for an unknown name at all.
+    let seed = [
+        "--env",
+        "NODOSUM_SEED=n2:7946",
+        "--dns-option=timeout:1",
+        "--dns-option=attempts:1",
+    ];
     cluster.start("n1", &seed)?;
     thread::sleep(length.of(30, 30));
     // This node knows no other.
     cluster.start("n2", &seed)?;
     let begun = Instant::now();
-    cluster.whole(&["n1", "n2"].map(str::to_owned), SECOND * 3)?;
+    // A second for the lookup that is under way, two for the pause, and one for the join.
+    cluster.whole(&["n1", "n2"].map(str::to_owned), SECOND * 4)?;
     Ok(format!(
         "joined {:.1} s later",
         begun.elapsed().as_secs_f64()
