@@ -166,10 +166,12 @@ fn a_handler_that_sleeps_holds_nobody_up_and_shutdown_names_its_thread() {
 fn a_subscriber_that_never_reads_holds_nobody_up_and_is_told_how_much_it_missed() {
     const CAPACITY: usize = 1_024;
     let lab = Lab::new("lagged");
-    let stayer = lab.builder("n1").start().unwrap();
+    // Both subscribe before the start, so that no event can fall between them.
+    let builder = lab.builder("n1");
+    let silent = builder.events();
+    let reader = builder.events();
+    let stayer = builder.start().unwrap();
     stayer.wait_ready(Ready::Started, TIMEOUT).unwrap();
-    let silent = stayer.events();
-    let reader = stayer.events();
     let seed = stayer.quic_addr().to_string();
     let identities: Vec<_> = (0..8).map(|i| lab.identity(&format!("g{i}"))).collect();
     let mut all = Vec::new();
