@@ -27,16 +27,6 @@ const SETTINGS: Settings = Settings {
 
 const SHORT: &[&str] = &["crash", "leave", "rejoin", "corrupt", "threads"];
 
-/// Options of Rust's test harness that are followed by a value.
-const WITH_VALUE: &[&str] = &[
-    "--test-threads",
-    "--skip",
-    "--format",
-    "--color",
-    "--logfile",
-    "-Z",
-];
-
 fn main() -> ExitCode {
     if env::args().nth(1).as_deref() == Some(member::FLAG) {
         return member::main(env::args().skip(2));
@@ -49,10 +39,9 @@ fn main() -> ExitCode {
         eprintln!("{why}");
     }
 
-    let filters = filters();
     let mut rows = Vec::new();
     let mut skipped = 0;
-    for row in ROWS.iter().filter(|row| is_wanted(row, &filters)) {
+    for row in ROWS.iter().filter(|row| is_wanted(row)) {
         match namespaces.clone().and_then(|()| row.check_supported()) {
             Ok(()) => rows.push(row),
             Err(why) => {
@@ -80,23 +69,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns the names in `cargo test NAME`. Options of the test harness are ignored.
-fn filters() -> Vec<String> {
-    let mut filters = Vec::new();
-    let mut args = env::args().skip(1);
-    while let Some(arg) = args.next() {
-        if WITH_VALUE.contains(&arg.as_str()) {
-            args.next();
-        } else if !arg.starts_with('-') {
-            filters.push(arg);
-        }
-    }
-    filters
-}
-
-fn is_wanted(row: &Row, filters: &[String]) -> bool {
-    SHORT.contains(&row.name)
-        && (filters.is_empty() || filters.iter().any(|filter| row.name.contains(filter)))
+fn is_wanted(row: &Row) -> bool {
+    SHORT.contains(&row.name) && kit::harness::is_wanted(row.name)
 }
 
 fn play_at_once(rows: &[&'static Row]) -> Vec<Entry> {

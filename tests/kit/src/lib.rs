@@ -8,6 +8,7 @@
 //! | `sim` | one virtual clock and network, and the driver: campaigns, shrinking and planted faults |
 //! | `worlds` | what `sim` plays: whole clusters, leases, shared state, certificates, load, the transport, the mesh, transcripts, and the arena of the `experiments` |
 //! | `nodes`, `processes`, `chaos` | real clusters: in this process, as processes on loopback, and on hosts of their own |
+//! | `deploys` | replicas that are replaced under traffic |
 //! | `path` | carries and disturbs UDP datagrams, without root |
 //! | `ledger` | compares what was sent and acknowledged with what arrived |
 //! | `raw_quic`, `web`, `certificates`, `fuzz` | clients and inputs that break the rules |
@@ -26,6 +27,7 @@
     reason = "tests run against the real clock, and fail by panicking"
 )]
 
+pub mod harness;
 #[cfg(target_os = "linux")]
 pub mod namespaces;
 pub mod report;
@@ -43,6 +45,8 @@ pub mod certificates;
 pub mod chaos;
 #[cfg(feature = "clusters")]
 pub mod crowd;
+#[cfg(all(feature = "clusters", unix))]
+pub mod deploys;
 #[cfg(feature = "clusters")]
 pub mod ledger;
 #[cfg(feature = "clusters")]

@@ -18,7 +18,7 @@ impl Node<'_> {
 
     /// Prepares a command that talks to this node, with words such as `nohup` before the program's name.
     pub fn command_within(&self, within: &[&str], args: &[&str]) -> Command {
-        let mut command = self.site.command(within, args);
+        let mut command = self.site.command(within, &self.program, args);
         command.env("NODOSUM_ADMIN", self.file("sock"));
         command
     }

@@ -19,6 +19,9 @@ use crate::{
 pub struct Node<'site> {
     pub(super) site: &'site Site,
     pub name: String,
+    pub(super) program: String,
+    /// False if the flags give the node its identity.
+    pub(super) has_certificate: bool,
     /// The words before the program's name in the command, such as `ip netns exec NAME`.
     within: Vec<String>,
     /// The address for QUIC. `None` means a new port at each start.
@@ -36,6 +39,8 @@ impl<'site> Node<'site> {
         Self {
             site,
             name: name.to_owned(),
+            program: site.program.path.to_owned(),
+            has_certificate: false,
             within: Vec::new(),
             bind: None,
             gossip_bind: None,
@@ -59,6 +64,11 @@ impl<'site> Node<'site> {
     pub fn within(mut self, words: &[&str]) -> Self {
         self.within = words.iter().map(|&word| word.to_owned()).collect();
         self
+    }
+
+    /// Uses another build for the next start, and for commands.
+    pub fn set_program(&mut self, path: &str) {
+        self.program = path.to_owned();
     }
 
     /// Sets the filter for the log, in the syntax of `RUST_LOG`.
@@ -89,9 +99,10 @@ impl<'site> Node<'site> {
 
     fn run_command(&self) -> Command {
         let within: Vec<&str> = self.within.iter().map(String::as_str).collect();
-        let mut command = self
-            .site
-            .command(&within, &["run", "--tls-dir", &self.name]);
+        let mut command = self.site.command(&within, &self.program, &["run"]);
+        if self.has_certificate {
+            command.args(["--tls-dir", &self.name]);
+        }
 
         let bind = self.bind.clone().unwrap_or_else(|| free_addr().to_string());
         if !bind.is_empty() {

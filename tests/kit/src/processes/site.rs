@@ -23,7 +23,7 @@ pub struct Program {
 
 /// A directory with the CA of a test's cluster. All processes of the test run there.
 pub struct Site {
-    program: Program,
+    pub(super) program: Program,
     dir: PathBuf,
     pub cluster: String,
 }
@@ -82,8 +82,8 @@ impl Site {
 
     /// Prepares a command that runs the program with `args`. `within` contains words to put before the program's name,
     /// such as `ip netns exec NAME`.
-    pub(super) fn command(&self, within: &[&str], args: &[&str]) -> Command {
-        let words = [within, &[self.program.path], args].concat();
+    pub(super) fn command(&self, within: &[&str], program: &str, args: &[&str]) -> Command {
+        let words = [within, &[program], args].concat();
         let mut command = Command::new(words[0]);
         command
             .args(&words[1..])
@@ -100,7 +100,7 @@ impl Site {
     }
 
     pub fn run(&self, args: &[&str]) -> Output {
-        self.command(&[], args).output().unwrap()
+        self.command(&[], self.program.path, args).output().unwrap()
     }
 
     /// Runs a command that must succeed. Returns its output.
@@ -115,6 +115,13 @@ impl Site {
         if !self.path(name).exists() {
             self.certify(name);
         }
+        let mut node = Node::new(self, name);
+        node.has_certificate = true;
+        node
+    }
+
+    /// Prepares a node that gets a secret, a token or a CA through its flags.
+    pub fn node_without_certificate(&self, name: &str) -> Node<'_> {
         Node::new(self, name)
     }
 
