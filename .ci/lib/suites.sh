@@ -62,7 +62,9 @@ run_suites() {
     in_background documentation cargo test --locked --doc
     await_suites project documentation unit large program
 
-    # Clusters under constant load share the machine with no other real nodes.
+    # These share the machine with no other real nodes: the first starts a hundred, and the others are under constant load.
+    in_background outcomes cargo test --locked --test outcomes
+    await_suites outcomes
     in_background soak cargo test --locked --test isolated soak::
     await_suites soak
     in_background chaos cargo test --locked --test chaos

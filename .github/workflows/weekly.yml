@@ -1,4 +1,4 @@
-# The search for planted faults takes too long for each change, and advisories and new dependencies appear without any change.
+# The search for planted faults and the comparison with the last release take too long for each change, and advisories and new dependencies appear without any change.
 name: weekly
 
 on:
@@ -20,6 +20,16 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/rust
       - run: ./run bench sim --planted
+
+  released:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: ./.github/actions/rust
+      - run: ./run released
 
   # A program that links the library gets these versions, and not those of Cargo.lock.
   newest-dependencies:
