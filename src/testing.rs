@@ -54,6 +54,9 @@ use crate::{
 /// The limit for every wait. A cluster normally converges within seconds, but the hosts of CI services can be slow.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a node that stops waits for streams and channels on which nothing moves.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(6);
+
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The validity of the certificates, which no test outlasts.
@@ -250,12 +253,13 @@ impl<P> Cluster<P> {
         self.remove_process(name);
     }
 
-    /// Lets a node leave the cluster and shut down. Then drops its program.
+    /// Lets a node leave the cluster and shut down. Then drops its program. Streams and channels on which nothing
+    /// moves are given up after 6 s.
     #[track_caller]
     pub fn stop(&mut self, name: &str) {
         let node = self.node(name);
         self.network.resume(node.id());
-        node.shutdown(TIMEOUT);
+        node.shutdown_in_test(TIMEOUT, IDLE_TIMEOUT);
         self.remove_process(name);
     }
 

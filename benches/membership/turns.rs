@@ -181,6 +181,7 @@ fn sync_entry(identity: &Identity, ip: Ipv4Addr) -> SyncFrame {
         certificate: identity.certificate_fingerprint().0,
         apps: None,
         state_version: None,
+        stopping: false,
     };
 
     let signed = identity.sign(record).expect("a signature");

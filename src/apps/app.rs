@@ -22,7 +22,7 @@ use crate::{
     },
     error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
     names::NodeId,
-    observe::{counts::DropReason, rows::MemberStatus},
+    observe::counts::DropReason,
     sys::waker::{deadline_after, now},
     transport::{self, Callback, Connection, Rejected, RequestOptions, must_not_wait},
     wire::framing::is_app_name,
@@ -51,15 +51,18 @@ pub struct App(Arc<Registration>);
 /// Unregisters the application when the last clone of the [`App`] is dropped.
 struct Registration {
     inbox: Arc<Inbox>,
+    messages: Receiver<Message>,
     context: Arc<AppContext>,
 }
 
 impl Registration {
-    /// Ends the application. Its handler threads notice that their inbox is closed.
-    fn end(&self) {
-        if self.context.snapshot.registry.unregister(&self.inbox) {
+    /// Ends the application, and returns false if it had ended before. Its handler threads notice that their inbox is closed.
+    fn end(&self) -> bool {
+        let was_registered = self.context.snapshot.registry.unregister(&self.inbox);
+        if was_registered {
             self.context.advertise_apps();
         }
+        was_registered
     }
 }
 
@@ -67,7 +70,24 @@ impl Drop for Registration {
     fn drop(&mut self) {
         log::debug!(target: "node", app = &*self.inbox.name;
             "the last `App` is dropped, so the application ends");
-        self.end();
+        let was_registered = self.end();
+
+        self.messages = crossbeam_channel::never();
+        let messages = self.inbox.discard_messages() as u64;
+        let snapshot = &self.context.snapshot;
+        snapshot
+            .registry
+            .discarded_messages
+            .fetch_add(messages, Relaxed);
+
+        // A stop warns of what is left in the registered applications.
+        if messages > 0 && !(was_registered && snapshot.is_stopped()) {
+            self.inbox
+                .stats
+                .drop_for(DropReason::NoApplication, messages);
+            log::warn!(target: "node", app = &*self.inbox.name, messages;
+                "an application was dropped, and its unhandled messages are discarded");
+        }
     }
 }
 
@@ -80,7 +100,11 @@ impl fmt::Debug for App {
 impl App {
     fn new(context: &Arc<AppContext>, inbox: Arc<Inbox>) -> Self {
         let context = Arc::clone(context);
-        Self(Arc::new(Registration { inbox, context }))
+        Self(Arc::new(Registration {
+            messages: inbox.messages(),
+            inbox,
+            context,
+        }))
     }
 
     /// Registers an application of the user.
@@ -175,9 +199,9 @@ impl App {
 
         let mut nodes = Vec::with_capacity(members.len());
         for member in members.iter() {
-            // A member that has left takes no new work, although its connection stays for a moment.
-            let is_connected = member.connected && member.status != MemberStatus::Left;
-            let is_reachable = member.is_self || is_connected || member.on_demand;
+            // This node takes its own calls while it stops.
+            let is_reachable = member.is_self
+                || ((member.connected || member.on_demand) && !member.has_withdrawn());
             let may_have_app = member
                 .apps()
                 .is_none_or(|apps| apps.iter().any(|app| app == name));
@@ -594,7 +618,7 @@ impl App {
     /// If you clone the receiver, each message goes to only one of the clones. A message takes up room in the inbox
     /// until you drop it. The channel ends when the node stops or when you close the application.
     pub fn messages(&self) -> &Receiver<Message> {
-        &self.inbox().messages
+        &self.0.messages
     }
 
     /// Returns the number of bytes that messages take up in the inbox. A message counts until the application drops it.

@@ -20,7 +20,10 @@ use parking_lot::Mutex;
 
 use super::{withdrawal::Withdrawal, workers::Workers};
 use crate::{
-    delivery::{inbox::Inbox, tracking::Tracking},
+    delivery::{
+        inbox::{Inbox, Owner},
+        tracking::Tracking,
+    },
     error::{RegisterError, RequestError},
     names::NodeId,
     published::Snapshot,
@@ -279,7 +282,7 @@ impl DeferredRequests {
                     });
             });
             match outcome {
-                Err(error) if is_worth_a_retry(&error, &self.snapshot, to) => {}
+                Err(error) if is_worth_a_retry(&error, &self.snapshot, options.app, to) => {}
                 outcome => return outcome,
             }
         }
@@ -444,7 +447,7 @@ impl Waiting {
         }
 
         if let Err(error) = self.send(snapshot) {
-            if is_worth_a_retry(&error, snapshot, &self.to) {
+            if is_worth_a_retry(&error, snapshot, &self.inbox, &self.to) {
                 return Attempt::NoRoom;
             }
             self.fail(error);
@@ -489,9 +492,10 @@ impl Waiting {
 
 /// Returns true if no connection has accepted the request, but one may do so soon. A retry then cannot deliver the
 /// request twice.
-fn is_worth_a_retry(error: &RequestError, snapshot: &Snapshot, to: &NodeId) -> bool {
+fn is_worth_a_retry(error: &RequestError, snapshot: &Snapshot, app: &Inbox, to: &NodeId) -> bool {
     match error {
         RequestError::Busy(_) => true,
+        _ if app.owner != Owner::Library && snapshot.has_withdrawn(to) => false,
         RequestError::NotConnected(_)
         | RequestError::TooManyConnections { .. }
         | RequestError::PeerFull(_) => snapshot.may_connect(to),

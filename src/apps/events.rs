@@ -64,8 +64,8 @@ pub enum EventKind {
         /// For example `left`, `forced out by n1` or `certificate denied`.
         reason: String,
     },
-    /// The data that a member publishes about itself has changed. For example, the member has restarted or has new
-    /// tags.
+    /// The data that a member publishes about itself has changed. For example, the member has restarted, has new
+    /// tags, or has begun to [stop](crate::MemberInfo::stopping).
     MemberUpdated {
         /// The member.
         node: NodeId,

@@ -4,6 +4,7 @@
 //! get it at once, and the call waits for all others together.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     time::{Duration, Instant},
 };
@@ -14,7 +15,7 @@ use crate::{
     names::NodeId,
     schedule::Reservation,
     sys::waker::{deadline_after, now},
-    transport::{Unit, must_not_wait},
+    transport::{Rejected, Unit, must_not_wait},
 };
 
 /// A thread can wait for room on only one connection at a time. It looks at the others at this interval, which is
@@ -100,7 +101,8 @@ impl App {
     }
 
     /// Sends a message to all other members that are alive or suspect, and to all connected peers. Each of them is in
-    /// one of the two lists of the result. See [`send_many`](Self::send_many) for how long the call waits.
+    /// one of the two lists of the result, except for a [stopping](crate::MemberInfo::stopping) member that takes no more
+    /// messages. See [`send_many`](Self::send_many) for how long the call waits.
     pub fn broadcast(&self, payload: &[u8], timeout: Duration) -> Delivery {
         // The lock lets the reactor see every broadcast that has left out a member which then comes back.
         let snapshot = &self.context().snapshot;
@@ -109,7 +111,11 @@ impl App {
         *broadcast_at = Some(now());
         drop(broadcast_at);
 
-        self.send_many(&others, payload, timeout)
+        let mut delivery = self.send_many(&others, payload, timeout);
+        delivery.failed.retain(|(node, error)| {
+            !(error.is_missing_connection() && snapshot.has_withdrawn(node))
+        });
+        delivery
     }
 }
 
@@ -164,19 +170,22 @@ impl Fanout<'_> {
             return None;
         }
 
+        let is_refused = Cell::new(false);
         let outcome = self.app.send_bytes(
             node,
             self.payload,
             None,
             until,
             |connection, app, _, until| {
-                connection.send_unit(
+                let sent = connection.send_unit(
                     app,
                     &self.unit,
                     self.payload.len(),
                     until,
                     &target.reservation,
-                )
+                );
+                is_refused.set(matches!(sent, Err(Rejected::Failed(_))));
+                sent
             },
         );
         match outcome {
@@ -184,6 +193,8 @@ impl Fanout<'_> {
                 target.is_full = true;
                 None
             }
+            // A stopping peer refuses with the error of a missing connection, but a new one would not help.
+            outcome if is_refused.get() => Some(outcome),
             Err(kind) if kind.is_missing_connection() && !is_last && self.may_connect(target) => {
                 None
             }

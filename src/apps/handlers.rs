@@ -41,22 +41,25 @@ impl App {
         workers: usize,
         handler: impl Fn(Message) + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
+        let messages = self.messages().clone();
         self.serve(workers, &self.inbox().takes_messages, move |inbox| {
             while !inbox.is_gone()
-                && let Ok(message) = yielding::receive(&inbox.messages, None)
+                && let Ok(message) = yielding::receive(&messages, None)
             {
                 inbox.running_handlers.fetch_add(1, Relaxed);
                 catch_panic(inbox, || handler(message));
                 // The thread stays counted while messages wait, because each write to the inbox disturbs the cache of the
                 // thread that fills it.
                 while !inbox.is_gone()
-                    && let Ok(message) = inbox.messages.try_recv()
+                    && let Ok(message) = messages.try_recv()
                 {
                     catch_panic(inbox, || handler(message));
                 }
                 inbox.running_handlers.fetch_sub(1, Relaxed);
             }
-        })
+        })?;
+        self.inbox().has_message_threads.store(true, Relaxed);
+        Ok(())
     }
 
     /// Makes a stop wait for each message until it is dropped, even if the application is closed by then. Only the program

@@ -64,6 +64,9 @@ const REFUSAL_CAPACITY: usize = 1_024;
 /// The reason that the asking node gets from a handler that could not have answered in time.
 const OVERLOADED: &str = "overloaded";
 
+/// The reason of a member that takes no new work.
+const STOPPING: &str = "stopping";
+
 /// The maximum number of query handlers. Each handler needs a thread.
 const MAX_HANDLERS: usize = 32;
 
@@ -233,6 +236,10 @@ pub(crate) struct Slot {
 #[derive(Debug, Default)]
 struct SlotState {
     waiting: BTreeSet<NodeId>,
+    /// The members that have left without an answer.
+    gone: BTreeSet<NodeId>,
+    /// The members whose refusal is certain, so that nobody waits for it.
+    stopping: BTreeSet<NodeId>,
     answered: BTreeSet<NodeId>,
     refused: BTreeMap<NodeId, String>,
     ready: VecDeque<(NodeId, Vec<u8>)>,
@@ -245,6 +252,18 @@ impl Slot {
     /// Sets the nodes that should answer the query. Call this before sending the query.
     pub(crate) fn expect(&self, nodes: BTreeSet<NodeId>) {
         self.state.lock().waiting = nodes;
+    }
+
+    pub(crate) fn note_stopping(&self, node: NodeId) {
+        self.state.lock().stopping.insert(node);
+    }
+
+    fn give_up_on(&self, node: &NodeId) {
+        let mut state = self.state.lock();
+        if state.waiting.remove(node) {
+            state.gone.insert(node.clone());
+            self.changed.notify_all();
+        }
     }
 
     /// Stores the answer or the refusal of a node. Each node can answer only once. A node that was not
@@ -276,6 +295,8 @@ impl Slot {
         }
 
         state.waiting.remove(from);
+        state.gone.remove(from);
+        state.stopping.remove(from);
         drop(state);
         self.changed.notify_all();
         result
@@ -289,7 +310,7 @@ impl Slot {
 
 /// An iterator over the answers to a query. To end the query before its timeout, drop this value.
 ///
-/// The iterator ends when all asked nodes have answered or refused. It also ends at the timeout,
+/// The iterator ends when all asked nodes have answered, refused or left. It also ends at the timeout,
 /// and when this node stops. After the end, call [`report`](Self::report) to see which nodes have
 /// answered.
 #[derive(Debug)]
@@ -341,10 +362,15 @@ impl Answers {
     /// Returns the nodes that have answered so far, and the nodes that have not.
     pub fn report(&self) -> QueryReport {
         let state = self.slot.state.lock();
+        let mut refused = state.refused.clone();
+        for node in &state.stopping {
+            refused.insert(node.clone(), STOPPING.to_owned());
+        }
+
         QueryReport {
             answered: state.answered.iter().cloned().collect(),
-            refused: state.refused.clone().into_iter().collect(),
-            missing: state.waiting.iter().cloned().collect(),
+            refused: refused.into_iter().collect(),
+            missing: state.waiting.union(&state.gone).cloned().collect(),
         }
     }
 }
@@ -421,6 +447,13 @@ impl Queries {
     /// Stores a query before the node sends the question.
     pub(crate) fn insert(&self, number: u64, slot: &Arc<Slot>) {
         self.asked.lock().insert(number, Arc::downgrade(slot));
+    }
+
+    /// Lets no open query wait for `node` any longer.
+    pub(crate) fn give_up_on(&self, node: &NodeId) {
+        for slot in self.asked.lock().values().filter_map(Weak::upgrade) {
+            slot.give_up_on(node);
+        }
     }
 
     /// Returns true if this node can start another query.
@@ -517,12 +550,12 @@ impl Queries {
 
     /// Queues an incoming query for its handler, or has it refused. Never waits.
     pub(crate) fn deliver(self: &Arc<Self>, question: Question) {
+        if self.context.snapshot.registry.is_stopping() {
+            return self.refuse(question, STOPPING);
+        }
         let Some(questions) = self.handler_of(&question.query.name) else {
             return self.refuse(question, "no handler");
         };
-        if self.context.snapshot.registry.is_stopping() {
-            return self.refuse(question, "stopping");
-        }
 
         let timing = Timing {
             deadline: question.deadline,

@@ -38,7 +38,7 @@ impl App {
     /// order with [`try_request`](Self::try_request).
     ///
     /// The order follows the latency of this application's requests to each node, and how many are in flight. Nodes that
-    /// have just refused or failed come after the others, then those that are suspect or silent, and the dead come last.
+    /// have just refused or failed come after the others, then those that are suspect or silent, and the dead and the stopping come last.
     /// A node that was not asked lately is taken to need as long as the others, plus its round trip. One without a
     /// connection comes first only if the connected ones are busy or slow. The application measures its requests from the
     /// first call on.
@@ -109,10 +109,11 @@ impl App {
     }
 
     fn health_of(&self, member: &MemberInfo, unanswered_at: Option<Instant>) -> Health {
-        match member.status {
-            MemberStatus::Alive => {}
-            MemberStatus::Suspect => return Health::Suspect,
-            MemberStatus::Dead | MemberStatus::Left => return Health::Gone,
+        if !member.can_take_work() {
+            return Health::Gone;
+        }
+        if member.status == MemberStatus::Suspect {
+            return Health::Suspect;
         }
 
         // Gossip needs seconds to suspect a node. Until then, no request is spent on finding out whether it is back.

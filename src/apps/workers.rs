@@ -65,6 +65,16 @@ impl Workers {
             .count()
     }
 
+    /// Returns true if a thread other than the calling one still runs.
+    pub(crate) fn has_others(&self) -> bool {
+        let current = std::thread::current().id();
+        self.0
+            .lock()
+            .threads
+            .iter()
+            .any(|it| !it.is_finished() && it.thread().id() != current)
+    }
+
     /// Returns true if the calling thread is one of this node's `nd-work-N` threads.
     pub(crate) fn is_here(&self) -> bool {
         OWNER.get() == Some(self.address())

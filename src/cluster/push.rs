@@ -1,5 +1,5 @@
 //! Pushes updates over the connections that already stand: events, queries, joins, and records with new tags or
-//! addresses, or that announce a node's first shared state.
+//! addresses, or that announce a node's stop or its first shared state.
 //!
 //! Gossip needs several rounds to reach everybody, and a push needs one trip per hop. A push is only a shortcut: it
 //! opens no connection and is not repeated. Every update is also gossiped, which repairs what a push has missed.
@@ -430,6 +430,7 @@ fn is_worth_pushing(before: &Record, after: &Record) -> bool {
     after.tags != before.tags
         || after.quic_addr != before.quic_addr
         || after.gossip_addr != before.gossip_addr
+        || after.stopping != before.stopping
         || after.left != before.left
         || (before.state_version == Some(0) && after.state_version != Some(0))
 }

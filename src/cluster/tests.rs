@@ -37,6 +37,7 @@ pub(super) fn record(number: u8, incarnation: u64, boot: u8) -> Arc<VerifiedReco
         certificate: [0; 32],
         apps: None,
         state_version: None,
+        stopping: false,
     };
     let signature = [&[0; 64], &[number; 7][..], &[incarnation as u8]].concat();
     let payload = vec![number];

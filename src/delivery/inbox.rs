@@ -18,11 +18,11 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    mem,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
-    thread::{self, ThreadId},
     time::{Duration, Instant},
 };
 
@@ -77,11 +77,6 @@ pub(crate) const MAX_APPS: usize = 32;
 /// A thread that waits for room in an inbox checks at this interval whether the inbox is closed.
 const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-thread_local! {
-    /// `thread::current` would count a reference for each message.
-    static THREAD_ID: ThreadId = thread::current().id();
-}
-
 /// Counts the bytes that messages or requests use in an inbox, and lists the connections that wait
 /// for room.
 #[derive(Debug, Default)]
@@ -96,8 +91,6 @@ struct BudgetState {
     /// Those of the items that were there at the last [`Budget::mark_accepted`], which has begun this `epoch`.
     accepted_items: usize,
     epoch: u32,
-    /// The thread that has last dropped an item.
-    reader: Option<ThreadId>,
     /// The queue of the waiting connections. Each connection has at most one entry.
     waiting: VecDeque<Waiter>,
 }
@@ -219,11 +212,9 @@ impl Budget {
     }
 
     fn release(&self, permit: &Permit) {
-        let reader = THREAD_ID.with(|id| *id);
         let mut state = self.state.lock();
         state.held -= permit.bytes;
         state.items -= 1;
-        state.reader = Some(reader);
         if permit.epoch != state.epoch {
             state.accepted_items -= 1;
         }
@@ -377,7 +368,7 @@ pub(crate) struct Inbox {
     /// Limits this node's own requests to an inline handler, which do not pass through `requests`.
     pub(crate) own_request_budget: Arc<Budget>,
     pub(crate) message_streams: NewestStreams,
-    pub(crate) messages: Receiver<Message>,
+    messages: Mutex<Receiver<Message>>,
     pub(crate) requests: Arc<RequestQueue>,
     /// What this application has seen of the nodes that it asks. Empty until it first orders them by load.
     pub(crate) replicas: OnceLock<Arc<Mutex<Replicas>>>,
@@ -394,6 +385,8 @@ pub(crate) struct Inbox {
     inline_requests: RwLock<Option<Arc<InlineRequests>>>,
     pub(crate) takes_requests: AtomicBool,
     pub(crate) takes_messages: AtomicBool,
+    /// True once `on_message` has started its threads.
+    pub(crate) has_message_threads: AtomicBool,
     /// The number of threads that are in the handler for messages, which may have dropped its message already.
     pub(crate) running_handlers: AtomicUsize,
     /// True after the inbox was closed.
@@ -408,7 +401,7 @@ impl Inbox {
     /// Returns the number and the size of the items in the inbox.
     fn waiting(&self) -> InboxStats {
         InboxStats {
-            messages: self.messages.len(),
+            messages: self.messages.lock().len(),
             message_bytes: self.message_budget.held(),
             is_blocked: self.message_budget.is_blocked(),
             streams: self.streams.len(),
@@ -428,24 +421,34 @@ impl Inbox {
             return;
         }
 
-        if self.is_worked_on() {
-            work.is_in_use = true;
-        }
-
         let is_read = self.takes_messages.load(Relaxed) && self.inline_messages().is_none();
-        if (is_read && !self.messages.is_empty()) || self.running_handlers.load(Relaxed) > 0 {
+        if (is_read && !self.messages.lock().is_empty()) || self.running_handlers.load(Relaxed) > 0
+        {
             work.busy_handlers += 1;
         }
     }
 
-    /// Returns true if a message is probably in the hands of another thread. A stop must not wait long for its own caller.
-    fn is_worked_on(&self) -> bool {
-        let waiting = self.messages.len();
-        let budget = self.message_budget.state.lock();
-        match budget.reader {
-            _ if budget.items <= waiting => false,
-            Some(reader) => reader != thread::current().id(),
-            None => waiting > 0,
+    pub(crate) fn messages(&self) -> Receiver<Message> {
+        self.messages.lock().clone()
+    }
+
+    /// Gives up the channel of a closed inbox, and returns how many messages are discarded with it. They stay if the program
+    /// has a clone of the channel.
+    pub(crate) fn discard_messages(&self) -> usize {
+        let messages = mem::replace(&mut *self.messages.lock(), crossbeam_channel::never());
+        if self.has_message_threads.load(Relaxed) {
+            // Those threads have clones too, but take nothing more.
+            return messages.try_iter().count();
+        }
+
+        // Only the last receiver drops what waits, which frees its room.
+        let waiting = messages.len();
+        let before = self.message_budget.items(Scope::All);
+        drop(messages);
+        if self.message_budget.items(Scope::All) + waiting <= before {
+            waiting
+        } else {
+            0
         }
     }
 
@@ -604,11 +607,13 @@ pub(crate) struct Registry {
     /// The version of the list of applications. It increases whenever an application is registered
     /// or ends. Each connection then sends the new list to its peer.
     version: AtomicU64,
-    /// Increases whenever a peer names its applications.
+    /// Increases whenever a peer names its applications, or says that it is stopping.
     version_of_peers: AtomicU64,
     pub(crate) admission: SharedAdmission,
     /// The number of the program's messages that peers have refused, or had not confirmed when a connection ended.
     pub(crate) lost_messages: AtomicU64,
+    /// The messages that were discarded with their application, and that no report has counted yet.
+    pub(crate) discarded_messages: AtomicU64,
     /// The budgets of the applications that have promised to read their messages.
     promised: Mutex<Vec<Weak<Budget>>>,
 }
@@ -680,7 +685,7 @@ impl Registry {
             message_budget: Arc::default(),
             own_request_budget: Arc::default(),
             message_streams: NewestStreams::default(),
-            messages,
+            messages: Mutex::new(messages),
             requests: RequestQueue::new(name, Arc::clone(&stats)),
             replicas: OnceLock::new(),
             streams,
@@ -693,6 +698,7 @@ impl Registry {
             inline_requests: RwLock::default(),
             takes_requests: AtomicBool::new(false),
             takes_messages: AtomicBool::new(false),
+            has_message_threads: AtomicBool::new(false),
             running_handlers: AtomicUsize::new(0),
             is_gone: AtomicBool::new(false),
             stats,
@@ -834,17 +840,27 @@ impl Registry {
         }
     }
 
-    pub(crate) fn unhandled_messages(&self) -> u64 {
-        let mut budgets = self.promised();
+    /// Counts the unhandled messages of the applications that have promised to read them.
+    pub(crate) fn promised_messages(&self) -> u64 {
+        self.promised()
+            .iter()
+            .map(|it| it.items(Scope::All) as u64)
+            .sum()
+    }
+
+    /// Counts the unhandled messages of all other applications. Discarded ones count only for the first call.
+    pub(crate) fn take_unhandled_messages(&self) -> u64 {
+        let promised = self.promised();
+        let mut count = self.discarded_messages.swap(0, Relaxed);
         for inbox in self.of_program() {
-            if !budgets
+            if !promised
                 .iter()
                 .any(|it| Arc::ptr_eq(it, &inbox.message_budget))
             {
-                budgets.push(Arc::clone(&inbox.message_budget));
+                count += inbox.message_budget.items(Scope::All) as u64;
             }
         }
-        budgets.iter().map(|it| it.items(Scope::All) as u64).sum()
+        count
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -166,23 +166,16 @@ impl Flows {
     /// Adds this stream if one of its ends can still write, or has bytes to read.
     pub(crate) fn survey(&self, work: &mut LocalWork) {
         let mut is_open = false;
-        let mut is_half_closed = false;
         let mut moved_bytes = 0;
         for flow in &self.directions {
             let state = flow.state.lock();
             if state.reader == Reader::Reading && (state.end.is_none() || !state.bytes.is_empty()) {
                 is_open = true;
             }
-            if state.reader == Reader::HasAll {
-                is_half_closed = true;
-            }
             let read_bytes = state.written_bytes - state.bytes.len() as u64;
             moved_bytes += state.written_bytes + read_bytes;
         }
 
-        if is_open && is_half_closed {
-            work.is_in_use = true;
-        }
         if is_open {
             work.open_streams += 1;
             work.stream_bytes += moved_bytes;

@@ -8,6 +8,8 @@ pub(crate) enum Admission {
     All,
     /// The requests, streams and queries of peers are refused. Their messages are not, because a reply may depend on one.
     Messages,
+    /// Peers queue no further messages. Those that they have sent before they knew still get in.
+    InFlight,
     /// All work of peers is refused.
     OwnNode,
     /// Only handler threads can still call this node itself, or open a stream.
@@ -25,8 +27,9 @@ impl SharedAdmission {
         match self.0.load(SeqCst) {
             0 => Admission::All,
             1 => Admission::Messages,
-            2 => Admission::OwnNode,
-            3 => Admission::Handlers,
+            2 => Admission::InFlight,
+            3 => Admission::OwnNode,
+            4 => Admission::Handlers,
             _ => Admission::Nothing,
         }
     }
@@ -54,8 +57,6 @@ pub(crate) struct LocalWork {
     /// What waits in channels, or is in the hands of the program. The node cannot see whether anybody works on it.
     pub(crate) held: usize,
     pub(crate) open_streams: usize,
-    /// True if some of the held things or open streams are evidently in use, although they may stand still for a while.
-    pub(crate) is_in_use: bool,
     /// The bytes that have moved on the open streams so far.
     pub(crate) stream_bytes: u64,
 }
@@ -79,6 +80,21 @@ pub(crate) struct SentWork {
     pub(crate) has_streams: bool,
     /// True while bytes that the program has flushed wait for room at their peer.
     pub(crate) has_flushed_bytes: bool,
+    /// Those of them whose streams nobody goes on writing.
+    pub(crate) resting_bytes: u64,
+}
+
+/// The messages that peers have sent before they knew of the stop.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Arrivals {
+    /// The peers that may have more on their way.
+    pub(crate) senders: usize,
+    /// Those that certainly have.
+    pub(crate) unfinished_senders: u64,
+    /// Changes while messages arrive. This and the next field leave out older peers, which may never stop sending.
+    pub(crate) progress: usize,
+    /// True while a message waits for room in its inbox.
+    pub(crate) is_blocked: bool,
 }
 
 /// The work that a node has given up when it stopped; see [`Node::shutdown`](crate::Node::shutdown).
@@ -88,12 +104,15 @@ pub struct Unfinished {
     /// The messages of this node that were in flight during the stop, and that their peers have not confirmed.
     pub undelivered_messages: u64,
     /// The messages that are still in this node's inboxes, or that the program has taken and not dropped. You can read
-    /// the former from [`App::messages`](crate::App::messages).
+    /// the former from [`App::messages`](crate::App::messages). It includes those that were discarded with a dropped `App`.
     pub unhandled_messages: u64,
     /// The requests to and from this node, and the queries to it, that had neither a reply nor a refusal.
     pub unanswered_requests: u64,
     /// The streams that were still open, or that the program had not taken yet. Their ends get an error.
     pub open_streams: u64,
+    /// The peers whose earlier messages were still arriving when the node stopped waiting for them. It has refused the rest,
+    /// which their [`flush`](crate::App::flush) reports.
+    pub interrupted_senders: u64,
 }
 
 impl Unfinished {

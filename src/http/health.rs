@@ -242,6 +242,7 @@ mod tests {
             is_self: name == "n1",
             connected: false,
             on_demand: false,
+            stopping: false,
             rtt: None,
             min_rtt: None,
             apps: None,

@@ -104,6 +104,8 @@ pub struct Member {
     pub connected: bool,
     #[serde(default)]
     pub on_demand: bool,
+    #[serde(default)]
+    pub stopping: bool,
     pub rtt_seconds: Option<Seconds>,
     pub version: String,
     /// `None` if an older node has not sent it.
@@ -125,6 +127,7 @@ fn member(member: &MemberInfo) -> Member {
         is_self: member.is_self,
         connected: member.connected,
         on_demand: member.on_demand,
+        stopping: member.stopping,
         rtt_seconds: member.rtt.map(Seconds),
         version: member.version.clone(),
         protocol: Some(member.protocol),
@@ -687,6 +690,7 @@ mod tests {
             is_self: false,
             connected: true,
             on_demand: false,
+            stopping: false,
             rtt: Some(Duration::from_micros(400)),
             min_rtt: None,
             apps: Some(["echo".to_owned()].into()),
@@ -696,7 +700,7 @@ mod tests {
             format!(
                 "{{\"node\":\"n2\",\"status\":\"alive\",\"quic_addr\":\"127.0.0.1:1\",\
                  \"gossip_addr\":\"127.0.0.1:2\",\"incarnation\":3,\"tags\":{{\"k\":\"v\"}},\
-                 \"self\":false,\"connected\":true,\"on_demand\":false,\"rtt_seconds\":0.0004,\"version\":\"0.1.0\",\
+                 \"self\":false,\"connected\":true,\"on_demand\":false,\"stopping\":false,\"rtt_seconds\":0.0004,\"version\":\"0.1.0\",\
                  \"protocol\":3,\"fingerprint_sha256\":\"{}\",\"key_sha256\":null,\"ca\":null,\"apps\":[\"echo\"]}}",
                 row.certificate
             )

@@ -203,7 +203,7 @@ impl Page<'_> {
                 th scope="row" {
                     (member.node) @if member.is_self { " " small { "this node" } }
                 }
-                td { (status_pill(member.status)) }
+                td { (member_pill(member)) }
                 td class="full" data-l="Gossip" { (member.gossip_addr) }
                 td class="n" data-l="Incarnation" { (member.incarnation) }
                 td data-l="Version" { (member.version) " " small { "protocol " (member.protocol) } }
@@ -600,6 +600,13 @@ fn look_of_member(status: MemberStatus) -> Look {
             mark: "○",
         },
     }
+}
+
+fn member_pill(member: &MemberInfo) -> Markup {
+    if member.stopping && member.status == MemberStatus::Alive {
+        return pill("warn", "▼", "stopping");
+    }
+    status_pill(member.status)
 }
 
 fn status_pill(status: MemberStatus) -> Markup {

@@ -645,6 +645,16 @@ impl Swim {
         }
     }
 
+    /// Announces that this node takes no new work.
+    pub fn set_stopping(&mut self) {
+        if !self.desired.left {
+            self.desired.stopping = true;
+            // This is the change that older members can read.
+            self.desired.apps = Some(Vec::new());
+            self.want_above(self.own.record.incarnation);
+        }
+    }
+
     /// Announces that this node's shared state has reached `version`.
     pub fn set_state_version(&mut self, version: u64) {
         if !self.desired.left {

@@ -47,6 +47,7 @@ fn record(name: &str, incarnation: u64, boot: u8) -> Record {
         certificate: [0; 32],
         apps: None,
         state_version: None,
+        stopping: false,
     }
 }
 

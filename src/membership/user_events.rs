@@ -729,6 +729,7 @@ mod tests {
             certificate: [0; 32],
             apps: None,
             state_version: None,
+            stopping: false,
         };
         sign(record)
     }

@@ -57,14 +57,14 @@ impl Node {
     /// dies, only the keys that it owned get new owners. For some seconds after a change, two nodes can return
     /// different results.
     ///
-    /// The owners change only when a member comes, dies or leaves
-    /// ([`MemberUp`](crate::EventKind::MemberUp), [`MemberDead`](crate::EventKind::MemberDead),
+    /// The owners change only when a member comes, begins to stop, dies or leaves ([`MemberUp`](crate::EventKind::MemberUp),
+    /// [`MemberUpdated`](crate::EventKind::MemberUpdated), [`MemberDead`](crate::EventKind::MemberDead),
     /// [`MemberLeft`](crate::EventKind::MemberLeft)), and when the answers of `may_own` change. When a subscriber gets
     /// such an event, this function already returns the new owners. A node that has just started knows only itself. So
     /// first wait for [`Ready::InContact`](crate::Ready::InContact), or call [`wait_for`](Self::wait_for).
     ///
-    /// A member that [stops](Self::shutdown) takes no new work. So it and the nodes that are connected to it count it as
-    /// gone at once, before the event. Other nodes do so when it has left. On the last node, the result is then empty.
+    /// Only members that [can take work](MemberInfo::can_take_work) own keys. So this node owns none from the event
+    /// [`Leaving`](crate::EventKind::Leaving) on, and on the last node the result is then empty.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -93,18 +93,11 @@ impl Node {
         count: usize,
         may_own: impl Fn(&MemberInfo) -> bool,
     ) -> Vec<NodeId> {
-        let snapshot = &self.handle.shared.snapshot;
-        let mut stopping = snapshot.stopping_peers();
-        if snapshot.registry.is_stopping() {
-            stopping.push(self.id().clone());
-        }
-
-        let members = snapshot.view();
+        let members = self.handle.shared.snapshot.view();
         let candidates = members
             .iter()
-            .filter(|member| member.status.is_here() && may_own(member))
-            .map(|member| &member.node)
-            .filter(|node| !stopping.contains(node));
+            .filter(|member| member.can_take_work() && may_own(member))
+            .map(|member| &member.node);
         rank(key.as_ref(), count, candidates)
     }
 

@@ -4,7 +4,8 @@
 //! tell such a thread from one that would call for ever. So it narrows its [`Admission`] in three steps:
 //!
 //! 1. It refuses peers, and waits for the work that it has accepted. The program can do everything meanwhile.
-//!    Messages still get in while requests are open, because a reply may depend on them, as in Raft.
+//!    Messages still get in while requests are open, because a reply may depend on them, as in Raft. After that, those get
+//!    in that are already on their way.
 //! 2. It takes new work only from its handler threads, and waits for what the first step has left behind.
 //! 3. It takes only the messages of reply callbacks, and waits until its peers have what it has sent.
 //!
@@ -12,13 +13,13 @@
 //! It polls, so that a running node need not signal the end of each piece of work.
 
 use std::{
-    sync::atomic::Ordering::Relaxed,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::{Duration, Instant},
 };
 
 use crate::{
-    delivery::work::{Admission, LocalWork, Scope, SentWork, Unfinished},
+    delivery::work::{Admission, Arrivals, LocalWork, Scope, SentWork, Unfinished},
     reactor::shared::Shared,
     sys::waker::deadline_after,
     transport::must_not_wait,
@@ -35,6 +36,13 @@ pub(super) const LEAVE_RESERVE: Duration = Duration::from_secs(1);
 const MIN_STANDSTILL: Duration = Duration::from_secs(1);
 const MAX_STANDSTILL: Duration = Duration::from_secs(60);
 
+/// The standstill after which a dropped node gives up its program's streams and channels.
+const DROP_STANDSTILL: Duration = Duration::from_millis(50);
+
+/// How long a dropped node stays for flushed bytes. A program that flushes and returns from `main` expects them to arrive, as
+/// they would on a socket. This is enough for a full queue and a reader of 50 kB a second.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(28);
+
 /// How long a stop waits.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
@@ -42,36 +50,42 @@ pub(super) struct Limits {
     total: Duration,
     /// For handlers that finish nothing.
     handlers: Duration,
-    /// For peers, leases and threads of the program that make no progress. Giving up loses something, so this is generous.
+    /// For peers and leases that make no progress.
     stalled: Duration,
-    /// For silent streams and unread channels. Many programs have those at every stop, so this is short.
+    /// For the streams and channels of the program.
     idle: Duration,
+    /// True if flushed bytes may take longer than `total`.
+    lingers: bool,
 }
 
 impl Limits {
     pub(super) fn of(timeout: Duration) -> Self {
+        let third = (timeout / 3).clamp(MIN_STANDSTILL, MAX_STANDSTILL);
         Self {
             total: timeout - LEAVE_RESERVE.min(timeout / 2),
             handlers: Duration::MAX,
-            stalled: (timeout / 3).clamp(MIN_STANDSTILL, MAX_STANDSTILL),
-            idle: (timeout / 10).clamp(MIN_STANDSTILL, MAX_STANDSTILL),
+            stalled: third,
+            idle: third,
+            lingers: false,
         }
     }
 
     /// A program that drops its node is about to drop its streams and channels too.
     pub(super) fn of_drop(timeout: Duration) -> Self {
         Self {
-            idle: Duration::ZERO,
-            ..Self::of(timeout)
+            lingers: true,
+            ..Self::of(timeout).with_idle(DROP_STANDSTILL)
         }
+    }
+
+    pub(super) fn with_idle(self, idle: Duration) -> Self {
+        Self { idle, ..self }
     }
 
     /// Returns how long `work` may stand still.
     fn standstill_of(&self, work: &LocalWork) -> Duration {
         if work.requests + work.busy_handlers > 0 {
             self.handlers
-        } else if work.is_in_use {
-            self.stalled
         } else if work.items() > 0 {
             self.idle
         } else {
@@ -105,7 +119,12 @@ pub(super) struct Drain<'a> {
     limits: Limits,
     started_at: Instant,
     deadline: Instant,
+    is_aborted: &'a AtomicBool,
     local: Standstill<LocalWork>,
+    /// The progress of the messages that are on their way, and until when they get in.
+    arrivals: Standstill<usize>,
+    arrivals_deadline: Instant,
+    interrupted_senders: u64,
     /// The messages that the node had lost before it began to stop.
     lost_before: u64,
     /// The accepted streams that the program has never taken.
@@ -114,10 +133,15 @@ pub(super) struct Drain<'a> {
 
 impl<'a> Drain<'a> {
     /// Ends the node's readiness, and refuses the work of peers.
-    pub(super) fn begin(shared: &'a Shared, mut limits: Limits) -> Self {
+    pub(super) fn begin(
+        shared: &'a Shared,
+        is_aborted: &'a AtomicBool,
+        mut limits: Limits,
+    ) -> Self {
         // The caller may itself be the work that the node would wait for.
         if must_not_wait() {
             limits.total = Duration::ZERO;
+            limits.lingers = false;
         } else if shared.apps.workers.is_here() {
             limits.handlers = MIN_STANDSTILL;
         }
@@ -134,15 +158,20 @@ impl<'a> Drain<'a> {
             leases.withdraw_standbys(limits.stalled);
         }
 
-        let drain = Self {
+        let mut drain = Self {
             shared,
             limits,
             started_at,
             deadline,
             local: Standstill::new(LocalWork::default()),
+            is_aborted,
+            arrivals: Standstill::new(0),
+            arrivals_deadline: deadline,
+            interrupted_senders: 0,
             lost_before,
             untaken_streams: 0,
         };
+        drain.limits.lingers = limits.lingers && drain.survey_sent().has_flushed_bytes;
         drain.refuse_messages_if_due();
         shared.apps.advertise_apps();
 
@@ -157,7 +186,7 @@ impl<'a> Drain<'a> {
 
         self.wait_while(|drain| {
             drain.refuse_messages_if_due();
-            let takes_messages = registry.admission.get() == Admission::Messages;
+            let takes_messages = registry.admission.get() < Admission::OwnNode;
             let is_busy = drain.awaits_local(Scope::Accepted) || takes_messages;
             has_jobs(is_busy) || is_busy
         });
@@ -189,7 +218,24 @@ impl<'a> Drain<'a> {
         }
     }
 
-    /// Counts what the node gives up if it closes its connections now.
+    pub(super) fn lingers(&self) -> bool {
+        self.limits.lingers
+    }
+
+    /// Waits for finished streams, and for the flushed bytes of those at rest. A stream that a thread goes on writing is cut
+    /// in any case.
+    pub(super) fn linger(&mut self) {
+        self.deadline = self.started_at + LINGER_TIMEOUT;
+        let mut resting = Standstill::new(0);
+        self.wait_while(|drain| {
+            let sent = drain.survey_sent();
+            let is_moving = resting.observe(sent.resting_bytes) < LINGER_TIMEOUT / 3;
+            sent.has_streams || (sent.resting_bytes > 0 && is_moving)
+        });
+    }
+
+    /// Counts what the node gives up if it closes its connections now. The caller adds the messages of handlers,
+    /// which go on meanwhile.
     pub(super) fn unfinished(&mut self) -> Unfinished {
         self.deadline = Instant::now();
         let registry = &self.shared.snapshot.registry;
@@ -199,9 +245,10 @@ impl<'a> Drain<'a> {
 
         Unfinished {
             undelivered_messages: sent.messages + lost,
-            unhandled_messages: registry.unhandled_messages(),
+            unhandled_messages: registry.promised_messages(),
             unanswered_requests: (local.requests + sent.requests) as u64,
             open_streams: (local.open_streams + self.untaken_streams) as u64,
+            interrupted_senders: self.interrupted_senders,
         }
     }
 
@@ -209,7 +256,10 @@ impl<'a> Drain<'a> {
         // A survey takes time, and can miss work that moves from one application to another meanwhile.
         while (0..2).any(|_| is_busy(self)) {
             let remaining = self.deadline.saturating_duration_since(Instant::now());
-            if remaining.is_zero() || self.shared.snapshot.is_stopped() {
+            if remaining.is_zero()
+                || self.is_aborted.load(Relaxed)
+                || self.shared.snapshot.is_stopped()
+            {
                 return;
             }
 
@@ -219,12 +269,35 @@ impl<'a> Drain<'a> {
         }
     }
 
-    fn refuse_messages_if_due(&self) {
+    fn refuse_messages_if_due(&mut self) {
         let registry = &self.shared.snapshot.registry;
         if registry.admission.get() == Admission::Messages && !self.may_need_messages() {
-            registry.refuse_peers(Admission::OwnNode);
+            registry.refuse_peers(Admission::InFlight);
             self.shared.apps.advertise_apps();
+
+            // What gets in must also be handled.
+            let now = Instant::now();
+            let half = self.deadline.saturating_duration_since(now) / 2;
+            self.arrivals_deadline = now + self.limits.idle.max(MIN_STANDSTILL).min(half);
+            self.arrivals = Standstill::new(0);
         }
+
+        if registry.admission.get() == Admission::InFlight {
+            let arrivals = self.survey_arrivals();
+            if !self.awaits_arrivals(&arrivals) {
+                self.interrupted_senders = arrivals.unfinished_senders;
+                registry.refuse_peers(Admission::OwnNode);
+                self.shared.apps.advertise_apps();
+            }
+        }
+    }
+
+    /// A sender that falls silent is frozen, or too old to say that it has no more.
+    fn awaits_arrivals(&mut self, arrivals: &Arrivals) -> bool {
+        let is_moving = self.arrivals.observe(arrivals.progress) < MIN_STANDSTILL;
+        arrivals.senders > 0
+            && (is_moving || arrivals.is_blocked)
+            && Instant::now() < self.arrivals_deadline
     }
 
     /// Returns true while a request from before the stop is open.
@@ -275,6 +348,16 @@ impl<'a> Drain<'a> {
         self.shared.apps.loopback.survey(scope, &mut work);
         self.shared.snapshot.registry.survey(scope, &mut work);
         work
+    }
+
+    fn survey_arrivals(&self) -> Arrivals {
+        let mut arrivals = Arrivals::default();
+        if !self.shared.snapshot.registry.of_program().is_empty() {
+            for connection in self.shared.snapshot.links() {
+                connection.survey_arrivals(self.deadline, &mut arrivals);
+            }
+        }
+        arrivals
     }
 
     fn survey_sent(&self) -> SentWork {

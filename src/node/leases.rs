@@ -127,7 +127,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`NotReady::Timeout`], [`NotReady::Failed`] or [`NotReady::Stopped`].
+    /// [`NotReady::Timeout`], [`NotReady::Failed`] or [`NotReady::Stopped`]. A voter gives the last as soon as it begins
+    /// to stop, because its votes are about to end.
     pub fn wait_voting(&self, timeout: Duration) -> Result<(), NotReady> {
         let Some(leases) = &self.handle.shared.leases else {
             return Ok(());
@@ -144,6 +145,7 @@ impl Node {
                 let waited = timeout;
                 Err(NotReady::Timeout { waited, missing })
             }
+            Ok(()) if self.handle.shared.snapshot.registry.is_stopping() => Err(NotReady::Stopped),
             outcome => outcome,
         }
     }

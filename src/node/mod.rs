@@ -58,7 +58,7 @@ pub use state::{State, StateChange, StateEntry, StateUpdate, StateWatch};
 pub use stop::ShutdownReport;
 
 /// A running node. All clones of a `Node` refer to the same node, and cloning is cheap. When the last clone is dropped,
-/// the node shuts down within a second, or within 30 s if a stream has flushed bytes left to send.
+/// the node shuts down within a second, or within 30 s if a stream that nobody goes on writing has flushed bytes left to send.
 ///
 /// Call [`shutdown`](Self::shutdown) before the end of `main`. When `main` ends, Rust drops neither a `Node` in a
 /// `static` nor a clone that another thread still has. Messages that are waiting to be sent would then be lost.
@@ -111,6 +111,7 @@ struct Handle {
     denials: Arc<Mutex<crate::credentials::Denials>>,
     reactor: Mutex<Option<threads::Handle>>,
     has_left: AtomicBool,
+    is_aborted: AtomicBool,
     /// The report of the first shutdown. The lock is held during that shutdown, so a second shutdown waits for the
     /// first.
     ended: Mutex<Option<ShutdownReport>>,

@@ -170,6 +170,7 @@ impl Builder {
             certificate: self.identity.certificate_fingerprint().0,
             apps: fitting_apps(apps, &self.tags),
             state_version: Some(0),
+            stopping: false,
             tags: self.tags.clone(),
         };
         self.identity
@@ -329,6 +330,7 @@ fn spawn_reactor(
         denials: Arc::new(Mutex::new(denials)),
         reactor: Mutex::new(Some(thread)),
         has_left: AtomicBool::new(false),
+        is_aborted: AtomicBool::new(false),
         ended: Mutex::new(None),
         #[cfg(feature = "http")]
         http: Mutex::new(None),

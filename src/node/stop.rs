@@ -2,11 +2,12 @@
 
 use std::{
     sync::atomic::Ordering::Relaxed,
+    thread,
     time::{Duration, Instant},
 };
 
 use crate::{
-    delivery::work::{Admission, LocalWork, Scope, SentWork, Unfinished},
+    delivery::work::{Admission, LocalWork, Scope, Unfinished},
     error::CommandError,
     node::{
         Handle, Node,
@@ -22,9 +23,8 @@ pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum time for the shutdown that begins when the last clone of a [`Node`] is dropped.
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// That time if a stream has flushed bytes left. A program that flushes and returns from `main` expects them to arrive, as
-/// they would on a socket. This is enough for a full queue and a reader of 50 kB a second.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long `abort` waits for a shutdown in progress to count its work and end by itself.
+const ABORT_GRACE: Duration = Duration::from_millis(200);
 
 /// The maximum time that a node that leaves waits for connections to the voters, to tell them that it wants no lease.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -72,17 +72,28 @@ impl Node {
     /// [`CommandError::Stopped`] if the node has stopped. A peer that does not confirm in time causes no error. The
     /// report lists such peers.
     pub fn leave(&self, timeout: Duration) -> Result<LeaveReport, CommandError> {
+        self.leave_with_jobs(timeout, &|_| false)
+    }
+
+    /// Takes `has_jobs` as [`shutdown_with_jobs`](Self::shutdown_with_jobs) does. Only the program `nodosum` uses this call.
+    #[doc(hidden)]
+    pub fn leave_with_jobs(
+        &self,
+        timeout: Duration,
+        has_jobs: &dyn Fn(bool) -> bool,
+    ) -> Result<LeaveReport, CommandError> {
         let deadline = deadline_after(Instant::now(), timeout);
         let shared = &self.handle.shared;
         if shared.snapshot.is_stopped() {
             return Err(CommandError::Stopped);
         }
 
-        let mut drain = Drain::begin(shared, Limits::of(timeout));
-        drain.finish(&|_| false);
+        let mut drain = Drain::begin(shared, &self.handle.is_aborted, Limits::of(timeout));
+        drain.finish(has_jobs);
         let mut report = self.handle.announce_leave(time_until(deadline))?;
         self.handle.await_last_words(deadline);
         report.unfinished = drain.unfinished();
+        report.unfinished.unhandled_messages += shared.snapshot.registry.take_unhandled_messages();
         self.handle.warn_of(&report.unfinished);
 
         // Closes the connections. Otherwise, they would stay open, because the reactor keeps running after `leave`.
@@ -103,13 +114,11 @@ impl Node {
     /// done, the program's new calls fail with `Stopped`, and the node delivers what it has sent. A reply can depend on
     /// messages, so those of a plain `send` still get in while requests are open, for up to half of the time.
     ///
-    /// All this may use the whole `timeout`, less a second for the leave. The report counts what is left. The node gives up
-    /// earlier only if nothing moves:
+    /// Messages that a peer has sent before it knew of the stop are taken too.
     ///
-    /// - for a tenth of `timeout`, on silent streams, unread channels, and messages that the calling thread has not dropped
-    /// - for a third of `timeout`, on peers, leases, half-closed streams, and other threads that work through a channel
-    ///
-    /// Both times are between a second and a minute.
+    /// Handlers, owed replies and finished streams may use the whole `timeout`, less a second for the leave. All else is
+    /// given up when nothing has moved for a third of `timeout`, between a second and a minute. So a job that can take longer
+    /// belongs in a handler. The report counts what is left.
     ///
     /// Campaigns that wait in the background end at once. Drop a leader's [`Lease`](crate::Lease) before this call. A lease that
     /// you still have at the end is lost, but other nodes must wait until it expires, because your work may still be running.
@@ -134,6 +143,16 @@ impl Node {
             .shutdown(timeout, StopMode::Graceful { limits, has_jobs })
     }
 
+    /// Gives up idle streams and channels after `idle`, because the timeout of a test is long only for slow hosts.
+    #[cfg(feature = "testing")]
+    pub(crate) fn shutdown_in_test(&self, timeout: Duration, idle: Duration) {
+        let mode = StopMode::Graceful {
+            limits: Limits::of(timeout).with_idle(idle),
+            has_jobs: &|_| false,
+        };
+        self.handle.shutdown(timeout, mode);
+    }
+
     /// Returns true if an application has a message, request or query in hand. Only the program `nodosum` uses this call.
     #[doc(hidden)]
     pub fn has_work(&self) -> bool {
@@ -144,14 +163,28 @@ impl Node {
     }
 
     /// Stops the node immediately, like `kill -9`. The node does not tell its peers that it stops. Use this call to
-    /// test how the other nodes react.
+    /// test how the other nodes react, or to end a [`shutdown`](Self::shutdown) that takes too long.
     pub fn abort(&self) {
+        self.handle.is_aborted.store(true, Relaxed);
+        if self.handle.ended.try_lock_for(ABORT_GRACE).is_none() {
+            // That shutdown waits for its peers, which ends with the reactor.
+            let _ = self
+                .handle
+                .shared
+                .await_reply(DROP_TIMEOUT, |reactor, now, reply| {
+                    reactor.shut_down(now, true, reply)
+                });
+        }
         self.handle.shutdown(DROP_TIMEOUT, StopMode::Abort);
     }
 }
 
 impl Handle {
     fn announce_leave(&self, timeout: Duration) -> Result<LeaveReport, CommandError> {
+        if self.is_aborted.load(Relaxed) {
+            return Err(CommandError::Stopped);
+        }
+
         let deadline = deadline_after(Instant::now(), timeout);
         let halfway = deadline_after(Instant::now(), timeout / 2);
 
@@ -176,7 +209,7 @@ impl Handle {
     /// Ends the node. If another call is already doing this, waits for that call.
     fn shutdown(&self, timeout: Duration, mode: StopMode<'_>) -> ShutdownReport {
         let now = Instant::now();
-        let deadline = deadline_after(now, timeout);
+        let mut deadline = deadline_after(now, timeout);
 
         // Another thread may already be shutting the node down. It then holds the lock `ended` and
         // waits for all handlers to return. So a handler must not wait for that lock.
@@ -199,8 +232,13 @@ impl Handle {
             ..ShutdownReport::default()
         };
         if let StopMode::Graceful { limits, has_jobs } = mode {
-            let mut drain = Drain::begin(&self.shared, limits);
+            let mut drain = Drain::begin(&self.shared, &self.is_aborted, limits);
             drain.finish(has_jobs);
+            if drain.lingers() {
+                drain.linger();
+                deadline = Instant::now() + 2 * LEAVE_RESERVE;
+            }
+
             if !report.left {
                 report.left = self
                     .announce_leave(LEAVE_TIMEOUT.min(time_until(deadline) / 2))
@@ -210,12 +248,11 @@ impl Handle {
             report.unfinished = drain.unfinished();
         }
 
-        report.threads_stuck = self.stop(deadline, mode);
+        report.threads_stuck = self.stop(deadline);
         report.streams_lost = self.shared.streams_lost.load(Relaxed);
-        if report.unfinished.unhandled_messages > 0 {
-            // The handlers have gone on until now.
-            report.unfinished.unhandled_messages =
-                self.shared.snapshot.registry.unhandled_messages();
+        if let StopMode::Graceful { .. } = mode {
+            report.unfinished.unhandled_messages +=
+                self.shared.snapshot.registry.take_unhandled_messages();
         }
         *ended = Some(report.clone());
         drop(ended);
@@ -240,15 +277,16 @@ impl Handle {
                 undelivered_messages = unfinished.undelivered_messages,
                 unhandled_messages = unfinished.unhandled_messages,
                 unanswered_requests = unfinished.unanswered_requests,
-                open_streams = unfinished.open_streams;
+                open_streams = unfinished.open_streams,
+                interrupted_senders = unfinished.interrupted_senders;
                 "stopped with unfinished work");
         }
     }
 
     /// Stops the node and returns the names of the threads that did not end in time.
-    fn stop(&self, deadline: Instant, mode: StopMode<'_>) -> Vec<String> {
+    fn stop(&self, deadline: Instant) -> Vec<String> {
         let timeout = time_until(deadline);
-        let silently = matches!(mode, StopMode::Abort);
+        let silently = self.is_aborted.load(Relaxed);
         let connection_threads = self
             .shared
             .await_reply(timeout, move |reactor, now, reply| {
@@ -267,6 +305,7 @@ impl Handle {
         if let Some(leases) = &self.shared.leases {
             leases.stop();
         }
+        let deadline = self.await_handlers(deadline);
         stuck.extend(self.shared.apps.workers.await_end(deadline));
 
         // Waits for the thread that writes to the state directory. Until it has ended, no other process can use the
@@ -288,6 +327,17 @@ impl Handle {
         }
         stuck
     }
+
+    /// Waits for the handler threads, and returns the deadline for the rest of the stop. An abort brings that forward.
+    fn await_handlers(&self, deadline: Instant) -> Instant {
+        while self.shared.apps.workers.has_others() && Instant::now() < deadline {
+            if self.is_aborted.load(Relaxed) {
+                return deadline.min(Instant::now() + DROP_TIMEOUT);
+            }
+            thread::sleep(threads::JOIN_INTERVAL);
+        }
+        deadline
+    }
 }
 
 fn time_until(deadline: Instant) -> Duration {
@@ -296,22 +346,11 @@ fn time_until(deadline: Instant) -> Duration {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        let mut sent = SentWork::default();
-        let now = Instant::now();
-        for connection in self.shared.snapshot.links() {
-            connection.survey_sent(now, &mut sent);
-        }
-        let timeout = if sent.has_flushed_bytes {
-            LINGER_TIMEOUT
-        } else {
-            DROP_TIMEOUT
-        };
-
         let mode = StopMode::Graceful {
-            limits: Limits::of_drop(timeout),
+            limits: Limits::of_drop(DROP_TIMEOUT),
             has_jobs: &|_| false,
         };
-        self.shutdown(timeout, mode);
+        self.shutdown(DROP_TIMEOUT, mode);
         log::debug!(target: "node", "node dropped");
     }
 }

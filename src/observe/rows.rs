@@ -122,12 +122,26 @@ pub struct MemberInfo {
     /// True if this node connects to the member only when an application needs the connection. This happens in a
     /// cluster with more members than [`max_connections`](crate::Builder::max_connections).
     pub on_demand: bool,
+    /// True while the member finishes its work before it leaves; see [`Node::shutdown`](crate::Node::shutdown). It still
+    /// votes and counts for majorities, but [takes no new work](Self::can_take_work).
+    pub stopping: bool,
     pub(crate) apps: Option<Arc<[String]>>,
     /// The lowest round-trip time. Unlike `rtt`, it does not include the delays of a busy host.
     pub(crate) min_rtt: Option<Duration>,
 }
 
 impl MemberInfo {
+    /// Returns true if the member is alive or suspect, and is not [`stopping`](Self::stopping). A member event reports each
+    /// change of that for another member.
+    pub fn can_take_work(&self) -> bool {
+        self.status.is_here() && !self.stopping
+    }
+
+    /// Returns true if the member itself has said that it takes no work. One that only seems dead may still answer.
+    pub(crate) fn has_withdrawn(&self) -> bool {
+        !self.can_take_work() && self.status != MemberStatus::Dead
+    }
+
     /// Returns the names of the applications on the member; see [`Node::register`](crate::Node::register).
     ///
     /// Returns `None` if this node does not know them. That can happen if the two nodes are not connected, or have

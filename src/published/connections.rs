@@ -50,16 +50,6 @@ impl Snapshot {
         self.peers.read().get(node).cloned()
     }
 
-    /// Returns the peers that have begun to stop. They are members until they have finished their work, but take no more.
-    pub(crate) fn stopping_peers(&self) -> Vec<NodeId> {
-        self.peers
-            .read()
-            .iter()
-            .filter(|(_, connection)| connection.is_peer_stopping())
-            .map(|(node, _)| node.clone())
-            .collect()
-    }
-
     pub(crate) fn peers(&self) -> BTreeMap<NodeId, Arc<Connection>> {
         self.peers.read().clone()
     }

@@ -151,6 +151,15 @@ impl Snapshot {
             } else if let Some(apps) = connection.and_then(|connection| connection.apps()) {
                 member.apps = Some(apps);
             }
+
+            // These two know of a stop before the record does, and the record of an older member never says it.
+            let is_stopping = match connection {
+                Some(connection) => connection.is_peer_stopping(),
+                None => member.is_self && self.registry.is_stopping(),
+            };
+            if is_stopping && member.status.is_here() {
+                member.stopping = true;
+            }
             members.push(member);
         }
         members

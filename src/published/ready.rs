@@ -25,7 +25,7 @@ pub enum Ready {
     /// [`max_connections`](crate::Builder::max_connections), a node keeps only a few connections, so use
     /// [`Members`](Self::Members) or [`FullMesh`](Self::FullMesh) there.
     Peers(usize),
-    /// At least this number of members is alive, including this node.
+    /// At least this number of members is alive and not stopping, including this node.
     Members(usize),
     /// The node has reached [`Started`](Self::Started), and is connected to every other member that is
     /// alive. If the node has seeds, it must also be connected to at least one peer.
@@ -77,14 +77,12 @@ impl Snapshot {
     ) -> Result<Vec<NodeId>, NotReady> {
         let mut reached = Vec::new();
         let mut unreachable = Vec::new();
-        let mut stopping = Vec::new();
         let has_enough = self.wait_until(timeout, || {
-            stopping = self.stopping_peers();
             (reached, unreachable) = self
                 .members()
                 .into_iter()
                 .filter(&is_wanted)
-                .partition(|member| is_reachable(member) && !stopping.contains(&member.node));
+                .partition(is_reachable);
             reached.len() >= count
         })?;
         if has_enough {
@@ -97,7 +95,7 @@ impl Snapshot {
         )];
         for member in unreachable {
             missing.push(match member.status {
-                status if status.is_here() && stopping.contains(&member.node) => {
+                _ if member.stopping => {
                     format!("{} is stopping", member.node)
                 }
                 MemberStatus::Alive | MemberStatus::Suspect => self.why_unconnected(&member.node),
@@ -146,7 +144,7 @@ impl Snapshot {
             Ready::Joined => self.has_reached(Ready::Started) && self.standing().has_joined,
             Ready::InContact => self.has_reached(Ready::Started) && self.standing().contact.is_ok(),
             Ready::Peers(count) => connected >= count,
-            Ready::Members(count) => self.alive_count() >= count,
+            Ready::Members(count) => self.alive_count() >= count && self.working_count() >= count,
             Ready::FullMesh => {
                 let is_alone = connected == 0 && !self.seeds.lock().is_empty();
                 self.has_reached(Ready::Started) && !is_alone && self.unconnected(1).is_empty()
@@ -154,10 +152,18 @@ impl Snapshot {
         }
     }
 
+    /// Counts the members that are alive and not stopping. That reads the whole list, so check `alive_count` first.
+    fn working_count(&self) -> usize {
+        self.view()
+            .iter()
+            .filter(|it| it.status == MemberStatus::Alive && it.can_take_work())
+            .count()
+    }
+
     /// Returns the reasons why the node has not reached the state `ready`, one sentence for each.
     fn missing(&self, ready: Ready) -> Vec<String> {
         let connected = self.peers.read().len();
-        let alive = self.alive_count();
+        let alive = self.working_count();
 
         let mut missing = match ready {
             Ready::Started | Ready::FullMesh => Vec::new(),
@@ -227,7 +233,7 @@ fn is_reachable(member: &MemberInfo) -> bool {
     if member.is_self {
         return true;
     }
-    member.status.is_here() && (member.connected || member.on_demand)
+    member.can_take_work() && (member.connected || member.on_demand)
 }
 
 /// Describes the state of each seed in one sentence. The sentences explain why this node is still joining the cluster

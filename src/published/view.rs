@@ -12,7 +12,7 @@ use std::{
 };
 
 use super::Snapshot;
-use crate::{observe::rows::MemberInfo, sys::waker::now};
+use crate::{names::NodeId, observe::rows::MemberInfo, sys::waker::now};
 
 /// Round-trip times change with every packet, so they have no version. They are averages, and may be this old.
 const MAX_AGE: Duration = Duration::from_millis(100);
@@ -56,6 +56,13 @@ impl Snapshot {
         let old = self.view.write().replace(view);
         drop(old);
         members
+    }
+
+    /// Returns true if `node` is stopping or has left, so that its refusal of work is no failure.
+    pub(crate) fn has_withdrawn(&self, node: &NodeId) -> bool {
+        self.view()
+            .iter()
+            .any(|it| it.node == *node && it.has_withdrawn())
     }
 
     /// Makes the next call of [`view`](Self::view) build a new list. The caller holds the lock of what it changes.

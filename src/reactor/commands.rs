@@ -1,7 +1,7 @@
 //! Runs the calls of other threads, such as join, leave and shutdown, on the reactor thread.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -147,14 +147,17 @@ impl Reactor {
             .map_err(|error| EventError::System(error.to_string()))?;
 
         if let (Some(query), Some(slot)) = (&event.query, slot) {
-            let asked = cluster
-                .swim
-                .members()
-                .filter(|member| member.status == MemberStatus::Alive)
-                .map(|member| &member.record.record)
-                .filter(|record| query.filter.matches(&record.node, &record.tags))
-                .map(|record| record.node.clone())
-                .collect();
+            let mut asked = BTreeSet::new();
+            for member in self.shared.snapshot.view().iter() {
+                if !member.status.is_here() || !query.filter.matches(&member.node, &member.tags) {
+                    continue;
+                }
+                if !member.can_take_work() {
+                    slot.note_stopping(member.node.clone());
+                } else if member.status == MemberStatus::Alive {
+                    asked.insert(member.node.clone());
+                }
+            }
             slot.expect(asked);
             queries.insert(event.number, &slot);
         }
@@ -198,14 +201,15 @@ impl Reactor {
         Ok(())
     }
 
-    /// Ends the node's readiness, and tells the program that the stop has begun.
-    pub(crate) fn begin_drain(&self) {
+    /// Ends the node's readiness, and tells the program and the members that the stop has begun.
+    pub(crate) fn begin_drain(&mut self) {
         if matches!(
             self.shared.snapshot.stage(),
             Stage::Joining | Stage::Started
         ) {
             log::info!(target: "node", node:% = self.shared.node; "leaving");
             self.shared.snapshot.set_stage(Stage::Draining);
+            self.cluster.swim.set_stopping();
             self.emit(EventKind::Leaving);
         }
     }
@@ -213,7 +217,7 @@ impl Reactor {
     /// Starts to leave the cluster. The caller gets the reply when every peer has confirmed, or at the deadline.
     pub(crate) fn leave(&mut self, now: Instant, deadline: Instant, reply: Sender<LeaveReport>) {
         self.leave_waiters.push(LeaveWaiter { deadline, reply });
-        if self.cluster.leaving().is_some() {
+        if self.cluster.leaving().is_some() || self.shutdown.is_some() {
             return;
         }
         self.shared.snapshot.set_stage(Stage::Leaving);

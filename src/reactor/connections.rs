@@ -351,6 +351,7 @@ impl Reactor {
                 let ids: Vec<_> = ids.iter().copied().map(KeyId).collect();
                 self.keyring.confirm(&peer, &ids);
             }
+            Control::Stopping(_) => self.on_peer_stopping(peer),
             Control::GaveUp(boot) => self.on_gave_up(connection, peer, &boot),
             Control::GaveUpAck(_) => self.on_gave_up_ack(connection, &peer),
             Control::UserEvent(signed) => self.handle_event(now, signed),
@@ -455,6 +456,7 @@ impl Reactor {
                 if self.cluster.swim.member(&node).is_none() {
                     self.shared.snapshot.dismiss(&node);
                 }
+                self.end_queries_if_gone(&node);
                 let unacknowledged = std::mem::take(unacknowledged);
                 let reason = reason.to_string();
                 self.emit(EventKind::Disconnected {

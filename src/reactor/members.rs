@@ -82,6 +82,7 @@ impl Reactor {
                 let reason =
                     by.map_or_else(|| "left".to_owned(), |by| format!("forced out by {by}"));
                 log::log!(target: "swim", level, node:%, reason = reason.as_str(); "member left");
+                self.end_queries_if_gone(&node);
                 self.emit(EventKind::MemberLeft { node, reason });
             }
             membership::Event::Updated {
@@ -113,6 +114,24 @@ impl Reactor {
                     "two members advertise the same gossip address");
             }
             membership::Event::User(event) => self.on_user_event(now, &event),
+        }
+    }
+
+    /// Reports the stop of a member whose record will not say it.
+    pub(super) fn on_peer_stopping(&self, node: NodeId) {
+        let member = self.cluster.swim.member(&node);
+        if member.is_some_and(|it| it.status.is_here() && !it.record.record.announces_stop()) {
+            self.emit(EventKind::MemberUpdated { node });
+        }
+    }
+
+    /// A member's last answers can follow its leave, but not the end of its connection.
+    pub(super) fn end_queries_if_gone(&self, node: &NodeId) {
+        let member = self.cluster.swim.member(node);
+        if member.is_some_and(|it| it.status == MemberStatus::Left)
+            && self.shared.snapshot.peer(node).is_none()
+        {
+            self.shared.queries.give_up_on(node);
         }
     }
 

@@ -108,6 +108,7 @@ impl Reactor {
                     rtt: None,
                     min_rtt: None,
                     on_demand: false,
+                    stopping: record.stopping && member.status.is_here(),
                     apps: record.apps.clone().map(Into::into),
                 }
             });

@@ -80,6 +80,7 @@ fn record(identity: &Identity, left: bool) -> Arc<VerifiedRecord> {
         certificate: identity.certificate_fingerprint().0,
         apps: None,
         state_version: None,
+        stopping: false,
     };
     identity.sign(record).unwrap()
 }

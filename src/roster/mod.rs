@@ -454,6 +454,7 @@ mod tests {
             certificate: [0; 32],
             apps: None,
             state_version: None,
+            stopping: false,
         };
         let signed = SignedRecord {
             payload: record.encode(),

@@ -70,6 +70,9 @@ pub(crate) fn show_as(name: String) {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn show_as(_name: String) {}
 
+/// How often a waiting thread looks whether another has ended.
+pub(crate) const JOIN_INTERVAL: Duration = Duration::from_millis(2);
+
 /// Waits until `deadline` for a thread to end. If the thread is still running then, returns the name of the thread.
 ///
 /// A thread cannot wait for itself. So if `handle` belongs to the calling thread, the function immediately returns
@@ -84,7 +87,7 @@ pub(crate) fn join_by(handle: Handle, deadline: Instant) -> Option<String> {
         if Instant::now() >= deadline {
             return Some(handle.thread().name().unwrap_or_default().to_owned());
         }
-        thread::park_timeout(Duration::from_millis(2));
+        thread::park_timeout(JOIN_INTERVAL);
     }
 
     // The result can only report a panic, and the panic hook has already printed that.

@@ -47,6 +47,7 @@ pub(super) fn record(node: &str, incarnation: u64) -> Record {
         certificate: [0; 32],
         apps: None,
         state_version: None,
+        stopping: false,
     }
 }
 

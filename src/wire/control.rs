@@ -341,10 +341,13 @@ pub enum Control {
     /// ends this. Older nodes skip this frame.
     #[prost(bool, tag = "55")]
     DelayAcks(bool),
-    /// The sender is stopping, and refuses new requests and streams. With `true`, it refuses messages too.
+    /// The sender is stopping, and refuses new requests and streams. With `true`, the peer must queue no further message.
     /// Older nodes skip this frame.
     #[prost(bool, tag = "58")]
     Stopping(bool),
+    /// The answer to `Stopping(true)`: the peer has confirmed or refused all messages of the sender, and no more follow.
+    #[prost(bool, tag = "59")]
+    Flushed(bool),
     /// Offers, fetches and answers of shared state; see [`Hello::shares_state`].
     #[prost(message, boxed, tag = "60")]
     State(Box<StateFrame>),
@@ -430,13 +433,16 @@ pub struct HelloWire {
     protocol_max: u32,
     #[prost(bytes = "vec", tag = "6")]
     keyring_digest: Vec<u8>,
+    /// Stands for `Stopping(true)`, which would come too late: a dialling node can send right after this frame.
+    #[prost(bool, tag = "7")]
+    pub(crate) refuses_messages: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 55, 58, 60, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 55, 58, 59, 60, 70, 71"
     )]
     body: Option<Control>,
 }
@@ -510,6 +516,7 @@ impl From<Hello> for HelloWire {
             protocol_min: hello.protocol.0,
             protocol_max: hello.protocol.1,
             keyring_digest: hello.keyring_digest,
+            refuses_messages: false,
         }
     }
 }
@@ -567,6 +574,11 @@ impl Hello {
     /// limit of connections. Such a peer also says whether it closes a connection with messages in flight.
     pub fn negotiates_evictions(&self) -> bool {
         self.protocol.1 >= 3
+    }
+
+    /// Returns true if the peer answers a stop with [`Control::Flushed`].
+    pub fn reports_flush(&self) -> bool {
+        self.protocol.1 >= 6
     }
 
     /// Returns true if the peer takes part in shared state, which [`Control::State`] carries.
@@ -782,6 +794,7 @@ mod tests {
             Control::Withdrawn(1 << 40),
             Control::Unanswered(3),
             Control::Stopping(true),
+            Control::Flushed(true),
             Control::EventClock(EventClock {
                 boot: vec![1; 16],
                 lamport: u64::MAX,

@@ -37,7 +37,7 @@ pub const MAX_SIGNATURE_BYTES: usize = 128;
 
 /// The lowest and the highest protocol version that this build supports. The functions of
 /// [`Hello`](super::control::Hello) tell what each version adds.
-pub const PROTOCOL_VERSIONS: (u32, u32) = (1, 5);
+pub const PROTOCOL_VERSIONS: (u32, u32) = (1, 6);
 
 /// The content of a record. With a record, a node describes itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +72,8 @@ pub struct Record {
     /// A version that the node's shared state has reached, or 0 if it has none. Later versions are rarely announced
     /// here. `None` if the node runs a version without this field.
     pub state_version: Option<u64>,
+    /// True once the process has begun to stop; see [`announces_stop`](Self::announces_stop).
+    pub stopping: bool,
 }
 
 /// The maximum total size of the application names in a record, in bytes. The limit leaves room for
@@ -145,9 +147,16 @@ struct RecordWire {
     apps: Option<Apps>,
     #[prost(uint64, optional, tag = "14")]
     state_version: Option<u64>,
+    #[prost(bool, tag = "15")]
+    stopping: bool,
 }
 
 impl Record {
+    /// Returns true if the node sets `stopping`. An older one tells only its peers, or nobody.
+    pub fn announces_stop(&self) -> bool {
+        self.protocol.1 >= 6
+    }
+
     /// Returns true if the node takes part in shared state.
     pub fn shares_state(&self) -> bool {
         self.protocol.1 >= 3
@@ -170,6 +179,7 @@ impl Record {
             certificate: self.certificate.to_vec(),
             apps: self.apps.clone().map(|names| Apps { names }),
             state_version: self.state_version,
+            stopping: self.stopping,
         }
         .encode_to_vec()
     }
@@ -208,6 +218,7 @@ impl Record {
                 .map_err(|_| wrong("certificate"))?,
             apps: wire.apps.map(|apps| apps.names),
             state_version: wire.state_version,
+            stopping: wire.stopping,
         })
     }
 }
@@ -271,6 +282,7 @@ mod tests {
             certificate: [9; 32],
             apps: None,
             state_version: None,
+            stopping: false,
         }
     }
 

@@ -284,6 +284,7 @@ impl Insider {
             certificate: [0; 32],
             apps: None,
             state_version: None,
+            stopping: false,
         };
         self.identity.sign(record).unwrap()
     }

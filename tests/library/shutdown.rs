@@ -20,7 +20,7 @@ use nodosum::{
 
 use kit::{
     nodes::{Lab, await_event, id},
-    wait::{TIMEOUT, eventually, for_a_while},
+    wait::{TIMEOUT, eventually, for_a_while, within},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -377,16 +377,12 @@ fn a_message_that_the_program_still_has_is_counted() {
 }
 
 #[test]
-fn a_busy_channel_and_a_half_closed_stream_get_a_third_of_the_timeout() {
+fn the_first_job_of_a_thread_and_a_silent_stream_get_a_third_of_the_timeout() {
     let (cluster, [first, second]) = pair();
-    for _ in 0..2 {
-        first.send(&id("n1"), "job", TIMEOUT).unwrap();
-    }
+    first.send(&id("n1"), "job", TIMEOUT).unwrap();
     let _job = first.messages().recv().unwrap();
-    let question = second.open_stream(&id("n2"), TIMEOUT).unwrap();
-    question.finish();
-    let mut accepted = second.streams().recv().unwrap();
-    accepted.read_to_end(&mut Vec::new()).unwrap();
+    let _question = second.open_stream(&id("n2"), TIMEOUT).unwrap();
+    let _accepted = second.streams().recv().unwrap();
 
     thread::scope(|scope| {
         for node in cluster.nodes() {
@@ -400,21 +396,189 @@ fn a_busy_channel_and_a_half_closed_stream_get_a_third_of_the_timeout() {
 }
 
 #[test]
-fn a_dropped_node_delivers_what_was_flushed_to_a_reader_that_pauses() {
-    let mut nodes = Lab::new("linger").start(2);
-    let [reader, writer] = [0, 1].map(|it| nodes[it].register("files").unwrap());
-    let mut stream = writer.open_stream(nodes[0].id(), TIMEOUT).unwrap();
-    stream.write_all(&vec![0; 900_000]).unwrap();
-    stream.flush().unwrap();
-    stream.write_all(b"end").unwrap();
-    drop(stream);
+fn messages_that_were_sent_before_the_stop_was_known_are_handled() {
+    let (cluster, [producer, consumer]) = pair();
+    overfill(&producer, "n2");
 
-    thread::scope(|scope| {
-        scope.spawn(|| nodes.truncate(1));
+    stop_cleanly(cluster.node("n2"), || {
+        // A sender that waits for room is not silent, however long it waits.
         for_a_while(2 * SECOND);
-        let mut accepted = reader.streams().recv_timeout(TIMEOUT).unwrap();
-        assert_eq!(accepted.read_to_end(&mut Vec::new()).unwrap(), 900_003);
+        for _ in 0..15 {
+            consumer.messages().recv_timeout(TIMEOUT).unwrap();
+        }
     });
+}
+
+#[test]
+fn a_sender_whose_messages_find_no_room_in_time_is_counted() {
+    let (cluster, [producer, _consumer]) = pair();
+    overfill(&producer, "n2");
+
+    let unfinished = stop_before_the_deadline(cluster.node("n2")).unfinished;
+
+    assert_eq!(unfinished.unhandled_messages, 10);
+    assert_eq!(unfinished.interrupted_senders, 1);
+}
+
+#[test]
+fn a_frozen_sender_does_not_hold_up_a_stop() {
+    let cluster = Cluster::start_with(2, |_, builder| builder.profile(Profile::Wan));
+    let [producer, consumer] = ["n1", "n2"].map(|it| cluster.node(it).register("work").unwrap());
+    consumer.on_message(1, drop).unwrap();
+    producer.send_confirmed(&id("n2"), "", TIMEOUT).unwrap();
+    cluster.pause("n1");
+
+    let node = cluster.node("n2");
+    thread::scope(|scope| {
+        scope.spawn(|| node.shutdown(AMPLE));
+        eventually("the work is over", || {
+            consumer.send(node.id(), "", TIMEOUT).is_err()
+        });
+        assert_eq!(
+            node.peers().len(),
+            1,
+            "it has waited for the connection's end"
+        );
+        cluster.resume("n1");
+    });
+}
+
+#[test]
+fn an_unconnected_member_learns_of_a_stop_and_loses_no_message_to_it() {
+    let cluster = Cluster::start_with(5, |_, builder| {
+        builder.profile(Profile::Lan).max_connections(3)
+    });
+    // These two are no neighbours. The lower name may send before it has read any frame but HELLO.
+    let [observer, node] = ["n4", "n5"].map(|it| cluster.node(it));
+    let app = node.register("work").unwrap();
+    app.send(node.id(), "", TIMEOUT).unwrap();
+    eventually("they are unconnected", || {
+        observer.peers().iter().all(|it| it.node != *node.id())
+    });
+
+    stop_cleanly(node, || {
+        // A periodic sync would connect the two much later.
+        within(10 * SECOND, "it owns nothing", || {
+            observer.owners("key", 5, |_| true).len() == 4
+        });
+        let late = observer
+            .client("work")
+            .unwrap()
+            .send(node.id(), "", TIMEOUT);
+        assert_eq!(
+            late.unwrap_err().kind,
+            SendErrorKind::NotConnected(id("n5"))
+        );
+        app.messages().recv().unwrap();
+    });
+}
+
+#[test]
+fn a_query_does_not_wait_for_a_member_that_has_left() {
+    let (cluster, _) = pair();
+    let [asker, node] = ["n1", "n2"].map(|it| cluster.node(it));
+    let (hand_over, questions) = unbounded();
+    let _handler = node.on_query_later("load", move |_, responder| {
+        hand_over.send(responder).unwrap()
+    });
+    let answers = asker.query("load", "", QueryFilter::all(), AMPLE).unwrap();
+    let _responder = questions.recv_timeout(TIMEOUT).unwrap();
+
+    node.leave(2 * SECOND).unwrap();
+
+    assert!(answers.recv_timeout(TIMEOUT).unwrap_err().is_disconnected());
+    assert_eq!(answers.report().missing, [id("n2")]);
+}
+
+#[test]
+fn abort_ends_a_shutdown_that_waits_for_a_handler() {
+    let (cluster, [producer, consumer]) = pair();
+    let (_open, gate) = gate();
+    consumer
+        .on_message(1, move |_message| gate.iter().for_each(drop))
+        .unwrap();
+    producer.send_confirmed(&id("n2"), "", TIMEOUT).unwrap();
+    let node = cluster.node("n2").clone();
+    let stop = thread::spawn(move || node.shutdown(AMPLE));
+    await_sole_owner(cluster.node("n1"));
+
+    cluster.node("n2").abort();
+
+    eventually("it has stopped", || stop.is_finished());
+    let report = stop.join().unwrap();
+    assert!(
+        !report.left && report.unfinished.unhandled_messages == 1,
+        "{report:?}"
+    );
+}
+
+#[test]
+fn the_messages_of_a_dropped_application_are_counted_unless_somebody_can_read_them() {
+    let cluster = Cluster::start(1);
+    let node = cluster.node("n1");
+    let apps = ["unread", "handled", "cloned"].map(|it| node.register(it).unwrap());
+    let (open, gate) = gate();
+    apps[1]
+        .on_message(1, move |_| gate.iter().for_each(drop))
+        .unwrap();
+    let clone = apps[2].messages().clone();
+    for app in &apps {
+        for _ in 0..3 {
+            app.send(node.id(), "", TIMEOUT).unwrap();
+        }
+    }
+    eventually("the handler has one", || apps[1].messages().len() == 2);
+
+    drop(apps);
+    drop(open);
+
+    assert_eq!(clone.iter().count(), 3);
+    assert_eq!(node.shutdown(AMPLE).unfinished.unhandled_messages, 3 + 2);
+}
+
+#[test]
+fn a_dropped_node_does_not_linger_for_a_feed() {
+    let mut nodes = Lab::new("feed").start(2);
+    let [reader, writer] = [0, 1].map(|it| nodes[it].register("feed").unwrap());
+    let mut feed = writer.open_stream(nodes[0].id(), TIMEOUT).unwrap();
+    let mut accepted = reader.streams().recv_timeout(TIMEOUT).unwrap();
+    feed.write_all(&vec![0; 900_000]).unwrap();
+    feed.flush().unwrap();
+    thread::spawn(move || while feed.write_all(&[0; 16_384]).is_ok() && feed.flush().is_ok() {});
+    thread::spawn(move || {
+        while accepted.read_exact(&mut [0; 16_384]).is_ok() {
+            for_a_while(SECOND / 20);
+        }
+    });
+
+    let began = Instant::now();
+    nodes.truncate(1);
+    assert!(began.elapsed() < 20 * SECOND);
+}
+
+#[test]
+fn a_dropped_node_delivers_what_was_flushed_to_a_reader_that_pauses() {
+    for is_finished in [true, false] {
+        let mut nodes = Lab::new("linger").start(2);
+        let [reader, writer] = [0, 1].map(|it| nodes[it].register("files").unwrap());
+        let mut stream = writer.open_stream(nodes[0].id(), TIMEOUT).unwrap();
+        stream.write_all(&vec![0; 900_000]).unwrap();
+        stream.flush().unwrap();
+        stream.write_all(b"end").unwrap();
+        if is_finished {
+            stream.finish();
+        }
+
+        thread::scope(|scope| {
+            scope.spawn(|| nodes.truncate(1));
+            for_a_while(2 * SECOND);
+            let mut accepted = reader.streams().recv_timeout(TIMEOUT).unwrap();
+            accepted.read_exact(&mut vec![0; 900_000]).unwrap();
+            if is_finished {
+                assert_eq!(accepted.read_to_end(&mut Vec::new()).unwrap(), 3);
+            }
+        });
+    }
 }
 
 #[test]

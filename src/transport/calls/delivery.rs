@@ -463,8 +463,14 @@ impl Host for NodeHost<'_> {
         self.connection.context.registry.admission.get()
     }
 
-    fn note_peer_stopping(&self) {
-        self.connection.is_peer_stopping.store(true, Relaxed);
+    fn note_peer_stopping(&self) -> bool {
+        let was_known = self.connection.is_peer_stopping.swap(true, Relaxed);
+        self.connection.context.registry.note_apps_of_peer();
+        !was_known
+    }
+
+    fn is_of_program(&self, app: &str) -> bool {
+        self.connection.is_of_program(app)
     }
 
     fn count_refused(&self, app: &str, messages: u64) {

@@ -9,7 +9,7 @@ use std::{
 use super::Requested;
 use crate::{
     delivery::{
-        inbox::{Inbox, Registry},
+        inbox::{Inbox, Owner, Registry},
         tracking::Tracking,
     },
     error::RequestError,
@@ -128,7 +128,9 @@ impl Connection {
         let mut buffer = [0; MAX_REQUEST_HEAD_BYTES];
         let unit = Unit::new(self.head(id, options).encode(&mut buffer), payload);
         self.await_open(options.deadline, late, |outbox| {
-            if outbox.reported_unanswered.is_some() {
+            // The refusal of a peer that is about to leave could get lost with its connection.
+            let is_refused = outbox.peer_refuses_messages && options.app.owner != Owner::Library;
+            if is_refused || outbox.reported_unanswered.is_some() {
                 return Err(RequestError::NotConnected(self.peer_name()));
             }
 

@@ -8,7 +8,7 @@ use std::{
 use crate::{
     delivery::{
         inbox::Owner,
-        work::{LocalWork, Scope, SentWork},
+        work::{Arrivals, LocalWork, Scope, SentWork},
     },
     transport::{
         connection::{Connection, Guard, clock},
@@ -38,6 +38,15 @@ impl Connection {
             state
                 .session
                 .survey_sent(|app| self.is_of_program(app), work);
+        }
+    }
+
+    /// Adds this peer if messages of its program may still be on their way.
+    pub(crate) fn survey_arrivals(&self, deadline: Instant, arrivals: &mut Arrivals) {
+        if let Some(state) = self.lock_if_open(deadline) {
+            state
+                .session
+                .survey_arrivals(|app| self.is_of_program(app), arrivals);
         }
     }
 

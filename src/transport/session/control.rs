@@ -49,8 +49,11 @@ impl Session {
                 self.outbox.has_changed = true;
             }
             Control::Stopping(refuses_messages) => {
-                self.on_peer_stopping(turn.host, refuses_messages)
+                if self.on_peer_stopping(turn.host, refuses_messages) {
+                    self.notices.push_back(Notice::Control(frame));
+                }
             }
+            Control::Flushed(_) => self.on_peer_flushed(),
             Control::Apps(apps) => turn.host.take_apps(apps.names),
             Control::Throttle(is_on) => self.on_throttle(is_on),
             Control::Narrow(narrow) => self.on_narrow(&narrow),

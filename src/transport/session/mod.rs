@@ -137,6 +137,9 @@ impl Session {
         self.watch_unread(stats.recv_bytes);
         self.limit_enrollment(stats.recv_bytes);
         self.advertise_apps(turn.host);
+        if self.outbox.peer_refuses_messages {
+            self.report_flush_if_due(turn.host);
+        }
 
         if self.outbox.is_flooded() {
             self.close(CloseCode::Overloaded);

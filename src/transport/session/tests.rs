@@ -183,7 +183,12 @@ mod of_two {
         fn lose_messages(&self, outbox: &Outbox) -> u64 {
             outbox.unacknowledged()
         }
-        fn note_peer_stopping(&self) {}
+        fn note_peer_stopping(&self) -> bool {
+            true
+        }
+        fn is_of_program(&self, _: &str) -> bool {
+            true
+        }
         fn admission(&self) -> Admission {
             Admission::All
         }

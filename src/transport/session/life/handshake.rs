@@ -9,7 +9,9 @@
 use std::time::Instant;
 
 use super::peer_clock::PeerClock;
+use super::stop::PeerFlush;
 use crate::{
+    delivery::work::Admission,
     names::NodeId,
     observe::rows::Side,
     transport::{
@@ -20,7 +22,7 @@ use crate::{
     trust,
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, Hello, MAX_HELLO_BYTES},
+        control::{Control, Hello, HelloWire, MAX_HELLO_BYTES},
         framing::{FramingError, StreamKind},
     },
 };
@@ -117,6 +119,9 @@ impl Session {
     ) -> Result<(), Refusal> {
         match (&mut self.phase, frame) {
             (&mut Phase::Hello { deadline }, Some(Control::Hello(hello))) => {
+                if hello.refuses_messages {
+                    self.on_peer_stopping(turn.host, true);
+                }
                 let hello =
                     Hello::from_wire(hello).map_err(|_| protocol(FramingError::Preamble))?;
                 self.take_hello(turn, hello, deadline)?;
@@ -151,6 +156,9 @@ impl Session {
 
         self.life.peer_boot = Some(hello.boot);
         self.life.eviction.is_negotiated = hello.negotiates_evictions();
+        if hello.reports_flush() {
+            self.life.peer_flush = PeerFlush::Pending;
+        }
         self.outbox.marks_ends = hello.marks_ends();
         self.outbox.aborts_in_band = hello.aborts_in_band();
         self.outbox.aborts_replies = hello.takes_aborted_replies();
@@ -163,8 +171,9 @@ impl Session {
             self.phase = Phase::Approving { deadline };
             self.report_up(hello);
         } else {
-            let own = turn.host.hello();
-            self.outbox.push_control(Control::Hello(own.into()));
+            let mut own = HelloWire::from(turn.host.hello());
+            own.refuses_messages = turn.host.admission() > Admission::Messages;
+            self.outbox.push_control(Control::Hello(own));
             let hello = Box::new(hello);
             self.phase = Phase::Ready { deadline, hello };
         }

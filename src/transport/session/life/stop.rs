@@ -1,9 +1,15 @@
 //! Tells the peer that this node is stopping, and counts the work that is left on the connection.
+//!
+//! Messages end in two steps, as the requests of HTTP/2 do (RFC 9113, section 6.8). `Stopping(true)` makes the peer queue no
+//! further one. This node still takes those that are on their way, until the peer says `Flushed`.
+
+use std::sync::Arc;
 
 use crate::{
-    delivery::work::{Admission, LocalWork, Scope, SentWork},
+    delivery::work::{Admission, Arrivals, LocalWork, Scope, SentWork},
     transport::session::{
-        Host, RawRead, Session,
+        Host, Phase, RawRead, Session,
+        outbox::send_stream::SendStream,
         streams::raw_table::{Opener, Writing},
     },
     wire::{control::Control, framing::StreamKind},
@@ -14,6 +20,15 @@ pub(super) struct Announced {
     refuses_messages: bool,
     /// The id of the newest request that this node awaited when it first did.
     last_request: Option<u64>,
+}
+
+/// Whether the peer has said that all its messages are here.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PeerFlush {
+    /// It is too old to say so.
+    Unreported,
+    Pending,
+    Done,
 }
 
 impl Session {
@@ -40,12 +55,65 @@ impl Session {
             .push_control(Control::Stopping(refuses_messages));
     }
 
+    /// Returns true if the stop is news.
     #[cold]
-    pub(crate) fn on_peer_stopping(&mut self, host: &dyn Host, refuses_messages: bool) {
-        host.note_peer_stopping();
-        self.outbox.peer_refuses_messages = refuses_messages;
+    pub(crate) fn on_peer_stopping(&mut self, host: &dyn Host, refuses_messages: bool) -> bool {
+        if refuses_messages {
+            self.outbox.peer_refuses_messages = true;
+        }
         self.outbox.has_changed = true;
         self.outbox.dismiss_openers();
+        host.note_peer_stopping()
+    }
+
+    #[cold]
+    pub(crate) fn report_flush_if_due(&mut self, host: &dyn Host) {
+        if self.life.has_flushed || !self.phase.is_established() {
+            return;
+        }
+
+        let mut sent = SentWork::default();
+        self.survey_sent(|app| host.is_of_program(app), &mut sent);
+        if sent.messages == 0 {
+            self.life.has_flushed = true;
+            self.outbox.push_control(Control::Flushed(true));
+        }
+    }
+
+    pub(crate) fn on_peer_flushed(&mut self) {
+        self.life.peer_flush = PeerFlush::Done;
+    }
+
+    /// Adds the peer if it may have messages on their way to the applications for which `counts` is true.
+    pub(crate) fn survey_arrivals(&self, counts: impl Fn(&str) -> bool, arrivals: &mut Arrivals) {
+        let may_send = self.phase.is_established() || matches!(self.phase, Phase::Ready { .. });
+        if !may_send || self.phase.is_parked() || self.life.peer_flush == PeerFlush::Done {
+            return;
+        }
+
+        let streams: Vec<_> = self
+            .incoming()
+            .map(|(_, stream)| stream)
+            .filter(|it| it.is(StreamKind::Messages) && !it.refused && counts(it.app()))
+            .collect();
+        if streams.iter().any(|it| it.is_unfinished()) {
+            arrivals.unfinished_senders += 1;
+        }
+
+        if self.life.peer_flush == PeerFlush::Unreported {
+            if !streams.is_empty() {
+                arrivals.senders += 1;
+            }
+            return;
+        }
+
+        arrivals.senders += 1;
+        for stream in streams {
+            arrivals.progress += stream.units_of_apps() + stream.partial_bytes();
+            if stream.blocked.is_some() {
+                arrivals.is_blocked = true;
+            }
+        }
     }
 
     /// Adds the peer's requests that wait for handler threads, and the open streams.
@@ -57,7 +125,7 @@ impl Session {
             .outbox
             .raws
             .iter()
-            .filter(|(_, raw)| raw.is_held && (counts_all || raw.is_accepted))
+            .filter(|(_, raw)| raw.is_held && (counts_all || raw.written_at_stop.is_some()))
             .map(|(id, _)| id)
             .collect();
 
@@ -66,7 +134,6 @@ impl Session {
             let moved_bytes = raw.read_bytes + raw.written_bytes;
             let is_unfinished = matches!(raw.writing, Writing::Open);
             let is_receiver = raw.opener == Opener::Peer;
-            let is_half_closed = !raw.is_reading || raw.peer_done.is_some();
             let may_write = is_unfinished && raw.peer_done.is_none();
             if !may_write && !self.may_read(id) {
                 if is_receiver && is_unfinished {
@@ -78,12 +145,7 @@ impl Session {
 
             work.open_streams += 1;
             work.stream_bytes += moved_bytes;
-            if is_half_closed {
-                // One end has read a whole question, and is probably working on the answer.
-                work.is_in_use = true;
-            }
             if let Some(sending) = self.outbox.get(id).filter(|it| !it.is_settled()) {
-                work.is_in_use = true;
                 work.stream_bytes += sending.offset;
             }
         }
@@ -95,6 +157,14 @@ impl Session {
             self.peek_raw(id, &mut [0]),
             RawRead::Done(Ok(1..)) | RawRead::Wait(_)
         )
+    }
+
+    /// Returns true if a thread has written to this raw stream since the stop began, or waits to do so.
+    fn is_still_written(&self, stream: &SendStream) -> bool {
+        // A thread that still waits holds a second `Arc` of its slot.
+        let has_writer = stream.writers.iter().any(|it| Arc::strong_count(it) > 1);
+        let raw = self.outbox.raws.get(stream.id);
+        has_writer || raw.is_some_and(|it| it.written_at_stop != Some(it.written_bytes))
     }
 
     /// Adds what the applications for which `counts` is true have sent, and still wait for.
@@ -109,6 +179,9 @@ impl Session {
             }
             if !stream.is_settled() && stream.offset < stream.flushed_end {
                 work.has_flushed_bytes = true;
+                if !self.is_still_written(stream) {
+                    work.resting_bytes += stream.flushed_end - stream.offset;
+                }
             }
         }
 

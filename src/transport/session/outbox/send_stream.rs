@@ -91,7 +91,7 @@ pub(crate) struct SendStream {
     /// True if a thread waits for room in the send queue of this stream.
     pub(super) is_awaited: bool,
     /// The threads that wait for room on this raw stream. Filling a slot wakes its thread.
-    pub(super) writers: Vec<Arc<Slot<()>>>,
+    pub(crate) writers: Vec<Arc<Slot<()>>>,
     /// The time at which a handler thread first found no room for its reply, because the peer does not read the earlier
     /// replies. Becomes `None` as soon as QUIC takes bytes of this stream.
     pub(super) stuck_since: Option<Instant>,

@@ -56,7 +56,7 @@ pub(crate) struct Incoming {
     /// came together with the preamble, and the application's next read returns them.
     pub(crate) leftover: Vec<u8>,
     /// A complete message or request that waits for room in the application's inbox.
-    blocked: Option<Vec<u8>>,
+    pub(crate) blocked: Option<Vec<u8>>,
     /// The number of messages that have reached the application's inbox.
     pub(super) delivered: u64,
     /// Set for a stream of messages that an application takes.
@@ -117,7 +117,7 @@ impl Incoming {
         Some(head.id)
     }
 
-    fn partial_bytes(&self) -> usize {
+    pub(crate) fn partial_bytes(&self) -> usize {
         let blocked = self.blocked.as_ref().map_or(0, Vec::len);
         self.decoder.buffered() + self.leftover.len() + blocked
     }

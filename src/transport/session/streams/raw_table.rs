@@ -54,8 +54,8 @@ pub(crate) struct RawStream {
     pub(crate) opener: Opener,
     /// True while the application or its inbox has the stream.
     pub(crate) is_held: bool,
-    /// True if the stream was there when this node began to stop.
-    pub(crate) is_accepted: bool,
+    /// Its `written_bytes` when this node began to stop, if the stream was there by then.
+    pub(crate) written_at_stop: Option<u64>,
     /// False once this node reads no more.
     pub(crate) is_reading: bool,
     /// The bytes that the application has read.
@@ -142,7 +142,7 @@ impl RawTable {
 
     pub(crate) fn mark_accepted(&mut self) {
         for stream in self.streams.values_mut() {
-            stream.is_accepted = true;
+            stream.written_at_stop = Some(stream.written_bytes);
         }
     }
 
@@ -191,7 +191,7 @@ impl RawTable {
             app: Arc::clone(app),
             opener,
             is_held: true,
-            is_accepted: false,
+            written_at_stop: None,
             is_reading: true,
             read_bytes: 0,
             has_left_unread: false,

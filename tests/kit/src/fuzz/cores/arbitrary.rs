@@ -45,6 +45,7 @@ pub(super) fn usual_record(node: NodeId, incarnation: u64, boot: BootId) -> Reco
         certificate: [boot.0[0]; 32],
         apps: None,
         state_version: None,
+        stopping: false,
     }
 }
 

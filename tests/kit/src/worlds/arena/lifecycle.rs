@@ -69,6 +69,7 @@ impl Arena {
             certificate: fingerprint_of(node),
             apps: None,
             state_version: None,
+            stopping: false,
         }
     }
 

@@ -151,6 +151,7 @@ impl Simulation {
             version: if is_skewed { "9.9.9-next" } else { "0.1.0" }.into(),
             certificate: fingerprint_of(identity),
             apps: None,
+            stopping: false,
             state_version: if self.script.announces_state(identity) {
                 Some(0)
             } else {

@@ -116,6 +116,7 @@ impl Simulation {
             certificate: [0; 32],
             apps: None,
             state_version: None,
+            stopping: false,
         };
 
         Process {
