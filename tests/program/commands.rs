@@ -154,7 +154,7 @@ fn every_voter_counts(nodes: &[Node<'_>]) {
     let findings = String::from_utf8_lossy(&doctor.stdout);
     assert!(!findings.contains("[fail]"), "{findings}");
     assert!(findings.contains("none lacks a feature"), "{findings}");
-    assert_eq!(here.json(&["members"])["members"][1]["protocol"], 5);
+    assert_eq!(here.json(&["members"])["members"][1]["protocol"], 6);
 }
 
 fn every_member_confirms_a_key(nodes: &[Node<'_>]) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nodosum::unversioned::json;
+use nodosum::{MemberStatus, unversioned::json};
 
 use crate::{
     admin::{
@@ -144,6 +144,11 @@ impl<'a> View<'a> {
 }
 
 fn passes(filters: &Watch, member: &WatchedMember) -> bool {
+    // The last view stays in use while the local node restarts, so that node does not drop out of it.
+    if member.stopping && !member.is_self && !filters.status.contains(&MemberStatus::Left) {
+        return false;
+    }
+
     let name = member.node.as_str();
     filters.status.contains(&member.status)
         && filters.name.as_ref().is_none_or(|it| it.is_match(name))

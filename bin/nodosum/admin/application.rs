@@ -32,7 +32,7 @@ use nodosum::{
 use parking_lot::Mutex;
 
 use super::{
-    liveness::stopped,
+    liveness::{has_stopped, stopped},
     protocol::{AppCommand, Registration, Traffic, read_command, read_payload},
     replies::{Call, Reply},
 };
@@ -64,7 +64,7 @@ pub(super) fn serve(
     client.set_read_timeout(None).map_err(&failed)?;
     client.set_write_timeout(None).map_err(&failed)?;
 
-    let (registered, sources) = register(node, &registration)?;
+    let (registered, mut sources) = register(node, &registration)?;
     let session = Session {
         node,
         registration,
@@ -72,14 +72,22 @@ pub(super) fn serve(
         unconfirmed: Mutex::default(),
         last_line: OnceLock::new(),
     };
-    thread::scope(|scope| {
+    let outcome = thread::scope(|scope| {
         let writer = thread::Builder::new()
             .name("nd-admin-app".to_owned())
-            .spawn_scoped(scope, || session.write(client, sources))
+            .spawn_scoped(scope, || session.write(client, &mut sources))
             .map_err(&failed)?;
         session.read(&mut reader, registered);
         Ok(writer.join().expect("the writer does not panic"))
-    })
+    });
+
+    // A node that stops has counted these itself.
+    let messages = sources.messages.len() + session.unconfirmed.lock().len();
+    if messages > 0 && !has_stopped(node) {
+        log::warn!(target: "admin", app = session.registration.app.as_str(), messages;
+            "the client of an application is gone, and its unread messages are dropped");
+    }
+    outcome
 }
 
 /// Keeps the name registered. Dropping it closes the [`Sources`].
@@ -268,22 +276,17 @@ impl Session<'_> {
         Ok(())
     }
 
-    fn write(&self, client: &UnixStream, mut sources: Sources) -> io::Result<()> {
+    fn write(&self, client: &UnixStream, sources: &mut Sources) -> io::Result<()> {
         let mut writer = Writer {
             session: self,
             output: BufWriter::new(client),
             last_id: 0,
         };
-        let written = writer.run(&mut sources);
+        let written = writer.run(sources);
 
         if written.is_err() || self.last_line.get().is_none() {
             // Wakes the reader, which cannot know that the session is over.
             let _ = client.shutdown(Shutdown::Both);
-        }
-        let messages = sources.messages.len();
-        if messages > 0 {
-            log::warn!(target: "admin", app = self.registration.app.as_str(), messages;
-                "the client of an application is gone, and its unread messages are dropped");
         }
         written
     }
@@ -323,7 +326,7 @@ impl Writer<'_> {
                     }
                 },
                 recv(sources.messages) -> message => match message {
-                    Ok(message) => self.write_message(unflushed.insert(message))?,
+                    Ok(message) => self.write_message(message, &mut unflushed)?,
                     Err(_) => {
                         sources.messages = never();
                         sources.open -= 1;
@@ -383,32 +386,51 @@ impl Writer<'_> {
         self.write(&line, payload)
     }
 
-    fn write_message(&mut self, message: &Message) -> io::Result<()> {
+    /// The node counts each message until it is confirmed, or until `unflushed` is dropped.
+    fn write_message(
+        &mut self,
+        mut message: Message,
+        unflushed: &mut Option<Message>,
+    ) -> io::Result<()> {
         let from = message.from.clone();
         if !self.accepts(&from) {
             return self.write(&Reply::Refused { from }, &[]);
         }
-        let line = Reply::Message {
-            id: self.expect_confirmation(message),
-            from,
-            payload_bytes: message.payload.len() as u64,
+
+        let payload = mem::take(&mut message.payload);
+        let id = if self.session.registration.confirm_messages {
+            Some(self.expect_confirmation(message))
+        } else {
+            *unflushed = Some(message);
+            None
         };
-        self.write(&line, &message.payload)
+        let payload_bytes = payload.len() as u64;
+        self.write(
+            &Reply::Message {
+                id,
+                from,
+                payload_bytes,
+            },
+            &payload,
+        )?;
+
+        if let Some(id) = id
+            && let Some(written) = self.session.unconfirmed.lock().get_mut(&id)
+        {
+            *written = written.placeholder();
+        }
+        Ok(())
     }
 
-    /// Returns the id with which the client confirms the message, if it does that.
-    fn expect_confirmation(&mut self, message: &Message) -> Option<u64> {
-        if !self.session.registration.confirm_messages {
-            return None;
-        }
-
+    /// Returns the id with which the client confirms the message.
+    fn expect_confirmation(&mut self, message: Message) -> u64 {
         let mut unconfirmed = self.session.unconfirmed.lock();
         if unconfirmed.len() >= MAX_UNCONFIRMED {
             unconfirmed.pop_first();
         }
         self.last_id += 1;
-        unconfirmed.insert(self.last_id, message.placeholder());
-        Some(self.last_id)
+        unconfirmed.insert(self.last_id, message);
+        self.last_id
     }
 
     /// Frees the room of calls that nobody waits for. Otherwise a client that skips replies would fill its inbox.

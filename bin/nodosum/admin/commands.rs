@@ -28,6 +28,7 @@ use super::{
     replies::{Delivery, Keys, NodeError, Owners, Reply, Tags},
     socket::is_gone,
     state::{self, HeldKeys},
+    stop,
     streams::{write_answers, write_events, write_payload, write_reply},
     trust,
     wait::wait,
@@ -94,7 +95,9 @@ pub(super) fn execute(
             },
         },
         Command::Leave => {
-            let report = node.leave(timeout()?)?;
+            let report = stop::with_clients(node, held, jobs, timeout()?, |timeout, has_jobs| {
+                node.leave_with_jobs(timeout, has_jobs)
+            })?;
             Reply::Left {
                 confirmed: report.confirmed,
                 unconfirmed: report.unconfirmed,
@@ -126,8 +129,13 @@ pub(super) fn execute(
             return Ok(write_answers(client, answers, absent));
         }
         Command::Owners(wanted) => Reply::Owners(owners(node, wanted)),
-        Command::Lock { name, dialogue } => {
-            return lock::serve(node, jobs, client, &name, dialogue, timeout()?);
+        Command::Lock {
+            name,
+            dialogue,
+            lineage,
+        } => {
+            let origin = jobs.origin_of(node, client, &lineage);
+            return lock::serve(node, jobs, origin, client, &name, dialogue, timeout()?);
         }
         Command::Leases => Reply::Leases(json::leases(id, &node.list_leases(VOTERS_TIMEOUT)?)),
         Command::Holder { name, follow } => {
@@ -156,7 +164,10 @@ pub(super) fn execute(
         }
         Command::WatchMembers => return watch::members(node, client),
         Command::WatchEvents(senders) => return watch::user_events(node, client, &senders),
-        Command::Register(registration) => return application::serve(node, reader, registration),
+        Command::Register(registration) => {
+            let _worker = jobs.add_worker(client);
+            return application::serve(node, reader, registration);
+        }
         Command::State(selection) => return state::write(node, client, &selection, &payload),
         Command::UpdateState(edit) => {
             state::update(node, held, &edit, &payload)?;
@@ -252,8 +263,12 @@ fn absence(node: &Node, peer: &NodeId) -> Failure {
         Err(error) => return error.into(),
     };
 
-    // Only a stopping peer gives this error over a connection. Scripts know from the first words that nothing has run.
-    if found.membership.status.is_here() && node.peers().iter().any(|it| it.node == *peer) {
+    // Scripts know from the first words that nothing has run.
+    if node
+        .members()
+        .iter()
+        .any(|it| it.node == *peer && it.stopping)
+    {
         return Failure::failed(format!("no connection to {peer}, which is stopping"));
     }
 

@@ -6,10 +6,11 @@
 
 use std::{
     cell::Cell,
+    os::unix::net::UnixStream,
     time::{Duration, Instant},
 };
 
-use nodosum::{Node, ShutdownReport};
+use nodosum::{Node, unversioned::peer_of};
 use parking_lot::Mutex;
 
 use crate::print::{Deadline, clock::now, duration};
@@ -39,20 +40,13 @@ pub(super) struct Jobs {
 /// Who has asked for a lock. A worker may need one for work that a stopping node has accepted.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Origin {
-    /// No worker had anything to do at that time.
     Standalone,
+    /// A worker is among the client's ancestors.
+    Worker,
+    /// The client's ancestors are unknown, and a worker was busy at that time.
     PossiblyWorker {
         asked_at: Instant,
     },
-}
-
-impl Origin {
-    pub(super) fn of_new_lock(node: &Node) -> Self {
-        if !node.has_work() {
-            return Self::Standalone;
-        }
-        Self::PossiblyWorker { asked_at: now() }
-    }
 }
 
 #[derive(Default)]
@@ -60,14 +54,17 @@ struct State {
     phase: Phase,
     /// The locks of workers follow `phase` only when the work is done.
     phase_of_workers: Phase,
-    /// An older lock counts as standalone, because the leave timeout is meant to cover a worker's longest job.
+    /// An older lock of unknown origin counts as standalone, because the leave timeout is meant to cover a worker's longest job.
     workers_since: Option<Instant>,
     running: usize,
+    /// The process of each registered application.
+    workers: Vec<Option<i32>>,
 }
 
 impl State {
     fn phase_of(&self, origin: Origin) -> Phase {
         match origin {
+            Origin::Worker => self.phase_of_workers,
             Origin::PossiblyWorker { asked_at } if Some(asked_at) >= self.workers_since => {
                 self.phase_of_workers
             }
@@ -77,6 +74,41 @@ impl State {
 }
 
 impl Jobs {
+    /// Counts the client as a worker until the result is dropped.
+    pub(super) fn add_worker(&self, client: &UnixStream) -> Worker<'_> {
+        let pid = pid_of(client);
+        self.state.lock().workers.push(pid);
+        Worker { jobs: self, pid }
+    }
+
+    /// The client names its `lineage`, because a service manager may hide the processes of other users from the node.
+    pub(super) fn origin_of(&self, node: &Node, client: &UnixStream, lineage: &[i32]) -> Origin {
+        // An older client names none, and the process ids of another container mean nothing here.
+        let is_known = pid_of(client).is_some_and(|pid| lineage.first() == Some(&pid));
+        if !is_known {
+            if node.has_work() {
+                return Origin::PossiblyWorker { asked_at: now() };
+            }
+            return Origin::Standalone;
+        }
+
+        let state = self.state.lock();
+        if state
+            .workers
+            .iter()
+            .flatten()
+            .any(|pid| lineage.contains(pid))
+        {
+            Origin::Worker
+        } else {
+            Origin::Standalone
+        }
+    }
+
+    pub(super) fn are_running(&self) -> bool {
+        self.state.lock().running > 0
+    }
+
     pub(super) fn phase(&self, origin: Origin) -> Phase {
         self.state.lock().phase_of(origin)
     }
@@ -91,10 +123,17 @@ impl Jobs {
         Some(Job(self))
     }
 
-    /// Shuts the node down, which waits up to `leave_timeout` for the jobs as for its other work.
-    pub(super) fn shut_down(&self, node: &Node, leave_timeout: Duration) -> ShutdownReport {
+    /// Ends the jobs while `stop` runs, which makes the node leave or shut down. The node waits up to `leave_timeout` for
+    /// them, as for its other work.
+    pub(super) fn end_during<T>(
+        &self,
+        leave_timeout: Duration,
+        stop: impl FnOnce(Duration, &dyn Fn(bool) -> bool) -> T,
+    ) -> T {
         let mut state = self.state.lock();
-        state.phase = Phase::Closed;
+        if state.phase == Phase::Open {
+            state.phase = Phase::Closed;
+        }
         state.workers_since = now().checked_sub(leave_timeout);
         let jobs = state.running;
         drop(state);
@@ -110,7 +149,7 @@ impl Jobs {
         let last_call =
             Deadline::after(timeout.saturating_sub(2 * MIN_LEAVE_TIME).max(timeout / 2));
         let remaining_jobs = Cell::new(jobs);
-        let report = node.shutdown_with_jobs(timeout, &|is_busy| {
+        let report = stop(timeout, &|is_busy| {
             let mut state = self.state.lock();
             if skew.is_over() {
                 state.phase = Phase::Terminating;
@@ -138,4 +177,21 @@ impl Drop for Job<'_> {
     fn drop(&mut self) {
         self.0.state.lock().running -= 1;
     }
+}
+
+pub(super) struct Worker<'a> {
+    jobs: &'a Jobs,
+    pid: Option<i32>,
+}
+
+impl Drop for Worker<'_> {
+    fn drop(&mut self) {
+        let workers = &mut self.jobs.state.lock().workers;
+        let index = workers.iter().position(|pid| *pid == self.pid);
+        workers.swap_remove(index.expect("it was added"));
+    }
+}
+
+fn pid_of(client: &UnixStream) -> Option<i32> {
+    peer_of(client).ok()?.pid
 }

@@ -33,6 +33,7 @@ const MAX_NOTES: usize = 32;
 pub(super) fn serve(
     node: &Node,
     jobs: &Jobs,
+    origin: Origin,
     client: &UnixStream,
     name: &str,
     dialogue: bool,
@@ -42,7 +43,7 @@ pub(super) fn serve(
     let mut locker = Locker {
         node,
         jobs,
-        origin: Origin::of_new_lock(node),
+        origin,
         client,
         lines: Lines::new(stream),
         dialogue,

@@ -33,6 +33,7 @@ mod seats;
 pub(crate) mod server;
 pub(crate) mod socket;
 mod state;
+mod stop;
 mod streams;
 pub(crate) mod trust;
 mod views;

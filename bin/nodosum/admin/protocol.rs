@@ -110,6 +110,9 @@ pub(crate) enum Command {
         /// True if the client knows the dialogue of [`LockReply`]. Clients and nodes of earlier versions do not.
         #[serde(default)]
         dialogue: bool,
+        /// The process ids of the client and its ancestors, or nothing if it cannot see them all.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        lineage: Vec<i32>,
     },
     Leases,
     Holder {

@@ -164,6 +164,8 @@ pub(crate) struct WatchedMember {
     #[serde(rename = "self")]
     pub(crate) is_self: bool,
     pub(crate) version: String,
+    #[serde(default)]
+    pub(crate) stopping: bool,
 }
 
 /// An entry of the shared state. Its value is text if it is UTF-8, and otherwise hexadecimal digits.

@@ -33,6 +33,7 @@ use super::{
     seats::{Kind, Seat, Seats},
     socket::Bound,
     state::HeldKeys,
+    stop,
     streams::write_reply,
 };
 use crate::print::{Deadline, Failure, cannot};
@@ -91,7 +92,10 @@ impl Server {
 
     /// Shuts the node down, and ends the jobs of `nodosum lock` before it leaves.
     pub(crate) fn shut_down(&self, node: &Node, leave_timeout: Duration) -> ShutdownReport {
-        self.shared.jobs.shut_down(node, leave_timeout)
+        let Shared { held, jobs } = &*self.shared;
+        stop::with_clients(node, held, jobs, leave_timeout, |timeout, has_jobs| {
+            node.shutdown_with_jobs(timeout, has_jobs)
+        })
     }
 
     /// Stops the server and waits for its clients, but not longer than about one second. Shut down the node first, so

@@ -267,7 +267,7 @@ pub(super) fn hold(
         match command {
             HoldCommand::Set { payload_bytes } => {
                 let value = read_payload(&mut reader, payload_bytes).map_err(unreadable)?;
-                state.set(key, value)?;
+                held.publish(node, key, &value)?;
             }
             HoldCommand::Delete => {
                 state.remove(key)?;
@@ -292,9 +292,28 @@ fn unreadable(error: io::Error) -> Failure {
 pub(super) struct HeldKeys {
     keys: Mutex<BTreeSet<String>>,
     freed: Condvar,
+    /// Locked during a write, so that no entry returns after the withdrawal.
+    are_withdrawn: Mutex<bool>,
 }
 
 impl HeldKeys {
+    /// Deletes all held entries for good, because the node is stopping.
+    pub(super) fn withdraw(&self, node: &Node) {
+        *self.are_withdrawn.lock() = true;
+        for key in self.keys.lock().iter() {
+            // This fails only if the node has left. Then there is no entry.
+            let _ = node.state().remove(key);
+        }
+    }
+
+    fn publish(&self, node: &Node, key: &str, value: &[u8]) -> Result<(), StateError> {
+        let are_withdrawn = self.are_withdrawn.lock();
+        if *are_withdrawn {
+            return Ok(());
+        }
+        node.state().set(key, value)
+    }
+
     fn claim<'a>(&'a self, node: &'a Node, key: &'a str) -> Result<Claim<'a>, Failure> {
         let mut keys = self.keys.lock();
         self.freed

@@ -2,7 +2,7 @@
 
 use std::{os::unix::net::UnixStream, thread, time::Duration};
 
-use nodosum::{NoContact, Node, NotReady, Ready, VoterState};
+use nodosum::{MemberStatus, NoContact, Node, NotReady, Ready, VoterState};
 
 use super::{
     liveness::{has_stopped, stopped},
@@ -46,8 +46,11 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
     let status = node.status();
     let mut missing = Vec::new();
 
-    let alive = status.members.alive;
-    missing.extend(shortfall(wanted.members, alive, "members alive"));
+    if let Some(count) = wanted.members {
+        let mut members = node.members();
+        members.retain(|it| it.status == MemberStatus::Alive && it.can_take_work());
+        missing.extend(shortfall(Some(count), members.len(), "members alive"));
+    }
     let connected = node.peers().len();
     missing.extend(shortfall(wanted.connected, connected, "peers connected"));
 
@@ -61,7 +64,9 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
     if is_unready {
         missing.push("not ready".to_owned());
     }
-    if wanted.joined && status.leaving {
+    // A script takes each of these as a sign that the node stays.
+    let must_stay = wanted.joined || wanted.in_contact || wanted.voting || wanted.quorum;
+    if must_stay && status.leaving {
         missing.push("this node is stopping".to_owned());
     }
     let needs_contact = wanted.in_contact || (wanted.voting && voter_state.is_some());

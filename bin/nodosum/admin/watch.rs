@@ -79,6 +79,7 @@ fn member_view(node: &Node, timeout: Duration, earlier: Option<String>) -> Membe
         tags: member.tags,
         is_self: member.is_self,
         version: member.version,
+        stopping: member.stopping,
     });
     MemberView {
         schema: SCHEMA,

@@ -128,7 +128,7 @@ pub(crate) struct Wait {
 /// The conditions of `nodosum wait`. All given conditions must be true at the same time.
 #[derive(Debug, Clone, Default, PartialEq, Args, Serialize, Deserialize)]
 pub(crate) struct Conditions {
-    /// At least this many members are alive, the node itself included
+    /// At least this many members are alive and not stopping, the node itself included
     #[arg(long, value_name = "N")]
     pub(crate) members: Option<u32>,
     /// At least N peers are connected; a hung peer counts until its idle timeout
@@ -228,7 +228,7 @@ pub(crate) struct Query {
     /// Earlier versions have no `--app`. Their first word names the application, and this one is the payload.
     #[arg(hide = true, value_name = "PAYLOAD")]
     second: Option<OsString>,
-    /// Fail unless every member with the tags answers, including those that are dead
+    /// Fail unless every member with the tags answers, including the dead but not the stopping
     #[arg(long)]
     pub(crate) strict: bool,
     /// Ask only this node; may be repeated

@@ -318,8 +318,8 @@ Example:
 Example:
   nodosum leave
 
-The process keeps running until it is stopped. SIGTERM leaves the cluster too; use this command to \
-see which members confirm the leave.")]
+The node ends its jobs and finishes its work, as after SIGTERM. But the process keeps running, and \
+you see which members confirm the leave.")]
     Leave {
         /// How long to wait for accepted work, and for others to confirm
         #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]

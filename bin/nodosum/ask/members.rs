@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use nodosum::unversioned::json::Member;
+use nodosum::{MemberStatus, unversioned::json::Member};
 
 use super::{explain, unknown_last};
 use crate::{
@@ -15,7 +15,8 @@ type Column = print::Column<Member>;
 
 pub(crate) const COLUMNS: [Column; 13] = [
     Column::text("NODE", "node", |row| cell(&row.node)).shown(marked_name),
-    Column::state("STATUS", "status", |row| cell(row.status)),
+    Column::state("STATUS", "status", |row| cell(row.status))
+        .shown(|row| status_word(row.status, row.stopping).to_owned()),
     Column::state("CONN", "connected", |row| cell(row.connected)).shown(connection),
     Column::text("QUIC", "quic_addr", |row| cell(row.quic_addr)),
     Column::text("GOSSIP", "gossip_addr", |row| cell(row.gossip_addr)).wide(),
@@ -40,6 +41,14 @@ pub(crate) const COLUMNS: [Column; 13] = [
 fn marked_name(member: &Member) -> String {
     let mark = if member.is_self { " *" } else { "" };
     format!("{}{mark}", member.node)
+}
+
+/// Returns the status as people see it. A suspicion matters more than a stop.
+pub(super) fn status_word(status: MemberStatus, is_stopping: bool) -> &'static str {
+    if is_stopping && status == MemberStatus::Alive {
+        return "stopping";
+    }
+    status.as_str()
 }
 
 fn connection(member: &Member) -> String {

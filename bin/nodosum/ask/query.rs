@@ -18,6 +18,9 @@ use crate::{
     values::check_tags,
 };
 
+/// The refusal of a member that takes no new work. Like one that has left, it counts only if the user has named it.
+const STOPPING: &str = "stopping";
+
 /// The output of `-o json`.
 #[derive(Serialize)]
 struct Report {
@@ -66,7 +69,7 @@ pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
         nodes: args.nodes.clone(),
         tags: args.tags.iter().cloned().collect(),
     });
-    let dead = dead_members(args)?;
+    let silent = silent_members(args)?;
     let mut report = collect(Client::ask(
         &args.read.admin,
         query,
@@ -74,7 +77,7 @@ pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
         Some(args.timeout),
     )?)?;
 
-    for node in dead {
+    for node in silent {
         // It may have returned just in time.
         if !report.mentions(&node) {
             report.missing.push(node);
@@ -90,24 +93,24 @@ pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
     judge(args, &report)
 }
 
-/// Returns the members that `--strict` expects an answer from, although the node does not ask them. The node itself
+/// Returns the members that `--strict` expects an answer from, although the node does not wait for them. The node itself
 /// reports the dead among those that are named.
-fn dead_members(args: &Query) -> Result<Vec<NodeId>, Failure> {
+fn silent_members(args: &Query) -> Result<Vec<NodeId>, Failure> {
     if !args.strict || !args.nodes.is_empty() {
         return Ok(Vec::new());
     }
 
-    let mut dead = Vec::new();
+    let mut silent = Vec::new();
     for member in client::members(&args.read.admin)?.members {
         let has_tags = args
             .tags
             .iter()
             .all(|(tag, value)| member.tags.get(tag) == Some(value));
-        if has_tags && member.status == MemberStatus::Dead {
-            dead.push(member.node);
+        if has_tags && matches!(member.status, MemberStatus::Suspect | MemberStatus::Dead) {
+            silent.push(member.node);
         }
     }
-    Ok(dead)
+    Ok(silent)
 }
 
 /// Decides the exit code. A query to everybody usually reaches nodes that do not have the application, so their errors
@@ -122,8 +125,10 @@ fn judge(args: &Query, report: &Report) -> Result<Exit, Failure> {
     }
 
     let mut failed = Vec::from_iter(&report.missing);
-    if args.strict || !args.nodes.is_empty() {
-        failed.extend(report.refused.iter().map(|refusal| &refusal.node));
+    for refusal in &report.refused {
+        if !args.nodes.is_empty() || (args.strict && refusal.error != STOPPING) {
+            failed.push(&refusal.node);
+        }
     }
     if failed.is_empty() {
         return Ok(Exit::Done);

@@ -60,7 +60,7 @@ impl Paint {
     pub(crate) fn state(self, word: &str) -> String {
         let code = match word.trim() {
             "alive" | "established" | "up" | "ok" | "ready" | "PASS" | "INFO" => "32",
-            "suspect" | "handshaking" | "draining" | "warn" | "WARN" => "33",
+            "suspect" | "stopping" | "handshaking" | "draining" | "warn" | "WARN" => "33",
             "dead" | "down" | "fail" | "ERROR" => "1;31",
             "left" => "2",
             "DEBUG" => "34",

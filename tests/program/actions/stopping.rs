@@ -1,6 +1,6 @@
 //! What becomes of the work of `answer` and `receive` when their node gets SIGTERM.
 
-use std::time::Duration;
+use std::{fs, time::Duration};
 
 use nodosum::RequestError;
 use rustix::process::Signal;
@@ -11,6 +11,8 @@ use kit::{
     processes::{Node, Site},
     wait::{TIMEOUT, eventually, for_a_while},
 };
+
+const PROGRAM: &str = crate::PROGRAM.path;
 
 fn start<'site>(site: &'site Site, flags: &[&str]) -> Node<'site> {
     let mut node = site.node("n1").flags(flags);
@@ -23,6 +25,24 @@ fn terminate(node: &Node<'_>) {
     eventually("it is stopping", || {
         node.json(&["status"])["leaving"] == true
     });
+}
+
+/// Returns a script that leaves one file when it begins, and another when it gets SIGTERM.
+fn job(name: &str) -> String {
+    format!("trap 'echo > {name}-ended; exit' TERM; echo > {name}; {GATE}")
+}
+
+#[test]
+fn leave_ends_the_jobs_before_it_returns() {
+    let site = Site::new(crate::PROGRAM, "leave-jobs");
+    let n1 = start(&site, &["--voter", "n1", "--lease-time", "6s"]);
+    let script = format!("trap 'sleep 1; echo > ended; exit' TERM; echo > begun; {GATE}");
+    let _leader = Running::script(&n1, &["lock", "leader"], &script);
+    await_file(&site, "begun");
+
+    n1.text(&["leave", "--timeout", "1m"]);
+
+    assert!(site.path("ended").exists());
 }
 
 #[test]
@@ -39,7 +59,7 @@ fn a_worker_has_a_full_member_until_it_has_answered() {
             "3s",
         ],
     );
-    let script = format!("echo begun > begun; {GATE}; echo done");
+    let script = format!("echo begun > begun; {GATE}; '{PROGRAM}' lock account -- echo done");
     let _answer = Running::script(&n1, &["answer", "job", "--timeout", "10m"], &script).ready();
     let caller = program(&site, "caller", &n1);
     let jobs = caller.client("job").unwrap();
@@ -53,7 +73,7 @@ fn a_worker_has_a_full_member_until_it_has_answered() {
         Err(RequestError::NotConnected(id("n1")))
     );
     n1.text(&["state", "set", "last", "order"]);
-    n1.text(&["lock", "account", "--", "true"]);
+    assert_eq!(n1.exit_code(&["lock", "cron", "--", "true"]), 3);
     open_gate(&site);
     assert_eq!(reply.wait().unwrap(), b"done\n");
     assert!(n1.ended(TIMEOUT).success());
@@ -71,18 +91,13 @@ fn a_busy_node_fails_its_probe_and_ends_only_the_jobs_that_are_not_its_workers()
         "6s",
     ];
     let mut n1 = start(&site, &flags);
-    let job = |name: &str| {
-        let script = format!("trap 'echo > {name}-ended; exit' TERM; echo > {name}; {GATE}");
-        let running = Running::script(&n1, &["lock", name], &script);
-        await_file(&site, name);
-        running
-    };
-    let _standalone = job("backup");
-    let script = format!("echo > begun; {GATE}");
+    fs::write(site.path("job"), job("mailbox")).unwrap();
+    let script = format!("'{PROGRAM}' lock mailbox -- sh job");
     let _receive = Running::script(&n1, &["receive", "mail", "--timeout", "10m"], &script).ready();
     n1.text(&["send", "--to", "n1", "--app", "mail", "hello"]);
-    await_file(&site, "begun");
-    let _of_worker = job("mailbox");
+    await_file(&site, "mailbox");
+    let _standalone = Running::script(&n1, &["lock", "backup"], &job("backup"));
+    await_file(&site, "backup");
 
     terminate(&n1);
 
@@ -138,10 +153,9 @@ fn a_slow_worker_gets_all_confirmed_messages_or_the_log_counts_them() {
 
         assert!(n1.ended(TIMEOUT).success());
         open_gate(&site);
-        let has_warned = n1
-            .log()
-            .iter()
-            .any(|it| it.to_string().contains("unhandled_messages"));
-        assert_eq!(has_warned, !has_time);
+        let mut warnings = n1.log();
+        warnings.retain(|it| it["level"] == "WARN" && it.to_string().contains("messages"));
+        let counts = Vec::from_iter(warnings.iter().map(|it| it["unhandled_messages"].as_u64()));
+        assert_eq!(counts, if has_time { vec![] } else { vec![Some(14)] });
     }
 }

@@ -21,6 +21,7 @@ enum OldRelease {
     Version011,
     Version012,
     Version013,
+    Version014,
 }
 
 impl OldRelease {
@@ -32,6 +33,7 @@ impl OldRelease {
             3 => Some(Self::Version011),
             4 => Some(Self::Version012),
             5 if version == "0.1.3" => Some(Self::Version013),
+            5 => Some(Self::Version014),
             _ => None,
         }
     }
@@ -58,6 +60,9 @@ impl OldRelease {
             }
             Self::Version013 => {
                 "0.1.3 leaves before it has finished its work, so it can lose confirmed messages when it stops"
+            }
+            Self::Version014 => {
+                "0.1.4 refuses messages that are on their way when it stops, and its broadcasts wait for a stopping member"
             }
         }
     }
@@ -114,7 +119,7 @@ mod tests {
             json!({"node": "n1", "protocol": 3, "version": "0.1.1"}),
             json!({"node": "n6", "protocol": 4}),
             json!({"node": "n7", "protocol": 5, "version": "0.1.3"}),
-            json!({"node": "n8", "protocol": 5, "version": env!("CARGO_PKG_VERSION")}),
+            json!({"node": "n8", "protocol": 6, "version": env!("CARGO_PKG_VERSION")}),
             json!({"node": "n2", "protocol": 3}),
             json!({"node": "n3", "protocol": 2}),
             json!({"node": "n4", "protocol": 2}),

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use super::renewals::Reporting;
+use super::{children::lineage, renewals::Reporting};
 use crate::{
     admin::{
         Client, Command, client,
@@ -97,6 +97,7 @@ fn wait_for_grant(args: &Lock) -> Result<Grant, Failure> {
     let command = Command::Lock {
         name: args.name.clone(),
         dialogue: true,
+        lineage: lineage().unwrap_or_default(),
     };
     let mut client = Client::ask(&args.admin, command, &[], Some(timeout(args)))?;
 

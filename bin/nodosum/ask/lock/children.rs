@@ -189,8 +189,26 @@ impl Child {
     }
 }
 
+/// More ancestors than this mean that ids were reused while they were read.
+const MAX_ANCESTORS: usize = 1_024;
+
+/// Returns the ids of this process and all its ancestors, or `None` if `/proc` hides one.
+pub(super) fn lineage() -> Option<Vec<i32>> {
+    let mut id = fs::read_link("/proc/self").ok()?.to_str()?.to_owned();
+    let mut ids = Vec::new();
+    while ids.len() < MAX_ANCESTORS {
+        ids.push(id.parse().ok()?);
+        id = stat_field(&Path::new("/proc").join(id), PARENT)?;
+        if id == "0" {
+            return Some(ids);
+        }
+    }
+    None
+}
+
 /// The positions of fields in `/proc/PID/stat`, counted from the end of the program's name; see `proc_pid_stat(5)`.
 const STATE: usize = 0;
+const PARENT: usize = 1;
 const PROCESS_GROUP: usize = 2;
 
 fn stat_field(dir: &Path, position: usize) -> Option<String> {

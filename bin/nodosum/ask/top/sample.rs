@@ -30,6 +30,7 @@ pub(super) struct Peer {
     /// `-` until a handshake has proven the name.
     pub(super) name: String,
     pub(super) status: Option<MemberStatus>,
+    pub(super) is_stopping: bool,
     /// `None` for a member to which the node connects only on demand.
     pub(super) connection: Option<Connection>,
     /// Bytes per second. `None` for a connection that the previous sample lacks.
@@ -84,18 +85,20 @@ pub(super) fn peers(
     connections: &[Connection],
     previous: &[Peer],
 ) -> Vec<Peer> {
-    let statuses: BTreeMap<&NodeId, MemberStatus> = members
+    let by_name: BTreeMap<&NodeId, &Member> = members
         .iter()
-        .map(|member| (&member.node, member.status))
+        .map(|member| (&member.node, member))
         .collect();
 
     let mut peers = Vec::new();
     for connection in connections {
         let name = connection.peer.as_ref();
+        let member = name.and_then(|name| by_name.get(name));
         let earlier = previous.iter().find(|peer| peer.has(connection));
         peers.push(Peer {
             name: name.map_or("-", NodeId::as_str).to_owned(),
-            status: name.and_then(|name| statuses.get(name).copied()),
+            status: member.map(|it| it.status),
+            is_stopping: member.is_some_and(|it| it.stopping),
             connection: Some(connection.clone()),
             in_rate: earlier.and_then(|peer| {
                 peer.rate_until(connection, peer.in_rate, |conn| conn.received_bytes)
@@ -117,6 +120,7 @@ pub(super) fn peers(
         peers.push(Peer {
             name: member.node.to_string(),
             status: Some(member.status),
+            is_stopping: member.stopping,
             connection: None,
             in_rate: None,
             out_rate: None,

@@ -1,0 +1,22 @@
+//! What SIGTERM and `nodosum leave` both do with the node's clients.
+
+use std::time::Duration;
+
+use nodosum::Node;
+
+use super::{jobs::Jobs, state::HeldKeys};
+
+/// Withdraws the held keys and ends the jobs, while `stop` makes the node leave or shut down.
+pub(super) fn with_clients<T>(
+    node: &Node,
+    held: &HeldKeys,
+    jobs: &Jobs,
+    timeout: Duration,
+    stop: impl FnOnce(Duration, &dyn Fn(bool) -> bool) -> T,
+) -> T {
+    // An idle node leaves at once, and its keys go with it. A watch with a grace period keeps them for its restart.
+    if node.has_work() || jobs.are_running() {
+        held.withdraw(node);
+    }
+    jobs.end_during(timeout, stop)
+}
