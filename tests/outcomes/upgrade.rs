@@ -4,7 +4,7 @@ use std::{path::Path, process::Command};
 
 use crate::PROGRAM;
 use kit::{
-    deploys::{CONFIRMED, Shop},
+    deploys::{CONFIRMED, Network, Shop},
     processes::Site,
 };
 
@@ -14,7 +14,7 @@ const LEAVES_BEFORE_IT_DRAINS: &str = "0.1.3+";
 /// `from` and `to` are builds of this suite. Returns true if no call has failed, and all work has run once.
 pub(crate) fn there_and_back(from: &Path, to: &Path) -> bool {
     let site = Site::new(PROGRAM, "upgrade");
-    let mut shop = Shop::open(&site);
+    let mut shop = Shop::open(&site, Network::default());
     for _ in 0..3 {
         shop.add_replica(Command::new(from));
     }

@@ -1,10 +1,10 @@
 //! Follows the manual's section on deploys. The replicas are processes of this test binary.
 #![allow(clippy::unwrap_used, reason = "tests panic, in their helpers too")]
 
-use std::{env, iter, process::Command};
+use std::{env, iter, process::Command, time::Duration};
 
 use kit::{
-    deploys::{CONFIRMED, Shop, serve_if_replica},
+    deploys::{CONFIRMED, Network, Shop, TRUSTING, serve_if_replica},
     processes::Site,
 };
 
@@ -23,12 +23,42 @@ fn twenty_restarts_under_traffic_lose_nothing_and_repeat_nothing() {
         return;
     }
 
+    deploy(Network::default(), 20);
+}
+
+#[test]
+fn restarts_lose_nothing_on_a_path_with_delay() {
+    let delay = Duration::from_millis(10);
+    deploy(
+        Network {
+            delay,
+            ..Network::default()
+        },
+        4,
+    );
+}
+
+#[test]
+fn restarts_lose_nothing_beyond_max_connections() {
+    deploy(
+        Network {
+            bystanders: 3,
+            ..Network::default()
+        },
+        6,
+    );
+}
+
+fn deploy(network: Network, restarts: usize) {
     let site = Site::new(crate::PROGRAM, "deploys");
-    let mut shop = Shop::open(&site);
+    let mut shop = Shop::open(&site, network);
     shop.add_replica(replica());
     shop.add_replica(replica());
 
-    let report = shop.deploy(CONFIRMED, iter::repeat_with(replica).take(20));
+    let report = shop.deploy(
+        &[CONFIRMED, TRUSTING].concat(),
+        iter::repeat_with(replica).take(restarts),
+    );
     assert!(report.faults.is_empty(), "{:#?}", report.faults);
 }
 

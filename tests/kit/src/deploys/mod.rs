@@ -8,27 +8,39 @@ mod replica;
 use std::{
     collections::{BTreeMap, VecDeque},
     fs,
+    io::{Read as _, Write as _},
     path::PathBuf,
     process::{Child, Command, Stdio},
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
     thread,
     time::Duration,
 };
 
 use crossbeam_channel::{Receiver, TryRecvError};
-use nodosum::{App, Builder, Identity, Node, Secret};
+use nodosum::{App, Builder, Identity, Node, NodeId, Ready, Secret};
 use rustix::process::Signal;
 
 pub use self::{
-    callers::{CONFIRMED, Kind, MayHaveArrived},
+    callers::{CONFIRMED, Caller, Kind, MayHaveArrived, TRUSTING},
     replica::serve_if_replica,
 };
 use crate::{
+    path::Path,
+    ports::free_addr,
     processes::{Site, send_signal},
     wait::{TIMEOUT, eventually},
 };
 
 /// So few of these fit an inbox that the replicas are always behind, but only by a moment.
 const RECORD_BYTES: usize = 100_000;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Network {
+    /// In each direction of each connection.
+    pub delay: Duration,
+    /// Further members. With any, all nodes have the lowest `max_connections`.
+    pub bystanders: usize,
+}
 
 /// A client in this process, and its replicas.
 pub struct Shop {
@@ -40,6 +52,9 @@ pub struct Shop {
     /// The oldest comes first.
     replicas: VecDeque<Replica>,
     started: usize,
+    network: Network,
+    _bystanders: Vec<Node>,
+    _paths: Vec<Path>,
 }
 
 #[derive(Default)]
@@ -50,11 +65,28 @@ pub struct Report {
 }
 
 impl Shop {
-    pub fn open(site: &Site) -> Self {
+    pub fn open(site: &Site, network: Network) -> Self {
         let journal = site.path("journal");
         fs::write(&journal, "").unwrap();
         let secret = site.done(&["secret", "create", "--cluster", "shop"]);
-        let client = builder(&secret, "client").start().unwrap();
+        let (client, path) = builder(&secret, "client", network);
+        let client = client.start().unwrap();
+
+        let mut paths = Vec::from_iter(path);
+        let mut bystanders = Vec::new();
+        for number in 0..network.bystanders {
+            let (builder, path) = builder(&secret, &format!("x{number}"), network);
+            bystanders.push(
+                builder
+                    .seed(client.quic_addr().to_string())
+                    .start()
+                    .unwrap(),
+            );
+            paths.extend(path);
+        }
+        client
+            .wait_ready(Ready::Members(1 + bystanders.len()), TIMEOUT)
+            .unwrap();
 
         Self {
             secret,
@@ -63,6 +95,9 @@ impl Shop {
             client,
             replicas: VecDeque::new(),
             started: 0,
+            network,
+            _bystanders: bystanders,
+            _paths: paths,
         }
     }
 
@@ -81,12 +116,21 @@ impl Shop {
             .env("REPLICA_SECRET", &self.secret)
             .env("REPLICA_SEED", self.client.quic_addr().to_string())
             .env("REPLICA_JOURNAL", &self.journal)
+            .env(
+                "REPLICA_DELAY_MS",
+                self.network.delay.as_millis().to_string(),
+            )
+            .env("REPLICA_BYSTANDERS", self.network.bystanders.to_string())
             .stdout(Stdio::null())
             .spawn();
-        self.replicas.push_back(Replica(child.unwrap()));
+        let replica = Replica {
+            name: name.parse().unwrap(),
+            child: child.unwrap(),
+        };
         eventually("the replica is listed", || {
-            self.app.members().iter().any(|it| it.as_str() == name)
+            self.app.members().contains(&replica.name)
         });
+        self.replicas.push_back(replica);
     }
 
     /// Replaces the oldest replica by each of the `successors` under traffic, and then stops all.
@@ -99,19 +143,26 @@ impl Shop {
 
         let mut report = Report::default();
         let mut calls = Vec::new();
+        let progress = Vec::from_iter(kinds.iter().map(|_| AtomicUsize::new(0)));
         thread::scope(|scope| {
             // A panic drops the sender too, and so ends the callers.
             let (running, ended) = crossbeam_channel::bounded(0);
             let mut callers = Vec::new();
-            for kind in kinds {
-                let app = self.app.clone();
+            for (kind, count) in kinds.iter().zip(&progress) {
+                let caller = Caller::new(&self.client, &self.app);
                 let ended = ended.clone();
-                callers.push(scope.spawn(move || keep_calling(&app, kind, &ended)));
+                callers.push(scope.spawn(move || keep_calling(caller, kind, count, &ended)));
             }
 
-            for successor in successors {
-                self.await_traffic(kinds);
-                self.stop_oldest(&mut report);
+            for (number, successor) in successors.into_iter().enumerate() {
+                await_calls(&progress);
+                let oldest = self.replicas.pop_front().unwrap();
+                if number % 2 == 0 {
+                    send_signal(&oldest.child, Signal::TERM);
+                } else {
+                    self.stop_slowly(&oldest, &progress);
+                }
+                oldest.await_exit(&mut report);
                 self.add_replica(successor);
             }
 
@@ -121,32 +172,27 @@ impl Shop {
             }
         });
 
-        while !self.replicas.is_empty() {
-            self.stop_oldest(&mut report);
+        for replica in self.replicas.drain(..) {
+            send_signal(&replica.child, Signal::TERM);
+            replica.await_exit(&mut report);
         }
         self.compare_with_journal(&calls, &mut report);
         report
     }
 
-    fn await_traffic(&self, kinds: &[Kind]) {
-        let before = fs::read_to_string(&self.journal).unwrap().len();
-        eventually("traffic of each kind is handled", || {
-            let text = fs::read_to_string(&self.journal).unwrap();
-            kinds.iter().all(|(kind, _)| text[before..].contains(kind))
-        });
-    }
+    /// Keeps the replica stopping until each caller has gone on. If one waits for the replica instead, that gives its
+    /// stream up in the end, and reports it as unfinished.
+    fn stop_slowly(&self, replica: &Replica, progress: &[AtomicUsize]) {
+        let sessions = self.client.register_sender("session").unwrap();
+        let mut session = sessions.open_stream(&replica.name, TIMEOUT).unwrap();
+        session.write_all(b"?").unwrap();
+        session.read_exact(&mut [0]).unwrap();
 
-    fn stop_oldest(&mut self, report: &mut Report) {
-        let mut replica = self.replicas.pop_front().unwrap();
-        send_signal(&replica.0, Signal::TERM);
-        eventually("the replica exits", || {
-            replica.0.try_wait().unwrap().is_some()
+        send_signal(&replica.child, Signal::TERM);
+        eventually("the replica drops out", || {
+            !self.app.members().contains(&replica.name)
         });
-
-        let status = replica.0.wait().unwrap();
-        if !status.success() {
-            report.faults.push(format!("a replica ended with {status}"));
-        }
+        await_calls(progress);
     }
 
     fn compare_with_journal(&self, calls: &[Call], report: &mut Report) {
@@ -159,8 +205,10 @@ impl Shop {
         report.calls = calls.len();
         for Call { line, result } in calls {
             match (result, runs.remove(line.as_str()).unwrap_or(0)) {
-                (Ok(()), 1) => {}
-                (Ok(()), runs) => report.faults.push(format!("{line} ran {runs} times")),
+                (Ok(expected), runs) if runs == *expected => {}
+                (Ok(expected), runs) => report
+                    .faults
+                    .push(format!("{line} ran {runs} times, not {expected}")),
                 (Err(error), _) => report.faults.push(format!("{line} failed: {error}")),
             }
         }
@@ -168,36 +216,88 @@ impl Shop {
     }
 }
 
-struct Replica(Child);
+struct Replica {
+    name: NodeId,
+    child: Child,
+}
+
+impl Replica {
+    fn await_exit(mut self, report: &mut Report) {
+        eventually("the replica exits", || {
+            self.child.try_wait().unwrap().is_some()
+        });
+        let status = self.child.wait().unwrap();
+        if !status.success() {
+            report
+                .faults
+                .push(format!("{} ended with {status}", self.name));
+        }
+    }
+}
 
 impl Drop for Replica {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
 struct Call {
     /// What the journal gets if the work runs.
     line: String,
-    result: Result<(), String>,
+    result: Result<usize, String>,
 }
 
-fn keep_calling(app: &App, (kind, call): &Kind, ended: &Receiver<()>) -> Vec<Call> {
+/// Waits until each caller has begun and ended another call.
+fn await_calls(progress: &[AtomicUsize]) {
+    let before = Vec::from_iter(progress.iter().map(|count| count.load(Relaxed)));
+    eventually("each caller goes on", || {
+        progress
+            .iter()
+            .zip(&before)
+            .all(|(count, before)| count.load(Relaxed) >= before + 2)
+    });
+}
+
+fn keep_calling(
+    mut caller: Caller,
+    (kind, call): &Kind,
+    count: &AtomicUsize,
+    ended: &Receiver<()>,
+) -> Vec<Call> {
     let mut calls = Vec::new();
     while ended.try_recv() == Err(TryRecvError::Empty) {
         let line = format!("{kind} {}", calls.len());
         let mut payload = format!("{line}\n").into_bytes();
         payload.resize(RECORD_BYTES, 0);
-        let result = call(app, &payload).map_err(|it| it.to_string());
+        let result = call(&mut caller, &payload).map_err(|it| it.to_string());
         calls.push(Call { line, result });
+        count.fetch_add(1, Relaxed);
     }
     calls
 }
 
-fn builder(secret: &str, name: &str) -> Builder {
+/// Also returns the path in front of the node, if the network has a delay.
+fn builder(secret: &str, name: &str, network: Network) -> (Builder, Option<Path>) {
     let secret: Secret = secret.trim().parse().unwrap();
-    Node::builder(Identity::from_secret(&secret, &name.parse().unwrap()).unwrap())
-        .voters(["client"])
-        .lease_time(Duration::from_secs(2))
+    let mut builder =
+        Node::builder(Identity::from_secret(&secret, &name.parse().unwrap()).unwrap())
+            .voters(["client"])
+            .lease_time(Duration::from_secs(2));
+    if network.bystanders > 0 {
+        builder = builder.max_connections(3);
+    }
+    if network.delay.is_zero() {
+        return (builder, None);
+    }
+
+    let path = Path::to(free_addr());
+    path.set_delay(network.delay);
+    let gossip = free_addr();
+    let builder = builder
+        .bind(path.target)
+        .advertise(path.addr)
+        .gossip_bind(gossip)
+        .gossip_advertise(gossip);
+    (builder, Some(path))
 }

@@ -3,7 +3,7 @@
 use std::{
     env,
     fs::File,
-    io::{Read as _, Write as _},
+    io::{self, Read as _, Write as _},
     thread,
     time::Duration,
 };
@@ -11,7 +11,7 @@ use std::{
 use nodosum::ShutdownReport;
 use signal_hook::{consts::SIGTERM, iterator::Signals};
 
-use super::builder;
+use super::{Network, builder};
 use crate::wait::{TIMEOUT, for_a_while};
 
 /// The time that a replica needs for one piece of work, so that each stop finds some.
@@ -21,9 +21,20 @@ const WORK: Duration = Duration::from_millis(10);
 pub fn serve_if_replica() -> Option<ShutdownReport> {
     let name = env::var("REPLICA_NAME").ok()?;
     let mut signals = Signals::new([SIGTERM]).unwrap();
-    let node = builder(&env::var("REPLICA_SECRET").unwrap(), &name)
-        .start()
-        .unwrap();
+    let network = Network {
+        delay: Duration::from_millis(env::var("REPLICA_DELAY_MS").unwrap().parse().unwrap()),
+        bystanders: env::var("REPLICA_BYSTANDERS").unwrap().parse().unwrap(),
+    };
+    let (builder, _path) = builder(&env::var("REPLICA_SECRET").unwrap(), &name, network);
+    let node = builder.tag("role", "replica").start().unwrap();
+    node.on_query("poll", |_| Some(Vec::new())).unwrap();
+
+    let sessions = node.register("session").unwrap();
+    thread::spawn(move || {
+        for stream in sessions.streams() {
+            let _ = io::copy(&mut &stream, &mut &stream);
+        }
+    });
 
     let shop = node.register("shop").unwrap();
     let weak = node.downgrade();
