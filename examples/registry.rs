@@ -1,5 +1,5 @@
 //! A service registry. Each node publishes the services of its host, and a client follows the instances of `orders`.
-//! An instance disappears when its node withdraws it or is declared dead, and some seconds after its node has stopped.
+//! An instance disappears when its node withdraws it, begins to stop, or is declared dead.
 //! A client that is itself cut off keeps the instances that it cannot hear, and deaths alone never leave it without any.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, env, error::Error, io, net::SocketAddr, thread,
 
 use nodosum::{Identity, Node, NodeId, Secret, State, StateChange, StateError, StateWatch};
 
-/// A node that restarts within this time keeps its instances.
+/// A node that is back right after a crash has this time to add its instances again.
 const GRACE: Duration = Duration::from_secs(5);
 
 fn key(service: &str) -> String {
@@ -119,6 +119,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
 
+    // A stopping node keeps its entries until it has left, but its services should get no new clients.
+    state.update(|own| own.remove_prefix(&key("")))?;
     node.shutdown(Duration::from_secs(5));
     follower
         .join()

@@ -180,6 +180,20 @@ fn the_other_examples_start_with_a_secret_and_meet() {
 }
 
 #[test]
+fn a_feed_ends_cleanly_when_its_node_stops() {
+    let site = Site::new(crate::PROGRAM, "feed");
+    let (first, seed) = Program::start(&site, "feed", "n1", None);
+    let (second, _) = Program::start(&site, "feed", "n2", Some(&seed));
+    first.await_line("n2: tick");
+    second.await_line("n1: tick");
+
+    second.end();
+
+    assert_eq!(first.await_line("n2: the feed"), "n2: the feed has ended");
+    first.end();
+}
+
+#[test]
 fn the_manual_shows_the_code_of_the_example_for_tokio() {
     let manual = include_str!("../../docs/PROGRAMS.md");
     let (_, rest) = manual.split_once("```rust\nasync fn").unwrap();
