@@ -428,6 +428,15 @@ impl Inbox {
         }
     }
 
+    pub(crate) fn unhandled_messages(&self) -> u64 {
+        self.message_budget.items(Scope::All) as u64
+    }
+
+    pub(crate) fn handled_messages(&self) -> u64 {
+        let received = self.stats.received.load(Relaxed);
+        received.saturating_sub(self.unhandled_messages())
+    }
+
     pub(crate) fn messages(&self) -> Receiver<Message> {
         self.messages.lock().clone()
     }
@@ -857,7 +866,7 @@ impl Registry {
                 .iter()
                 .any(|it| Arc::ptr_eq(it, &inbox.message_budget))
             {
-                count += inbox.message_budget.items(Scope::All) as u64;
+                count += inbox.unhandled_messages();
             }
         }
         count

@@ -18,6 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::pace::Pace;
 use crate::{
     delivery::work::{Admission, Arrivals, LocalWork, Scope, SentWork, Unfinished},
     reactor::shared::Shared,
@@ -124,6 +125,7 @@ pub(super) struct Drain<'a> {
     /// The progress of the messages that are on their way, and until when they get in.
     arrivals: Standstill<usize>,
     arrivals_deadline: Instant,
+    paces: Vec<Pace>,
     interrupted_senders: u64,
     /// The messages that the node had lost before it began to stop.
     lost_before: u64,
@@ -167,6 +169,7 @@ impl<'a> Drain<'a> {
             is_aborted,
             arrivals: Standstill::new(0),
             arrivals_deadline: deadline,
+            paces: registry.of_program().into_iter().map(Pace::of).collect(),
             interrupted_senders: 0,
             lost_before,
             untaken_streams: 0,
@@ -270,6 +273,7 @@ impl<'a> Drain<'a> {
     }
 
     fn refuse_messages_if_due(&mut self) {
+        let has_time = self.has_time_for_more();
         let registry = &self.shared.snapshot.registry;
         if registry.admission.get() == Admission::Messages && !self.may_need_messages() {
             registry.refuse_peers(Admission::InFlight);
@@ -284,12 +288,23 @@ impl<'a> Drain<'a> {
 
         if registry.admission.get() == Admission::InFlight {
             let arrivals = self.survey_arrivals();
-            if !self.awaits_arrivals(&arrivals) {
+            if !has_time || !self.awaits_arrivals(&arrivals) {
                 self.interrupted_senders = arrivals.unfinished_senders;
                 registry.refuse_peers(Admission::OwnNode);
                 self.shared.apps.advertise_apps();
             }
         }
+    }
+
+    /// Returns false if an inbox needs most of the time that is left. A further message could be confirmed and then dropped,
+    /// whereas a refusal tells its sender.
+    fn has_time_for_more(&mut self) -> bool {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        let min_sample = self.limits.total / 20;
+        self.paces
+            .iter_mut()
+            .filter_map(|pace| pace.time_needed(min_sample))
+            .all(|needed| needed < remaining / 4 * 3)
     }
 
     /// A sender that falls silent is frozen, or too old to say that it has no more.

@@ -421,6 +421,21 @@ fn a_sender_whose_messages_find_no_room_in_time_is_counted() {
 }
 
 #[test]
+fn a_stop_refuses_the_backlog_that_it_has_no_time_to_handle() {
+    let (cluster, [producer, consumer]) = pair();
+    overfill(&producer, "n2");
+
+    // The inbox takes 7 of the 9 seconds. The whole backlog would take more than 10.
+    consumer
+        .on_message(1, |_message| for_a_while(7 * SECOND / 10))
+        .unwrap();
+    let unfinished = cluster.node("n2").shutdown(10 * SECOND).unfinished;
+
+    assert_eq!(unfinished.unhandled_messages, 0);
+    assert_eq!(unfinished.interrupted_senders, 1);
+}
+
+#[test]
 fn a_frozen_sender_does_not_hold_up_a_stop() {
     let cluster = Cluster::start_with(2, |_, builder| builder.profile(Profile::Wan));
     let [producer, consumer] = ["n1", "n2"].map(|it| cluster.node(it).register("work").unwrap());
