@@ -263,6 +263,7 @@ impl Program {
             command
                 .env("NODOSUM_KIND", origin.kind.as_str())
                 .env("NODOSUM_NAME", &origin.name)
+                .env("NODOSUM_WORKER_PID", std::process::id().to_string())
                 .env("NODOSUM_FROM", origin.from.as_str());
         }
 

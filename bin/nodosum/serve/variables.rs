@@ -21,7 +21,12 @@ const OTHERS: [&str; 6] = [
 ];
 
 /// What a script of `nodosum answer` inherits. `NODOSUM_NAME` alone is more likely meant as `NODOSUM_NODE`.
-const OF_SCRIPTS: [&str; 3] = ["NODOSUM_KIND", "NODOSUM_NAME", "NODOSUM_FROM"];
+const OF_SCRIPTS: [&str; 4] = [
+    "NODOSUM_KIND",
+    "NODOSUM_NAME",
+    "NODOSUM_FROM",
+    "NODOSUM_WORKER_PID",
+];
 
 /// Returns the variables of a setting; the first one that is set counts. A list has two, one like its flag
 /// (`NODOSUM_SEED`) and one like its key in the configuration file (`NODOSUM_SEEDS`).

@@ -59,7 +59,10 @@ fn a_worker_has_a_full_member_until_it_has_answered() {
             "3s",
         ],
     );
-    let script = format!("echo begun > begun; {GATE}; '{PROGRAM}' lock account -- echo done");
+    // The first lock is known by its ancestors. The second has lost them, and is known by its environment.
+    let lock = format!("'{PROGRAM}' lock account --");
+    let orphan = format!("( (sleep 1; {lock} echo done) & ) | cat");
+    let script = format!("echo begun > begun; {GATE}; NODOSUM_WORKER_PID= {lock} true && {orphan}");
     let _answer = Running::script(&n1, &["answer", "job", "--timeout", "10m"], &script).ready();
     let caller = program(&site, "caller", &n1);
     let jobs = caller.client("job").unwrap();

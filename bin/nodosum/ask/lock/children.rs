@@ -200,6 +200,9 @@ pub(super) fn lineage() -> Option<Vec<i32>> {
         ids.push(id.parse().ok()?);
         id = stat_field(&Path::new("/proc").join(id), PARENT)?;
         if id == "0" {
+            // A process between this one and its worker may have exited.
+            let worker = std::env::var("NODOSUM_WORKER_PID").unwrap_or_default();
+            ids.extend(worker.parse::<i32>());
             return Some(ids);
         }
     }
