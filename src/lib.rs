@@ -302,6 +302,7 @@ pub mod unversioned {
         node::default_state_capacity,
         observe::rows::Counters,
         sys::{
+            allocator::return_large_blocks,
             clock::uptime,
             environment::blank_variables,
             peer::{Peer, peer_of},

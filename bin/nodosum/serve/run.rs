@@ -60,6 +60,7 @@ pub(crate) const CLOCK: &str = "clock";
 const ECHO_WORKERS: usize = 2;
 
 pub(crate) fn run() -> Result<Exit, Failure> {
+    nodosum::unversioned::return_large_blocks();
     let mut settings = settings::load()?;
     logging::init(settings.run.log_format, &settings.run.log);
     for warning in [variables::warnings(), settings.warnings()].concat() {
