@@ -3,9 +3,12 @@
 //! Bytes pass three buffers: they wait in a send queue, are in flight, and wait for their reader. Each has a [`Budget`]. A paused
 //! reader can hold on to the first and the last for ever, so [`buffers`] divides those two.
 
-use std::sync::{
-    Arc, LazyLock,
-    atomic::{AtomicUsize, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use crate::{schedule::buffers, sys::group};
@@ -16,6 +19,9 @@ const MAX_WAITING_BYTES: usize = 256 << 20;
 /// Enough to fill 10 Gbit/s at a round trip of 50 ms.
 const MAX_IN_FLIGHT_BYTES: usize = 128 << 20;
 
+/// How often a call that waits for room looks again, where room can come without waking it.
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The budgets of a process. Clones share them, and the default is those of this process.
 #[derive(Debug, Clone)]
 pub struct Budgets {
@@ -23,7 +29,7 @@ pub struct Budgets {
     pub queued: Arc<Budget>,
     /// The bytes that quiche holds until the peer acknowledges them.
     pub sending: Arc<Budget>,
-    /// The bytes that have arrived on streams, and that nobody has read yet.
+    /// The bytes that have arrived on streams, and that nobody has read yet. They include large messages outside of inboxes.
     pub unread: Arc<Budget>,
 }
 

@@ -1,5 +1,6 @@
 //! Inboxes and streams, through which applications receive data from connections.
 
+pub(crate) mod assembly;
 pub(crate) mod inbox;
 pub(crate) mod memory;
 pub(crate) mod order;

@@ -13,13 +13,14 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
     delivery::{
-        memory::{Budgets, Charge},
+        memory::{Budgets, Charge, RECHECK_INTERVAL},
         stream::{DROPPED_UNREAD, Given, MAX_STREAMS, Pipe, Stream, write_after_end},
         work::LocalWork,
     },
     error::StreamError,
     names::NodeId,
     schedule::{Places, Reservation, buffers},
+    sys::waker::now,
     wire::control::StreamRefusal,
 };
 
@@ -322,10 +323,8 @@ impl Pipe for Half {
                 (None, Reader::Reading) => {}
             }
 
-            let room = self
-                .streams()
-                .window(state.kept_up_bytes)
-                .saturating_sub(state.bytes.len());
+            let window = self.streams().window(state.kept_up_bytes);
+            let room = window.saturating_sub(state.bytes.len());
             let count = room.min(bytes.as_ref().len());
             if count > 0 {
                 state.bytes.extend(&bytes.as_ref()[..count]);
@@ -335,7 +334,14 @@ impl Pipe for Half {
                 flow.changed.notify_all();
                 return Ok(count);
             }
-            flow.wait(&mut state, deadline)?;
+
+            // The window grows when other streams are read, and those do not wake this writer.
+            let recheck_at = now() + RECHECK_INTERVAL;
+            if window < MAX_UNREAD_BYTES && recheck_at < deadline {
+                flow.changed.wait_until(&mut state, recheck_at);
+            } else {
+                flow.wait(&mut state, deadline)?;
+            }
         }
     }
 
@@ -420,7 +426,6 @@ mod tests {
     };
 
     use super::*;
-    use crate::sys::waker::now;
 
     fn open() -> (Arc<Flows>, [Stream; 2]) {
         open_among(&OwnStreams::new(&Budgets::new(None)))
@@ -434,6 +439,34 @@ mod tests {
             place.unwrap(),
             || (),
         )
+    }
+
+    #[test]
+    fn a_writer_goes_on_when_the_backlog_of_another_application_ends() {
+        let budgets = Budgets::new(Some(64 << 20));
+        let streams = OwnStreams::new(&budgets);
+        let file = vec![0; MAX_UNREAD_BYTES];
+        let unread = [(); 3].map(|()| open_among(&streams).1);
+        for [writer, _] in &unread {
+            (&*writer).write_all(&file).unwrap();
+        }
+        let backlog = Charge::on(&budgets.unread);
+        backlog.set(budgets.unread.limit());
+
+        let (flows, [mut writer, _reader]) = open_among(&streams);
+        writer.set_write_timeout(Some(Duration::from_secs(20)));
+        thread::scope(|scope| {
+            let writing = scope.spawn(|| writer.write_all(&file));
+
+            // This wakes the writer, and so tells that it has waited. It finds no room, and waits again.
+            while !flows.directions.iter().any(|it| it.changed.notify_one()) {
+                assert!(!writing.is_finished());
+                thread::yield_now();
+            }
+            thread::sleep(RECHECK_INTERVAL / 10);
+            drop(backlog);
+            writing.join().unwrap().unwrap();
+        });
     }
 
     #[test]

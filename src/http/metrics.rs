@@ -65,6 +65,7 @@ pub(crate) fn encode(shared: &Shared, format: Format) -> String {
     shared_state(&mut out, &status, &stats.state);
     queues(&mut out, &stats);
     gossip(&mut out, &status, &stats);
+    memory(&mut out, &status);
     system(&mut out, &stats);
 
     if format == Format::OpenMetrics {
@@ -591,6 +592,19 @@ fn gossip(out: &mut Encoder, status: &Status, stats: &Stats) {
         "Times that this node refuted a suspicion about itself",
     )
     .value(gossip.refutations);
+}
+
+fn memory(out: &mut Encoder, status: &Status) {
+    out.gauge(
+        "nodosum_receive_budget_bytes",
+        "Budget of the process for bytes that have arrived and wait",
+    )
+    .value(status.transport.unread_budget_bytes);
+    out.gauge(
+        "nodosum_receive_budget_used_bytes",
+        "Bytes that have arrived and wait; beyond a quarter of the budget, senders are slowed down",
+    )
+    .value(status.transport.unread_bytes);
 }
 
 fn system(out: &mut Encoder, stats: &Stats) {

@@ -19,6 +19,7 @@ use crate::{
     apps::{leases::Leases, queries::Queries, receipts::Receipts, rtts::Rtts},
     cluster::Cluster,
     credentials::{Denials, File},
+    delivery::assembly::Assemblies,
     error::StartError,
     lease, membership,
     names::{BootId, ConnectionId},
@@ -196,6 +197,10 @@ impl Builder {
             boot,
             quic: Mutex::new(quic),
             registry: Arc::clone(&self.apps.context.snapshot.registry),
+            assemblies: Assemblies::new(
+                &self.transport.budgets.unread,
+                self.transport.max_message_bytes,
+            ),
             notices,
             reactor: Arc::new(Waker::new()?),
             started_at,

@@ -440,6 +440,11 @@ pub struct TransportCounts {
     /// Bytes that are waiting to be sent, on all connections of this process. The limit is 256 MiB, or a quarter of the
     /// container's memory if that is less. At the limit, applications must wait before they can send more.
     pub buffered_bytes: u64,
+    /// Bytes that have arrived at this process and wait for their reader, for room in an inbox, or for the rest of their
+    /// message. A connection measures its streams only after each 512 KiB, so this can lag by that much for each.
+    pub unread_bytes: u64,
+    /// The budget for `unread_bytes`. Senders are slowed down once a quarter of it is used.
+    pub unread_budget_bytes: u64,
     /// Requests that timed out, or that the application gave up, before this node had sent any part of them.
     pub requests_unsent: u64,
     /// Requests that timed out, or that the application gave up, after this node had sent a part of them. The peer has

@@ -8,7 +8,8 @@
 //!
 //! A switch gives each queue a fixed fraction of its free memory. That relies on queues which drain. Here, a buffer can stand
 //! still for ever, and a few hundred fixed fractions would leave nothing. A share that is halved step by step lasts longer:
-//! twice as many stalled buffers take only one more step.
+//! twice as many stalled buffers take only one more step. Of 256 MiB, the share is 64 MiB while 64 MiB are used, 4 MiB at
+//! 128 MiB, and 256 KiB at 192 MiB.
 
 /// The share is halved each time that another of this many parts of the budget is used.
 const STEPS: usize = 16;
@@ -40,6 +41,19 @@ pub(crate) fn share(budget: usize, used: usize) -> Option<usize> {
     Some((quarter >> halvings).min(budget - used))
 }
 
+/// Returns the share of a stream whose reader keeps up. Its bytes do not stay, so it keeps the initial window however many
+/// others have paused. But it may be the next to pause. So that window too runs out, at one and a half budgets.
+pub(crate) fn share_of_moving(budget: usize, used: usize, initial_window: usize) -> Option<usize> {
+    let reserve = budget.saturating_add(budget / 2).saturating_sub(used);
+    let floor = initial_window.min(reserve / STEPS);
+    Some(share(budget, used)?.max(floor))
+}
+
+/// Returns how many large units are read at a time while they take turns: as many as surely fit into half of the budget.
+pub(crate) fn turns(budget: usize, max_unit_bytes: usize) -> usize {
+    (budget / 2 / max_unit_bytes.max(1)).max(1)
+}
+
 /// Returns the smaller of two shares.
 pub(crate) fn smaller_share(first: Option<usize>, second: Option<usize>) -> Option<usize> {
     first.into_iter().chain(second).min()
@@ -61,10 +75,10 @@ pub(crate) fn has_backlog(unread_bytes: usize, initial_window: usize) -> bool {
 }
 
 /// Returns how many bytes may wait on a stream, while `others_bytes` wait on the application's other streams to that peer.
-/// If those have taken the whole share, it still gets its part as one of `max_streams`.
-pub(crate) fn queue_limit(share: usize, others_bytes: usize, max_streams: usize) -> usize {
+/// If those have taken the whole share, it still gets its part as one of `open_streams`.
+pub(crate) fn queue_limit(share: usize, others_bytes: usize, open_streams: usize) -> usize {
     let of_app = share.min(MAX_APP_QUEUE_BYTES);
-    let own_part = (of_app / max_streams).max(MIN_BYTES);
+    let own_part = (of_app / open_streams).max(MIN_BYTES);
     of_app.saturating_sub(others_bytes).max(own_part)
 }
 
@@ -110,13 +124,20 @@ mod tests {
     }
 
     #[test]
+    fn a_moving_stream_keeps_its_initial_window_beyond_the_budget_but_not_for_ever() {
+        let shares =
+            [0, 128, 256, 384].map(|mib| share_of_moving(BUDGET, mib << 20, INITIAL_WINDOW));
+        assert_eq!(shares, [None, Some(4 << 20), Some(INITIAL_WINDOW), Some(0)]);
+    }
+
+    #[test]
     fn all_streams_to_dozens_of_peers_can_stall_without_using_up_the_budget() {
         let mut used = 0;
         for _peer in 0..50 {
             let before = used;
-            for _stream in 0..1_024 {
+            for open in 1..=1_024 {
                 let share = share(BUDGET, used).unwrap_or(BUDGET);
-                used += queue_limit(share, used - before, 1_024).min(1 << 20);
+                used += queue_limit(share, used - before, open).min(1 << 20);
             }
         }
         assert!(BUDGET - used > 20 << 20, "{used}");

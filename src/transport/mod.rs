@@ -77,8 +77,12 @@ use session::outbox::withdrawal::Withdrawal;
 pub(crate) use threads::role::{holds_lock, must_not_wait, run_inline};
 pub(crate) use threads::workers::IDLE_THREADS;
 
+pub use crate::{
+    delivery::memory::{Budget, Budgets},
+    sys::udp::Offload,
+};
 use crate::{
-    delivery::inbox::Registry,
+    delivery::{assembly::Assemblies, inbox::Registry},
     error::StreamError,
     names::{BootId, ClusterName, ConnectionId, NodeId},
     observe::{
@@ -91,10 +95,6 @@ use crate::{
         close::{CloseCode, CloseReason},
         control::{Control, Pong, SyncFrame},
     },
-};
-pub use crate::{
-    delivery::memory::{Budget, Budgets},
-    sys::udp::Offload,
 };
 
 /// The counters of the transport.
@@ -116,6 +116,8 @@ impl Counters {
     pub(crate) fn counts(&self, budgets: &Budgets) -> TransportCounts {
         TransportCounts {
             buffered_bytes: budgets.queued.used() as u64,
+            unread_bytes: budgets.unread.used() as u64,
+            unread_budget_bytes: budgets.unread.limit() as u64,
             ..*self.counts.lock()
         }
     }
@@ -143,6 +145,7 @@ pub(crate) struct Context {
     /// protects them.
     pub(crate) quic: Mutex<quiche::Config>,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) assemblies: Arc<Assemblies>,
     pub(crate) notices: Sender<Box<(ConnectionId, Notice)>>,
     pub(crate) reactor: Arc<Waker>,
     pub(crate) started_at: Instant,

@@ -323,6 +323,11 @@ impl Decoder {
         self.unit.len()
     }
 
+    /// Returns those bytes.
+    pub(crate) fn partial_unit(&self) -> &[u8] {
+        &self.unit
+    }
+
     /// Returns true if the decoder is not in the middle of a unit. A stream that ends in the middle of a unit is
     /// invalid.
     pub fn is_at_boundary(&self) -> bool {

@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     delivery::{
+        assembly::{Assembly, UnitKind},
         inbox::{Inbox, InlineMessages, InlineRequests, Message, Permit},
         order::StreamOrder,
         request::{Answer, PendingRequest, Request},
@@ -295,6 +296,16 @@ impl Host for NodeHost<'_> {
     fn open_messages(&mut self, app: &str) -> Option<StreamOrder> {
         let inbox = self.message_inbox(app)?;
         Some(inbox.message_streams.open(self.connection.peer_name()))
+    }
+
+    fn begin_assembly(&self, app: &str, kind: UnitKind) -> Assembly {
+        // A peer gains no turns by inventing names.
+        let app = if self.has_app(app) { app } else { "" };
+        let connection = self.connection;
+        connection
+            .context
+            .assemblies
+            .begin(app, kind, &connection.waker)
     }
 
     fn take_message(&mut self, app: &str, payload: Cow<'_, [u8]>) -> Taken {

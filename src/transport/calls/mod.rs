@@ -32,17 +32,13 @@ use super::{
     threads::{role::must_not_wait, slot::Slot},
 };
 use crate::{
-    delivery::work::Admission,
+    delivery::{memory::RECHECK_INTERVAL, work::Admission},
     error::{DatagramError, RequestError, SendErrorKind},
     names::NodeId,
     schedule::Reservation,
     sys::yielding,
     wire::framing::StreamKind,
 };
-
-/// A call that waits to open a stream also looks for a place at this interval. The call that was woken for one may just
-/// have given up.
-const PLACE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why a connection did not accept a message, a request or a stream.
 pub(crate) enum Rejected<E> {
@@ -435,7 +431,8 @@ impl Connection {
             self.send_and_wait(
                 state,
                 &slot,
-                deadline.min(clock() + PLACE_RECHECK_INTERVAL),
+                // The call that was woken for a place may just have given up.
+                deadline.min(clock() + RECHECK_INTERVAL),
                 |_| (),
             );
         }

@@ -7,7 +7,12 @@ use std::{
 
 use super::{Refusal, outbox::Outbox};
 use crate::{
-    delivery::{inbox::Permit, order::StreamOrder, work::Admission},
+    delivery::{
+        assembly::{Assembly, UnitKind},
+        inbox::Permit,
+        order::StreamOrder,
+        work::Admission,
+    },
     names::NodeId,
     observe::counts::DropReason,
     schedule::Timing,
@@ -38,6 +43,7 @@ pub(crate) trait Host {
     /// Registers a new stream of messages from the peer. If this node has no such application, counts the peer's data
     /// as dropped and returns `None`.
     fn open_messages(&mut self, app: &str) -> Option<StreamOrder>;
+    fn begin_assembly(&self, app: &str, kind: UnitKind) -> Assembly;
     fn take_message(&mut self, app: &str, payload: Cow<'_, [u8]>) -> Taken;
     fn take_request(
         &mut self,

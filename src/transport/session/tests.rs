@@ -80,10 +80,17 @@ mod of_two {
         *,
     };
     use crate::{
-        delivery::{inbox::Permit, order::StreamOrder, stream::Given, work::Admission},
+        delivery::{
+            assembly::{Assemblies, Assembly, UnitKind},
+            inbox::Permit,
+            order::StreamOrder,
+            stream::Given,
+            work::Admission,
+        },
         names::{BootId, ClusterName},
         observe::counts::DropReason,
         schedule::{Reservation, Timing},
+        sys::waker::Waker,
         transport::{
             Command,
             calls::requests::{Awaited, Outcome, Waiter},
@@ -118,6 +125,12 @@ mod of_two {
     impl Host for Node {
         fn hello(&self) -> Hello {
             self.hello.clone()
+        }
+        fn begin_assembly(&self, app: &str, kind: UnitKind) -> Assembly {
+            let config = Config::default();
+            let waker = Arc::new(Waker::new().unwrap());
+            Assemblies::new(&config.budgets.unread, config.max_message_bytes)
+                .begin(app, kind, &waker)
         }
         fn is_denied(&self, _: &[u8]) -> bool {
             false

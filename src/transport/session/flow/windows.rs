@@ -33,6 +33,8 @@ pub(crate) struct Windows {
     measured_at_bytes: u64,
     /// `None` while only QUIC's windows apply.
     share: Option<usize>,
+    /// The share of the streams whose readers keep up. It is set together with `share`, and never smaller.
+    share_of_moving: usize,
     /// The unread bytes on the raw streams of each application.
     apps: BTreeMap<String, Unread>,
     /// What the peer has been told.
@@ -54,6 +56,7 @@ impl Windows {
             unread: Charge::on(&budgets.unread),
             measured_at_bytes: 0,
             share: None,
+            share_of_moving: 0,
             apps: BTreeMap::new(),
             first: FirstWindows::default(),
         }
@@ -134,7 +137,14 @@ impl Session {
         self.windows.unread.set(all);
 
         let of_connection = buffers::share(self.config.max_unread_bytes(), all);
-        let share = buffers::smaller_share(of_connection, self.config.budgets.unread.share());
+        let budget = &self.config.budgets.unread;
+        let used = budget.used();
+        let share = buffers::smaller_share(of_connection, buffers::share(budget.limit(), used));
+        let of_moving =
+            buffers::share_of_moving(budget.limit(), used, self.config.stream_window as usize);
+        self.windows.share_of_moving =
+            buffers::smaller_share(of_connection, of_moving).unwrap_or(0);
+
         let first = self.first_windows(share);
         let frames = first.frames_since(&self.windows.first);
         self.windows.share = share;
@@ -217,7 +227,7 @@ impl Session {
             .push_control(Control::Window(Window { stream: id, end }));
     }
 
-    fn window_of(&self, incoming: &Incoming, mut share: usize) -> usize {
+    fn window_of(&self, incoming: &Incoming, share: usize) -> usize {
         let progress = &incoming.progress;
         if progress.has_paused || !progress.has_earned() {
             return buffers::window(share, 0);
@@ -225,6 +235,7 @@ impl Session {
 
         let initial = self.config.stream_window as usize;
         let of_app = self.windows.apps.get(incoming.app());
+        let mut share = self.windows.share_of_moving;
         if !buffers::has_backlog(of_app.map_or(0, |it| it.earned_bytes), initial) {
             share = share.max(initial);
         }

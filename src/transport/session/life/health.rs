@@ -270,6 +270,7 @@ impl Session {
             }
         }
         self.find_missed_ends();
+        self.end_silent_turns();
         self.refresh_unread();
         self.ping_now(now);
     }

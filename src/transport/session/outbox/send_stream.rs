@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::withdrawal::Line;
 use crate::{
-    delivery::{request_queue::Pause, stream::MAX_STREAMS},
+    delivery::request_queue::Pause,
     schedule::{Flow, buffers::queue_limit},
     transport::{Budget, Budgets, socket::buffers, threads::slot::Slot},
     wire::framing::{self, Preamble, StreamKind},
@@ -245,7 +245,13 @@ impl SendStream {
         let share = self.budget.share().unwrap_or_else(|| self.budget.free());
         let limit = match &self.app_queued_bytes {
             Some(of_app) => {
-                queue_limit(share, of_app.load(Relaxed) - self.queued_bytes, MAX_STREAMS)
+                // Each open stream of the application holds this counter.
+                let open_streams = Arc::strong_count(of_app);
+                queue_limit(
+                    share,
+                    of_app.load(Relaxed) - self.queued_bytes,
+                    open_streams,
+                )
             }
             None => share.max(MAX_SMALL_BYTES),
         };

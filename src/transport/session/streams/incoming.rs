@@ -12,7 +12,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use super::raw_read::Reset;
 use crate::{
-    delivery::{order::StreamOrder, request::Answer},
+    delivery::{assembly::Assembly, order::StreamOrder, request::Answer},
     observe::rows::Side,
     transport::{
         Notice,
@@ -50,13 +50,15 @@ const MAX_UNREAD_LISTED: usize = 16;
 /// One stream on which the peer sends data.
 #[derive(Default)]
 pub(crate) struct Incoming {
-    decoder: Decoder,
+    pub(super) decoder: Decoder,
     preamble: Option<Preamble>,
     /// Bytes that this node has taken from quiche, but cannot process yet. On a raw stream, these are the bytes that
     /// came together with the preamble, and the application's next read returns them.
     pub(crate) leftover: Vec<u8>,
     /// A complete message or request that waits for room in the application's inbox.
     pub(crate) blocked: Option<Vec<u8>>,
+    /// Set while the partial or blocked unit is large.
+    pub(super) assembly: Option<Assembly>,
     /// The number of messages that have reached the application's inbox.
     pub(super) delivered: u64,
     /// Set for a stream of messages that an application takes.
@@ -162,6 +164,7 @@ impl Incoming {
     pub(crate) fn drop_rest(&mut self) {
         self.refused = true;
         self.blocked = None;
+        self.assembly = None;
         self.leftover = Vec::new();
     }
 
@@ -359,8 +362,9 @@ impl Session {
         &mut self,
         host: &dyn Host,
         id: u64,
-        incoming: Box<Incoming>,
+        mut incoming: Box<Incoming>,
     ) -> Result<(), Refusal> {
+        incoming.charge_unit(host);
         let is_large = incoming.partial_bytes() > framing::MAX_FRAME_BYTES;
         self.inbound.streams.insert(id, Some(incoming));
         self.note_read(id);
@@ -449,7 +453,7 @@ impl Session {
                 return incoming.judge_end(id);
             }
 
-            if self.is_crowded(id) {
+            if self.is_crowded(id) || self.awaits_turn(turn, id, incoming) {
                 return Ok(Reading::Stalled);
             }
 
@@ -566,7 +570,7 @@ impl Session {
         unit: Cow<'_, [u8]>,
     ) -> Result<bool, Refusal> {
         match self.hand_over(turn, id, incoming, unit)? {
-            Taken::Yes => {}
+            Taken::Yes => incoming.assembly = None,
             Taken::Later(unit) => incoming.blocked = Some(unit),
             Taken::Unwanted => incoming.refuse(id, &mut self.outbox),
         }
@@ -822,6 +826,7 @@ impl Session {
         for stream in self.inbound.streams.values_mut().flatten() {
             if stream.blocked_request() == Some(request) {
                 stream.blocked = None;
+                stream.assembly = None;
                 return true;
             }
         }

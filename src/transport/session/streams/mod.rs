@@ -2,6 +2,7 @@
 
 pub(super) mod confirmations;
 pub(super) mod incoming;
+mod large;
 mod raw_ends;
 pub(super) mod raw_read;
 pub(super) mod raw_table;
