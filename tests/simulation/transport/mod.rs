@@ -7,6 +7,7 @@
 
 #[path = "../../../benches/sim/interpose.rs"]
 mod interpose;
+mod large_messages;
 mod paused_readers;
 
 use std::{

@@ -151,3 +151,21 @@ fn the_head_of_a_backlog_keeps_the_initial_window_although_the_budget_is_used_up
         });
     });
 }
+
+#[test]
+fn beside_paused_downloads_a_writer_still_queues_large_pieces() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let config = Config {
+                budgets: Budgets::new(Some(32 << 20)),
+                ..Config::default()
+            };
+            let pair = Pair::start(&config);
+            let _paused = pause_after_header(&pair, 4);
+
+            let [mut writer, _reader] = open(&pair);
+            let bytes = writer.write(&FILE).unwrap();
+            assert!(bytes >= 16 << 10, "{bytes}");
+        });
+    });
+}

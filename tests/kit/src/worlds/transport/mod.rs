@@ -2,11 +2,12 @@
 //!
 //! One node, the *hub*, has up to a dozen peers. A seed draws their [settings and paths](setup), some [`programs`] between the hub
 //! and a peer, and some [`faults`]. Programs use only the public interface, and check its promises as they go. When all have
-//! ended, the nodes must be [as good as new](aftermath).
+//! ended, the nodes must be [as good as new](aftermath). Last, new nodes must reach the [`capacity`] of a path.
 //!
 //! Each run has a [`process`] of its own, because the library and its dependencies have static variables.
 
 mod aftermath;
+mod capacity;
 mod faults;
 pub mod kernel;
 pub mod nodes;
@@ -73,6 +74,9 @@ impl World for TransportWorld {
                     "a reader that keeps up earns a window",
                     "packets leave in batches",
                     "as good as new",
+                    "a transfer fills its path",
+                    "paused readers leave another its window",
+                    "large messages keep to the budget",
                 ],
             ),
         ],
@@ -88,7 +92,8 @@ impl World for TransportWorld {
 }
 
 fn play(script: &Seeded) {
-    let setup = Setup::draw(&mut Rng::new(script.seed));
+    let mut rng = Rng::new(script.seed);
+    let setup = Setup::draw(&mut rng);
     let faults = (MAX_PROGRAMS..MAX_PROGRAMS + MAX_FAULTS)
         .filter_map(|number| Fault::draw(&mut script.fault_rng(number)?, &setup))
         .collect();
@@ -108,4 +113,5 @@ fn play(script: &Seeded) {
     });
 
     aftermath::check(scene);
+    capacity::check(scene.setup.path_to(1), &mut rng);
 }

@@ -22,7 +22,7 @@ pub const LONG: Duration = Duration::from_secs(600);
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 const PORT: u16 = 7946;
 
-pub(super) fn new_ca() -> CertificateAuthority {
+pub fn new_ca() -> CertificateAuthority {
     CertificateAuthority::new(&"simulated".parse().unwrap(), 2 * CERTIFICATE_LIFETIME).unwrap()
 }
 
@@ -31,12 +31,7 @@ pub(super) fn name_of(host: Host) -> NodeId {
 }
 
 /// Prepares a node that joins the one on `seed`. The current thread moves to `host`, and must start the node.
-pub(super) fn builder(
-    ca: &CertificateAuthority,
-    host: Host,
-    seed: Host,
-    config: Config,
-) -> Builder {
+pub fn builder(ca: &CertificateAuthority, host: Host, seed: Host, config: Config) -> Builder {
     threads::move_to(host);
     let builder = Node::builder(ca.identity(&name_of(host), CERTIFICATE_LIFETIME).unwrap())
         .bind(SocketAddr::from((address_of(host), PORT)))

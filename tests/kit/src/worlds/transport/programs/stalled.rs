@@ -27,7 +27,7 @@ struct Paused {
 pub(super) fn play(program: &Program<'_>, rng: &mut Rng) {
     let window = program.scene.setup.stream_window;
     let budget = program.scene.setup.unread_bytes_of_connection();
-    let read_bytes = rng.pick(&[0, payload::HEADER_BYTES, 8_000]);
+    let read_bytes = rng.pick(&[0, payload::HEADER_BYTES, 8_000, 300_000]);
     let mut most = rng
         .pick(&[10, 100, 400, 1_000])
         .min(MAX_BYTES / read_bytes.max(1));
@@ -48,7 +48,13 @@ pub(super) fn play(program: &Program<'_>, rng: &mut Rng) {
 
     // A connection that breaks empties its send queues, and the rest would count as received.
     if !program.may_disconnect() {
-        check_memory(program, &streams, budget);
+        // Readers that have kept up may exceed the budget by half.
+        let limit = if read_bytes < MIN_WINDOW_BYTES {
+            budget
+        } else {
+            budget * 3 / 2
+        };
+        check_memory(program, &streams, limit);
     }
 
     if streams.len() == wanted {
@@ -66,7 +72,7 @@ pub(super) fn play(program: &Program<'_>, rng: &mut Rng) {
 fn pause(program: &Program<'_>, content: &Bytes, read_bytes: usize) -> Option<Paused> {
     let ends = program.connect()?;
     if read_bytes > 0 {
-        program.expect(transfer(&ends, &[], &content[..read_bytes]))?;
+        program.expect(transfer(&ends, &[], &payload::make(0, read_bytes)))?;
     }
 
     // The writer gives up as soon as its queue is full.
