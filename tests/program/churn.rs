@@ -1,6 +1,6 @@
 //! Tests that nodes and addresses which are gone cost a running node nothing.
 //!
-//! 200 short-lived nodes come and go here, and 2,000 with `NODOSUM_FULL=1`.
+//! 200 short-lived nodes come and go here, and with `NODOSUM_FULL=1` as many as in a day with one every 7 s.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
@@ -104,7 +104,11 @@ impl Observed<'_> {
 #[test]
 fn short_lived_nodes_leave_nothing_behind() {
     let is_full = std::env::var_os("NODOSUM_FULL").is_some();
-    let total = if is_full { 2_000 } else { 200 };
+    let totals: &[usize] = if is_full {
+        &[1_000, 2_000, 4_000, 6_000, 8_000, 10_000, 12_400]
+    } else {
+        &[200]
+    };
 
     let site = Site::new(crate::PROGRAM, "churn");
     let http = free_addr();
@@ -128,14 +132,19 @@ fn short_lived_nodes_leave_nothing_behind() {
 
     let early_join = observed.come_and_go(0..FIRST);
     let early = observed.footprint_at_rest();
-    let late_join = observed.come_and_go(FIRST..total);
-    let late = observed.footprint_at_rest();
     eprintln!("after {FIRST}: {early:?}, a join takes {early_join:?}");
-    eprintln!("after {total}: {late:?}, a join takes {late_join:?}");
 
-    assert!(late.resident_kb <= early.resident_kb + MEMORY_TOLERANCE_KB);
-    assert!(late.metric_lines <= early.metric_lines * 11 / 10);
-    assert!(late.roster_bytes <= early.roster_bytes * 11 / 10);
+    let mut gone = FIRST;
+    for &total in totals {
+        let late_join = observed.come_and_go(gone..total);
+        let late = observed.footprint_at_rest();
+        eprintln!("after {total}: {late:?}, a join takes {late_join:?}");
+        gone = total;
+
+        assert!(late.resident_kb <= early.resident_kb + MEMORY_TOLERANCE_KB);
+        assert!(late.metric_lines <= early.metric_lines * 11 / 10);
+        assert!(late.roster_bytes <= early.roster_bytes * 11 / 10);
+    }
 }
 
 fn seeds(node: &Node<'_>) -> Vec<(String, bool)> {
