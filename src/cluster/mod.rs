@@ -312,6 +312,13 @@ impl Cluster {
             self.repeat_awaited_sync(now, peer);
         }
 
+        if shows_exit(reason)
+            && let Some(node) = peer.as_ref().or(dialled.as_ref())
+            && self.mesh.links(node).is_empty()
+        {
+            self.contact.newcomers.note_exit(node);
+        }
+
         if let Some(doubt) = doubt_after(reason)
             && let Some(node) = peer.or(dialled)
             // The end of this connection is no sign of a failure if another connection to the node
@@ -330,7 +337,7 @@ impl Cluster {
         };
 
         self.swim.handle_peer_answered(now, &peer, at);
-        self.note_heard(&peer);
+        self.note_heard(now, &peer);
         self.repeat_awaited_sync(now, &peer);
 
         // A peer that answers must learn if this node takes it for dead, or for another process.
@@ -350,6 +357,9 @@ impl Cluster {
             self.swim.handle_peer_doubted(now, &peer, doubt);
             self.mesh.bridge(now, &peer);
             self.check_path(now, &peer);
+            if doubt == Doubt::Refused {
+                self.contact.newcomers.note_exit(&peer);
+            }
         }
     }
 
@@ -377,7 +387,7 @@ impl Cluster {
             .map(|member| Arc::clone(member.record));
         if is_own && self.is_link(connection, &peer) {
             self.swim.handle_record(now, record);
-            self.note_heard(&peer);
+            self.note_heard(now, &peer);
         } else {
             // Treats the record like gossip. Either the record is about another node, or it came on an
             // old connection and may be from before the peer restarted.
@@ -734,8 +744,13 @@ impl Cluster {
 
     /// Passes an event about a member to `Mesh` and to the roster, which remembers members.
     fn on_member_event(&mut self, now: Instant, event: &membership::Event) {
+        if let membership::Event::Up { node } = event {
+            self.note_arrival(now, node);
+        }
+
         let Self { swim, mesh, .. } = self;
         match event {
+            membership::Event::Alive { node } => self.contact.newcomers.remove(node),
             membership::Event::Up { node } | membership::Event::Updated { node, .. } => {
                 self.roster.handle_up(node);
                 if let Some(member) = swim.member(node) {
@@ -922,6 +937,14 @@ fn doubt_after(reason: &CloseReason) -> Option<Doubt> {
         }
         _ => None,
     }
+}
+
+/// Returns true if the peer's host says that the process is not at its address any more.
+fn shows_exit(reason: &CloseReason) -> bool {
+    matches!(
+        reason,
+        CloseReason::Refused | CloseReason::Reset | CloseReason::WrongIdentity(_)
+    )
 }
 
 #[cfg(test)]

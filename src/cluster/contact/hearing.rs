@@ -91,7 +91,8 @@ impl Hearing {
 
 impl Cluster {
     /// Notes that a peer has sent its record, or has answered a ping.
-    pub(in crate::cluster) fn note_heard(&mut self, peer: &NodeId) {
+    pub(in crate::cluster) fn note_heard(&mut self, now: Instant, peer: &NodeId) {
+        self.contact.newcomers.note_heard(now, peer);
         if self.contact.hearing.paths.get(peer) != Some(&Path::Heard) {
             self.set_path(peer, Path::Heard);
         }

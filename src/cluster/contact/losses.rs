@@ -237,6 +237,7 @@ impl Cluster {
 
     /// Lets a member that has stopped counting be forgotten.
     fn release(&mut self, now: Instant, node: &NodeId) {
+        self.contact.newcomers.remove(node);
         self.swim.handle_given_up(now, node);
         self.roster.handle_given_up(node);
     }
@@ -337,6 +338,7 @@ impl Cluster {
         self.review_company();
         while std::mem::take(&mut self.contact.losses.needs_review) {
             self.give_up_on_overdue(now);
+            self.review_newcomers();
             self.review_company();
         }
     }

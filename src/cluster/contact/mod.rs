@@ -6,7 +6,8 @@
 //!
 //! - It has *joined*: each seed has answered or failed, and those that answered have sent their members (`joining`).
 //! - More than half of the members answer on their connections (`hearing`). Members that have vanished without leaving
-//!   still count towards the total, until this node has given up on them (`losses`), or a peer has (`witnesses`).
+//!   still count towards the total, until this node has given up on them (`losses`), or a peer has (`witnesses`). The
+//!   names of a worker in a crash loop count as one (`newcomers`).
 //!
 //! A node that has given up without a majority may be wrong, and keeps dialling (`search`).
 //!
@@ -17,6 +18,7 @@
 mod hearing;
 mod joining;
 mod losses;
+mod newcomers;
 mod search;
 #[cfg(test)]
 mod tests;
@@ -28,12 +30,16 @@ use self::{
     hearing::{Hearing, PING_TIMEOUT},
     joining::Joining,
     losses::Losses,
+    newcomers::Newcomers,
     search::Search,
 };
 use super::{Cluster, Start};
 use crate::{
     names::NodeId,
-    observe::contact::{Incomplete, NoContact, SomeNodes},
+    observe::{
+        contact::{Incomplete, NoContact, SomeNodes},
+        rows::MemberStatus,
+    },
 };
 
 /// What a node knows about its place in the cluster at one moment.
@@ -75,6 +81,7 @@ pub(super) struct Contact {
     pub(super) hearing: Hearing,
     pub(super) joining: Joining,
     pub(super) losses: Losses,
+    pub(super) newcomers: Newcomers,
     pub(super) search: Search,
     /// True if a peer has closed a connection in favour of another process with this node's name, and this node has not
     /// been in contact since.
@@ -106,6 +113,7 @@ impl Cluster {
             return Standing::without_contact(NoContact::Joining);
         }
         self.review_joining();
+        self.review_newcomers();
         self.review_losses(now);
 
         let has_met = self.contact.hearing.has_met_a_member();
@@ -158,6 +166,11 @@ impl Cluster {
     pub(super) fn recount(&mut self, node: &NodeId) {
         self.classify(node);
         self.settle_loss(node);
+
+        if matches!(self.status(node), None | Some(MemberStatus::Left)) {
+            self.contact.newcomers.remove(node);
+        }
+        self.contact.newcomers.note_change();
     }
 
     pub(super) fn handle_contact_timeout(&mut self, now: Instant) {
@@ -168,6 +181,7 @@ impl Cluster {
         self.expire_pings(now);
         self.contact.joining.handle_timeout(now);
         self.contact.losses.handle_timeout(now);
+        self.age_newcomers(now);
         self.end_overdue_searches(now);
     }
 
@@ -181,6 +195,11 @@ impl Cluster {
 
     /// Returns the number of members of which more than half must answer.
     fn counted_members(&self) -> usize {
+        self.living_and_missed()
+            .saturating_sub(self.contact.newcomers.uncounted())
+    }
+
+    fn living_and_missed(&self) -> usize {
         self.swim.live_count() + self.contact.losses.counted().len()
     }
 }

@@ -30,6 +30,7 @@ struct Transcript {
     /// The peers that answer pings.
     answering: Vec<ConnectionId>,
     dials: Vec<(ConnectionId, SocketAddr)>,
+    pinged: Vec<ConnectionId>,
 }
 
 impl Transcript {
@@ -66,6 +67,7 @@ impl Transcript {
             now,
             answering: Vec::new(),
             dials: Vec::new(),
+            pinged: Vec::new(),
         };
         transcript.standing();
         transcript
@@ -92,6 +94,7 @@ impl Transcript {
                     };
                     self.cluster.handle_signed(now, Arc::new(signed));
                 }
+                Some(Action::Ping { connection }) => self.pinged.push(connection),
                 Some(_) => {}
                 None => return self.cluster.standing(now),
             }
@@ -641,4 +644,101 @@ fn only_a_majority_vouches_for_another_process_and_nobody_for_the_living_or_miss
     node.await_deaths_without_contact(2);
     assert_eq!(node.answer_to(links[0], &[(4, 4), (5, 9)]), []);
     assert_eq!(node.answer_to(links[0], &[(5, 5)]), gone);
+}
+
+impl Transcript {
+    fn close(&mut self, connection: ConnectionId, reason: &CloseReason) {
+        self.answering.retain(|it| *it != connection);
+        self.cluster.handle_down(self.now, connection, reason);
+    }
+
+    /// Lets members appear one after the other. The connection of each ends with `reason` before the next one appears.
+    fn crash_loop(&mut self, numbers: std::ops::Range<u8>, reason: &CloseReason) {
+        for number in numbers {
+            let link = self.connect(number, 1);
+            self.wait(TICK * 2);
+            self.close(link, reason);
+            self.wait(TICK * 2);
+        }
+    }
+
+    /// Returns a node of a cluster that has had `size` members for a while, and its connections.
+    fn settled(size: u8) -> (Self, Vec<ConnectionId>) {
+        let (mut node, links) = Self::joined(size);
+        node.wait(RECOVERY * 2);
+        (node, links)
+    }
+
+    fn assert_no_contact_for_good(&mut self) {
+        let until = self.now + UNTIL_ALL_ARE_DEAD;
+        while self.now < until {
+            assert!(self.wait(TICK).contact.is_err());
+        }
+    }
+}
+
+/// No peer of a transcript confirms a suspicion, so each takes its longest time.
+const UNTIL_ALL_ARE_DEAD: Duration = Duration::from_secs(120);
+
+#[test]
+fn a_crash_loop_costs_no_contact_while_it_runs_or_afterwards() {
+    let (mut node, _) = Transcript::settled(3);
+    for number in 10..110 {
+        node.crash_loop(number..number + 1, &CloseReason::Refused);
+        assert_eq!(node.standing().contact, Ok(()));
+    }
+    assert_eq!(node.wait(UNTIL_ALL_ARE_DEAD).incomplete(), None);
+}
+
+#[test]
+fn new_members_count_if_their_hosts_are_silent() {
+    let (mut node, _) = Transcript::settled(3);
+    node.crash_loop(10..26, &CloseReason::Idle);
+    node.assert_no_contact_for_good();
+}
+
+#[test]
+fn members_that_ran_together_count_behind_a_rejecting_firewall_however_new_they_are() {
+    for age in [TICK, RECOVERY * 2] {
+        let (mut node, _) = Transcript::settled(3);
+        let mut links = Vec::new();
+        for number in 10..14 {
+            links.push(node.connect(number, 1));
+            node.wait(age);
+        }
+
+        for link in links {
+            node.close(link, &CloseReason::Refused);
+        }
+        node.assert_no_contact_for_good();
+        assert_eq!(node.standing().contact, minority(3, 7));
+    }
+}
+
+#[test]
+fn a_crash_loop_gives_a_minority_no_contact_and_does_not_hinder_its_return() {
+    let (mut node, links) = Transcript::settled(5);
+    for link in &links[1..] {
+        node.close(*link, &CloseReason::Refused);
+    }
+    node.crash_loop(10..26, &CloseReason::Refused);
+    node.assert_no_contact_for_good();
+
+    for number in 3..=5 {
+        node.connect(number, 2);
+    }
+    assert_eq!(node.wait(RECOVERY * 2).incomplete(), None);
+}
+
+#[test]
+fn a_new_member_makes_the_node_ping_the_other_new_ones_unless_they_are_many() {
+    let (mut node, _) = Transcript::settled(3);
+    let first = node.connect(10, 1);
+    node.connect(11, 1);
+    assert_eq!(node.pinged, [first]);
+
+    for number in 12..100 {
+        node.connect(number, 1);
+    }
+    assert!(node.pinged.len() < 40);
 }

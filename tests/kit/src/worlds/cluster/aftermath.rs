@@ -50,7 +50,7 @@ impl World for AftermathWorld {
         required: &[
             (
                 Group::Acts,
-                &["leave", "crash_host", "pause", "block", "stop"],
+                &["leave", "crash", "crash_host", "pause", "block", "stop"],
             ),
             (Group::Faults, &["expired_certificate"]),
             (Group::Transitions, &["forgotten"]),

@@ -2,7 +2,7 @@
 //!
 //! Each trigger has churn, in which nodes with new names come and go. One of the nodes that stay may also stall, be cut
 //! off, or restart. In two seeds of seven, the cluster instead moves on while that node is cut off: it is updated, and
-//! then scaled down.
+//! then scaled down. In one of seven, the churn is a crash loop.
 
 use std::{ops::Range, time::Duration};
 
@@ -29,8 +29,11 @@ pub(crate) fn generate_trigger(seed: u64) -> Script {
     let mut rng = Rng::new(seed ^ SALT);
     let lasting = 3 + rng.index(3);
     let moves_on = seed % 7 >= 5;
+    let crashes_in_a_loop = seed % 7 == 4;
     let passing = if moves_on {
         lasting + rng.index(3)
+    } else if crashes_in_a_loop {
+        rng.pick(&[6, 12, 16])
     } else if rng.one_in(25) {
         60
     } else {
@@ -46,6 +49,8 @@ pub(crate) fn generate_trigger(seed: u64) -> Script {
     let mut certificates_expire = false;
     if moves_on {
         acts.extend(draw_moving_on(&mut rng, lasting, nodes));
+    } else if crashes_in_a_loop {
+        acts.extend(draw_crash_loop(&mut rng, lasting..nodes));
     } else {
         acts.extend(draw_churn(&mut rng, lasting, nodes));
         let victim = rng.index(lasting);
@@ -68,8 +73,8 @@ pub(crate) fn generate_trigger(seed: u64) -> Script {
         latency: Duration::from_micros(rng.pick(&[300, 10_000])),
         jitter: Duration::from_micros(500),
         clocks_ppm: rng.pick(&[0, 200]),
-        // The dials of hosts that refuse nothing take longest.
-        icmp: rng.one_in(4),
+        // The dials of hosts that refuse nothing take longest. But without closed ports, a crash loop looks like a partition.
+        icmp: rng.one_in(4) || crashes_in_a_loop,
         tombstone: Duration::from_secs(86_400),
         remember_for: rng.pick(&[Duration::from_secs(10), Duration::from_secs(30), WEEK]),
         certificates_expire,
@@ -107,6 +112,28 @@ fn draw_churn(rng: &mut Rng, lasting: usize, nodes: usize) -> Vec<Act> {
         };
         acts.push(start(comes_at, node));
         acts.push(Act::without_end(goes_at, end));
+    }
+    acts
+}
+
+/// One worker has a new name at each start. Its processes follow each other faster than the others can declare them dead.
+fn draw_crash_loop(rng: &mut Rng, workers: Range<usize>) -> Vec<Act> {
+    let longest_life_ms = rng.pick(&[200, 500, 2_000]);
+
+    let mut acts = Vec::new();
+    let mut at = TRIGGER_BEGINS;
+    for node in workers {
+        acts.push(start(at, node));
+        at += rng.millis(100..longest_life_ms);
+
+        let crash = Kind::Crash {
+            node,
+            memory: Memory::Lost,
+            moved: false,
+            host: false,
+        };
+        acts.push(Act::without_end(at, crash));
+        at += rng.millis(10..200);
     }
     acts
 }
