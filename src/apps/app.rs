@@ -23,7 +23,10 @@ use crate::{
     error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
     names::NodeId,
     observe::counts::DropReason,
-    sys::waker::{deadline_after, now},
+    sys::{
+        threads::log_safely,
+        waker::{deadline_after, now},
+    },
     transport::{self, Callback, Connection, Rejected, RequestOptions, must_not_wait},
     wire::framing::is_app_name,
 };
@@ -68,8 +71,10 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        log::debug!(target: "node", app = &*self.inbox.name;
-            "the last `App` is dropped, so the application ends");
+        log_safely(|| {
+            log::debug!(target: "node", app = &*self.inbox.name;
+                "the last `App` is dropped, so the application ends");
+        });
         let was_registered = self.end();
 
         self.messages = crossbeam_channel::never();
@@ -85,8 +90,10 @@ impl Drop for Registration {
             self.inbox
                 .stats
                 .drop_for(DropReason::NoApplication, messages);
-            log::warn!(target: "node", app = &*self.inbox.name, messages;
-                "an application was dropped, and its unhandled messages are discarded");
+            log_safely(|| {
+                log::warn!(target: "node", app = &*self.inbox.name, messages;
+                    "an application was dropped, and its unhandled messages are discarded");
+            });
         }
     }
 }

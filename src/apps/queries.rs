@@ -34,7 +34,7 @@ use crate::{
     names::{BootId, NodeId},
     schedule::{Rejection, RunEnd, Ticket, Timing},
     sys::{
-        threads::catch,
+        threads::{catch, log_safely},
         waker::{deadline_after, now},
     },
 };
@@ -486,7 +486,9 @@ impl Queries {
         self.add_handler(name, move |responder| {
             let query = responder.question.query.clone();
             if let Err(why) = catch(|| handler(query, responder)) {
-                log::error!(target: "node", panic = why.as_str(); "a query handler panicked");
+                log_safely(|| {
+                    log::error!(target: "node", panic = why.as_str(); "a query handler panicked");
+                });
             }
         })?;
         Ok(QueryHandler {
@@ -578,7 +580,9 @@ impl Queries {
             .refuser()
             .is_ok_and(|refuser| refuser.try_send((question, reason)).is_ok());
         if !is_queued {
-            log::debug!(target: "node", reason; "cannot refuse a query");
+            log_safely(|| {
+                log::debug!(target: "node", reason; "cannot refuse a query");
+            });
             self.counters.unanswered.fetch_add(1, Relaxed);
         }
     }
@@ -648,7 +652,9 @@ impl Queries {
                 && let Some(queries) = queries.upgrade()
             {
                 queries.counters.answers_lost.fetch_add(1, Relaxed);
-                log::debug!(target: "node", name = name.as_str(), to:% = asker, error:%; "answer to a query not delivered");
+                log_safely(|| {
+                    log::debug!(target: "node", name = name.as_str(), to:% = asker, error:%; "answer to a query not delivered");
+                });
             }
         };
 
@@ -710,8 +716,10 @@ fn run_handler(handler: &Handler, query: &Query) -> Outcome {
         Ok(Some(answer)) => Outcome::of_answer(answer),
         Ok(None) => Outcome::Refusal("no answer".to_owned()),
         Err(why) => {
-            log::error!(target: "node", query = query.name.as_str(), panic = why.as_str();
-                "a query handler panicked");
+            log_safely(|| {
+                log::error!(target: "node", query = query.name.as_str(), panic = why.as_str();
+                    "a query handler panicked");
+            });
             Outcome::Refusal("the handler panicked".to_owned())
         }
     }

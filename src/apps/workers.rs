@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use crate::{
     delivery::inbox::Inbox,
     error::RegisterError,
-    sys::threads::{self, Handle},
+    sys::threads::{self, Handle, log_safely},
 };
 
 thread_local! {
@@ -103,7 +103,9 @@ pub(super) fn catch_panic<T>(inbox: &Inbox, body: impl FnOnce() -> T) -> Option<
         Err(why) => {
             inbox.handler_panics.fetch_add(1, Relaxed);
             inbox.stats.handler_panics.fetch_add(1, Relaxed);
-            log::error!(target: "node", app = &*inbox.name, panic = why.as_str(); "a handler panicked");
+            log_safely(|| {
+                log::error!(target: "node", app = &*inbox.name, panic = why.as_str(); "a handler panicked");
+            });
             None
         }
     }

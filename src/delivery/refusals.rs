@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use crate::{
     observe::counts::{DropReason, SharedAppStats},
     schedule::Rejection,
+    sys::threads::log_safely,
 };
 
 /// An application counts as overloaded for this long after a refusal, so that the state does not flicker.
@@ -102,7 +103,10 @@ impl Refusals {
         if !self.is_warning_due() || !self.is_warning_due.swap(false, Relaxed) {
             return;
         }
+        log_safely(|| self.warn());
+    }
 
+    fn warn(&self) {
         match &self.subject {
             Subject::Application(app) => log::warn!(target: "node", app = app.as_str();
                 "an application is overloaded, and its requests wait too long to be answered; unless its handlers hang, add handlers or replicas"),

@@ -13,6 +13,7 @@ use crate::{
     lease::VoterState,
     observe::{contact::NoContact, rows::MemberStatus},
     published::{Stage, seeds_in_words},
+    sys::waker::now,
 };
 
 const OK: &str = "200 OK";
@@ -202,6 +203,10 @@ impl Watch {
             joined: Check::passed("joined"),
             member: Check::passed("member"),
         };
+
+        if self.shared.snapshot.pulse.look(now()) {
+            checks.reactor.problem = Some("hangs, for example in the program's logger".to_owned());
+        }
 
         match self.shared.snapshot.stage() {
             Stage::Joining => {

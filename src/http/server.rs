@@ -239,7 +239,9 @@ impl Sockets {
                 // The usual cause is that no file descriptor is free. The client then stays in the listen backlog, so
                 // the listener stays readable. If the error repeats, `back_off_after` makes the thread pause, so that it
                 // does not spin.
-                log::debug!(target: "http", error:%; "cannot accept a client");
+                threads::log_safely(|| {
+                    log::debug!(target: "http", error:%; "cannot accept a client");
+                });
                 back_off_after(&error);
             }
         }
@@ -253,7 +255,9 @@ impl Sockets {
         if self.clients.len() >= MAX_CONNECTIONS {
             // Closes the oldest connection to make room. It is the least likely to carry another request.
             self.clients.remove(0);
-            log::debug!(target: "http", "too many clients; the oldest made room");
+            threads::log_safely(|| {
+                log::debug!(target: "http", "too many clients; the oldest made room");
+            });
         }
         self.clients.push(Client {
             stream,
@@ -292,8 +296,10 @@ impl Sockets {
 
                 let answered = threads::catch(|| self.watch.answer(&head));
                 let response = answered.unwrap_or_else(|why| {
-                    log::error!(target: "http", path = head.path.as_str(), panic = why.as_str();
-                        "an answer panicked");
+                    threads::log_safely(|| {
+                        log::error!(target: "http", path = head.path.as_str(), panic = why.as_str();
+                            "an answer panicked");
+                    });
                     Response::text(
                         "500 Internal Server Error",
                         "this page failed; the log says why\n",
@@ -302,7 +308,9 @@ impl Sockets {
                 (response, head.is_head)
             }
             Err((status, why)) => {
-                log::debug!(target: "http", status; "request refused");
+                threads::log_safely(|| {
+                    log::debug!(target: "http", status; "request refused");
+                });
                 client.keep_alive = false;
                 let is_head = client.input.starts_with(b"HEAD ");
                 (Response::text(status, why), is_head)

@@ -208,6 +208,8 @@ impl Watch {
     pub(super) fn tick(&mut self) {
         let now = waker::now();
         if now >= self.next_sample {
+            // Health checks alone may come too rarely to tell a hang from a pause.
+            self.shared.snapshot.pulse.look(now);
             self.memory
                 .sample(now, self.shared.stats(), &self.shared.connections());
             // `max(now)` skips the samples that were missed while the process was paused. They would otherwise

@@ -94,7 +94,7 @@ impl Node {
         self.handle.await_last_words(deadline);
         report.unfinished = drain.unfinished();
         report.unfinished.unhandled_messages += shared.snapshot.registry.take_unhandled_messages();
-        self.handle.warn_of(&report.unfinished);
+        threads::log_safely(|| self.handle.warn_of(&report.unfinished));
 
         // Closes the connections. Otherwise, they would stay open, because the reactor keeps running after `leave`.
         let deadline = deadline.max(Instant::now() + DROP_TIMEOUT);
@@ -257,7 +257,7 @@ impl Handle {
         *ended = Some(report.clone());
         drop(ended);
 
-        self.warn_of(&report.unfinished);
+        threads::log_safely(|| self.warn_of(&report.unfinished));
         report
     }
 
@@ -351,6 +351,6 @@ impl Drop for Handle {
             has_jobs: &|_| false,
         };
         self.shutdown(DROP_TIMEOUT, mode);
-        log::debug!(target: "node", "node dropped");
+        threads::log_safely(|| log::debug!(target: "node", "node dropped"));
     }
 }

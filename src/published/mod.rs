@@ -8,6 +8,7 @@ mod closed;
 mod connections;
 mod contact;
 pub(crate) mod members;
+mod pulse;
 mod ready;
 mod routing;
 pub(crate) mod state;
@@ -29,8 +30,8 @@ pub use self::ready::Ready;
 #[cfg(feature = "http")]
 pub(crate) use self::ready::seeds_in_words;
 use self::{
-    closed::ClosedLog, contact::PublishedStanding, members::MemberTable, state::StateStore,
-    traffic::Totals, view::View,
+    closed::ClosedLog, contact::PublishedStanding, members::MemberTable, pulse::Pulse,
+    state::StateStore, traffic::Totals, view::View,
 };
 pub(crate) use self::{connections::add_dials, members::Row, routing::ConnectionLimits};
 use crate::{
@@ -73,6 +74,7 @@ pub(crate) struct Snapshot {
     /// The applications of this node.
     pub(crate) registry: Arc<Registry>,
     pub(crate) state: StateStore,
+    pub(crate) pulse: Pulse,
     stage: Mutex<Stage>,
     /// Wakes waiting threads when the stage, a row or a connection in `peers` changes.
     changed: Condvar,

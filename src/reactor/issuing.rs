@@ -30,7 +30,7 @@ use crate::{
         shared::Shared,
         writer::Content,
     },
-    sys::random_bytes,
+    sys::{random_bytes, threads::log_safely},
     transport::{Command as WorkerCommand, ask_for_certificate, quic_config},
     trust::{self, Applicant, Identity, Policy, Setback},
     wire::{
@@ -214,7 +214,9 @@ impl Issuing {
             };
         drop(state);
 
-        log::log!(target: "node", level, reason = refusal.as_str(); "request for a certificate refused");
+        log_safely(|| {
+            log::log!(target: "node", level, reason = refusal.as_str(); "request for a certificate refused");
+        });
     }
 
     /// Asks the issuers until `accept` takes a reply. The order is random, also if this node is one of them. So a
@@ -337,7 +339,9 @@ fn ask_issuer(shared: &Shared, issuer: &NodeId, request: &[u8], deadline: Instan
         .map_err(failed)
         .and_then(|bytes| decode_reply(&bytes).map_err(failed));
     reply.unwrap_or_else(|error| {
-        log::debug!(target: "node", issuer:%, error:%; "no certificate");
+        log_safely(|| {
+            log::debug!(target: "node", issuer:%, error:%; "no certificate");
+        });
         Err(IssuerRefusal::NoIssuer)
     })
 }

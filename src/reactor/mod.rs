@@ -80,7 +80,7 @@ use crate::{
     sys::{
         AsFd,
         resolver::{self, Resolver},
-        threads::catch,
+        threads::{catch, log_safely},
         udp::BoundSocket,
         waker::{Interest, sleep},
     },
@@ -191,7 +191,9 @@ pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>
     match catch(drive) {
         Ok(()) => snapshot.set_stage(Stage::Stopped),
         Err(why) => {
-            log::error!(target: "reactor", panic:% = why; "the reactor panicked; the node stops");
+            log_safely(|| {
+                log::error!(target: "reactor", panic:% = why; "the reactor panicked; the node stops");
+            });
             // Closes the connections. Otherwise, the peers would notice the end of this node only after a timeout.
             for connection in snapshot.links() {
                 connection.command(WorkerCommand::Close(CloseCode::Internal));
@@ -294,6 +296,7 @@ impl Reactor {
             self.shared.context.gate.wait_while_paused();
             let now = Instant::now();
             self.shared.context.reactor_turned(now);
+            self.shared.snapshot.pulse.begin_turn();
 
             // Every step gets its share of the iteration, and reports whether it has more work.
             let has_more = [
@@ -311,6 +314,7 @@ impl Reactor {
             self.report_refused_own_streams(now);
             self.report_contact(now);
             self.publish();
+            self.shared.snapshot.pulse.end_turn();
 
             if self.is_over(now) {
                 break;
@@ -318,6 +322,7 @@ impl Reactor {
             if !has_more.contains(&true)
                 && let Err(error) = self.sleep(now)
             {
+                self.shared.snapshot.pulse.begin_turn();
                 log::error!(target: "reactor", error:%; "poll failed; the node stops");
                 break;
             }

@@ -15,7 +15,10 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::{
     credentials::{File, Saves},
     roster::{Image, disk::StateDir},
-    sys::{files, threads},
+    sys::{
+        files,
+        threads::{self, log_safely},
+    },
     trust::{self, Identity, Unsaved},
 };
 
@@ -65,7 +68,9 @@ pub(crate) fn save_renewed(identity: &Identity, state_dir: Option<&Path>) -> Res
     let file = identity.save_renewed(state_dir)?;
     let file = file.map_or_else(|| "none".to_owned(), |it| it.display().to_string());
     let expires = identity.chain()[0].not_after();
-    log::info!(target: "node", expires:%, file = file.as_str(); "certificate renewed");
+    log_safely(|| {
+        log::info!(target: "node", expires:%, file = file.as_str(); "certificate renewed");
+    });
     Ok(())
 }
 
@@ -238,7 +243,7 @@ impl Queue {
             Err(error) => state.saves.handle_failed(now, file, content, error.clone()),
         };
         if is_news {
-            MutexGuard::unlocked(state, || log_change(file, &written));
+            MutexGuard::unlocked(state, || log_safely(|| log_change(file, &written)));
         }
         self.changed.notify_all();
     }

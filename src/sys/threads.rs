@@ -95,6 +95,12 @@ pub(crate) fn join_by(handle: Handle, deadline: Instant) -> Option<String> {
     None
 }
 
+/// Logs in a place where a panic of the program's logger would skip a clean-up, or end a thread that nobody replaces.
+pub(crate) fn log_safely(log: impl FnOnce()) {
+    // The panic hook has reported the panic, and the log cannot.
+    let _ = catch(log);
+}
+
 /// Runs code that may panic. After a panic, returns the message of the panic.
 pub(crate) fn catch<T>(body: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(body)).map_err(|panic| {

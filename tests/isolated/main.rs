@@ -9,6 +9,7 @@ mod formation;
 mod forwarding;
 mod garbage;
 mod heap;
+mod loggers;
 mod soak;
 mod stalled;
 

@@ -41,6 +41,7 @@ use crate::{
     names::NodeId,
     sys::{
         clock,
+        threads::log_safely,
         waker::{deadline_after, now},
     },
     transport::Connection,
@@ -82,6 +83,8 @@ struct State {
     outbox: Outbox,
     /// True while some thread sends the outbox. Only one may do that, so that a release never overtakes its claim.
     is_sending: bool,
+    /// The peers take such a node for dead, so it sends nothing, and its leases expire.
+    reactor_hangs: bool,
     neighbour: Neighbour,
     /// What must be logged once the lock is released.
     journal: Vec<Entry>,
@@ -110,6 +113,7 @@ impl Leases {
                 watches: BTreeMap::new(),
                 outbox: Outbox::default(),
                 is_sending: false,
+                reactor_hangs: false,
                 neighbour: Neighbour::default(),
                 journal,
             }),
@@ -311,6 +315,7 @@ impl Leases {
             let seen = snapshot.changes();
             let has_backlog = self.update(|state, clocks| {
                 if now() >= next_tick {
+                    state.reactor_hangs = snapshot.pulse.look(now());
                     next_tick = now() + state.tick(clocks, self.context());
                 }
                 state.outbox.unblock()
@@ -344,7 +349,7 @@ impl Leases {
         drop(state);
         self.changed.notify_all();
         for entry in journal {
-            entry.log();
+            log_safely(|| entry.log());
         }
         outcome
     }
@@ -419,7 +424,7 @@ impl State {
     fn drain_core(&mut self, leases: &Arc<Leases>) {
         while let Some((to, bytes)) = self.core.poll_transmit() {
             let now = clocks();
-            if self.phase == Phase::Stopped {
+            if self.phase == Phase::Stopped || self.reactor_hangs {
                 continue;
             }
             if to == leases.context().node {

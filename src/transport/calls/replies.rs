@@ -8,6 +8,7 @@ use std::{
 use crate::{
     delivery::request::{Answer, Replier},
     observe::counts::DropReason,
+    sys::threads::log_safely,
     transport::{
         connection::{Connection, Guard, State, clock},
         session::{
@@ -158,7 +159,9 @@ impl Connection {
         self.context.count(|counts| counts.replies_dropped += 1);
         let stats = self.context.registry.stats_of(app);
         stats.drop_for(DropReason::Reply, 1);
-        log::debug!(target: "transport", peer:% = self.peer_name(), app:%; "a reply was not delivered");
+        log_safely(|| {
+            log::debug!(target: "transport", peer:% = self.peer_name(), app:%; "a reply was not delivered");
+        });
     }
 }
 

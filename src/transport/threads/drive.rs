@@ -33,7 +33,7 @@ use super::{
 use crate::{
     sys::{
         AsFd,
-        threads::catch,
+        threads::{catch, log_safely},
         udp::{self, RECEIVE_TIMEOUT, Received},
         waker::{Interest, PollSet, Poller, Woken, back_off_after, deadline_after},
         yielding::try_yield,
@@ -128,8 +128,10 @@ impl Connection {
         state.sender.get_or_insert_default();
         drop(state);
         self.waker.wake();
-        log::error!(target: "transport", addr:% = self.addr, panic:% = why;
-            "a turn of a connection panicked; the connection is closed");
+        log_safely(|| {
+            log::error!(target: "transport", addr:% = self.addr, panic:% = why;
+                "a turn of a connection panicked; the connection is closed");
+        });
         None
     }
 
