@@ -152,4 +152,11 @@ impl<Content> Saves<Content> {
         let seconds = OVERDUE_AFTER.as_secs();
         Some(format!("the disk has not answered for over {seconds} s"))
     }
+
+    /// Returns true if a write is overdue, and has not failed.
+    pub(crate) fn hangs(&self, now: Instant) -> bool {
+        self.0
+            .values()
+            .any(|unsaved| unsaved.error.is_none() && now >= unsaved.since + OVERDUE_AFTER)
+    }
 }

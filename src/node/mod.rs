@@ -226,6 +226,7 @@ impl Node {
 
     /// Returns what is wrong with the node now, the critical problems first. The status page, `nodosum status`,
     /// `nodosum doctor` and the metric `nodosum_problems` show the same list. The call asks no other node.
+    /// The node logs a problem that lasts, when it begins and when it ends.
     ///
     /// ```no_run
     /// # fn report(node: &nodosum::Node) {

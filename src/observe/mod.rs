@@ -33,6 +33,7 @@ pub(crate) mod certificates;
 pub(crate) mod contact;
 pub(crate) mod counts;
 pub(crate) mod diagnosis;
+pub(crate) mod episodes;
 pub(crate) mod problem;
 pub(crate) mod rows;
 pub(crate) mod state;

@@ -401,6 +401,7 @@ impl Reactor {
         state.renewal.handle_installed(now, is_new_certificate);
         drop(state);
 
+        self.problem_log.note_change(now);
         self.renew(now, identity);
         self.note_certificate(&shared.node);
         Ok(())

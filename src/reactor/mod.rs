@@ -22,7 +22,6 @@ pub(crate) mod address;
 mod census;
 pub(crate) mod commands;
 mod connections;
-mod contact;
 pub(crate) mod explain;
 mod fetching;
 mod gaps;
@@ -32,6 +31,7 @@ pub(crate) mod issuing;
 mod keys;
 mod members;
 mod parked;
+mod problems;
 pub(crate) mod publish;
 mod rate_limit;
 mod renewal;
@@ -69,6 +69,7 @@ use crate::{
         commands::{Command, LeaveWaiter, Shutdown},
         explain::Moments,
         fetching::Fetches,
+        problems::ProblemLog,
         rate_limit::RateLimiter,
         renewal::Trust,
         saved::Saved,
@@ -138,7 +139,7 @@ pub(crate) struct Reactor {
     saved: Saved,
     census: Census,
     replication: Replication,
-    outage: Option<contact::Outage>,
+    problem_log: ProblemLog,
     keyring: Keyring,
     sealer: Sealer,
     opener: Opener,
@@ -242,7 +243,7 @@ impl Reactor {
             saved: Saved::default(),
             census: Census::default(),
             replication,
-            outage: None,
+            problem_log: ProblemLog::new(Instant::now()),
             seed_routes: BTreeSet::new(),
             keyring: Keyring::new(),
             sealer: Sealer::new(&context.cluster, &context.node, context.boot),
@@ -312,8 +313,8 @@ impl Reactor {
             self.on_time(now);
             self.replicate(now);
             self.report_refused_own_streams(now);
-            self.report_contact(now);
             self.publish();
+            self.log_problems(now);
             self.shared.snapshot.pulse.end_turn();
 
             if self.is_over(now) {
@@ -345,6 +346,7 @@ impl Reactor {
             self.fetches.poll_timeout(),
             self.census.poll_timeout(),
             self.next_replication(),
+            Some(self.problem_log.due_at),
         ];
         let deadline = deadlines.into_iter().flatten().min();
         let fds = [

@@ -16,6 +16,7 @@ use crate::{
         contact::NoContact,
         counts::{GossipStats, QueueStats, Stats},
         diagnosis::{Facts, LocalFacts},
+        episodes::Findings,
         problem::Problem,
         rows::{
             ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts, EventCounts,
@@ -35,30 +36,26 @@ use crate::{
 /// How long a caller waits for fresh figures of all connections. A turn takes less, unless its thread has lost the CPU.
 const INFO_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// How many missing members the status names. The list is made in each turn, and thousands can be missing.
+const MAX_MISSING_SHOWN: usize = 64;
+
 impl Reactor {
     pub(super) fn emit(&self, kind: EventKind) {
         self.shared.subscribers.publish(SystemTime::now(), kind);
     }
 
     pub(super) fn publish(&self) {
+        let missing = self.cluster.missing().take(MAX_MISSING_SHOWN).collect();
+        self.shared.snapshot.show_missing_members(missing);
+
         let swim = &self.cluster.swim;
-        let is_blocked = swim.is_gossip_blocked();
-        let gossip_addr = swim.me().record.gossip_addr;
         let mut counts = self.shared.counts.lock();
         counts.health_score = swim.health_score();
         counts.strain = swim.strain().delay();
         counts.lost.waiting_records = self.verifier.waiting_dropped();
         counts.lost.remembered = self.cluster.roster.dropped();
         counts.membership = *swim.counters();
-        let was_blocked = std::mem::replace(&mut counts.gossip_blocked, is_blocked);
-        drop(counts);
-        if is_blocked && !was_blocked {
-            log::warn!(target: "swim", gossip_addr:%;
-                "members answer over their connections, but no gossip gets through: open the UDP port of \
-                 gossip between all nodes, in both directions");
-        } else if was_blocked && !is_blocked {
-            log::info!(target: "swim", gossip_addr:%; "gossip gets through again");
-        }
+        counts.gossip_blocked = swim.is_gossip_blocked();
     }
 
     pub(super) fn publish_seeds(&self) {
@@ -233,6 +230,10 @@ impl Shared {
     }
 
     pub(crate) fn problems(&self) -> Vec<Problem> {
+        self.findings().problems
+    }
+
+    pub(super) fn findings(&self) -> Findings {
         let mut local = LocalFacts {
             has_further_names: self.issuing.credentials().identity().has_further_names(),
             overloaded_queries: self.queries.overloaded(),
@@ -254,15 +255,22 @@ impl Shared {
             local.voter_warnings = leases.warnings();
         }
 
+        let wall = SystemTime::now();
+        let status = self.status();
         let facts = Facts {
-            wall: SystemTime::now(),
-            status: &self.status(),
+            wall,
+            status: &status,
             members: &self.members(),
             connections: &self.snapshot.connections(Connection::last_info),
             apps: &self.context.registry.stats(),
             local,
         };
-        facts.problems()
+        Findings {
+            problems: facts.problems(),
+            wall,
+            status,
+            disk_hangs: self.writer.hangs(),
+        }
     }
 
     /// Returns the number of threads of this node for each role.

@@ -177,6 +177,11 @@ impl Writer {
         self.queue.state.lock().saves.trouble(Instant::now(), file)
     }
 
+    /// See [`Saves::hangs`].
+    pub(super) fn hangs(&self) -> bool {
+        self.queue.state.lock().saves.hangs(Instant::now())
+    }
+
     pub(crate) fn roster_counts(&self) -> RosterCounts {
         self.queue.state.lock().counts
     }

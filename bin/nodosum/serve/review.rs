@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nodosum::{Node, Problem};
+use nodosum::{Node, Problem, Status, unversioned::credentials::Warning};
 
 use crate::{
     args::Run,
@@ -43,8 +43,8 @@ impl Review {
         self.due_at = Deadline::after(Duration::ZERO);
     }
 
-    pub(crate) fn tick(&mut self, node: &Node, run: &Run) {
-        let has_issuers = !node.status().certificate.issuers.is_empty();
+    pub(crate) fn tick(&mut self, node: &Node, status: &Status, run: &Run) {
+        let has_issuers = !status.certificate.issuers.is_empty();
         if !self.due_at.is_over() && has_issuers == self.had_issuers {
             return;
         }
@@ -54,7 +54,7 @@ impl Review {
         // The reload reports a conflict.
         let decision =
             credentials::read(run, Some(node)).and_then(|it| credentials::decide(run, &it));
-        let Ok(decision) = decision else {
+        let Ok(mut decision) = decision else {
             return;
         };
 
@@ -62,13 +62,18 @@ impl Review {
             self.repeat_at = Deadline::after(REPEAT_INTERVAL);
             self.concerns.clear();
         }
+        settings::publish_concerns(credentials::concerns(run, &decision));
+
+        // The library logs the expiry of a CA.
+        decision
+            .warnings
+            .retain(|warning| !matches!(warning, Warning::CaExpires(_)));
         let concerns = credentials::concerns(run, &decision);
         for concern in &concerns {
             if !self.concerns.contains(concern) {
                 log::warn!(target: "node", mend = concern.hint.as_str(); "{}", concern.message);
             }
         }
-        settings::publish_concerns(concerns.clone());
         self.concerns = concerns;
         self.problems = credentials::problems(run, decision);
     }

@@ -3,7 +3,7 @@
 //! - Apply changed settings.
 //! - Read the seeds file regularly. A seed is the address of another node.
 //! - Load the certificates and the deny-list after their files have changed.
-//! - Warn if the certificate expires soon, and of all that the [`review`](super::review) finds.
+//! - Warn of all that the [`review`](super::review) finds.
 //! - Report the state of the node to systemd.
 //!
 //! At SIGHUP or `nodosum reload`, the upkeep reloads the certificates, the deny-list, the seeds, the tags and the log
@@ -17,17 +17,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use nodosum::{
-    CertificateSource, CommandError, Node, Problem, ProblemKind,
+    CertificateSource, CommandError, Node, Problem, ProblemKind, Status,
     unversioned::{credentials::Plan, trust::redact},
 };
 
 use crate::{
     args::Run,
-    print::{clock, duration, plural, until},
+    print::{duration, plural, until},
     serve::{
         configure::{check_combination, wrong_address},
         credentials,
@@ -44,19 +44,6 @@ use crate::{
 /// The maximum time between two calls of [`Upkeep::tick`], which updates the status that
 /// `systemctl status` shows. It is short, because people check that status right after a start.
 const TICK: Duration = Duration::from_secs(1);
-
-/// How many times the node checks its certificate's expiry date during the certificate's lifetime.
-/// In the last third of the lifetime, each check warns that renewal is due: about ten warnings.
-///
-/// Do not choose a multiple of three. Tools renew a certificate exactly when its last third begins.
-/// A check would then happen at the same moment, and would warn needlessly.
-const EXPIRY_CHECKS: u32 = 32;
-
-/// The minimum time between two checks of the certificate's expiry date.
-const MIN_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
-
-/// How often the node logs an error while its certificate is expired.
-const EXPIRED_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The settings that a reload applies. All other settings need a restart of the node.
 const RELOADED: [&str; 9] = [
@@ -89,8 +76,6 @@ pub(crate) struct Upkeep {
     pub(crate) notify: Notify,
     /// The last status text that this process has sent to systemd.
     status: String,
-    /// When the upkeep next checks the expiry date of the certificate.
-    expiry_at: Instant,
 }
 
 impl Upkeep {
@@ -110,7 +95,6 @@ impl Upkeep {
             review: Review::new(),
             notify,
             status: String::new(),
-            expiry_at: clock::now(),
         }
     }
 
@@ -127,13 +111,10 @@ impl Upkeep {
         }
         self.update_certificate(node);
         self.update_deny_list(node);
-        self.review.tick(node, &self.settings.run);
 
-        let now = clock::now();
-        if self.expiry_at <= now {
-            self.expiry_at = now + warn_of_expiry(node);
-        }
-        self.report_status(node);
+        let status = node.status();
+        self.review.tick(node, &status, &self.settings.run);
+        self.report_status(node, &status);
         self.publish_problems(node);
         // `explain` only serves to test whether the reactor answers. If the reactor hangs, the call times out.
         // systemd then gets no watchdog report and kills the process.
@@ -144,8 +125,7 @@ impl Upkeep {
         }
     }
 
-    fn report_status(&mut self, node: &Node) {
-        let status = node.status();
+    fn report_status(&mut self, node: &Node, status: &Status) {
         let members = plural(status.members.alive, "member");
         let peers = plural(status.connections.established, "peer");
         let joining = if status.ready { "" } else { ", joining" };
@@ -195,7 +175,6 @@ impl Upkeep {
 
         let result = reload_certificates(node, &self.settings.run);
         if result.is_ok() {
-            self.expiry_at = clock::now();
             self.review.hasten();
         }
         if let Some(error) = self.watches.certificates.note(stamps, &result) {
@@ -349,8 +328,6 @@ impl Upkeep {
             kept.extend(["ca", "secret_file", "token_file"]);
         }
 
-        // Makes the next call of `tick` check the expiry date of the new certificate.
-        self.expiry_at = clock::now();
         self.review.hasten();
         if kept.contains(&"tags") {
             // The node has refused the new tags, so the settings keep the old ones. Otherwise, the next reload would
@@ -452,29 +429,6 @@ fn reload_denied(node: &Node, settings: &Run) -> Outcome {
         log::info!(target: "node", certificates = count; "deny-list changed");
     }
     Ok(())
-}
-
-/// Logs a message if the certificate of the node has expired or is due for renewal. Returns the time until the next
-/// check.
-fn warn_of_expiry(node: &Node) -> Duration {
-    let status = node.status();
-    let remaining = until(status.certificate_expires());
-    if remaining.is_zero() {
-        log::error!(target: "node", node:% = node.id();
-            "the certificate has expired: no new connection is possible until it is renewed");
-        return EXPIRED_INTERVAL;
-    }
-    if until(status.renewal_due()).is_zero() {
-        let left = duration(remaining);
-        log::warn!(target: "node", remaining = left.as_str(); "the certificate expires soon");
-    }
-
-    let validity = status
-        .certificate_expires()
-        .duration_since(status.certificate_valid_from())
-        .unwrap_or_default();
-    let interval = validity / EXPIRY_CHECKS;
-    interval.max(MIN_EXPIRY_INTERVAL).min(remaining)
 }
 
 #[cfg(test)]

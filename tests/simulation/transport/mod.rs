@@ -9,6 +9,7 @@
 mod interpose;
 mod large_messages;
 mod paused_readers;
+mod problem_log;
 
 use std::{
     io::{Read as _, Write as _},

@@ -16,7 +16,7 @@ mod sample;
 use std::{cmp::Ordering, thread, time::Duration};
 
 use clap::ValueEnum as _;
-use nodosum::ConnectionState;
+use nodosum::{ConnectionState, Severity};
 use regex::Regex;
 
 use self::sample::{Peer, Sample};
@@ -303,7 +303,26 @@ fn head(view: &View, now: &Sample, rows: &[&Peer]) -> Vec<String> {
         Cell::optional(status.open_fds).readable(),
     );
 
-    vec![first, second, third, last_head_line(view)]
+    let mut lines = vec![first, second, third];
+    lines.extend(worst_problem(now));
+    lines.push(last_head_line(view));
+    lines
+}
+
+fn worst_problem(now: &Sample) -> Option<String> {
+    let problems = now.status.problems.as_ref()?;
+    let worst = problems.first()?;
+    let message = clean(&worst.message);
+    let share = match problems.len() {
+        1 => String::new(),
+        count => format!(" (1 of {count})"),
+    };
+
+    let paint = Paint::stdout();
+    Some(match worst.severity {
+        Severity::Warning => paint.yellow(&format!("warning{share}: {message}")),
+        _ => paint.red(&format!("CRITICAL{share}: {message}")),
+    })
 }
 
 /// Returns the line above the table. While the user is typing a filter, this line shows the filter. Otherwise the line
@@ -575,6 +594,21 @@ mod tests {
         assert_eq!(short.len(), 7);
         assert!(short[0].contains("no answer") && short[3].contains("gone"));
         assert_eq!(short[6], "and 2 more; f filters");
+    }
+
+    #[test]
+    fn a_page_shows_the_worst_problem_and_counts_the_others() {
+        let mut now = second_look();
+        let without = page(&view(), &now, 50).len();
+        let problem = json!({
+            "kind": "no_quorum", "severity": "critical", "subject": "leases",
+            "message": "the voters have no quorum", "remedy": ""
+        });
+        now.status.problems = serde_json::from_value(json!([problem, problem])).unwrap();
+
+        let lines = page(&view(), &now, 50);
+        assert_eq!(lines[3], "CRITICAL (1 of 2): the voters have no quorum");
+        assert_eq!(lines.len(), without + 1);
     }
 
     #[test]

@@ -66,7 +66,7 @@ pub struct Traffic {
     pub too_large: u64,
 }
 
-pub(crate) fn address_of(host: Host) -> Ipv4Addr {
+pub fn address_of(host: Host) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, host + 1)
 }
 
