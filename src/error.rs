@@ -1,11 +1,11 @@
 //! The errors of the library, with one type for each operation. Each variant says what went wrong
 //! and, if possible, what you can do.
 
-use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{fmt, io, net::SocketAddr, path::PathBuf, time::Duration};
 
 use crate::{
     names::{CaId, KeyId, NodeId},
-    observe::certificates::IssuerRefusal,
+    observe::{certificates::IssuerRefusal, words::Length},
     wire::{close::CloseReason, control::StreamRefusal},
 };
 
@@ -303,13 +303,22 @@ fn some_names(nodes: &[NodeId]) -> String {
 
 /// The error for a message that the node did not send. The error contains the payload, so that you
 /// can send the message again.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{kind}")]
 pub struct SendError {
     /// The reason why the node did not send the message.
     pub kind: SendErrorKind,
     /// The payload that was not sent.
     pub payload: Vec<u8>,
+}
+
+impl fmt::Debug for SendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SendError")
+            .field("kind", &self.kind)
+            .field("payload", &Length(&self.payload))
+            .finish()
+    }
 }
 
 /// The reason why the node did not send a message, or why another operation on a connection failed.

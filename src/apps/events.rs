@@ -1,8 +1,8 @@
 //! The events that a node reports, such as changes of its members and connections.
 
-use std::time::SystemTime;
+use std::{fmt, time::SystemTime};
 
-use crate::names::NodeId;
+use crate::{names::NodeId, observe::words::Length};
 
 /// An event that a subscriber receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct Event {
 /// For each peer, `Connected` and `Disconnected` alternate. If a new connection to the peer replaces the old one, the
 /// node reports neither of these two events. A quick restart of the peer can be such a replacement. `MemberUpdated`
 /// then reports the restart, and the member has a new [`boot`](crate::MemberInfo::boot) id.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EventKind {
     /// The node has started and has tried to join the cluster; see [`Ready::Started`](crate::Ready::Started).
@@ -148,6 +148,85 @@ pub enum EventKind {
     },
     /// This node has begun to stop. It finishes its work, and then leaves the cluster. End long-lived streams now.
     Leaving,
+}
+
+// A derived implementation would print the payload of a user event.
+impl fmt::Debug for EventKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ready => f.write_str("Ready"),
+            Self::MemberUp { node } => f.debug_struct("MemberUp").field("node", node).finish(),
+            Self::MemberSuspect { node, reason } => f
+                .debug_struct("MemberSuspect")
+                .field("node", node)
+                .field("reason", reason)
+                .finish(),
+            Self::MemberAlive { node } => {
+                f.debug_struct("MemberAlive").field("node", node).finish()
+            }
+            Self::MemberDead { node, reason } => f
+                .debug_struct("MemberDead")
+                .field("node", node)
+                .field("reason", reason)
+                .finish(),
+            Self::MemberLeft { node, reason } => f
+                .debug_struct("MemberLeft")
+                .field("node", node)
+                .field("reason", reason)
+                .finish(),
+            Self::MemberUpdated { node } => {
+                f.debug_struct("MemberUpdated").field("node", node).finish()
+            }
+            Self::Connected { node } => f.debug_struct("Connected").field("node", node).finish(),
+            Self::Disconnected {
+                node,
+                reason,
+                unacknowledged,
+            } => f
+                .debug_struct("Disconnected")
+                .field("node", node)
+                .field("reason", reason)
+                .field("unacknowledged", unacknowledged)
+                .finish(),
+            Self::Unacknowledged { node, messages } => f
+                .debug_struct("Unacknowledged")
+                .field("node", node)
+                .field("messages", messages)
+                .finish(),
+            Self::MessagesMissed { node, reason } => f
+                .debug_struct("MessagesMissed")
+                .field("node", node)
+                .field("reason", reason)
+                .finish(),
+            Self::StreamsLost {
+                node,
+                app,
+                streams,
+                reason,
+            } => f
+                .debug_struct("StreamsLost")
+                .field("node", node)
+                .field("app", app)
+                .field("streams", streams)
+                .field("reason", reason)
+                .finish(),
+            Self::Lagged { missed } => f.debug_struct("Lagged").field("missed", missed).finish(),
+            Self::TooManySubscribers => f.write_str("TooManySubscribers"),
+            Self::UserEvent {
+                from,
+                name,
+                payload,
+                lamport,
+            } => f
+                .debug_struct("UserEvent")
+                .field("from", from)
+                .field("name", name)
+                .field("payload", &Length(payload))
+                .field("lamport", lamport)
+                .finish(),
+            Self::Leaving => f.write_str("Leaving"),
+        }
+    }
 }
 
 impl EventKind {

@@ -32,6 +32,7 @@ use crate::{
     delivery::request::Request,
     error::{RegisterError, RequestError},
     names::{BootId, NodeId},
+    observe::words::Length,
     schedule::{Rejection, RunEnd, Ticket, Timing},
     sys::{
         threads::{catch, log_safely},
@@ -74,7 +75,7 @@ const MAX_HANDLERS: usize = 32;
 const MAX_REASON: usize = 256;
 
 /// A question that a handler receives; see [`Node::on_query`](crate::Node::on_query).
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct Query {
     /// The node that has sent and signed the question.
@@ -85,6 +86,17 @@ pub struct Query {
     pub payload: Vec<u8>,
     /// The Lamport time of the question; see [`EventKind::UserEvent`](crate::EventKind::UserEvent).
     pub lamport: u64,
+}
+
+impl fmt::Debug for Query {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Query")
+            .field("from", &self.from)
+            .field("name", &self.name)
+            .field("payload", &Length(&self.payload))
+            .field("lamport", &self.lamport)
+            .finish()
+    }
 }
 
 /// A question that waits for its handler.
@@ -313,11 +325,18 @@ impl Slot {
 /// The iterator ends when all asked nodes have answered, refused or left. It also ends at the timeout,
 /// and when this node stops. After the end, call [`report`](Self::report) to see which nodes have
 /// answered.
-#[derive(Debug)]
 #[must_use = "the query ends when its `Answers` are dropped"]
 pub struct Answers {
     pub(crate) slot: Arc<Slot>,
     pub(crate) deadline: Instant,
+}
+
+impl fmt::Debug for Answers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Answers")
+            .field("deadline", &self.deadline)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Answers {

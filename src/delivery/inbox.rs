@@ -18,7 +18,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    mem,
+    fmt, mem,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
@@ -41,7 +41,10 @@ use crate::{
     },
     error::RegisterError,
     names::NodeId,
-    observe::counts::{AppStats, AppTable, DropReason, Flight, InboxStats, OTHERS, SharedAppStats},
+    observe::{
+        counts::{AppStats, AppTable, DropReason, Flight, InboxStats, OTHERS, SharedAppStats},
+        words::Length,
+    },
     schedule::{MAX_WAITING_BYTES, Replicas},
     sys::{
         AsFd as _, lock,
@@ -299,7 +302,6 @@ impl Drop for Permit {
 
 /// A message from a peer. The message takes up room in the application's inbox until you drop it. So to collect
 /// a batch, keep the payloads, and not the messages.
-#[derive(Debug)]
 #[non_exhaustive]
 pub struct Message {
     /// The name of the sender. The sender's certificate proves this name.
@@ -309,15 +311,32 @@ pub struct Message {
     permit: Permit,
 }
 
+impl fmt::Debug for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Message")
+            .field("from", &self.from)
+            .field("payload", &Length(&self.payload))
+            .finish_non_exhaustive()
+    }
+}
+
 /// A datagram from a peer. Datagrams can get lost and can arrive in any order, but no datagram
 /// arrives twice.
-#[derive(Debug)]
 #[non_exhaustive]
 pub struct Datagram {
     /// The name of the sender. The sender's certificate proves this name.
     pub from: NodeId,
     /// The payload of the datagram.
     pub payload: Vec<u8>,
+}
+
+impl fmt::Debug for Datagram {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Datagram")
+            .field("from", &self.from)
+            .field("payload", &Length(&self.payload))
+            .finish()
+    }
 }
 
 impl Message {

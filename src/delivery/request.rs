@@ -14,13 +14,13 @@ use crate::{
     delivery::request_queue::Place,
     error::RequestError,
     names::NodeId,
+    observe::words::Length,
     schedule::{Rejection, RunEnd},
     sys::waker::now,
     wire::framing::{self, ReplyStatus},
 };
 
 /// A request from a peer.
-#[derive(Debug)]
 #[non_exhaustive]
 pub struct Request {
     /// The name of the requester. The requester's certificate proves this name.
@@ -33,6 +33,16 @@ pub struct Request {
     reply_path: Option<Arc<ReplyPath>>,
     /// True after [`refuse`](Self::refuse). No text of an error can stand for that, because handlers pass on those of others.
     is_refused: AtomicBool,
+}
+
+impl fmt::Debug for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Request")
+            .field("from", &self.from)
+            .field("payload", &Length(&self.payload))
+            .field("expires_at", &self.expires_at)
+            .finish_non_exhaustive()
+    }
 }
 
 /// Everything that is needed to send an answer to the requester.
@@ -54,12 +64,6 @@ impl ReplyPath {
         self.replier
             .queue_reply(&self.app, self.id, answer, self.expires_at);
         Arc::clone(&self.replier)
-    }
-}
-
-impl fmt::Debug for ReplyPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ReplyPath").field(&self.id).finish()
     }
 }
 

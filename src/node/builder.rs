@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     net::SocketAddr,
     path::PathBuf,
     sync::Arc,
@@ -52,7 +53,6 @@ pub enum Profile {
 }
 
 /// The settings of a node that has not started yet. Call [`start`](Self::start) to start the node.
-#[derive(Debug)]
 #[must_use = "a builder does nothing until `start`"]
 pub struct Builder {
     pub(super) identity: Identity,
@@ -81,6 +81,20 @@ pub struct Builder {
     pub(super) state_capacity: usize,
     #[cfg(feature = "http")]
     pub(super) http_names: Vec<String>,
+}
+
+impl fmt::Debug for Builder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Builder")
+            .field("identity", &self.identity)
+            .field("addresses", &self.addresses)
+            .field("seeds", &self.seeds)
+            .field("tags", &self.tags)
+            .field("profile", &self.profile)
+            .field("state_dir", &self.state_dir)
+            .field("voters", &self.voters)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A drop guard for the applications that were registered on the builder. It ends them if the node never starts.

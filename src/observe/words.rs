@@ -2,7 +2,10 @@
 
 #![allow(unreachable_pub, reason = "they are exported only with some features")]
 
-use std::{fmt::Display, time::Duration};
+use std::{
+    fmt::{self, Display},
+    time::Duration,
+};
 
 /// Returns a duration as text, with about three digits: `0.41 ms`, `3.2 s`, `2m 05s`, `5d 3h`.
 pub fn duration(duration: Duration) -> String {
@@ -26,4 +29,13 @@ pub fn duration(duration: Duration) -> String {
 pub fn plural<N: PartialEq + From<u8> + Display>(number: N, one: &str) -> String {
     let s = if number == N::from(1) { "" } else { "s" };
     format!("{number} {one}{s}")
+}
+
+/// Stands for a payload in `Debug` output, which ends up in logs. A payload can be large, and private.
+pub(crate) struct Length<'a>(pub(crate) &'a [u8]);
+
+impl fmt::Debug for Length<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&plural(self.0.len(), "byte"))
+    }
 }

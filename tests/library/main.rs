@@ -8,6 +8,7 @@ mod backpressure;
 #[cfg(unix)]
 mod certificates;
 mod clients;
+mod debug;
 mod elections;
 #[cfg(target_os = "linux")]
 mod eviction;

@@ -15,7 +15,7 @@ pub use self::watch::{StateChange, StateWatch};
 use crate::{
     error::StateError,
     names::NodeId,
-    observe::{contact::Incomplete, state::StateStats},
+    observe::{contact::Incomplete, state::StateStats, words::Length},
     published::{Snapshot, Stage},
     reactor::shared::Shared,
     state::{Changes, Map},
@@ -68,7 +68,7 @@ struct Inner {
 }
 
 /// A key of one member, and its value.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StateEntry {
     /// The member that has written the entry.
@@ -79,6 +79,22 @@ pub struct StateEntry {
     pub value: Bytes,
     /// True if this is only the last known value, in a watch that [keeps the missing](StateWatch::keep_missing).
     pub is_kept: bool,
+}
+
+/// `Debug` shows a short value, such as an address, and only the length of a longer one.
+const MAX_SHOWN_BYTES: usize = 64;
+
+impl fmt::Debug for StateEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut entry = f.debug_struct("StateEntry");
+        entry.field("node", &self.node).field("key", &self.key);
+        if self.value.len() <= MAX_SHOWN_BYTES {
+            entry.field("value", &self.value);
+        } else {
+            entry.field("value", &Length(&self.value));
+        }
+        entry.field("is_kept", &self.is_kept).finish()
+    }
 }
 
 impl StateEntry {
@@ -98,10 +114,17 @@ impl StateEntry {
 }
 
 /// Collects the changes of one [`State::update`].
-#[derive(Debug)]
 pub struct StateUpdate {
     before: Arc<Map>,
     changes: Changes,
+}
+
+impl fmt::Debug for StateUpdate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StateUpdate")
+            .field("changed", &self.changes.keys())
+            .finish_non_exhaustive()
+    }
 }
 
 impl StateUpdate {
