@@ -27,6 +27,8 @@ impl App {
     /// Starts `workers` threads that call `handler` for each received message. With more than one thread, messages from
     /// the same peer can be handled at the same time.
     ///
+    /// A handler gets at least one thread, and at most 256. The node warns if you ask for more.
+    ///
     /// If the handler panics, the node logs and counts the panic, and the thread continues with the next message. If
     /// the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
     /// [`close`](Self::close) when you no longer need the application.
@@ -72,6 +74,8 @@ impl App {
     /// Starts `workers` threads that call `handler` for each received request. So the application handles at most
     /// `workers` requests at the same time. The handler may block, for example to ask another node.
     ///
+    /// A handler gets at least one thread, and at most 256. The node warns if you ask for more.
+    ///
     /// Callers take turns. If more requests come than the threads can answer, the node refuses those that have waited
     /// the longest, with [`RequestError::Overloaded`].
     ///
@@ -110,6 +114,8 @@ impl App {
     /// Starts `workers` threads that call `handler` for each received request. The handler can give the reply later,
     /// from any thread, with the [`Responder`]. So a handler does not have to wait for other nodes, and two
     /// applications can ask each other without using up all threads.
+    ///
+    /// A handler gets at least one thread, and at most 256. The node warns if you ask for more.
     ///
     /// Up to 4,096 requests, or 16 MiB of them, can be without a reply. Beyond that, only callers with less than their
     /// share get through. If your program can do fewer at once, say so with [`limit_concurrency`](Self::limit_concurrency).
@@ -331,6 +337,10 @@ impl App {
         work: impl Fn(&Inbox) + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
         self.check_can_serve()?;
+        if workers > MAX_WORKERS {
+            log::warn!(target: "node", app = self.name(), configured = workers, used = MAX_WORKERS;
+                "a handler gets fewer threads than it has asked for");
+        }
         if has_handler.swap(true, Relaxed) {
             return Err(RegisterError::HasHandler(self.name().to_owned()));
         }

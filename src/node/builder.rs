@@ -219,8 +219,8 @@ impl Builder {
     /// members without a seed. The node also saves the version number of its own record, which contains its addresses
     /// and tags. So after a restart, the other nodes immediately accept its new record.
     ///
-    /// If the directory does not exist, the node creates it. Each node needs its own directory. Default: the node saves
-    /// nothing.
+    /// If the directory does not exist, the node creates it. Each node needs its own directory. A relative path refers to
+    /// the working directory at the start. Default: the node saves nothing.
     pub fn state_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.state_dir = Some(path.into());
         self.state_lock = None;

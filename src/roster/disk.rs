@@ -60,10 +60,11 @@ impl StateDir {
             LockError::Held => refuse(path, "another process uses it; each node needs its own"),
             LockError::Lock(error) => refuse(path, format!("cannot lock it: {error}")),
         })?;
-        Ok(Self {
-            path: path.to_owned(),
-            _lock: lock,
-        })
+
+        // The program may change its working directory later.
+        let path = std::path::absolute(path)
+            .map_err(|error| refuse(path, format!("cannot make it absolute: {error}")))?;
+        Ok(Self { path, _lock: lock })
     }
 
     /// Reads the roster of this node. Returns `None` if there is no roster, or if this node cannot

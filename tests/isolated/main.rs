@@ -10,6 +10,7 @@ mod forwarding;
 mod garbage;
 mod heap;
 mod loggers;
+mod settings;
 mod soak;
 mod stalled;
 
