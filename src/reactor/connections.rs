@@ -78,6 +78,14 @@ impl Reactor {
                     self.endpoint.command(connection, WorkerCommand::Reserve);
                 }
 
+                if self.cluster.mesh.life(&peer) == Some(boot)
+                    && let Some(in_use) = self.cluster.mesh.connection_to(&peer)
+                    && let Some(in_use) = self.endpoint.connection(in_use)
+                    && let Some(new) = self.endpoint.connection(connection)
+                {
+                    new.inherit_apps(in_use);
+                }
+
                 let cluster = &mut self.cluster;
                 cluster.mesh.handle_version(&peer, is_old);
                 let is_kept =

@@ -397,3 +397,27 @@ fn streams_that_are_opened_and_dropped_do_not_pile_up_while_the_peer_stands_stil
         });
     });
 }
+
+#[test]
+fn the_members_of_an_application_stay_the_same_while_a_lossy_connection_is_replaced() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let mut config = Config::default();
+            config.max_packets = 200;
+            let pair = Pair::start(&config);
+            let absent = pair.nodes[0].client("absent").unwrap();
+            thread::sleep(SECOND);
+            network::change_both(0, 1, |link| link.loss_permille = 100);
+
+            for _ in 0..4_000 {
+                pair.sender.send(&pair.to, "work", LONG).unwrap();
+                pair.receiver.messages().try_iter().for_each(drop);
+                thread::sleep(SECOND / 200);
+
+                assert_eq!(pair.sender.members().len(), 2);
+                assert_eq!(pair.receiver.members().len(), 2);
+                assert_eq!(absent.members(), []);
+            }
+        });
+    });
+}
