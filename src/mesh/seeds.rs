@@ -655,7 +655,9 @@ impl Mesh {
         seed.has_been_tried = true;
 
         let reason = seed.error.take().unwrap_or_else(|| ITSELF.to_owned());
-        if std::mem::take(&mut seed.is_reached) {
+        // A dial can take seconds to fail. An earlier answer proves nothing if all connections have ended meanwhile.
+        let is_cut_off = self.up == 0 && reason != ITSELF;
+        if std::mem::take(&mut seed.is_reached) && !is_cut_off {
             // One of the seed's addresses has answered, so the attempt has succeeded. `join` calls that
             // began after that answer are still waiting for this seed. They succeed now.
             self.end_rounds_that_reached(name);

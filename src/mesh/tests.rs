@@ -1878,6 +1878,30 @@ fn a_node_without_peers_tries_its_seeds_without_end() {
 }
 
 #[test]
+fn an_answer_from_before_a_join_counts_only_while_the_node_has_a_connection() {
+    for is_cut_off in [false, true] {
+        let mut story = Story::new();
+        let connection = story.connect("z");
+        story.join(&["s:1"]);
+        story.resolved("s:1", &[home("z"), home("y")]);
+        let (dial, _) = story.dials()[0];
+        if is_cut_off {
+            story.down(connection, CloseReason::Idle);
+        }
+        story.events();
+
+        story.join(&["s:1"]);
+        story.down(dial, CloseReason::Idle);
+
+        let reached = story.events().into_iter().find_map(|event| match event {
+            Event::JoinRoundOver { reached, .. } => Some(reached),
+            _ => None,
+        });
+        assert_eq!(reached, Some(usize::from(!is_cut_off)));
+    }
+}
+
+#[test]
 fn joins_that_overlap_end_once_each() {
     let mut story = Story::new();
     let (first, second) = (story.join(&["a:1"]), story.join(&["a:1", "b:1"]));
