@@ -75,10 +75,19 @@ pub(crate) fn has_backlog(unread_bytes: usize, initial_window: usize) -> bool {
 }
 
 /// Returns how many bytes may wait on a stream, while `others_bytes` wait on the application's other streams to that peer.
-/// If those have taken the whole share, it still gets its part as one of `open_streams`.
-pub(crate) fn queue_limit(share: usize, others_bytes: usize, open_streams: usize) -> usize {
+/// If those have taken the whole share, it still gets a part.
+pub(crate) fn queue_limit(
+    share: usize,
+    others_bytes: usize,
+    open_streams: usize,
+    max_streams: usize,
+) -> usize {
     let of_app = share.min(MAX_APP_QUEUE_BYTES);
-    let own_part = (of_app / open_streams).max(MIN_BYTES);
+
+    // Stalled streams keep the larger parts that they got when fewer were open. So the open ones divide only a quarter, and
+    // none gets more than all could have at once.
+    let parts = (4 * open_streams).min(max_streams);
+    let own_part = (of_app / parts).clamp(MIN_BYTES, MAX_APP_QUEUE_BYTES / max_streams);
     of_app.saturating_sub(others_bytes).max(own_part)
 }
 
@@ -137,7 +146,7 @@ mod tests {
             let before = used;
             for open in 1..=1_024 {
                 let share = share(BUDGET, used).unwrap_or(BUDGET);
-                used += queue_limit(share, used - before, open).min(1 << 20);
+                used += queue_limit(share, used - before, open, 1_024).min(1 << 20);
             }
         }
         assert!(BUDGET - used > 20 << 20, "{used}");

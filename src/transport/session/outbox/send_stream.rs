@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::withdrawal::Line;
 use crate::{
-    delivery::request_queue::Pause,
+    delivery::{request_queue::Pause, stream::MAX_STREAMS},
     schedule::{Flow, buffers::queue_limit},
     transport::{Budget, Budgets, socket::buffers, threads::slot::Slot},
     wire::framing::{self, Preamble, StreamKind},
@@ -251,6 +251,7 @@ impl SendStream {
                     share,
                     of_app.load(Relaxed) - self.queued_bytes,
                     open_streams,
+                    MAX_STREAMS,
                 )
             }
             None => share.max(MAX_SMALL_BYTES),
