@@ -208,8 +208,13 @@ fn plain_messages_get_in_only_while_a_reply_may_depend_on_them() {
     stop_cleanly(cluster.node("n2"), || {
         let refusal = SendErrorKind::NotConnected(id("n2"));
         await_sole_owner(cluster.node("n1"));
-        let confirmed = follower.send_confirmed(&n2, "new", TIMEOUT);
-        assert_eq!(confirmed.unwrap_err().kind, refusal);
+        // The member's record can be faster than the frame on the connection.
+        eventually("confirmed messages are refused", || {
+            follower
+                .send_confirmed(&n2, "new", TIMEOUT)
+                .is_err_and(|error| error.kind == refusal)
+        });
+        leader.messages().try_iter().for_each(drop);
 
         follower.send(&n2, "appended", TIMEOUT).unwrap();
         let vote = leader.messages().recv_timeout(TIMEOUT).unwrap();

@@ -189,7 +189,10 @@ fn every_member_confirms_a_key(nodes: &[Node<'_>]) {
 fn a_member_that_missed_a_broadcast_is_told(nodes: &[Node<'_>]) {
     let (absent, sender) = (&nodes[0], &nodes[2]);
     absent.signal(Signal::STOP);
-    eventually("n1 is dead", || sender.status_of("n1") == "dead");
+    // A broadcast also goes to a dead member, as long as its connection is open.
+    eventually("n1 is dead", || {
+        sender.status_of("n1") == "dead" && sender.member("n1")["connected"] == false
+    });
     ask(sender, &["broadcast", "--app", "echo", "hi"]);
     absent.signal(Signal::CONT);
 

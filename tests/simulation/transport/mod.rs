@@ -402,8 +402,10 @@ fn streams_that_are_opened_and_dropped_do_not_pile_up_while_the_peer_stands_stil
 fn the_members_of_an_application_stay_the_same_while_a_lossy_connection_is_replaced() {
     kit::alone(|| {
         kernel::run(1, || {
-            let mut config = Config::default();
-            config.max_packets = 200;
+            let config = Config {
+                max_packets: 200,
+                ..Config::default()
+            };
             let pair = Pair::start(&config);
             let absent = pair.nodes[0].client("absent").unwrap();
             thread::sleep(SECOND);
