@@ -9,12 +9,14 @@ use std::{
     collections::BTreeMap,
     fs,
     io::{BufRead as _, BufReader},
-    os::unix::process::CommandExt as _,
+    os::unix::process::{CommandExt as _, ExitStatusExt as _},
     path::Path,
     process::{self, Command, Output, Stdio},
 };
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{
+    Pid, Signal, geteuid, kill_process, kill_process_group, test_kill_process_group,
+};
 use serde_json::Value;
 
 /// Runs `nodosum bench` in `dir`. Spaces separate the arguments.
@@ -77,10 +79,10 @@ fn threads_that_are_shared_are_as_many_as_asked_for() {
     let shared = measure_point("--point 15 --workers 2 --for 500ms --rate 100");
     assert!(dedicated["throughput"] > 0.0 && shared["throughput"] > 0.0);
 
-    // Six nodes have 15 connections. Without workers, each connection has a thread at least in the node that answers.
-    // With them, each node has two threads.
+    // Six nodes have 15 connections. Without workers, each connection has a thread at both ends. With them, each node
+    // has two threads. A few others come and go.
     let saved = dedicated["threads"] - shared["threads"];
-    assert!(saved >= 15.0 - 6.0 * 2.0, "{saved}");
+    assert!(saved >= 2.0 * 15.0 - 6.0 * 2.0 - 6.0, "{saved}");
 }
 
 #[test]
@@ -90,6 +92,7 @@ fn the_binary_measures_draws_and_compares() {
 
     let results = measure_and_draw_peers(&dir);
     measure_and_draw_workers(&dir);
+    measure_and_draw_both(&dir);
 
     fs::write(dir.join("a.json"), results).unwrap();
     let table = stdout_of(&dir, "compare a.json a.json");
@@ -141,6 +144,131 @@ fn measure_and_draw_workers(dir: &Path) {
     assert!(svg.contains("over 6 connections"), "{svg}");
 }
 
+fn measure_and_draw_both(dir: &Path) {
+    let table = stdout_of(
+        dir,
+        "--shape star --peers 1,2 --workers 0,2 --for 300ms --runs 1 --svg both.svg",
+    );
+    assert_eq!(rows(&table), [1, 1, 2, 2], "{table}");
+    assert_eq!(table.contains("not optimised"), cfg!(debug_assertions));
+
+    let svg = fs::read_to_string(dir.join("both.svg")).unwrap();
+    assert!(svg.contains("a thread each<"), "{svg}");
+    assert!(svg.contains("2 shared workers<"), "{svg}");
+}
+
+/// Returns the number of connections of each row.
+fn rows(table: &str) -> Vec<usize> {
+    table
+        .lines()
+        .filter(|line| !line.contains(" runs"))
+        .filter_map(|line| line.split_whitespace().next()?.parse().ok())
+        .collect()
+}
+
+#[test]
+fn a_star_counts_only_the_threads_of_the_node_that_answers() {
+    for (model, threads) in [
+        ("--workers 0", 10.0),
+        ("--workers 1", 1.0),
+        ("--workers 1 --handler-threads 20", 21.0),
+    ] {
+        let metrics = measure_point(&format!(
+            "--point 10 --shape star {model} --for 500ms --rate 100"
+        ));
+        // The node also has its reactor and a few more. The peers and their callers have 30 threads.
+        let others = metrics["threads"] - threads;
+        assert!((2.0..10.0).contains(&others), "{model}: {metrics:?}");
+    }
+}
+
+/// Runs `nodosum bench` through a program that limits it.
+fn run_within(wrapper: &mut Command, peers: &str) -> Output {
+    wrapper
+        .arg(env!("CARGO_BIN_EXE_nodosum"))
+        .args(["bench", "--for", "500ms", "--runs", "1", "--peers", peers])
+        .output()
+        .unwrap()
+}
+
+fn assert_only_small_rows(output: &Output, limit: &str, cure: &str) {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(
+        rows(&String::from_utf8_lossy(&output.stdout)),
+        [1, 2],
+        "{stderr}"
+    );
+    assert!(stderr.contains(limit) && stderr.contains(cure), "{stderr}");
+    assert_eq!(output.status.code(), Some(1));
+}
+
+#[test]
+fn the_limit_on_file_descriptors_is_named_and_costs_only_the_rows_beyond_it() {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"ulimit -n 128 && exec "$@""#, "sh"]);
+
+    let output = run_within(&mut shell, "1,36,2");
+    assert_only_small_rows(&output, "limit of 128 file descriptors", "ulimit -Hn");
+}
+
+#[test]
+fn the_limit_on_threads_is_named_and_costs_only_the_rows_beyond_it() {
+    // The limit counts all threads of a user, so this needs one that nobody else has.
+    let user = 3_000_000 + process::id();
+    let mut trial = Command::new(env!("CARGO_BIN_EXE_nodosum"));
+    if !geteuid().is_root() || trial.arg("--version").uid(user).output().is_err() {
+        kit::skip("cannot run the program as another user");
+        return;
+    }
+    let Some(prlimit) = kit::tools::find("prlimit") else {
+        return;
+    };
+
+    // Eight nodes fit, but not the 56 threads of their connections.
+    let output = run_within(Command::new(prlimit).arg("--nproc=55").uid(user), "1,28,2");
+    assert_only_small_rows(&output, "limit on threads", "`ulimit -u` (now 55)");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("of their 56 threads"), "{stderr}");
+}
+
+#[test]
+fn the_cores_are_those_that_the_process_may_use() {
+    let Some(taskset) = kit::tools::find("taskset") else {
+        return;
+    };
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let (_, allowed) = status.split_once("Cpus_allowed_list:\t").unwrap();
+    let first = allowed.split([',', '-', '\n']).next().unwrap();
+
+    let output = run_within(Command::new(taskset).args(["-c", first]), "1");
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert!(table.contains("cores 1;"), "{output:?}");
+}
+
+#[test]
+fn a_signal_keeps_the_finished_rows_and_leaves_no_process() {
+    let mut bench = Command::new(env!("CARGO_BIN_EXE_nodosum"))
+        .args(["bench", "--peers", "1", "--for", "500ms", "--runs", "100"])
+        .process_group(0)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let pid = Pid::from_child(&bench);
+
+    let mut progress = BufReader::new(bench.stderr.as_mut().unwrap()).lines();
+    assert!(progress.any(|line| line.unwrap().contains("run 2 of")));
+    // Not SIGINT, which the background jobs of a script ignore.
+    kill_process(pid, Signal::TERM).unwrap();
+    let status = bench.wait().unwrap();
+    assert!(test_kill_process_group(pid).is_err());
+
+    let table = String::from_utf8(bench.wait_with_output().unwrap().stdout).unwrap();
+    assert_eq!(rows(&table), [1], "{table}");
+    assert!(!table.contains("100 runs"), "{table}");
+    assert_eq!(status.signal(), Some(Signal::TERM.as_raw()));
+}
+
 #[test]
 fn a_cluster_of_members_is_reported_in_json() {
     let mut bench = Command::new(env!("CARGO_BIN_EXE_nodosum"))
@@ -166,12 +294,5 @@ fn a_cluster_of_members_is_reported_in_json() {
 #[test]
 fn what_cannot_be_measured_is_refused() {
     assert_eq!(run(scratch(), "--peers 0").status.code(), Some(2));
-
-    let both = run(scratch(), "--peers 1,2 --workers 0,1");
-    let stderr = String::from_utf8_lossy(&both.stderr);
-    assert!(!both.status.success());
-    assert!(
-        stderr.contains("several --workers need one --peers"),
-        "{stderr}"
-    );
+    assert_eq!(run(scratch(), "--shape ring").status.code(), Some(2));
 }

@@ -19,28 +19,32 @@ const MEASURED: std::ops::RangeInclusive<Duration> =
     args_conflicts_with_subcommands = true,
     after_help = "\
 Example:
-  nodosum bench --peers 1,8,64 --for 5s --svg scale.svg
-  nodosum bench --peers 256 --workers 0,1,2,4
+  nodosum bench --shape star --peers 1,8,64 --workers 0,2 --svg workers.svg
+  taskset -c 0 nodosum bench --peers 256 --workers 0,1,2,4
   nodosum bench --members 1000
   nodosum bench -o json >a.json; nodosum bench -o json >b.json; nodosum bench compare a.json b.json
 
-Each measurement runs a cluster on loopback, in a process of its own. With --rate, requests are
-evenly spaced and timed from when they were due (open loop); without, each waits for the last reply.
-KB/connection is the memory that a connection adds at both ends, including the calling thread."
+A mesh counts both ends of its connections, and their callers. A star counts only the one node that
+answers. With --rate, requests are evenly spaced and timed from when they were due (open loop);
+without, each waits for the last reply. A row with ! had no steady load on all its connections."
 )]
 pub(crate) struct Bench {
     #[command(subcommand)]
     pub(crate) command: Option<BenchCommand>,
-    /// Numbers of connections
+    /// A cluster with N connections, or one node with N peers
+    #[arg(long, value_enum, value_name = "SHAPE", default_value = "mesh")]
+    pub(crate) shape: BenchShape,
+    /// Numbers of connections; for a star, the default is 1,8,64,256
     #[arg(
         long,
         value_name = "N,N,...",
         value_delimiter = ',',
         default_value = "1,2,4,8,16,32,64,128,256,512,1024",
+        default_value_if("shape", "star", "1,8,64,256"),
         value_parser = connections
     )]
     pub(crate) peers: Vec<usize>,
-    /// Worker threads per node, 0 = one per connection; a list needs a single --peers
+    /// Worker threads per node, 0 = one per connection
     #[arg(
         long,
         value_name = "N,N,...",
@@ -49,6 +53,9 @@ pub(crate) struct Bench {
         value_parser = workers
     )]
     pub(crate) workers: Vec<usize>,
+    /// Threads per node that run the handler, 0 = inline
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = workers)]
+    pub(crate) handler_threads: usize,
     /// Duration of a run, after its warm-up
     #[arg(long = "for", value_name = "DURATION", default_value = "3s", value_parser = measured)]
     pub(crate) measured: Duration,
@@ -82,12 +89,30 @@ pub(crate) struct Bench {
     /// Be one of these processes
     #[arg(long, hide = true, requires = "members")]
     pub(crate) crowd: bool,
-    /// Plot throughput and latency into this file
+    /// Plot the results into this file
     #[arg(long, value_name = "FILE")]
     pub(crate) svg: Option<PathBuf>,
     /// Measure this number of connections in this process and print the results
     #[arg(long, hide = true, value_parser = connections)]
     pub(crate) point: Option<usize>,
+    /// Be the measured node of a star
+    #[arg(long, hide = true)]
+    pub(crate) hub: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum BenchShape {
+    Mesh,
+    Star,
+}
+
+impl BenchShape {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Mesh => "mesh",
+            Self::Star => "star",
+        }
+    }
 }
 
 #[derive(Debug, Subcommand)]

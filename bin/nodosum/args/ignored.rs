@@ -37,7 +37,17 @@ struct Ignored {
 fn ignored(command: &[&str], matches: &ArgMatches) -> Option<Ignored> {
     Some(match command {
         ["bench"] if is_typed(matches, "members") => Ignored {
-            options: &["peers", "workers", "for", "runs", "rate", "payload", "svg"],
+            options: &[
+                "shape",
+                "peers",
+                "workers",
+                "handler-threads",
+                "for",
+                "runs",
+                "rate",
+                "payload",
+                "svg",
+            ],
             when: "with --members",
         },
         ["events" | "receive"] if is_typed(matches, "command") => Ignored {

@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A certificate is valid for longer than any measurement.
 pub(super) const VALID_FOR: Duration = Duration::from_secs(86_400);
 
-const APP: &str = "bench";
+pub(super) const APP: &str = "bench";
 
 /// The number of requests that the nodes of this process have handled.
 static HANDLED: AtomicUsize = AtomicUsize::new(0);

@@ -3,6 +3,9 @@
 /// The value of a field that could not be found out. Only `./run bench` knows the compiler and the commit.
 const UNKNOWN: &str = "unknown";
 
+/// The compiler does not reveal its level of optimisation, but only the profiles for development check assertions.
+pub(crate) const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Machine {
     pub(crate) fields: Vec<(&'static str, String)>,
@@ -19,6 +22,7 @@ impl Machine {
             .map(|rest| rest.trim_start_matches([' ', '\t', ':']).to_owned());
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let unknown = |value: Option<String>| value.unwrap_or_else(|| UNKNOWN.to_owned());
+        // Follows `taskset` and the CPU quota of a container.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let mtu = read("/sys/class/net/lo/mtu");
         Self {
@@ -31,6 +35,10 @@ impl Machine {
                 ),
                 ("loopback_mtu", mtu.trim().to_owned()),
                 ("offloads", offloads),
+                (
+                    "build",
+                    if IS_DEBUG_BUILD { "debug" } else { "release" }.to_owned(),
+                ),
                 ("rustc", unknown(variable("NODOSUM_RUSTC"))),
                 ("commit", unknown(variable("NODOSUM_COMMIT"))),
             ],

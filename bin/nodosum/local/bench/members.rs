@@ -18,21 +18,20 @@
 )]
 
 use std::{
-    fs,
-    io::{BufRead as _, BufReader, Write},
-    process::{Child, ChildStdin, ChildStdout, Stdio},
+    io::Write,
     thread,
     time::{Duration, Instant, SystemTime},
 };
 
-use nodosum::{ca::CertificateAuthority, unversioned::json};
+use nodosum::ca::CertificateAuthority;
 use serde::de::DeserializeOwned;
 
 use super::{
+    child::{Child, bench_command},
     host::{Crowd, Order, Outcomes, Start, VALID_FOR, text},
     row::{Row, Value},
 };
-use crate::{act::command_without_secrets, args::BenchFormat as Format};
+use crate::args::BenchFormat as Format;
 
 /// The number of nodes that are killed at the end.
 const KILLED: usize = 10;
@@ -74,7 +73,7 @@ struct Run<'a> {
     crowd: &'a Crowd,
     /// The number of nodes that are not killed. The last host has all others.
     survivors: usize,
-    hosts: Vec<Host>,
+    hosts: Vec<Child>,
     format: Format,
     out: &'a mut dyn Write,
 }
@@ -98,7 +97,7 @@ impl Run<'_> {
                 members
             };
 
-            let mut host = Host::spawn(self.crowd)?;
+            let mut host = spawn_host(self.crowd)?;
             host.send(&Order::Start(Start {
                 certificate: ca.certificate_pem(),
                 key: ca.key_pem(),
@@ -142,7 +141,7 @@ impl Run<'_> {
         let cpus = (self.cpu_seconds() - cpu_before) / began.elapsed().as_secs_f64();
         self.print("idle_cpus", "CPUs in use while idle", Value::Cpus(cpus))?;
 
-        let memory: f64 = self.hosts.iter().filter_map(Host::memory).sum();
+        let memory: f64 = self.hosts.iter().filter_map(Child::memory).sum();
         let per_node = memory / self.crowd.members as f64;
         self.print("memory_per_node", "memory per node", Value::Bytes(per_node))?;
 
@@ -274,7 +273,7 @@ impl Run<'_> {
         for host in &mut self.hosts {
             host.send(order)?;
         }
-        self.hosts.iter_mut().map(Host::receive).collect()
+        self.hosts.iter_mut().map(Child::receive).collect()
     }
 
     fn sum(&mut self, order: &Order) -> Result<usize, String> {
@@ -284,7 +283,7 @@ impl Run<'_> {
     fn cpu_seconds(&self) -> f64 {
         self.hosts
             .iter()
-            .filter_map(Host::cpu_time)
+            .filter_map(Child::cpu_time)
             .sum::<Duration>()
             .as_secs_f64()
     }
@@ -305,73 +304,15 @@ fn quantile<T: Copy>(sorted: &[T], share: f64) -> Option<T> {
     sorted.get((sorted.len() as f64 * share) as usize).copied()
 }
 
-/// A process with some of the nodes.
-struct Host {
-    process: Child,
-    input: ChildStdin,
-    output: BufReader<ChildStdout>,
-}
-
-impl Host {
-    fn spawn(crowd: &Crowd) -> Result<Self, String> {
-        let program = std::env::current_exe().map_err(text)?;
-        let mut process = command_without_secrets(program)
-            .arg("bench")
-            .args(["--members", &crowd.members.to_string()])
-            .args(["--max-connections", &crowd.max_connections.to_string()])
-            .arg("--crowd")
-            // Nodes on hosts of their own share no lock of the allocator. Here, a thread that waits for a CPU with
-            // such a lock would stop other nodes. The default of glibc is eight locks for each CPU.
-            .env("MALLOC_ARENA_MAX", (4 * crowd.per_process).to_string())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(text)?;
-
-        let input = process.stdin.take().ok_or("no standard input")?;
-        let output = process.stdout.take().ok_or("no standard output")?;
-        Ok(Self {
-            process,
-            input,
-            output: BufReader::new(output),
-        })
-    }
-
-    fn ask<T: DeserializeOwned>(&mut self, order: &Order) -> Result<T, String> {
-        self.send(order)?;
-        self.receive()
-    }
-
-    fn send(&mut self, order: &Order) -> Result<(), String> {
-        self.input
-            .write_all(json::line(order).as_bytes())
-            .map_err(text)
-    }
-
-    fn receive<T: DeserializeOwned>(&mut self) -> Result<T, String> {
-        let mut line = String::new();
-        self.output.read_line(&mut line).map_err(text)?;
-        serde_json::from_str(&line).map_err(|error| format!("a process said {line:?}: {error}"))
-    }
-
-    fn cpu_time(&self) -> Option<Duration> {
-        nodosum::unversioned::cpu_time(&self.process.id().to_string())
-    }
-
-    /// Returns the memory of the process in bytes.
-    fn memory(&self) -> Option<f64> {
-        let path = format!("/proc/{}/smaps_rollup", self.process.id());
-        let rollup = fs::read_to_string(path).ok()?;
-        let pss = rollup.lines().find_map(|line| line.strip_prefix("Pss:"))?;
-        let kib: f64 = pss.split_whitespace().next()?.parse().ok()?;
-        Some(kib * 1_024.0)
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        // A process that has already exited needs no signal.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+/// Starts a process for some of the nodes.
+fn spawn_host(crowd: &Crowd) -> Result<Child, String> {
+    let mut command = bench_command()?;
+    command
+        .args(["--members", &crowd.members.to_string()])
+        .args(["--max-connections", &crowd.max_connections.to_string()])
+        .arg("--crowd")
+        // Nodes on hosts of their own share no lock of the allocator. Here, a thread that waits for a CPU with
+        // such a lock would stop other nodes. The default of glibc is eight locks for each CPU.
+        .env("MALLOC_ARENA_MAX", (4 * crowd.per_process).to_string());
+    Child::spawn(&mut command)
 }

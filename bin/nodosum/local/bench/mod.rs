@@ -1,93 +1,155 @@
-//! Measures how nodosum scales: small requests on 1, 2, 4, … 1,024 connections, each with its own
-//! threads. Alternatively, it measures a fixed number of connections that share 1, 2, 4, … threads
-//! in each node.
+//! Measures how nodosum scales: small requests on more and more connections, which have a thread each or share a few.
 //!
-//! This is `nodosum bench`, which `./run bench scale` runs too. Each measurement runs in a new
-//! process. So the memory and the threads of earlier measurements do not affect it.
-//! [`load`] runs a measurement, [`report`] compares several runs, and [`plot`] draws them.
+//! This is `nodosum bench`, which `./run bench scale` runs too. [`sweep`] starts a new process for each run, so that the
+//! memory and the threads of earlier runs do not affect it. There, [`load`] measures a [`cluster`]. [`report`]
+//! summarises the runs, and [`plot`] draws them.
 
-pub(crate) mod histogram;
+mod caller;
+mod child;
+mod cluster;
+mod compare;
+mod figures;
+mod histogram;
 mod host;
-pub(crate) mod load;
+mod hub;
+mod limits;
+mod load;
 mod machine;
 mod members;
-pub(crate) mod plot;
-pub(crate) mod report;
+mod plot;
+mod progress;
+mod report;
 mod row;
+mod sweep;
 #[cfg(test)]
 mod tests;
+mod usage;
+mod window;
 
 use std::{
-    collections::BTreeMap,
     fs,
-    io::{self, IsTerminal as _, Write},
-    path::PathBuf,
-    process::Stdio,
-    time::Instant,
+    io::{self, Write},
+    path::Path,
 };
 
 use nodosum::unversioned::transport::Offload;
 use serde_json::{Map, Value, json};
 
+use cluster::Cluster;
 use host::Crowd;
-use load::{Load, Results};
-use machine::Machine;
+use load::Load;
+use machine::{IS_DEBUG_BUILD, Machine};
 use report::Point;
+use sweep::Sweep;
 
 use crate::{
-    act::command_without_secrets,
     args::{Bench, BenchCommand, BenchFormat as Format},
-    print::{Exit, Failure, plural},
+    print::{Exit, Failure},
 };
 
 pub(crate) fn run(args: &Bench) -> Result<Exit, Failure> {
-    execute(args, &mut io::stdout()).map_err(Failure::failed)?;
+    let out = &mut io::stdout();
+    if let Some(BenchCommand::Compare { before, after }) = &args.command {
+        compare_files(before, after, out).map_err(Failure::failed)?;
+    } else if let Some(members) = args.members {
+        measure_members(args, members.into(), out).map_err(Failure::failed)?;
+    } else if let Some(peers) = args.point {
+        measure_point(args, peers, out)?;
+    } else if args.hub {
+        hub::run(out).map_err(limits::explain)?;
+    } else {
+        measure_all(args, out)?;
+    }
     Ok(Exit::Done)
 }
 
-fn execute(scale: &Bench, out: &mut dyn Write) -> Result<(), String> {
-    if let Some(BenchCommand::Compare { before, after }) = &scale.command {
-        let read = |path: &PathBuf| {
-            fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
-        };
-        return print(out, &report::compare(&read(before)?, &read(after)?)?);
-    }
+fn compare_files(before: &Path, after: &Path, out: &mut dyn Write) -> Result<(), String> {
+    print(out, &compare::compare(&read(before)?, &read(after)?)?)
+}
 
-    if let Some(members) = scale.members {
-        let crowd = Crowd {
-            members: members.into(),
-            max_connections: scale.max_connections.into(),
-            per_process: scale.per_process.into(),
-        };
-        if scale.crowd {
-            return host::run(&crowd, out);
-        }
-        if scale.output == Format::Json {
-            print(out, &machine_json("members", &this_machine()))?;
-        }
-        return members::run(&crowd, scale.output, out);
-    }
+fn read(path: &Path) -> Result<String, String> {
+    fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
+}
 
-    if scale.workers.len() > 1 && scale.peers.len() > 1 {
-        return Err("several --workers need one --peers, such as --peers 64".to_owned());
+fn measure_members(args: &Bench, members: usize, out: &mut dyn Write) -> Result<(), String> {
+    let crowd = Crowd {
+        members,
+        max_connections: args.max_connections.into(),
+        per_process: args.per_process.into(),
+    };
+    if args.crowd {
+        return host::run(&crowd, out);
     }
-
-    if let Some(peers) = scale.point {
-        let [workers] = &scale.workers[..] else {
-            return Err("--point wants one of --workers".to_owned());
-        };
-        let results = load::measure(scale.load(peers, *workers), show_phase)?;
-        return print(out, &format!("{}\n", json_of(&results)));
+    if args.output == Format::Json {
+        print(out, &machine_json("members", &this_machine()))?;
     }
+    members::run(&crowd, args.output, out)
+}
 
+/// Makes one run in this process.
+fn measure_point(args: &Bench, peers: usize, out: &mut dyn Write) -> Result<(), Failure> {
+    let [workers] = args.workers[..] else {
+        return Err(Failure::failed("--point wants one of --workers"));
+    };
+
+    let mut cluster = Cluster::default();
+    // A limit shows only while the cluster still holds its threads and file descriptors.
+    let results = load::measure(
+        &mut cluster,
+        args.load(peers, workers),
+        progress::show_phase,
+    )
+    .map_err(limits::explain);
+    cluster.abandon();
+
+    progress::clear();
+    print(out, &format!("{}\n", json!(results?))).map_err(Failure::failed)
+}
+
+fn measure_all(args: &Bench, out: &mut dyn Write) -> Result<(), Failure> {
     let machine = this_machine();
-    if scale.output == Format::Json {
-        print(out, &machine_json("scale", &machine))?;
+    if args.output == Format::Json {
+        print(out, &machine_json("scale", &machine)).map_err(Failure::failed)?;
     }
 
-    let points = scale.measure()?;
-    let text = match scale.output {
-        Format::Table => format!("{}\n\n{}", machine.line(), report::table(&points)),
+    let mut loads = Vec::new();
+    for &peers in &args.peers {
+        for &workers in &args.workers {
+            loads.push(args.load(peers, workers));
+        }
+    }
+
+    let mut sweep = Sweep::new()?;
+    let points = sweep.measure(&loads, args.runs);
+    publish(args, &machine, &points, out).map_err(Failure::failed)?;
+    sweep.finish()
+}
+
+/// Prints the results, and draws them.
+fn publish(
+    args: &Bench,
+    machine: &Machine,
+    points: &[Point],
+    out: &mut dyn Write,
+) -> Result<(), String> {
+    let Some(first) = points.first() else {
+        return Ok(());
+    };
+    let mut notes = vec![first.load.description()];
+    if IS_DEBUG_BUILD {
+        notes.push(
+            "This build is not optimised. That of `cargo build --release` is several times faster."
+                .to_owned(),
+        );
+    }
+
+    let text = match args.output {
+        Format::Table => format!(
+            "{}\n{}\n\n{}",
+            machine.line(),
+            notes.join("\n"),
+            report::table(points)
+        ),
         Format::Json => points
             .iter()
             .flat_map(Point::json)
@@ -96,9 +158,10 @@ fn execute(scale: &Bench, out: &mut dyn Write) -> Result<(), String> {
     };
     print(out, &text)?;
 
-    if let Some(path) = &scale.svg {
-        let picture = plot::svg(&points, &machine.lines(130));
-        fs::write(path, picture).map_err(|error| format!("{}: {error}", path.display()))?;
+    if let Some(path) = &args.svg {
+        notes.extend(machine.lines(130));
+        fs::write(path, plot::svg(points, &notes))
+            .map_err(|error| format!("{}: {error}", path.display()))?;
     }
     Ok(())
 }
@@ -127,153 +190,16 @@ fn print(out: &mut dyn Write, text: &str) -> Result<(), String> {
     }
 }
 
-fn json_of(results: &Results) -> Value {
-    let members = results
-        .iter()
-        .map(|(key, value)| ((*key).to_owned(), Value::from(*value)));
-    Value::Object(members.collect())
-}
-
 impl Bench {
     fn load(&self, peers: usize, workers: usize) -> Load {
         Load {
+            shape: self.shape,
             peers,
             workers,
+            handler_threads: self.handler_threads,
             measured: self.measured,
             rate: self.rate,
             payload_bytes: self.payload as usize,
-        }
-    }
-
-    /// Measures all points once in each round. A *point* is a number of connections, together with
-    /// a number of threads. The machine can become slower during the run. Because of the rounds,
-    /// this affects all points equally, and not only the last ones.
-    fn measure(&self) -> Result<Vec<Point>, String> {
-        let mode = self
-            .rate
-            .map_or_else(String::new, |rate| format!("_at_{rate}"));
-        // `run` does not allow several numbers in both `peers` and `workers`. So there are only a
-        // few combinations.
-        let pairs = self
-            .peers
-            .iter()
-            .flat_map(|peers| self.workers.iter().map(|workers| (*peers, *workers)));
-        let mut points: Vec<Point> = pairs
-            .map(|(peers, workers)| Point {
-                workload: match workers {
-                    0 => format!("requests_{}{mode}", self.payload),
-                    shared => format!("requests_{}{mode}_shared_{shared}", self.payload),
-                },
-                peers,
-                workers,
-                runs: Vec::new(),
-            })
-            .collect();
-
-        let mut progress = Progress::new(points.len() * self.runs as usize);
-        for round in 1..=self.runs {
-            for point in &mut points {
-                progress.show(point, round, self.runs);
-                let run = self.child(point);
-                progress.clear();
-                point.runs.push(run?);
-                progress.done += 1;
-            }
-        }
-        Ok(points)
-    }
-
-    fn child(&self, point: &Point) -> Result<BTreeMap<String, f64>, String> {
-        let peers = point.peers;
-        let words = |error: io::Error| error.to_string();
-        let mut command = command_without_secrets(std::env::current_exe().map_err(words)?);
-        command.arg("bench").arg("--point").arg(peers.to_string());
-        command.arg("--workers").arg(point.workers.to_string());
-        command
-            .arg("--for")
-            .arg(format!("{}ns", self.measured.as_nanos()));
-        command.arg("--payload").arg(self.payload.to_string());
-        if let Some(rate) = self.rate {
-            command.arg("--rate").arg(rate.to_string());
-        }
-
-        // The child process shows its phases and errors on the standard error of this process.
-        let output = command
-            .stdin(Stdio::null())
-            .stderr(Stdio::inherit())
-            .output()
-            .map_err(words)?;
-        if !output.status.success() {
-            return Err(format!(
-                "{} could not be measured",
-                plural(peers, "connection")
-            ));
-        }
-        serde_json::from_slice(&output.stdout).map_err(|error| format!("{}: {error}", point.name()))
-    }
-}
-
-/// Appends the current phase to the progress line of the parent process, if standard error is a
-/// terminal.
-fn show_phase(phase: &str) {
-    let mut stderr = io::stderr();
-    if stderr.is_terminal() {
-        // Saves the cursor's position, writes, and restores the position. Errors do not matter
-        // here.
-        let _ = write!(stderr, "\x1b7\x1b[K: {phase}\x1b8").and_then(|()| stderr.flush());
-    }
-}
-
-/// Shows on standard error how much is done.
-struct Progress {
-    done: usize,
-    total: usize,
-    begun_at: Instant,
-    is_terminal: bool,
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a person waits against the real clock"
-)]
-impl Progress {
-    fn new(total: usize) -> Self {
-        Self {
-            done: 0,
-            total,
-            begun_at: Instant::now(),
-            is_terminal: io::stderr().is_terminal(),
-        }
-    }
-
-    fn show(&self, point: &Point, round: u32, rounds: u32) {
-        let left = if self.done == 0 {
-            String::new()
-        } else {
-            let each = self.begun_at.elapsed().as_secs_f64() / self.done as f64;
-            let seconds = (each * (self.total - self.done) as f64).round() as u64;
-            format!(", about {}:{:02} left", seconds / 60, seconds % 60)
-        };
-
-        let (begin, end) = if self.is_terminal {
-            ("\r\x1b[K", "")
-        } else {
-            ("", "\n")
-        };
-        let at = format!("[{}/{}]", self.done + 1, self.total);
-        let mut stderr = io::stderr();
-        // Ignores errors, because the progress is not important.
-        let _ = write!(
-            stderr,
-            "{begin}{at} {}, run {round} of {rounds}{left}{end}",
-            point.name()
-        )
-        .and_then(|()| stderr.flush());
-    }
-
-    fn clear(&self) {
-        if self.is_terminal {
-            let _ = write!(io::stderr(), "\r\x1b[K");
         }
     }
 }

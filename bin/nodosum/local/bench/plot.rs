@@ -1,24 +1,341 @@
-//! Draws two diagrams: requests per second, and the time until the reply. The horizontal axis shows the number of
-//! connections or of threads.
+//! Draws four diagrams: the rate, the latency, the CPU time and the memory.
+//!
+//! The horizontal axis shows the connections, and each number of workers has a line. If all rows have the same
+//! connections, the axis shows the workers instead.
 
-use std::fmt::Write as _;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+};
 
 use super::report::Point;
-use crate::print::plural;
+use crate::{args::BenchShape as Shape, print::plural};
 
 const WIDTH: f64 = 860.0;
-const LEFT: f64 = 84.0;
-const RIGHT: f64 = 110.0;
-const PANEL: f64 = 250.0;
-const HEAD: f64 = 108.0;
-const BETWEEN: f64 = 58.0;
-const FOOT: f64 = 64.0;
+const MARGIN: f64 = 16.0;
+const LINE_HEIGHT: f64 = 16.0;
 
-const QUANTILES: [(&str, &str, &str); 3] = [
-    ("p50", "p50", "#0b5fa5"),
-    ("p99", "p99", "#c8500a"),
-    ("p999", "p99.9", "#8a3ffc"),
+const PANEL_WIDTH: f64 = 336.0;
+const PANEL_HEIGHT: f64 = 190.0;
+/// The room beside, above and below a diagram, for its labels.
+const PANEL_LEFT: f64 = 72.0;
+const PANEL_HEAD: f64 = 36.0;
+const PANEL_FOOT: f64 = 48.0;
+
+const LEGEND_COLUMNS: usize = 4;
+const COLOURS: [&str; 8] = [
+    "#0b5fa5", "#c8500a", "#1a7f37", "#8a3ffc", "#b8860b", "#d02670", "#009d9a", "#555555",
 ];
+/// The patterns for the first, second and third figure of a diagram.
+const DASHES: [&str; 3] = ["none", "6 4", "2 3"];
+
+/// Draws the diagrams, and `notes` below them. Each of the points has a run, and there is at least one.
+pub(crate) fn svg(points: &[Point], notes: &[String]) -> String {
+    let chart = Chart::new(points);
+    let mut body = String::new();
+    text(
+        &mut body,
+        MARGIN,
+        28.0,
+        r#"font-size="17" font-weight="bold""#,
+        &chart.title(),
+    );
+    let mut y = chart.legend(&mut body, 36.0);
+
+    for row in panels(chart.lines.len()).chunks(2) {
+        for (column, panel) in row.iter().enumerate() {
+            let left = PANEL_LEFT + column as f64 * WIDTH / 2.0;
+            chart.draw(&mut body, panel, left, y + PANEL_HEAD);
+        }
+        y += PANEL_HEAD + PANEL_HEIGHT + PANEL_FOOT;
+    }
+
+    let mut notes = notes.to_vec();
+    if points.iter().any(|point| point.runs.len() > 1) {
+        notes.push("A dot is the median of the runs, and a bar their range.".to_owned());
+    }
+    if points.iter().any(|point| point.flaw().is_some()) {
+        notes.push("A hollow dot had no steady load on all connections.".to_owned());
+    }
+    for note in &notes {
+        y += LINE_HEIGHT;
+        text(
+            &mut body,
+            MARGIN,
+            y,
+            r##"font-size="10.5" fill="#555555""##,
+            note,
+        );
+    }
+
+    let height = y + MARGIN;
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
+         width=\"{WIDTH}\" height=\"{height}\" font-family=\"sans-serif\" font-size=\"12\">\n\
+         <rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>\n{body}</svg>\n"
+    )
+}
+
+/// What one diagram shows.
+struct Panel {
+    title: &'static str,
+    keys: &'static [&'static str],
+    axis: fn(&[f64]) -> Axis,
+    label: fn(f64) -> String,
+}
+
+fn panels(lines: usize) -> [Panel; 4] {
+    let mut latency = Panel {
+        title: "latency: p50, p99 (dashed), p99.9 (dotted)",
+        keys: &["p50", "p99", "p999"],
+        axis: Axis::log,
+        label: time,
+    };
+    // Three quantiles for each of several lines could not be told apart.
+    if lines > 1 {
+        latency.title = "latency: p50, p99 (dashed)";
+        latency.keys = &["p50", "p99"];
+    }
+
+    [
+        Panel {
+            title: "requests answered a second",
+            keys: &["throughput"],
+            axis: Axis::linear,
+            label: count,
+        },
+        latency,
+        Panel {
+            title: "CPU time for a request",
+            keys: &["cpu_per_request"],
+            axis: Axis::linear,
+            label: time,
+        },
+        Panel {
+            title: "resident memory",
+            keys: &["rss"],
+            axis: Axis::linear,
+            label: |bytes| format!("{} MB", bytes / 1e6),
+        },
+    ]
+}
+
+/// What the horizontal axis shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Across {
+    Connections,
+    Workers,
+}
+
+/// What the diagrams have in common.
+struct Chart<'a> {
+    points: &'a [Point],
+    across: Across,
+    /// The points of each line, from left to right.
+    lines: Vec<Vec<&'a Point>>,
+}
+
+/// Where one diagram is.
+struct Frame {
+    left: f64,
+    top: f64,
+    axis: Axis,
+}
+
+impl<'a> Chart<'a> {
+    fn new(points: &'a [Point]) -> Self {
+        let mut by_workers: BTreeMap<usize, Vec<&Point>> = BTreeMap::new();
+        for point in points {
+            by_workers
+                .entry(point.load.workers)
+                .or_default()
+                .push(point);
+        }
+        let mut lines: Vec<_> = by_workers.into_values().collect();
+        for line in &mut lines {
+            line.sort_by_key(|point| point.load.peers);
+        }
+
+        let peers = points[0].load.peers;
+        if lines.len() > 1 && points.iter().all(|point| point.load.peers == peers) {
+            return Self {
+                points,
+                across: Across::Workers,
+                lines: vec![lines.concat()],
+            };
+        }
+        Self {
+            points,
+            across: Across::Connections,
+            lines,
+        }
+    }
+
+    fn title(&self) -> String {
+        let load = self.points[0].load;
+        let (subject, noun) = match load.shape {
+            Shape::Mesh => ("requests over", "connection"),
+            Shape::Star => ("one node answers", "peer"),
+        };
+        match self.across {
+            Across::Connections => format!("nodosum: {subject} more and more {noun}s"),
+            Across::Workers => format!("nodosum: {subject} {}", plural(load.peers, noun)),
+        }
+    }
+
+    /// Names the lines below `y`, and returns where the names end.
+    fn legend(&self, out: &mut String, mut y: f64) -> f64 {
+        if self.across == Across::Workers {
+            return y;
+        }
+
+        for (index, line) in self.lines.iter().enumerate() {
+            let column = index % LEGEND_COLUMNS;
+            if column == 0 {
+                y += LINE_HEIGHT;
+            }
+            let name = match line[0].load.workers {
+                0 => "● a thread each".to_owned(),
+                workers => format!("● {}", plural(workers, "shared worker")),
+            };
+            let x = MARGIN + column as f64 * WIDTH / LEGEND_COLUMNS as f64;
+            let style = format!(r#"font-weight="bold" fill="{}""#, colour(index));
+            text(out, x, y, &style, &name);
+        }
+        y
+    }
+
+    fn draw(&self, out: &mut String, panel: &Panel, left: f64, top: f64) {
+        let values: Vec<f64> = self
+            .points
+            .iter()
+            .flat_map(|point| panel.keys.iter().filter_map(|key| point.spread(key)))
+            .flat_map(|spread| [spread.min, spread.max])
+            .filter(|value| *value > 0.0)
+            .collect();
+        let frame = Frame {
+            left,
+            top,
+            axis: (panel.axis)(&values),
+        };
+
+        text(out, left, top - 12.0, r#"font-weight="bold""#, panel.title);
+        for &tick in &frame.axis.ticks {
+            let y = frame.axis.place(tick, top);
+            let _ = writeln!(
+                out,
+                r##"<path d="M{left} {y:.1}h{PANEL_WIDTH}" stroke="#e2e2e2"/>"##
+            );
+            text(
+                out,
+                left - 8.0,
+                y + 4.0,
+                r#"text-anchor="end""#,
+                &(panel.label)(tick),
+            );
+        }
+        self.draw_horizontal_axis(out, &frame);
+
+        for index in 0..self.lines.len() {
+            for (key, dashes) in panel.keys.iter().zip(DASHES) {
+                self.draw_line(out, &frame, index, key, dashes);
+            }
+        }
+    }
+
+    fn draw_horizontal_axis(&self, out: &mut String, frame: &Frame) {
+        const CENTRED: &str = r#"text-anchor="middle" font-size="11""#;
+        let Frame { left, top, .. } = frame;
+        let bottom = top + PANEL_HEIGHT;
+
+        let mut path = format!("M{left} {top}V{bottom}h{PANEL_WIDTH}");
+        let mut labels = BTreeSet::new();
+        for point in self.points {
+            let label = match self.across {
+                Across::Connections => point.load.peers.to_string(),
+                Across::Workers => point.workers_text(),
+            };
+            if labels.insert(label.clone()) {
+                let x = self.x(frame, point);
+                let _ = write!(path, "M{x:.1} {bottom}v5");
+                text(out, x, bottom + 18.0, CENTRED, &label);
+            }
+        }
+        let _ = writeln!(out, r##"<path d="{path}" fill="none" stroke="#333333"/>"##);
+
+        let name = match (self.across, self.points[0].load.shape) {
+            (Across::Workers, _) => "workers",
+            (Across::Connections, Shape::Mesh) => "connections",
+            (Across::Connections, Shape::Star) => "peers",
+        };
+        text(out, left + PANEL_WIDTH / 2.0, bottom + 35.0, CENTRED, name);
+    }
+
+    /// Draws the medians as a line and the ranges as vertical bars.
+    fn draw_line(&self, out: &mut String, frame: &Frame, index: usize, key: &str, dashes: &str) {
+        let colour = colour(index);
+        let mut path = String::new();
+        let mut dots = String::new();
+        for point in &self.lines[index] {
+            let Some(spread) = point.spread(key).filter(|spread| spread.median > 0.0) else {
+                continue;
+            };
+            let x = self.x(frame, point);
+            let y = frame.axis.place(spread.median, frame.top);
+            let step = if path.is_empty() { 'M' } else { 'L' };
+            let _ = write!(path, "{step}{x:.1} {y:.1}");
+
+            let low = frame.axis.place(spread.min, frame.top);
+            let high = frame.axis.place(spread.max, frame.top);
+            let fill = if point.flaw().is_some() {
+                "#ffffff"
+            } else {
+                colour
+            };
+            let _ = writeln!(
+                dots,
+                "<path d=\"M{x:.1} {low:.1}V{high:.1}\" stroke-width=\"6\" stroke-opacity=\"0.25\"/>\
+                 <circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3\" fill=\"{fill}\"/>"
+            );
+        }
+        let _ = writeln!(
+            out,
+            "<g stroke=\"{colour}\"><path d=\"{path}\" fill=\"none\" stroke-width=\"2\" \
+             stroke-dasharray=\"{dashes}\"/>\n{dots}</g>"
+        );
+    }
+
+    fn x(&self, frame: &Frame, point: &Point) -> f64 {
+        let positions = self.points.iter().map(|point| self.position(point));
+        let low = positions.clone().fold(f64::INFINITY, f64::min);
+        let high = positions.fold(f64::NEG_INFINITY, f64::max);
+        let part = if high > low {
+            (self.position(point) - low) / (high - low)
+        } else {
+            0.5
+        };
+        frame.left + MARGIN + part * (PANEL_WIDTH - 2.0 * MARGIN)
+    }
+
+    /// Spaces the numbers of workers evenly, because a logarithmic scale has no place for 0.
+    fn position(&self, point: &Point) -> f64 {
+        match self.across {
+            Across::Connections => (point.load.peers as f64).log2(),
+            Across::Workers => self.lines[0]
+                .partition_point(|other| other.load.workers < point.load.workers)
+                as f64,
+        }
+    }
+}
+
+fn colour(line: usize) -> &'static str {
+    COLOURS[line % COLOURS.len()]
+}
+
+fn text(out: &mut String, x: f64, y: f64, style: &str, words: &str) {
+    let words = escaped(words);
+    let _ = writeln!(out, r#"<text x="{x:.1}" y="{y:.1}" {style}>{words}</text>"#);
+}
 
 /// The vertical axis of a diagram.
 struct Axis {
@@ -88,7 +405,7 @@ impl Axis {
         } else {
             (value - self.low) / (self.high - self.low)
         };
-        top + PANEL * (1.0 - part)
+        top + PANEL_HEIGHT * (1.0 - part)
     }
 }
 
@@ -115,221 +432,4 @@ fn time(seconds: f64) -> String {
 
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;")
-}
-
-/// Returns true if the diagrams compare numbers of threads. Returns false if they compare numbers of connections.
-fn is_over_workers(points: &[Point]) -> bool {
-    points
-        .windows(2)
-        .any(|two| two[0].workers != two[1].workers)
-}
-
-/// Returns a function from a point's index to its horizontal position. Numbers of connections have a logarithmic scale.
-/// Numbers of threads are evenly spaced, because a logarithmic scale has no place for 0. Here, 0 means one thread for
-/// each connection.
-fn across(points: &[Point]) -> impl Fn(usize) -> f64 {
-    let logs: Vec<f64> = if is_over_workers(points) {
-        (0..points.len()).map(|place| place as f64).collect()
-    } else {
-        points
-            .iter()
-            .map(|point| (point.peers as f64).log2())
-            .collect()
-    };
-    let low = logs.iter().copied().fold(f64::INFINITY, f64::min);
-    let high = logs.iter().copied().fold(f64::NEG_INFINITY, f64::max);
-    move |index: usize| {
-        let part = if high > low {
-            (logs[index] - low) / (high - low)
-        } else {
-            0.5
-        };
-        LEFT + 14.0 + part * (WIDTH - LEFT - RIGHT - 28.0)
-    }
-}
-
-/// Draws both diagrams. The subtitle describes the machine and has at most two lines.
-pub(crate) fn svg(points: &[Point], subtitle: &[String]) -> String {
-    let height = HEAD + 2.0 * PANEL + BETWEEN + FOOT;
-    let mut out = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
-         width=\"{WIDTH}\" height=\"{height}\" font-family=\"sans-serif\" font-size=\"12\">\n\
-         <rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>\n\
-         <text x=\"16\" y=\"28\" font-size=\"17\" font-weight=\"bold\">{}</text>\n",
-        title(points)
-    );
-    for (place, text) in subtitle.iter().enumerate() {
-        let _ = writeln!(
-            out,
-            "<text x=\"16\" y=\"{:.1}\" fill=\"#555555\" font-size=\"10.5\">{}</text>",
-            48.0 + 15.0 * place as f64,
-            escaped(text)
-        );
-    }
-
-    let x = across(points);
-    let first = HEAD;
-    let second = HEAD + PANEL + BETWEEN;
-
-    let rates: Vec<f64> = values(points, &["throughput"]);
-    let rate = Axis::linear(&rates);
-    frame(
-        &mut out,
-        points,
-        &x,
-        &rate,
-        first,
-        "requests answered a second",
-        count,
-    );
-    line(&mut out, points, &x, &rate, first, "throughput", "#0b5fa5");
-
-    let times = values(points, &["p50", "p99", "p999"]);
-    let late = Axis::log(&times);
-    frame(
-        &mut out,
-        points,
-        &x,
-        &late,
-        second,
-        "time to the answer",
-        time,
-    );
-
-    // Writes each name at the end of its line, and moves it up if it would cover another name.
-    let mut lowest = f64::INFINITY;
-    for (key, name, colour) in QUANTILES {
-        line(&mut out, points, &x, &late, second, key, colour);
-        let Some(spread) = points.last().and_then(|point| point.spread(key)) else {
-            continue;
-        };
-        let y = late.place(spread.median, second).min(lowest - 15.0);
-        lowest = y;
-        let _ = writeln!(
-            out,
-            "<text x=\"{:.1}\" y=\"{:.1}\" fill=\"{colour}\" font-weight=\"bold\">{name}</text>",
-            WIDTH - RIGHT + 12.0,
-            y + 4.0
-        );
-    }
-    let _ = writeln!(
-        out,
-        "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{}</text>\n</svg>",
-        f64::midpoint(LEFT, WIDTH - RIGHT),
-        height - 18.0,
-        if is_over_workers(points) {
-            "threads of each node that share its connections"
-        } else {
-            "connections, one request outstanding on each"
-        }
-    );
-    out
-}
-
-fn title(points: &[Point]) -> String {
-    let shared = points.first().map_or(0, |point| point.workers);
-    let peers = points.first().map_or(0, |point| point.peers);
-    if is_over_workers(points) {
-        let connections = plural(peers, "connection");
-        format!("nodosum: requests over {connections} by different numbers of threads")
-    } else if shared == 0 {
-        "nodosum: requests over 1 to many connections, one thread each".to_owned()
-    } else {
-        let threads = plural(shared, "thread");
-        format!("nodosum: requests over 1 to many connections, {threads} in each node")
-    }
-}
-
-/// Returns the lowest and the highest value of each point, because the axis needs room for them.
-fn values(points: &[Point], keys: &[&str]) -> Vec<f64> {
-    let spreads = points
-        .iter()
-        .flat_map(|point| keys.iter().filter_map(|key| point.spread(key)));
-    spreads
-        .flat_map(|spread| [spread.min, spread.max])
-        .filter(|value| *value > 0.0)
-        .collect()
-}
-
-fn frame(
-    out: &mut String,
-    points: &[Point],
-    x: &impl Fn(usize) -> f64,
-    axis: &Axis,
-    top: f64,
-    title: &str,
-    label: fn(f64) -> String,
-) {
-    let right = WIDTH - RIGHT;
-    let bottom = top + PANEL;
-    let _ = writeln!(
-        out,
-        "<text x=\"16\" y=\"{:.1}\" font-weight=\"bold\">{title}</text>",
-        top - 14.0
-    );
-
-    for tick in &axis.ticks {
-        let y = axis.place(*tick, top);
-        let _ = writeln!(
-            out,
-            "<path d=\"M{LEFT} {y:.1}H{right}\" stroke=\"#e2e2e2\"/>\
-             <text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\" fill=\"#333333\">{}</text>",
-            LEFT - 8.0,
-            y + 4.0,
-            label(*tick)
-        );
-    }
-    for (index, point) in points.iter().enumerate() {
-        let x = x(index);
-        let _ = writeln!(
-            out,
-            "<path d=\"M{x:.1} {bottom}v5\" stroke=\"#333333\"/>\
-             <text x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\" fill=\"#333333\">{}</text>",
-            bottom + 19.0,
-            if is_over_workers(points) {
-                point.workers_text()
-            } else {
-                point.peers.to_string()
-            }
-        );
-    }
-    let _ = writeln!(
-        out,
-        "<path d=\"M{LEFT} {top}V{bottom}H{right}\" fill=\"none\" stroke=\"#333333\"/>"
-    );
-}
-
-/// Draws the medians as a line and the ranges as vertical bars.
-fn line(
-    out: &mut String,
-    points: &[Point],
-    x: &impl Fn(usize) -> f64,
-    axis: &Axis,
-    top: f64,
-    key: &str,
-    colour: &str,
-) {
-    let mut path = String::new();
-    for (index, point) in points.iter().enumerate() {
-        let Some(spread) = point.spread(key).filter(|spread| spread.median > 0.0) else {
-            continue;
-        };
-        let x = x(index);
-        let y = axis.place(spread.median, top);
-        let step = if path.is_empty() { 'M' } else { 'L' };
-        let _ = write!(path, "{step}{x:.1} {y:.1}");
-
-        let low = axis.place(spread.min, top);
-        let high = axis.place(spread.max, top);
-        let _ = writeln!(
-            out,
-            "<path d=\"M{x:.1} {low:.1}V{high:.1}\" stroke=\"{colour}\" stroke-width=\"6\" \
-             stroke-opacity=\"0.25\"/><circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3.5\" \
-             fill=\"{colour}\"/>"
-        );
-    }
-    let _ = writeln!(
-        out,
-        "<path d=\"{path}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"2\"/>"
-    );
 }

@@ -96,7 +96,7 @@ impl Row<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::local::bench::report::compare;
+    use crate::local::bench::compare::compare;
 
     fn render(value: Value, format: Format) -> String {
         let crowd = Crowd {

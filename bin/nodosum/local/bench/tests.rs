@@ -3,16 +3,32 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use serde_json::json;
 
 use super::{
+    caller::warm_replies,
+    cluster::{nodes_for, pairs},
+    compare::compare,
+    figures::{IN_FLIGHT, RATE_SHARE, SERVED_CALLERS},
     histogram::Histogram,
-    load::{nodes_for, pairs},
+    load::Load,
     machine::Machine,
-    report::{Point, Spread, compare, table},
+    report::{Point, Spread, table},
+    window::{Replies, WARM_REPLIES, Window},
+};
+use crate::args::BenchShape as Shape;
+
+const LOAD: Load = Load {
+    shape: Shape::Mesh,
+    peers: 2,
+    workers: 0,
+    handler_threads: 0,
+    measured: Duration::from_secs(1),
+    rate: None,
+    payload_bytes: 64,
 };
 
 #[test]
@@ -26,7 +42,6 @@ fn quantiles_are_right_to_within_two_percent() {
         let found = histogram.quantile(part).unwrap();
         assert!((found / expected - 1.0).abs() < 0.02, "{part}: {found}");
     }
-    assert_eq!(histogram.count(), 10_000);
 }
 
 #[test]
@@ -53,7 +68,7 @@ fn nothing_recorded_has_no_quantile_and_sums_add_up() {
     one.record(Duration::from_nanos(100));
     other.record(Duration::from_secs(100_000));
     one.add(&other);
-    assert_eq!(one.count(), 2);
+    assert!(one.quantile(1.0) > Some(1e4));
     assert_eq!(one.quantile(0.5), Some(1e-7));
 }
 
@@ -87,9 +102,7 @@ fn pairs_are_distinct_connections_spread_over_the_nodes() {
 
 fn point(peers: usize, throughputs: &[f64]) -> Point {
     Point {
-        workload: "requests_64".to_owned(),
-        peers,
-        workers: 0,
+        load: Load { peers, ..LOAD },
         runs: throughputs
             .iter()
             .map(|value| BTreeMap::from([("throughput".to_owned(), *value)]))
@@ -126,10 +139,8 @@ fn the_table_has_whole_threads_and_keeps_the_fractions_of_other_figures() {
 fn one_connection_or_thread_is_named_in_the_singular() {
     assert_eq!(point(1, &[]).name(), "1 connection");
 
-    let shared = Point {
-        workers: 1,
-        ..point(8, &[])
-    };
+    let mut shared = point(8, &[]);
+    shared.load.workers = 1;
     assert_eq!(shared.name(), "8 connections, 1 shared thread a node");
 }
 
@@ -155,16 +166,143 @@ fn medians_and_ranges_are_those_of_the_runs() {
 }
 
 #[test]
-fn a_change_is_marked_only_beyond_the_ranges() {
-    let before = [point(1, &[10.0, 12.0]), point(8, &[10.0, 12.0])];
-    let after = [point(1, &[5.0, 9.0]), point(8, &[11.0, 20.0])];
-    let table = compare(&lines(&before), &lines(&after)).unwrap();
+fn a_change_gets_a_verdict_only_if_the_runs_carry_it() {
+    let three = [10.0, 11.0, 12.0];
+    let five = [10.0, 11.0, 11.0, 11.0, 12.0];
+    let cases: [(&[f64], &[f64], &str); 7] = [
+        (&[10.0], &[5.0], "?"),
+        (&five, &[5.0, 6.0], "?"),
+        (&three, &[8.0, 9.0, 9.5], "0.82"),
+        (&three, &[5.0, 6.0, 7.0], "WORSE"),
+        (&three, &[15.0, 16.0, 17.0], "better"),
+        (&five, &[8.0, 9.0, 9.0, 9.0, 9.5], "WORSE"),
+        (&five, &[8.0, 9.0, 9.0, 9.0, 10.5], "0.82"),
+    ];
+    for (before, after, ending) in cases {
+        let table = compare(&lines(&[point(1, before)]), &lines(&[point(1, after)])).unwrap();
+        assert!(
+            row(&table, "requests_64 1 throughput").ends_with(ending),
+            "{table}"
+        );
+    }
+}
 
-    let slower = row(&table, "requests_64 1 throughput");
-    assert!(slower.contains("0.64"), "{table}");
-    assert!(slower.ends_with("WORSE"), "{table}");
-    let overlapping = row(&table, "requests_64 8 throughput");
-    assert!(overlapping.ends_with("1.41"), "{table}");
+#[test]
+fn rows_of_other_shapes_or_handlers_are_not_compared() {
+    for load in [
+        Load {
+            shape: Shape::Star,
+            ..LOAD
+        },
+        Load {
+            handler_threads: 4,
+            ..LOAD
+        },
+    ] {
+        let other = Point {
+            load,
+            ..point(2, &[1.0])
+        };
+        assert!(compare(&lines(&[point(2, &[1.0])]), &lines(&[other])).is_err());
+    }
+}
+
+#[test]
+fn the_table_has_the_ranges_below_the_medians() {
+    let text = table(&[point(1, &[300.0, 100.0, 200.0])]);
+    assert!(row(&text, "one each").ends_with(" 200"), "{text}");
+    assert!(row(&text, "3 runs").ends_with(" 100..300"), "{text}");
+}
+
+#[test]
+fn one_run_without_a_steady_load_marks_its_row_and_prevents_a_verdict() {
+    let before = lines(&[point(512, &[20.0; 3])]);
+    for (key, value, is_marked) in [
+        (IN_FLIGHT, 341.0, true),
+        (IN_FLIGHT, 480.0, false),
+        (SERVED_CALLERS, 511.0, true),
+        (SERVED_CALLERS, 512.0, false),
+        (RATE_SHARE, 0.5, true),
+        (RATE_SHARE, 0.98, false),
+    ] {
+        let mut points = [point(512, &[10.0; 3])];
+        points[0].runs[0].insert(key.to_owned(), 512.0);
+        points[0].runs[1].insert(key.to_owned(), value);
+
+        let text = table(&points);
+        assert_eq!(row(&text, "one each").ends_with('!'), is_marked, "{text}");
+        assert_eq!(text.contains("! 512 connections: "), is_marked, "{text}");
+        let text = compare(&before, &lines(&points)).unwrap();
+        assert_eq!(row(&text, "throughput").ends_with('?'), is_marked, "{text}");
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "only differences to it matter")]
+fn origin() -> Instant {
+    Instant::now()
+}
+
+#[test]
+fn the_warm_up_lasts_until_the_last_caller_is_served() {
+    let now = origin();
+    let window = Window::new(2, 2);
+    let mut fast = Replies::default();
+    let mut slow = Replies::default();
+
+    for _ in 0..100 {
+        assert!(!fast.add(&window, now, now));
+    }
+    slow.add(&window, now, now);
+    assert!(!window.is_warm());
+
+    slow.add(&window, now, now);
+    assert!(window.is_warm());
+}
+
+#[test]
+fn a_low_rate_does_not_prolong_the_warm_up() {
+    for (rate, replies) in [
+        (None, WARM_REPLIES),
+        (Some(1e6), WARM_REPLIES),
+        (Some(55.0), 5),
+        (Some(1.0), 0),
+    ] {
+        assert_eq!(warm_replies(Load { rate, ..LOAD }), replies);
+    }
+    assert!(Window::new(2, 0).is_warm());
+}
+
+#[test]
+fn a_request_that_ends_late_counts_for_the_latency_but_not_for_the_rate() {
+    let origin = origin();
+    let second = Duration::from_secs(1);
+    let window = Window::new(1, 1);
+    window.open(origin + 10 * second);
+    window.close(origin + 20 * second);
+
+    for (sent, replied, has_latency, in_window, in_flight) in [
+        (1, 9, false, 0, 0.0),
+        (9, 11, true, 1, 0.0),
+        (11, 16, true, 1, 0.5),
+        (16, 30, true, 0, 0.0),
+        (9, 30, true, 0, 0.0),
+        (21, 22, false, 0, 0.0),
+    ] {
+        let mut replies = Replies::default();
+        let counts = replies.add(&window, origin + sent * second, origin + replied * second);
+
+        assert_eq!(counts, has_latency, "{sent}..{replied}");
+        assert_eq!(replies.in_window, in_window, "{sent}..{replied}");
+        assert_eq!(
+            replies.served_callers as u64, in_window,
+            "{sent}..{replied}"
+        );
+        assert_eq!(
+            replies.in_flight(10 * second),
+            in_flight,
+            "{sent}..{replied}"
+        );
+    }
 }
 
 fn latency_line(median: f64) -> String {
@@ -177,6 +315,7 @@ fn latency_line(median: f64) -> String {
         "median": median,
         "min": median,
         "max": median,
+        "runs": 3,
     });
     line.to_string()
 }
@@ -203,25 +342,20 @@ fn what_cannot_be_compared_is_said() {
 fn the_phases_of_a_measurement_are_announced() {
     use std::cell::RefCell;
 
-    use super::load::{Load, measure};
+    use super::{cluster::Cluster, load::measure};
 
     let load = Load {
-        peers: 2,
-        workers: 0,
-        measured: Duration::from_secs(1),
         rate: Some(200.0),
-        payload_bytes: 64,
+        ..LOAD
     };
     let phases = RefCell::new(Vec::new());
-    measure(load, |phase| phases.borrow_mut().push(phase.to_owned())).unwrap();
+    measure(&mut Cluster::default(), load, |phase| {
+        phases.borrow_mut().push(phase.to_owned())
+    })
+    .unwrap();
 
     assert_eq!(
         phases.into_inner(),
-        [
-            "forming a cluster of 3 nodes",
-            "warming up",
-            "measuring",
-            "shutting down"
-        ]
+        ["forming a cluster of 3 nodes", "warming up", "measuring",]
     );
 }
