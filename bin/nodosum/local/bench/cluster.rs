@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use nodosum::{App, Node, NodeId, Profile, Ready, ca::CertificateAuthority};
+use nodosum::{App, Builder, Node, NodeId, Profile, Ready, ca::CertificateAuthority};
 
 use super::{
     host::{APP, VALID_FOR, text},
@@ -26,6 +26,9 @@ const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
 /// 32,640 connections.
 const PEER_MAX_CONNECTIONS: usize = 5;
 
+/// How many of the members the peers of a star must know. The last few cost little, and may come only with the next sync.
+const MIN_KNOWN_PERCENT: usize = 98;
+
 #[derive(Default)]
 pub(super) struct Cluster {
     nodes: Vec<Node>,
@@ -40,50 +43,83 @@ pub(super) struct Route {
 }
 
 impl Cluster {
-    /// Starts nodes that do not know each other yet.
-    pub(super) fn start(&mut self, load: Load) -> Result<(), String> {
+    /// Starts and connects the nodes. Returns what the measured process had used before it had connections.
+    pub(super) fn form(&mut self, load: Load) -> Result<Usage, String> {
         let name = "bench".parse().map_err(text)?;
         let ca = CertificateAuthority::new(&name, VALID_FOR).map_err(text)?;
-        let count = match load.shape {
-            Shape::Mesh => nodes_for(load.peers),
-            Shape::Star => {
-                self.hub = Some(Hub::start(load, &ca)?);
-                load.peers
-            }
-        };
-
-        for number in 1..=count {
-            let name = format!("n{number}").parse().map_err(text)?;
-            let builder = Node::builder(ca.identity(&name, VALID_FOR).map_err(text)?);
-            let app = builder.register(APP).map_err(text)?;
-            let builder = match load.shape {
-                Shape::Mesh => {
-                    hub::echo(&app, load.handler_threads)?;
-                    builder.profile(Profile::Local).workers(load.workers)
-                }
-                Shape::Star => builder.workers(1).max_connections(PEER_MAX_CONNECTIONS),
-            };
-            self.apps.push(app);
-            self.nodes.push(builder.start().map_err(text)?);
+        match load.shape {
+            Shape::Mesh => self.form_mesh(load, &ca),
+            Shape::Star => self.form_star(load, &ca),
         }
-        self.wait_ready(Ready::Joined)
     }
 
-    /// Makes the nodes one cluster, and waits until it has all its connections.
-    pub(super) fn connect(&self) -> Result<(), String> {
-        let (seed, joiners) = match &self.hub {
-            Some(hub) => (hub.addr, &self.nodes[..]),
-            None => (self.nodes[0].quic_addr(), &self.nodes[1..]),
-        };
-        let seeds = [seed.to_string()];
-        for node in joiners {
+    fn form_mesh(&mut self, load: Load, ca: &CertificateAuthority) -> Result<Usage, String> {
+        for _ in 0..nodes_for(load.peers) {
+            self.start(
+                self.builder(ca)?
+                    .profile(Profile::Local)
+                    .workers(load.workers),
+            )?;
+        }
+        for app in &self.apps {
+            hub::echo(app, load.handler_threads)?;
+        }
+        self.wait_ready(Ready::Joined)?;
+        let unconnected = self.usage()?;
+
+        let seeds = [self.nodes[0].quic_addr().to_string()];
+        for node in &self.nodes[1..] {
             retry(FORMING_TIMEOUT, || {
                 node.join_cluster(&seeds, ATTEMPT_TIMEOUT)
             })?;
         }
+        self.wait_ready(Ready::Peers(self.nodes.len() - 1))?;
+        Ok(unconnected)
+    }
 
-        self.wait_ready(Ready::Members(joiners.len() + 1))?;
-        self.wait_ready(Ready::FullMesh)
+    fn form_star(&mut self, load: Load, ca: &CertificateAuthority) -> Result<Usage, String> {
+        let seed = self.hub.insert(Hub::start(load, ca)?).addr.to_string();
+        let unconnected = self.usage()?;
+
+        // A node that started without a seed would make a gossip key of its own, and merging so many is slow.
+        for _ in 0..load.peers {
+            self.start(
+                self.builder(ca)?
+                    .seed(&seed)
+                    .workers(1)
+                    .max_connections(PEER_MAX_CONNECTIONS),
+            )?;
+        }
+        self.wait_ready(Ready::Joined)?;
+        retry(FORMING_TIMEOUT, || self.check_acquaintance())?;
+        self.wait_ready(Ready::FullMesh)?;
+        Ok(unconnected)
+    }
+
+    /// Fails while the peers of a star are still busy learning of each other, which would disturb the run.
+    fn check_acquaintance(&self) -> Result<(), String> {
+        let peers = self.nodes.len();
+        let known: usize = self
+            .nodes
+            .iter()
+            .map(|node| node.status().members.alive)
+            .sum();
+        let percent = 100 * known / (peers * (peers + 1));
+        if percent < MIN_KNOWN_PERCENT {
+            return Err(format!("the peers know only {percent} % of the members"));
+        }
+        Ok(())
+    }
+
+    fn builder(&self, ca: &CertificateAuthority) -> Result<Builder, String> {
+        let name = format!("n{}", self.nodes.len() + 1).parse().map_err(text)?;
+        Ok(Node::builder(ca.identity(&name, VALID_FOR).map_err(text)?))
+    }
+
+    fn start(&mut self, builder: Builder) -> Result<(), String> {
+        self.apps.push(builder.register(APP).map_err(text)?);
+        self.nodes.push(builder.start().map_err(text)?);
+        Ok(())
     }
 
     fn wait_ready(&self, ready: Ready) -> Result<(), String> {

@@ -72,9 +72,7 @@ pub(super) fn measure(
 ) -> Result<Results, String> {
     raise_descriptor_limit();
     announce(&format!("forming a cluster of {} nodes", load.nodes()));
-    cluster.start(load)?;
-    let unconnected = cluster.usage()?;
-    cluster.connect()?;
+    let unconnected = cluster.form(load)?;
     let idle = cluster.usage()?;
 
     let routes = cluster.routes(load.peers);
