@@ -13,6 +13,7 @@
     reason = "real processes run against the real clock"
 )]
 
+mod cost;
 mod measure;
 mod traffic;
 mod watcher;
@@ -20,17 +21,38 @@ mod with_nodosum;
 mod with_serf;
 
 use std::{
-    env,
     error::Error,
     process::{Command, ExitCode},
 };
 
+use clap::Parser;
 use kit::report::Table;
 
-use crate::measure::Times;
+use crate::{cost::Cost, measure::Times};
 
-const USAGE: &str =
-    "usage: ./run bench serf [--nodes N]    (10 to 200, default 30; needs Debian's package serf)";
+/// Compares nodes with agents of Serf. Needs Debian's package serf
+#[derive(Parser)]
+#[command(bin_name = "./run bench serf")]
+struct Arguments {
+    /// Processes of each system, 10 to 200
+    #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u16).range(10..=200))]
+    nodes: u16,
+    /// This setting of each node of nodosum
+    #[arg(long, value_name = "N")]
+    max_connections: Option<u16>,
+    /// Measure only the start and the cluster at rest
+    #[arg(long)]
+    only_cost: bool,
+    /// `cargo bench` adds this
+    #[arg(long = "bench", hide = true)]
+    _bench: bool,
+}
+
+/// What was measured of one system.
+struct Results {
+    cost: Cost,
+    times: Option<Times>,
+}
 
 /// An event must reach all nodes in this share of Serf's time.
 const MAX_EVENT_RATIO: f64 = 0.1;
@@ -38,26 +60,7 @@ const MAX_EVENT_RATIO: f64 = 0.1;
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 fn main() -> ExitCode {
-    // `cargo bench` adds `--bench`.
-    let arguments: Vec<String> = env::args()
-        .skip(1)
-        .filter(|word| word != "--bench")
-        .collect();
-    let nodes = match &arguments[..] {
-        [] => Some(30),
-        [flag, count] if flag == "--nodes" => count.parse().ok(),
-        [flag] if flag == "--help" || flag == "-h" => {
-            println!("{USAGE}");
-            return ExitCode::SUCCESS;
-        }
-        _ => None,
-    };
-    let Some(nodes @ 10..=200) = nodes else {
-        eprintln!("{USAGE}");
-        return ExitCode::from(2);
-    };
-
-    match compare(nodes) {
+    match compare(&Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
@@ -66,17 +69,23 @@ fn main() -> ExitCode {
     }
 }
 
-fn compare(nodes: usize) -> Outcome<()> {
+fn compare(arguments: &Arguments) -> Outcome<()> {
     let version = with_serf::version()?;
-    eprintln!("{nodes} nodes beside Serf {version}; this takes three minutes");
+    eprintln!(
+        "{} nodes beside Serf {version}; this takes a few minutes",
+        arguments.nodes
+    );
 
-    let ours = with_nodosum::measure(nodes)?;
-    let theirs = with_serf::measure(nodes)?;
-    print!("{}", table(&ours, &theirs).text());
-    if let Some(table) = traffic_table(&ours, &theirs) {
-        print!("\n{}", table.text());
+    let ours = with_nodosum::measure(arguments)?;
+    let theirs = with_serf::measure(arguments)?;
+    if let Some(table) = cost_table(&ours.cost, &theirs.cost) {
+        println!("{}", table.text());
     }
 
+    let (Some(ours), Some(theirs)) = (ours.times, theirs.times) else {
+        return Ok(());
+    };
+    print!("{}", table(&ours, &theirs).text());
     if ours.event > theirs.event.mul_f64(MAX_EVENT_RATIO) {
         return Err(format!("an event took more than {MAX_EVENT_RATIO} of Serf's time").into());
     }
@@ -101,9 +110,19 @@ fn table(ours: &Times, theirs: &Times) -> Table {
     table
 }
 
-fn traffic_table(ours: &Times, theirs: &Times) -> Option<Table> {
-    let mut table = Table::new(["sent by each node", "nodosum", "Serf", "ratio"]);
+fn cost_table(ours: &Cost, theirs: &Cost) -> Option<Table> {
+    let mut table = Table::new(["each node", "nodosum", "Serf", "ratio"]);
     for (what, ours, theirs) in [
+        (
+            "seconds until all know each other",
+            ours.convergence.as_secs_f64(),
+            theirs.convergence.as_secs_f64(),
+        ),
+        (
+            "ms of CPU time a second at rest",
+            ours.cpu_at_rest?.as_secs_f64() * 1e3,
+            theirs.cpu_at_rest?.as_secs_f64() * 1e3,
+        ),
         (
             "packets a second at rest",
             ours.rest?.packets,

@@ -1,4 +1,4 @@
-//! The measurements, which are the same for both systems.
+//! Measures how long a change takes to reach all nodes, in the same way for both systems.
 
 use std::{
     process::Command,
@@ -8,16 +8,12 @@ use std::{
 
 use rustix::process::Signal;
 
-use crate::{Outcome, run, traffic::Traffic, watcher::Watcher};
+use crate::{Outcome, run, watcher::Watcher};
 
 const EVENTS: usize = 9;
 /// How many nodes change their tags, how many are killed, and how many are frozen.
 const REPEATS: usize = 3;
 
-/// The pause after a cluster has formed.
-const SETTLE: Duration = Duration::from_secs(10);
-/// For how long the traffic at rest is counted.
-const REST: Duration = Duration::from_secs(20);
 /// The pause between two measurements, in which the gossip about the first ends.
 const PAUSE: Duration = Duration::from_millis(1_500);
 
@@ -45,38 +41,21 @@ pub(crate) struct Change {
     pub(crate) waits_for_origin: bool,
 }
 
-/// The median times of one system, and its traffic.
+/// The median times of one system.
 pub(crate) struct Times {
     pub(crate) event: Duration,
     pub(crate) tags: Duration,
     pub(crate) killed: Duration,
     pub(crate) frozen: Duration,
-    /// For each node, until the cluster has settled.
-    pub(crate) start: Option<Traffic>,
-    /// For each node and second.
-    pub(crate) rest: Option<Traffic>,
 }
 
 impl Times {
-    pub(crate) fn of(
-        cluster: &dyn Cluster,
-        nodes: usize,
-        before_start: Option<Traffic>,
-    ) -> Outcome<Self> {
-        thread::sleep(SETTLE);
-        let start = Traffic::since(before_start, nodes as f64);
-
-        let before_rest = Traffic::so_far();
-        thread::sleep(REST);
-        let rest = Traffic::since(before_rest, nodes as f64 * REST.as_secs_f64());
-
+    pub(crate) fn of(cluster: &dyn Cluster, nodes: usize) -> Outcome<Self> {
         let mut bench = Bench {
             cluster,
             running: nodes,
         };
         Ok(Self {
-            start,
-            rest,
             event: median_of(EVENTS, |node| {
                 bench.time_change(node, cluster.send_event(node))
             })?,

@@ -64,6 +64,10 @@ impl Watcher {
         Pid::from_child(&self.children[node])
     }
 
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.children.iter().map(Child::id).collect()
+    }
+
     pub(crate) fn discard_lines(&self) {
         while self.lines.try_recv().is_ok() {}
     }

@@ -1,10 +1,14 @@
 //! A cluster of `nodosum run`. Beside each node runs a command that follows its events.
 
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
 use kit::processes::{Node, Program, Site};
 use rustix::process::Signal;
 
 use crate::{
-    Outcome,
+    Arguments, Outcome, Results,
+    cost::Cost,
     measure::{Change, Cluster, Times},
     traffic::Traffic,
     watcher::{TIMEOUT, Watcher},
@@ -20,26 +24,69 @@ struct Nodes<'site> {
     nodes: Vec<Node<'site>>,
 }
 
-pub(crate) fn measure(count: usize) -> Outcome<Times> {
+pub(crate) fn measure(arguments: &Arguments) -> Outcome<Results> {
+    let count = usize::from(arguments.nodes);
     let before_start = Traffic::so_far();
     let site = Site::new(PROGRAM, "bench");
     let mut nodes: Vec<Node<'_>> = Vec::new();
     for number in 0..count {
-        let mut node = site.node(&format!("n{number}"));
-        if let Some(seed) = nodes.first() {
-            node.add_flags(&["--seed", &seed.quic]);
+        let mut node = site.node(&format!("n{number}")).filter("info");
+        if let Some(limit) = arguments.max_connections {
+            node.add_flags(&["--max-connections", &limit.to_string()]);
         }
-        node.start();
         nodes.push(node);
+    }
+    nodes[0].start();
+
+    let seed = nodes[0].quic.clone();
+    let began = Timestamp::now();
+    for node in &mut nodes[1..] {
+        node.add_flags(&["--seed", &seed]);
+        node.spawn();
     }
 
     let mut watcher = Watcher::new();
     for node in &nodes {
         // A large cluster is no full mesh, so one connection must do.
         node.wait(count, 1, TIMEOUT);
+    }
+    for node in &nodes {
         watcher.spawn(node.command(&["events", "--follow", "-o", "jsonl"]))?;
     }
-    Times::of(&Nodes { watcher, nodes }, count, before_start)
+
+    let convergence = converged_at(&nodes)?.duration_since(began).try_into()?;
+    let pids: Vec<u32> = nodes.iter().map(Node::pid).collect();
+    let cost = Cost::of(&pids, convergence, before_start);
+    if arguments.only_cost {
+        return Ok(Results { cost, times: None });
+    }
+
+    let times = Some(Times::of(&Nodes { watcher, nodes }, count)?);
+    Ok(Results { cost, times })
+}
+
+/// Reads the time from the logs, because asking one node after the other takes a while itself.
+fn converged_at(nodes: &[Node<'_>]) -> Outcome<Timestamp> {
+    let mut last = Timestamp::MIN;
+    for node in nodes {
+        last = last.max(kit::wait::retry(TIMEOUT, || {
+            knew_all_at(node, nodes.len() - 1)
+        })?);
+    }
+    Ok(last)
+}
+
+fn knew_all_at(node: &Node<'_>, others: usize) -> Outcome<Timestamp> {
+    let mut known = BTreeSet::new();
+    for line in node.log() {
+        if line["msg"] == "member up" && line["node"] != node.name {
+            known.insert(line["node"].to_string());
+        }
+        if known.len() == others {
+            return Ok(line["ts"].as_str().ok_or("a line has no time")?.parse()?);
+        }
+    }
+    Err(format!("{} has logged only {} members", node.name, known.len()).into())
 }
 
 impl Cluster for Nodes<'_> {

@@ -1,19 +1,22 @@
 //! A cluster of `serf agent`. The agents print what they learn.
 
 use std::{
-    net::{TcpListener, UdpSocket},
+    net::{TcpListener, TcpStream, UdpSocket},
     ops::Range,
     process::{Command, Stdio},
+    time::Instant,
 };
 
+use kit::wait::retry;
 use rustix::process::{Signal, kill_process};
 
 use crate::{
-    Outcome,
+    Arguments, Outcome, Results,
+    cost::Cost,
     measure::{Change, Cluster, Times},
     run,
     traffic::Traffic,
-    watcher::Watcher,
+    watcher::{TIMEOUT, Watcher},
 };
 
 /// Below the range from which the kernel picks ports, so that no agent takes one before its owner has started.
@@ -31,22 +34,35 @@ pub(crate) fn version() -> Outcome<String> {
     Ok(output.lines().next().unwrap_or_default().to_owned())
 }
 
-pub(crate) fn measure(count: usize) -> Outcome<Times> {
+pub(crate) fn measure(arguments: &Arguments) -> Outcome<Results> {
+    let count = usize::from(arguments.nodes);
     let before_start = Traffic::so_far();
     let key = run(serf("keygen"))?;
     let mut agents = Agents {
         watcher: Watcher::new(),
         ports: free_ports(count)?,
     };
-    for node in 0..count {
+    agents.start(0, &key)?;
+    retry(TIMEOUT, || {
+        TcpStream::connect(("127.0.0.1", agents.ports[0] + 1))
+    })?;
+
+    let began = Instant::now();
+    for node in 1..count {
         agents.start(node, &key)?;
     }
 
     // An agent also reports its own join.
-    agents
+    let converged_at = agents
         .watcher
         .await_lines(0..count, "EventMemberJoin", count)?;
-    Times::of(&agents, count, before_start)
+    let cost = Cost::of(&agents.watcher.pids(), converged_at - began, before_start);
+    if arguments.only_cost {
+        return Ok(Results { cost, times: None });
+    }
+
+    let times = Some(Times::of(&agents, count)?);
+    Ok(Results { cost, times })
 }
 
 impl Agents {
