@@ -31,6 +31,12 @@ mod sockets;
 mod threads;
 mod tls;
 
+// `scale` treats bare quiche by the rules of `nodosum bench`.
+#[path = "../../../bin/nodosum/local/bench/figures.rs"]
+mod figures;
+#[path = "../../../bin/nodosum/local/bench/window.rs"]
+mod window;
+
 use std::{error::Error, process::ExitCode};
 
 /// Errors are only printed. Code that must tell them apart uses `io::Result`.

@@ -1,15 +1,20 @@
 //! The results of both candidates, as a table, JSON and a plot.
 
 use kit::report::{
-    Format, Runs, SCHEMA, Spread, Table, digits,
+    Format, Runs, SCHEMA, Spread, Table,
     plot::{Plot, Scale, Series, stack},
 };
 use serde_json::{Value, json};
 
-use crate::loopback::SMALL_BYTES;
+use crate::{
+    figures::{MARK, METRICS, Metric, flaw},
+    loopback::SMALL_BYTES,
+};
 
 const NODOSUM: &str = "nodosum";
 const QUICHE: &str = "quiche";
+
+const THROUGHPUT: &str = "throughput";
 
 /// The runs with one number of connections.
 pub(super) struct Row {
@@ -42,27 +47,38 @@ impl Row {
         [&self.nodosum, &self.quiche]
     }
 
-    fn ratio_to_quiche(&self, runs: &Runs, metric: &Metric) -> Option<Spread> {
+    fn ratio_to_quiche(&self, runs: &Runs, key: &str) -> Option<Spread> {
         if runs.candidate() == QUICHE {
             return None;
         }
-        runs.ratio_to(&self.quiche, metric.key)
+        runs.ratio_to(&self.quiche, key)
     }
 
-    fn cells(&self, runs: &Runs) -> Vec<String> {
-        let mut cells = vec![self.connections.to_string(), runs.candidate().to_owned()];
-        cells.push(match runs.spread(THROUGHPUT.key) {
-            Some(spread) => spread.to_string(),
-            None => "failed".to_owned(),
-        });
-        cells.push(match self.ratio_to_quiche(runs, &THROUGHPUT) {
-            Some(spread) => spread.show_as_ratio(),
-            None => String::new(),
-        });
-        for metric in COSTS {
-            cells.push(metric.median(runs).map(digits).unwrap_or_default());
+    fn flaw(&self, runs: &Runs) -> Option<String> {
+        flaw(self.connections, |key| Some(runs.spread(key)?.min))
+    }
+
+    /// Adds the medians, and below them the ranges.
+    fn add_to(&self, table: &mut Table, runs: &Runs) {
+        let count = runs.values(THROUGHPUT).len();
+        let mut medians = vec![self.connections.to_string(), runs.candidate().to_owned()];
+        let mut ranges = vec![String::new(), format!("{count} runs")];
+
+        let ratio = self.ratio_to_quiche(runs, THROUGHPUT);
+        medians.push(ratio.map_or_else(String::new, |it| format!("{:.2}", it.median)));
+        ranges.push(ratio.map_or_else(String::new, |it| format!("{:.2}..{:.2}", it.min, it.max)));
+        for metric in &METRICS {
+            let spread = runs.spread(metric.key);
+            medians.push(spread.map_or_else(|| "failed".to_owned(), |it| metric.show(it.median)));
+            ranges.push(spread.map_or_else(String::new, |it| metric.show_range(it.min, it.max)));
         }
-        cells
+        medians.push(self.flaw(runs).map_or("", |_| MARK).to_owned());
+        ranges.push(String::new());
+
+        table.add_row(medians);
+        if count > 1 {
+            table.add_row(ranges);
+        }
     }
 
     /// Returns a line as `nodosum bench` prints it, so that `nodosum bench compare` can read it beside those. That is
@@ -75,9 +91,12 @@ impl Row {
             "workload": format!("requests_{SMALL_BYTES}"),
             "peers": self.connections,
             "workers": 0,
+            "shape": "mesh",
+            "handler_threads": 0,
+            "flaw": self.flaw(runs),
             "metric": metric.key,
             "unit": metric.unit,
-            "lower_is_better": metric.key != THROUGHPUT.key,
+            "lower_is_better": metric.lower_is_better,
             "median": spread.median,
             "min": spread.min,
             "max": spread.max,
@@ -86,86 +105,56 @@ impl Row {
         if runs.candidate() == QUICHE {
             line["candidate"] = QUICHE.into();
         }
-        if let Some(ratio) = self.ratio_to_quiche(runs, metric) {
+        if let Some(ratio) = self.ratio_to_quiche(runs, metric.key) {
             line["ratio_to_quiche"] = ratio.json();
         }
         Some(line)
     }
 }
 
-/// A figure of `nodosum bench`. JSON has it in `unit`. People see it multiplied by `factor`, under `heading`.
-struct Metric {
-    key: &'static str,
-    unit: &'static str,
-    heading: &'static str,
-    factor: f64,
-}
-
-impl Metric {
-    const fn new(
-        key: &'static str,
-        unit: &'static str,
-        heading: &'static str,
-        factor: f64,
-    ) -> Self {
-        Self {
-            key,
-            unit,
-            heading,
-            factor,
-        }
-    }
-
-    fn median(&self, runs: &Runs) -> Option<f64> {
-        Some(runs.spread(self.key)?.median * self.factor)
-    }
-}
-
-const THROUGHPUT: Metric = Metric::new("throughput", "requests/s", "requests/s", 1.0);
-
-/// The figures for which lower is better.
-const COSTS: &[Metric] = &[
-    Metric::new("p50", "s", "p50 µs", 1e6),
-    Metric::new("p99", "s", "p99 µs", 1e6),
-    Metric::new("p999", "s", "p99.9 µs", 1e6),
-    Metric::new("cpu_per_request", "s", "CPU µs/req", 1e6),
-    Metric::new(
-        "context_switches_per_request",
-        "switches",
-        "switches/req",
-        1.0,
-    ),
-    Metric::new("rss", "bytes", "RSS MB", 1e-6),
-    Metric::new("rss_per_connection", "bytes", "KB/connection", 1e-3),
-    Metric::new("threads", "threads", "threads", 1.0),
-];
-
 pub(super) fn render(rows: &[Row], format: Format) -> String {
-    match format {
+    let mut text = match format {
         Format::Table => table(rows).text(),
         Format::Markdown => table(rows).markdown(),
-        Format::Json => json_lines(rows),
+        Format::Json => return json_lines(rows),
+    };
+    for line in flaws(rows) {
+        text += &format!("\n{line}\n");
     }
+    text
 }
 
 fn table(rows: &[Row]) -> Table {
-    let mut header = vec!["connections", "candidate", THROUGHPUT.heading, "/ quiche"];
-    header.extend(COSTS.iter().map(|metric| metric.heading));
+    let mut header = vec!["connections", "candidate", "rate / quiche"];
+    header.extend(METRICS.iter().map(|metric| metric.heading));
+    header.push("");
 
     let mut table = Table::new(header);
     for row in rows {
         for runs in row.candidates() {
-            table.add_row(row.cells(runs));
+            row.add_to(&mut table, runs);
         }
     }
     table
+}
+
+fn flaws(rows: &[Row]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for row in rows {
+        for runs in row.candidates() {
+            if let Some(flaw) = row.flaw(runs) {
+                lines.push(format!("{MARK} {}: {flaw}", runs.candidate()));
+            }
+        }
+    }
+    lines
 }
 
 fn json_lines(rows: &[Row]) -> String {
     let mut lines = String::new();
     for row in rows {
         for runs in row.candidates() {
-            for metric in [&THROUGHPUT].into_iter().chain(COSTS) {
+            for metric in &METRICS {
                 if let Some(line) = row.json(runs, metric) {
                     lines += &format!("{line}\n");
                 }
@@ -175,10 +164,6 @@ fn json_lines(rows: &[Row]) -> String {
     lines
 }
 
-// The latencies of the plot span too many decades for microseconds.
-const P50_MS: Metric = Metric::new("p50", "s", "p50 ms", 1e3);
-const P99_MS: Metric = Metric::new("p99", "s", "p99 ms", 1e3);
-
 /// Draws the throughput above the latency, and `notes` below both.
 pub(super) fn svg(rows: &[Row], notes: &[String]) -> String {
     let x = ("connections", Scale::Log2);
@@ -187,7 +172,7 @@ pub(super) fn svg(rows: &[Row], notes: &[String]) -> String {
         title: "Throughput with a thread for each connection".to_owned(),
         x,
         y: ("requests answered a second", Scale::Linear),
-        series: series(rows, &THROUGHPUT, "").into(),
+        series: series(rows, THROUGHPUT, 1.0, "").into(),
     };
     let latency = Plot {
         file: "scale",
@@ -195,24 +180,25 @@ pub(super) fn svg(rows: &[Row], notes: &[String]) -> String {
         x,
         y: ("time to the answer, ms", Scale::Log),
         series: [
-            series(rows, &P50_MS, ", p50"),
-            series(rows, &P99_MS, ", p99"),
+            series(rows, "p50", 1e3, ", p50"),
+            series(rows, "p99", 1e3, ", p99"),
         ]
         .concat(),
     };
-    stack(&[throughput, latency], notes)
+    stack(&[throughput, latency], &[notes, &flaws(rows)].concat())
 }
 
 /// Returns a line for each candidate. `suffix` follows their names in the legend.
-fn series(rows: &[Row], metric: &Metric, suffix: &str) -> [Series; 2] {
+fn series(rows: &[Row], key: &str, factor: f64, suffix: &str) -> [Series; 2] {
     let mut lines = [NODOSUM, "bare quiche"].map(|name| Series {
         name: format!("{name}{suffix}"),
         points: Vec::new(),
     });
     for row in rows {
         for (line, runs) in lines.iter_mut().zip(row.candidates()) {
-            if let Some(median) = metric.median(runs) {
-                line.points.push((row.connections as f64, median));
+            if let Some(spread) = runs.spread(key) {
+                line.points
+                    .push((row.connections as f64, spread.median * factor));
             }
         }
     }

@@ -13,10 +13,12 @@ use std::{
 use super::{Control, Tally, Usage, usage::Window};
 use crate::{
     Result,
+    figures::{IN_FLIGHT, SERVED_CALLERS},
     loopback::Job,
     outcome::Outcome,
     progress::show_phase,
     threads::{join, spawn_small},
+    window::{self, Replies, WARM_REPLIES},
 };
 
 #[derive(Debug, Clone, Copy)]
@@ -31,17 +33,25 @@ enum Phase {
 #[derive(Debug, Clone)]
 pub(crate) struct Meter {
     phase: Arc<AtomicU8>,
+    /// If set, it decides which requests count, as in `nodosum bench`.
+    window: Arc<OnceLock<window::Window>>,
 }
 
 impl Meter {
     pub(crate) fn new() -> Self {
         Self {
             phase: Arc::new(AtomicU8::new(Phase::WarmingUp as u8)),
+            window: Arc::default(),
         }
     }
 
-    pub(super) fn is_counting(&self) -> bool {
-        self.phase.load(Relaxed) == Phase::Counting as u8
+    /// Returns true if the latency of a reply that has just arrived counts.
+    pub(super) fn counts(&self, replies: &mut Replies, latency: Duration) -> bool {
+        let Some(window) = self.window.get() else {
+            return self.phase.load(Relaxed) == Phase::Counting as u8;
+        };
+        let now = Instant::now();
+        replies.add(window, now - latency, now)
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -142,29 +152,32 @@ impl Lanes {
         duration: Duration,
         at_start: Usage,
     ) -> Result<Outcome> {
+        let window = self
+            .meter
+            .window
+            .get_or_init(|| window::Window::new(self.count, WARM_REPLIES));
         self.release();
         show_phase("warming up");
-        thread::sleep((duration / 5).clamp(Duration::from_millis(100), Duration::from_secs(2)));
+        window.warm_up(duration);
 
         show_phase("measuring");
         let begin = Usage::of_this_process()?;
-        self.meter.enter(Phase::Counting);
-        let counted_from = Instant::now();
-        thread::sleep(duration);
+        let length = window.open_for(duration);
         // Reads the usage first, because the threads free their memory as soon as the run is over.
         let end = Usage::of_this_process()?;
         self.meter.enter(Phase::Over);
-        let seconds = counted_from.elapsed().as_secs_f64();
 
         let connections = self.count as f64;
         let total = self.join()?;
-        let requests = total.counted as f64;
+        let requests = total.replies.in_window as f64;
         let cpu_seconds = end.cpu_time.saturating_sub(begin.cpu_time).as_secs_f64();
         let switches = end.context_switches.saturating_sub(begin.context_switches) as f64;
         let added_bytes = end.anonymous_bytes.saturating_sub(at_start.anonymous_bytes) as f64;
 
         Ok(Outcome::default()
-            .with("throughput", requests / seconds)
+            .with("throughput", requests / length.as_secs_f64())
+            .with(IN_FLIGHT, total.replies.in_flight(length))
+            .with(SERVED_CALLERS, total.replies.served_callers as f64)
             .with("p50", total.quantile(0.5)?.as_secs_f64())
             .with("p99", total.quantile(0.99)?.as_secs_f64())
             .with("p999", total.quantile(0.999)?.as_secs_f64())

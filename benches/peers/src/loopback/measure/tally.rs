@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 use kit::report::Unit;
 
 use super::{Meter, usage::Window};
-use crate::{Result, loopback::Job, outcome::Outcome};
+use crate::{Result, loopback::Job, outcome::Outcome, window::Replies};
 
 /// A request or handshake that takes longer counts as stalled. A lost datagram can be the reason.
 const STALL: Duration = Duration::from_millis(500);
@@ -18,7 +18,9 @@ const MAX_LATENCY: Duration = Duration::from_secs(60);
 pub(crate) struct Tally {
     /// All completed requests, including those outside the measurement.
     done: u64,
-    pub(super) counted: u64,
+    counted: u64,
+    /// Only `scale` fills this.
+    pub(super) replies: Replies,
     stalls: u64,
     nanoseconds: Histogram<u32>,
 }
@@ -31,6 +33,7 @@ impl Tally {
         Self {
             done: 0,
             counted: 0,
+            replies: Replies::default(),
             stalls: 0,
             nanoseconds: Histogram::new_with_max(MAX_LATENCY.as_nanos() as u64, digits)
                 .expect("the bounds are those of a histogram"),
@@ -40,7 +43,7 @@ impl Tally {
     /// Notes a completed request, which counts if the measurement is on.
     pub(crate) fn add_reply(&mut self, meter: &Meter, latency: Duration) {
         self.done += 1;
-        if meter.is_counting() {
+        if meter.counts(&mut self.replies, latency) {
             self.record(latency);
         }
     }
@@ -57,6 +60,7 @@ impl Tally {
     pub(crate) fn merge(&mut self, other: &Self) {
         self.done += other.done;
         self.counted += other.counted;
+        self.replies.merge(&other.replies);
         self.stalls += other.stalls;
         self.nanoseconds
             .add(&other.nanoseconds)
