@@ -27,8 +27,9 @@ use std::{
 /// still grow during its first requests.
 pub(crate) const WARM_REPLIES: u64 = 64;
 
-/// After this time, the window opens anyway. Its figures then show whether callers are left out.
-const WARM_UP_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this time, the window opens anyway. Its figures then show whether callers are left out. It is below
+/// the idle timeout of 15 s, at which a connection that starves would close and fail the run.
+const WARM_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
