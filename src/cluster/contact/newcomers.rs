@@ -119,14 +119,20 @@ impl Cluster {
         }
         self.ping_newcomers();
 
+        // One sync can bring several names that have followed each other. Only their answers show that they run together.
+        let newcomers = &mut self.contact.newcomers;
+        let appeared_at = match newcomers.recent.back() {
+            Some((previous, _)) => now.max(*previous + Duration::from_nanos(1)),
+            None => now,
+        };
+
         let newcomer = Newcomer {
-            appeared_at: now,
-            heard_at: now,
+            appeared_at,
+            heard_at: appeared_at,
             has_exited: false,
         };
-        let newcomers = &mut self.contact.newcomers;
         newcomers.members.insert(node.clone(), newcomer);
-        newcomers.recent.push_back((now, node.clone()));
+        newcomers.recent.push_back((appeared_at, node.clone()));
     }
 
     /// Finds out whether the earlier newcomers still run. A cut can come before their next regular pings.

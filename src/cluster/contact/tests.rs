@@ -691,6 +691,21 @@ fn a_crash_loop_costs_no_contact_while_it_runs_or_afterwards() {
 }
 
 #[test]
+fn the_names_of_a_crash_loop_count_as_one_although_one_sync_brings_them_all() {
+    let (mut node, links) = Transcript::settled(3);
+    let names = [10, 11, 12, 13].map(|number| (number, MemberStatus::Alive));
+    node.sync(links[0], &names);
+
+    for _ in 0..UNTIL_ALL_ARE_DEAD.as_secs() {
+        for (dial, _) in std::mem::take(&mut node.dials) {
+            node.close(dial, &CloseReason::Refused);
+        }
+        node.wait(Duration::from_secs(1));
+    }
+    assert_eq!(node.standing().incomplete(), None);
+}
+
+#[test]
 fn new_members_count_if_their_hosts_are_silent() {
     let (mut node, _) = Transcript::settled(3);
     node.crash_loop(10..26, &CloseReason::Idle);
