@@ -205,7 +205,8 @@ impl Watch {
         };
 
         if self.shared.snapshot.pulse.look(now()) {
-            checks.reactor.problem = Some("hangs, for example in the program's logger".to_owned());
+            checks.reactor.problem =
+                Some("hangs, for example in the logger of the program".to_owned());
         }
 
         match self.shared.snapshot.stage() {

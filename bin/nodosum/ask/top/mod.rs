@@ -260,6 +260,7 @@ fn head(view: &View, now: &Sample, rows: &[&Peer]) -> Vec<String> {
     };
     let certificate = match status.certificate_source {
         nodosum::CertificateSource::Secret => "shared secret".to_owned(),
+        _ if status.certificate_remaining_seconds.0.is_zero() => "certificate expired".to_owned(),
         _ => format!(
             "certificate expires in {}",
             status.certificate_remaining_seconds
