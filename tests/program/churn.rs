@@ -9,9 +9,11 @@
 )]
 
 use std::{
+    collections::VecDeque,
     fs,
     net::SocketAddr,
     ops::Range,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -29,8 +31,10 @@ use kit::{
 /// The figures after so many short-lived nodes are the baseline.
 const FIRST: usize = 100;
 
-/// One node in so many is killed. The others leave.
-const KILLED_ONE_IN: usize = 50;
+/// So many nodes are killed between two measurements, because each death takes seconds. The others leave.
+const KILLED: usize = 2;
+
+const MAX_LEAVING: usize = 4;
 
 /// What the allocator may keep of the peaks in between. A member that is never forgotten takes 25 kB.
 const MEMORY_TOLERANCE_KB: u64 = 4_096;
@@ -55,29 +59,43 @@ impl Observed<'_> {
     /// Returns the median time of the last joins.
     fn come_and_go(&self, numbers: Range<usize>) -> Duration {
         let mut joins = Vec::new();
-        for number in numbers {
-            let name = id(&format!("job-{number}"));
-            let identity = self.authority.identity(&name, DAY).unwrap();
-            let builder = nodosum::Node::builder(identity)
-                .bind(SocketAddr::from(([127, 0, 0, 1], 0)))
-                .seed(&self.node.quic);
+        let batch = numbers.len() / KILLED;
+        for first in numbers.step_by(batch) {
+            let (job, took) = self.join(first);
+            joins.push(took);
+            job.abort();
+            self.node.await_event("member_dead", job.id().as_str(), 1);
 
-            let began = Instant::now();
-            let job = builder.start().unwrap();
-            job.wait_ready(Ready::Joined, TIMEOUT).unwrap();
-            joins.push(began.elapsed());
-
-            if number.is_multiple_of(KILLED_ONE_IN) {
-                job.abort();
-                self.node.await_event("member_dead", name.as_str(), 1);
-            } else {
-                job.shutdown(TIMEOUT);
-            }
+            // A leave mostly waits, so the next node need not.
+            thread::scope(|scope| {
+                let mut leaves = VecDeque::new();
+                for number in first + 1..first + batch {
+                    let (job, took) = self.join(number);
+                    joins.push(took);
+                    leaves.push_back(scope.spawn(move || job.shutdown(TIMEOUT)));
+                    if leaves.len() == MAX_LEAVING {
+                        leaves.pop_front().unwrap().join().unwrap();
+                    }
+                }
+            });
         }
 
         let mut last = joins.split_off(joins.len() - FIRST / 2);
         last.sort();
         last[last.len() / 2]
+    }
+
+    fn join(&self, number: usize) -> (nodosum::Node, Duration) {
+        let name = id(&format!("job-{number}"));
+        let identity = self.authority.identity(&name, DAY).unwrap();
+        let builder = nodosum::Node::builder(identity)
+            .bind(SocketAddr::from(([127, 0, 0, 1], 0)))
+            .seed(&self.node.quic);
+
+        let began = Instant::now();
+        let job = builder.start().unwrap();
+        job.wait_ready(Ready::Joined, TIMEOUT).unwrap();
+        (job, began.elapsed())
     }
 
     fn footprint_at_rest(&self) -> Footprint {
