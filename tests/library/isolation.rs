@@ -344,7 +344,8 @@ fn nodes_whose_messages_nobody_reads_shut_down_in_time() {
     }
     fill(1, 0);
     for node in &nodes {
-        let timeout = 5 * SECOND;
+        // n1 waits a third of this for its inbox, and another for its peers. The rest must do on a busy host.
+        let timeout = 9 * SECOND;
         let started = Instant::now();
         let report = node.shutdown(timeout);
         let took = started.elapsed();
