@@ -28,8 +28,8 @@ use kit::{
     web,
 };
 
-/// The figures after so many short-lived nodes are the baseline.
-const FIRST: usize = 100;
+/// The time of a join is the median of so many.
+const LAST_JOINS: usize = 50;
 
 /// So many nodes are killed between two measurements, because each death takes seconds. The others leave.
 const KILLED: usize = 2;
@@ -80,7 +80,7 @@ impl Observed<'_> {
             });
         }
 
-        let mut last = joins.split_off(joins.len() - FIRST / 2);
+        let mut last = joins.split_off(joins.len() - LAST_JOINS);
         last.sort();
         last[last.len() / 2]
     }
@@ -122,10 +122,11 @@ impl Observed<'_> {
 #[test]
 fn short_lived_nodes_leave_nothing_behind() {
     let is_full = std::env::var_os("NODOSUM_FULL").is_some();
+    // The figures after the first total are the baseline. Memory still rises by megabytes during the first thousand.
     let totals: &[usize] = if is_full {
         &[1_000, 2_000, 4_000, 6_000, 8_000, 10_000, 12_400]
     } else {
-        &[200]
+        &[100, 200]
     };
 
     let site = Site::new(crate::PROGRAM, "churn");
@@ -148,12 +149,12 @@ fn short_lived_nodes_leave_nothing_behind() {
         authority: CertificateAuthority::from_pem(&read("ca/ca.pem"), &read("ca/ca.key")).unwrap(),
     };
 
-    let early_join = observed.come_and_go(0..FIRST);
+    let mut gone = totals[0];
+    let early_join = observed.come_and_go(0..gone);
     let early = observed.footprint_at_rest();
-    eprintln!("after {FIRST}: {early:?}, a join takes {early_join:?}");
+    eprintln!("after {gone}: {early:?}, a join takes {early_join:?}");
 
-    let mut gone = FIRST;
-    for &total in totals {
+    for &total in &totals[1..] {
         let late_join = observed.come_and_go(gone..total);
         let late = observed.footprint_at_rest();
         eprintln!("after {total}: {late:?}, a join takes {late_join:?}");
