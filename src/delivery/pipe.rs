@@ -463,6 +463,7 @@ mod tests {
                 assert!(!writing.is_finished());
                 thread::yield_now();
             }
+            // No event shows the second wait. If this pause is too short, the test proves less, but does not fail.
             thread::sleep(RECHECK_INTERVAL / 10);
             drop(backlog);
             writing.join().unwrap().unwrap();
