@@ -66,7 +66,17 @@ fn main() -> ExitCode {
 
 /// Parses the command line, and warns about options that have no effect.
 fn parse(mut command: clap::Command) -> Result<Cli, clap::Error> {
-    let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+    let mut words: Vec<_> = std::env::args_os().collect();
+    // Many programs have this as a command.
+    if let [_, only] = &mut words[..]
+        && only == "version"
+    {
+        *only = "--version".into();
+    }
+
+    let matches = command
+        .try_get_matches_from_mut(words)
+        .map_err(|error| args::advice::improve(&command, error))?;
     for warning in args::ignored::warnings(&command, &matches) {
         print::note(&format!("warning: {warning}"));
     }

@@ -124,6 +124,9 @@ fn in_brackets(text: &str) -> Option<SocketAddr> {
         .next()
 }
 
+/// The advice for an invalid seed. The port is not guessed, because the other node can have any.
+pub(crate) const SEED_HINT: &str = "a node's default port is 7946, as in 10.0.0.1:7946";
+
 /// Converts a seed (the address of another node) to the format that the library accepts. The user
 /// can write a host name with a port, or any address that [`addr`] accepts.
 #[expect(clippy::unnecessary_wraps, reason = "clap takes only such functions")]
@@ -188,6 +191,8 @@ pub(crate) fn check_tags(tags: &[(String, String)]) -> Result<(), Failure> {
 pub(crate) const LOG_TARGETS: &str =
     "swim, mesh, transport, reactor, node, lease, state, admin, http";
 
+const LOG_LEVELS: &str = "off, error, warn, info, debug and trace";
+
 /// Checks a log filter from the command line, and returns it if it is valid. Returns an error if the syntax is wrong or
 /// a target is unknown.
 pub(crate) fn log_filter(filter: &str) -> Result<String, String> {
@@ -196,7 +201,7 @@ pub(crate) fn log_filter(filter: &str) -> Result<String, String> {
     }
     env_filter::Builder::new()
         .try_parse(filter)
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| format!("{error}; levels are {LOG_LEVELS}"))?;
 
     // A filter can have two parts with a slash between them. The first part contains levels and targets. The second
     // part selects records by their message.
@@ -209,7 +214,8 @@ pub(crate) fn log_filter(filter: &str) -> Result<String, String> {
     });
     match targets.find(|target| !is_target(target)) {
         Some(unknown) => Err(format!(
-            "nothing is logged under {unknown:?}; targets are nodosum (all of its own: {LOG_TARGETS}) and quiche"
+            "nothing is logged under {unknown:?}; levels are {LOG_LEVELS}; \
+             targets are nodosum (all of its own: {LOG_TARGETS}) and quiche"
         )),
         None => Ok(filter.to_owned()),
     }

@@ -230,11 +230,11 @@ impl Page<'_> {
     }
 
     pub(super) fn applications(&self) -> Markup {
-        let rows = self
-            .stats
-            .apps
-            .iter()
-            .map(|(app, of)| self.application(app, of));
+        // Readers look for their own applications, so those of the library come last.
+        let mut apps: Vec<_> = self.stats.apps.iter().collect();
+        apps.sort_by_key(|(app, _)| app.starts_with("nodosum."));
+
+        let rows = apps.into_iter().map(|(app, of)| self.application(app, of));
         let columns = [
             Text("Application"),
             Number("Messages out"),

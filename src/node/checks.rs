@@ -51,10 +51,11 @@ impl Builder {
         }
 
         for seed in &self.seeds {
-            check_seed(seed).map_err(|error| format!("seed {error}"))?;
+            check_seed(seed).map_err(|error| format!("seed {error}, such as 10.0.0.1:7946"))?;
         }
         if let Some(name) = &self.addresses.advertise_name {
-            check_seed(name).map_err(|error| format!("advertised {error}"))?;
+            check_seed(name)
+                .map_err(|error| format!("advertised {error}, such as 10.0.0.1:7946"))?;
         }
         check_seed_count(self.seeds.iter()).map_err(|error| error.to_string())
     }

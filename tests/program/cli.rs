@@ -680,6 +680,8 @@ fn configuration_is_written_judged_and_shown() {
     for (line, why) in [
         ("seeds = [\"foo\"]", "\"foo\" is not HOST:PORT"),
         ("seeds = \" a:1,foo\"", "\"foo\" is not HOST:PORT"),
+        ("seeds = [\"127.0.0.1\"]", "10.0.0.1:7946"),
+        ("advertise = \"127.0.0.1\"", "10.0.0.1:7946"),
         ("node = \"n9\"", "configured node is \"n9\""),
         ("cluster = \"shop\"", "configured cluster is \"shop\""),
     ] {
@@ -1114,5 +1116,71 @@ fn the_program_uses_no_core_of_a_node_and_its_flags_know_no_command() {
                 }
             }
         }
+    }
+}
+
+fn typed(line: &str) -> Output {
+    run(&Vec::from_iter(line.split(' ')))
+}
+
+#[test]
+fn an_unambiguous_spelling_means_the_same_as_the_documented_one() {
+    for (line, documented) in [
+        ("version", "--version"),
+        ("config show --json", "config show -o json"),
+        ("config show --voters a,b", "config show --voter a,b"),
+        ("config show --seeds a:1,b:2", "config show --seed a:1,b:2"),
+        ("config show --http-names a", "config show --http-name a"),
+    ] {
+        let output = typed(line);
+        assert_eq!(code(&output), 0, "{line}: {}", stderr(&output));
+        assert_eq!(stdout(&output), stdout(&typed(documented)), "{line}");
+    }
+    assert!(!stdout(&typed("config show")).starts_with('{'));
+}
+
+#[test]
+fn any_other_spelling_is_refused_with_the_right_form() {
+    for (line, advice) in [
+        ("lock x echo hi", "put '--'"),
+        ("answer --app a cat", "put '--'"),
+        ("answer --app a sh -c true", "put '--'"),
+        ("receive --app a cat", "put '--'"),
+        ("events cat", "put '--'"),
+        ("watch cat", "put '--'"),
+        ("state hold a b true", "put '--'"),
+        ("lock x --no-wiat -- true", "'--no-wait'"),
+        ("lock x --json -- true", "no choice of output formats"),
+        ("--json members", "'-o json' after 'members'"),
+        ("members --wide", "'-o wide'"),
+        ("members --json -o tsv", "cannot be used with"),
+        ("run --json", "--log-format json"),
+        ("keys --json", "see '--help'"),
+        ("run --tags a=1,b=2", "'--tag'"),
+        ("run --log warning", "error, warn, info"),
+        ("log set swim=warning", "error, warn, info"),
+        ("version n2", "unrecognized"),
+    ] {
+        let output = typed(line);
+        let error = stderr(&output);
+        assert_eq!(code(&output), 2, "{line}: {error}");
+        assert!(error.contains(advice), "{line}: {error}");
+        assert!(!error.contains("'-- -"), "{line}: {error}");
+    }
+}
+
+#[test]
+fn results_that_cannot_be_compared_are_refused_with_the_reason() {
+    let dir = Dir::new();
+    fs::write(dir.path("empty"), "").unwrap();
+    for name in ["a", "b"] {
+        let line = format!(r#"{{"workload":"{name}","median":1,"min":1,"max":1}}"#);
+        fs::write(dir.path(name), line).unwrap();
+    }
+
+    for (other, why) in [("b", r#""a" and "b""#), ("empty", "second has no results")] {
+        let output = run(&["bench", "compare", &dir.path("a"), &dir.path(other)]);
+        assert_eq!(code(&output), 1);
+        assert!(stderr(&output).contains(why), "{}", stderr(&output));
     }
 }

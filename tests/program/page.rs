@@ -251,6 +251,20 @@ fn stop(nodes: Vec<Node>) {
 }
 
 #[test]
+fn the_page_lists_the_applications_of_the_user_first() {
+    let lab = Lab::new("order");
+    let (nodes, http) = cluster(&lab, 0, ("", ""));
+    let _orders = nodes[0].register("orders").unwrap();
+    eventually("it is listed", || {
+        get(http, "/debug/quic").body.contains(">orders")
+    });
+
+    let page = get(http, "/debug/quic").body;
+    let (_, table) = page.split_once("<section id=\"applications\"").unwrap();
+    assert!(table.find(">orders").unwrap() < table.find(">nodosum.").unwrap());
+}
+
+#[test]
 fn the_page_follows_can_be_filtered_and_shows_hostile_texts_as_texts() {
     let Some(browser) = browser() else { return };
     let lab = Lab::new("browser");

@@ -37,7 +37,7 @@ use super::{
 use crate::{
     print::{Deadline, Exit, Failure, clock::dates},
     serve::{logging, reloads, settings},
-    values::log_filter,
+    values::{SEED_HINT, log_filter},
 };
 
 /// Executes the command of `request`, and writes the answer to the socket of `reader`. The outer error means that the command has
@@ -385,7 +385,8 @@ impl From<CommandError> for Failure {
                 Self::new(Exit::Unmet, error).hint("'nodosum members' lists the members")
             }
             E::NotDead { .. } | E::UnknownKey(_) | E::KeyInUse(_) => Self::new(Exit::Unmet, error),
-            E::InvalidSeed(_) | E::TagsTooLarge(_) => Self::usage(error),
+            E::InvalidSeed(_) => Self::usage(error).hint(SEED_HINT),
+            E::TagsTooLarge(_) => Self::usage(error),
             // The arm `_` also handles variants that later versions of the library add.
             _ => Self::failed(error),
         }

@@ -50,6 +50,9 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
         let mut members = node.members();
         members.retain(|it| it.status == MemberStatus::Alive && it.can_take_work());
         missing.extend(shortfall(Some(count), members.len(), "members alive"));
+        if members.len() < count as usize {
+            missing.extend(stopping_members(node));
+        }
     }
     let connected = node.peers().len();
     missing.extend(shortfall(wanted.connected, connected, "peers connected"));
@@ -84,6 +87,18 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
         missing.push("this voter reaches no quorum of the voters".to_owned());
     }
     missing
+}
+
+/// Names a member that is alive but does not count. The others are only counted, because a whole cluster can stop.
+fn stopping_members(node: &Node) -> Option<String> {
+    let mut members = node.members();
+    members.retain(|it| it.status == MemberStatus::Alive && !it.can_take_work());
+
+    let (first, others) = members.split_first()?;
+    Some(match others.len() {
+        0 => format!("{} is stopping", first.node),
+        more => format!("{} and {more} more are stopping", first.node),
+    })
 }
 
 /// Returns why the node is not in contact. For a minority, also names a missing member, which `force-leave` needs.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, value_parser};
-use nodosum::{ConnectionState, KeyId, MemberStatus, NodeId};
+use nodosum::{ConnectionState, KeyId, NodeId};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ use super::{
     common::{Admin, Read, TextOrJson, Watch},
 };
 use crate::values::{
-    connection_states, event_name, log_filter, member_statuses, seed, tag, timeout, watch_interval,
+    connection_states, event_name, log_filter, seed, tag, timeout, watch_interval,
 };
 
 #[derive(Debug, Args)]
@@ -28,10 +28,10 @@ pub(crate) struct Members {
     pub(crate) explain: bool,
     #[command(flatten)]
     pub(crate) watch: Watch,
-    /// Only members with these statuses: alive, suspect, dead, left
-    #[arg(long, value_parser = member_statuses(), value_delimiter = ',')]
+    /// Only members with these statuses: alive, stopping, suspect, dead, left
+    #[arg(long, value_parser = ["alive", "stopping", "suspect", "dead", "left"], value_delimiter = ',')]
     #[arg(value_name = "STATUS", hide_possible_values = true)]
-    pub(crate) status: Vec<MemberStatus>,
+    pub(crate) status: Vec<String>,
     /// Only members whose name matches this regular expression
     #[arg(long, value_name = "RE")]
     pub(crate) name: Option<Regex>,
@@ -468,6 +468,7 @@ pub(crate) struct Doctor {
     pub(crate) tls_dir: Option<PathBuf>,
     /// A seed to test; may be repeated
     #[arg(long = "seed", value_name = "HOST:PORT", value_parser = seed, value_delimiter = ',')]
+    #[arg(alias = "seeds")]
     pub(crate) seeds: Vec<String>,
     /// How long each seed may take for an answer
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = timeout)]

@@ -51,7 +51,7 @@ fn ignored(command: &[&str], matches: &ArgMatches) -> Option<Ignored> {
             when: "with --members",
         },
         ["events" | "receive"] if is_typed(matches, "command") => Ignored {
-            options: &["output", "no-header"],
+            options: &["output", "json", "no-header"],
             when: "with a command to run",
         },
         ["events"] => Ignored {

@@ -5,6 +5,7 @@
 //! certificates.
 
 pub(crate) mod act;
+pub(crate) mod advice;
 mod ask;
 mod bench;
 mod common;
@@ -16,7 +17,8 @@ mod run;
 use std::{env, path::PathBuf, time::Duration};
 
 use clap::{
-    Arg, ColorChoice, CommandFactory as _, Parser, Subcommand, ValueEnum, builder::Resettable,
+    Arg, ArgAction, ColorChoice, CommandFactory as _, Parser, Subcommand, ValueEnum,
+    builder::Resettable,
 };
 use nodosum::NodeId;
 
@@ -86,9 +88,40 @@ pub(crate) fn early<T: ValueEnum>(flag: &str) -> Option<T> {
 }
 
 pub(crate) fn command() -> clap::Command {
-    let command = ignore_empty_variables(Cli::command());
+    let command = ignore_empty_variables(accept_json_flag(Cli::command()));
     let template = overview::template(&command);
     command.help_template(template)
+}
+
+/// Accepts `--json`, which people know from other programs, wherever `-o json` works.
+fn accept_json_flag(command: clap::Command) -> clap::Command {
+    let command = command.mut_subcommands(accept_json_flag);
+    if !has_format(&command, "json") {
+        return command;
+    }
+
+    let flag = Arg::new("json")
+        .long("json")
+        .action(ArgAction::SetTrue)
+        .conflicts_with("output")
+        .hide(true);
+    // Unlike `mut_arg`, this keeps the order of the flags, which the manual shows.
+    command.arg(flag).mut_args(|arg| {
+        if arg.get_id() == "output" {
+            arg.default_value_if("json", "true", "json")
+        } else {
+            arg
+        }
+    })
+}
+
+/// Returns true if `command` accepts `-o` with this format.
+fn has_format(command: &clap::Command, format: &str) -> bool {
+    command
+        .get_arguments()
+        .filter(|arg| arg.get_id() == "output")
+        .flat_map(Arg::get_possible_values)
+        .any(|value| value.get_name() == format)
 }
 
 /// Makes clap ignore an empty environment variable instead of using it as the value of a flag.

@@ -36,6 +36,7 @@ pub(crate) struct Run {
     pub(crate) gossip_advertise: Option<SocketAddr>,
     /// Join via this address or SRV name; may be repeated
     #[arg(long = "seed", value_name = "HOST:PORT", value_parser = seed, value_delimiter = ',')]
+    #[arg(alias = "seeds")]
     pub(crate) seeds: Vec<String>,
     /// File with more seeds, one per line; reread every second
     #[arg(long, value_name = "FILE")]
@@ -66,6 +67,7 @@ pub(crate) struct Run {
     pub(crate) http: Option<SocketAddr>,
     /// Host name that HTTP clients may use instead of the server's IP address; may be repeated
     #[arg(long = "http-name", value_name = "NAME", value_delimiter = ',')]
+    #[arg(alias = "http-names")]
     pub(crate) http_names: Vec<String>,
     #[command(flatten)]
     pub(crate) admin: Admin,
@@ -76,6 +78,7 @@ pub(crate) struct Run {
     #[arg(long, default_value = "lan", value_parser = profiles(), value_name = "lan|wan|local", hide_possible_values = true)]
     pub(crate) profile: Profile,
     /// Tag of this node; may be repeated
+    // There is no alias `--tags`, because `--tags a=1,b=2` would set a single tag.
     #[arg(long = "tag", value_name = "K=V", value_parser = tag)]
     pub(crate) tags: Vec<(String, String)>,
     /// Save the member list here, to rejoin on restart without a seed
@@ -83,6 +86,7 @@ pub(crate) struct Run {
     pub(crate) state_dir: Option<PathBuf>,
     /// A voter for leases; give every node the same 3 or 5 voters
     #[arg(long = "voter", value_name = "NAME", value_delimiter = ',')]
+    #[arg(alias = "voters")]
     pub(crate) voters: Vec<NodeId>,
     /// Time until a lease expires [default: 10s; profile local: 2s]
     #[arg(long, value_name = "DURATION", value_parser = timeout)]

@@ -89,7 +89,7 @@ pub(crate) fn run(args: &Members) -> Result<Exit, Failure> {
 /// Removes all members that do not match the filters. Sorts the other members in the order that the user has chosen.
 fn select(args: &Members, members: &mut Vec<Member>) {
     if !args.status.is_empty() {
-        members.retain(|member| args.status.contains(&member.status));
+        members.retain(|member| args.status.iter().any(|word| has_status(member, word)));
     }
     if let Some(node) = &args.node {
         members.retain(|member| member.node == *node);
@@ -105,6 +105,11 @@ fn select(args: &Members, members: &mut Vec<Member>) {
     }
 
     members.sort_by(|a, b| compare(args.sort, a, b).then_with(|| a.node.cmp(&b.node)));
+}
+
+/// Matches the status in JSON and the one in the table, so a member that is `stopping` is also `alive`.
+fn has_status(member: &Member, word: &str) -> bool {
+    word == member.status.as_str() || word == status_word(member.status, member.stopping)
 }
 
 /// This is the rule of `App::members`.

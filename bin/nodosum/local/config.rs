@@ -19,6 +19,7 @@ use crate::{
         flags::Setting,
         hints, lists, settings,
     },
+    values::SEED_HINT,
 };
 
 pub(crate) fn run(args: &Config) -> Result<Exit, Failure> {
@@ -55,7 +56,7 @@ fn check(file: &Path) -> Result<Exit, Failure> {
         let mistakes = invalid
             .iter()
             .map(|seed| format!("{seed:?} is not HOST:PORT"));
-        return Err(Failure::configuration(join(mistakes, ", ")));
+        return Err(Failure::configuration(join(mistakes, ", ")).hint(SEED_HINT));
     }
     configure::check_settings(&run)?;
     report(access::unreadable(&run, Some(file)))?;

@@ -81,13 +81,23 @@ impl Screen {
         }
     }
 
+    /// Returns the width of the terminal. An unknown width is no limit, because a guess could hide what fits.
+    fn columns() -> usize {
+        match tcgetwinsize(io::stdout()) {
+            Ok(size) if size.ws_col > 0 => size.ws_col.into(),
+            Ok(_) | Err(_) => usize::MAX,
+        }
+    }
+
     /// Replaces the content of the screen with `lines`. Writes the new lines over the old lines, because the screen
     /// would flicker if this function cleared it first.
     pub(crate) fn draw(&self, lines: &[String]) -> Result<(), Failure> {
+        // The cursor cannot pass the last column, so erasing the rest of the line would erase a character there.
+        let width = Self::columns() - 1;
         let lines: Vec<_> = lines
             .iter()
             .take(Self::rows())
-            .map(|line| format!("{line}\x1b[0m\x1b[K"))
+            .map(|line| format!("{}\x1b[0m\x1b[K", fit(line, width)))
             .collect();
         write(&format!("\x1b[H{}\x1b[J", lines.join("\r\n"))).map_err(Failure::output)
     }
@@ -112,6 +122,55 @@ impl Drop for Screen {
     fn drop(&mut self) {
         restore();
     }
+}
+
+/// Marks a line that is too long for the terminal.
+const MORE: &str = " >";
+
+/// A longer word is no number but a name or a payload, whose beginning is worth showing.
+const MAX_NUMBER_BYTES: usize = 24;
+
+/// Shortens `line` to `width` characters. A number goes or stays with its unit, because a part of it would read as
+/// another number. Tables align numbers to the right, so they lose whole columns.
+fn fit(line: &str, width: usize) -> String {
+    let visible = visible_characters(line);
+    if visible.len() <= width {
+        return line.to_owned();
+    }
+
+    let mut end = 0;
+    let mut word = String::new();
+    for &(at, character) in &visible[..=width.saturating_sub(MORE.len())] {
+        if word.len() > MAX_NUMBER_BYTES {
+            end = at;
+        }
+        if character != ' ' {
+            word.push(character);
+            continue;
+        }
+
+        // One space separates a number from its unit, and two separate columns.
+        let is_number = word.starts_with(|first: char| first.is_ascii_digit());
+        if !is_number || line[at..].starts_with("  ") {
+            end = at;
+        }
+        word.clear();
+    }
+    format!("{}{MORE}", line[..end].trim_end())
+}
+
+/// Returns the characters of `line` with their offsets, without the sequences that set colours.
+fn visible_characters(line: &str) -> Vec<(usize, char)> {
+    let mut visible = Vec::new();
+    let mut is_in_sequence = false;
+    for (at, character) in line.char_indices() {
+        if is_in_sequence || character == '\x1b' {
+            is_in_sequence = character != 'm';
+        } else {
+            visible.push((at, character));
+        }
+    }
+    visible
 }
 
 fn restore() {
@@ -198,6 +257,21 @@ mod tests {
         let (_, rest) = rest.split_once(LEAVE).expect("the screen was given back");
         assert!(rest.contains("on purpose"), "{told:?}");
         assert!(rest.ends_with(&format!("\r\n{before}\r\n")), "{told:?}");
+    }
+
+    #[test]
+    fn a_line_loses_whole_numbers_and_only_those_that_do_not_fit() {
+        let start = "n2  \x1b[32malive\x1b[0m";
+        let line = format!("{start}  1m 30s  13.2 KiB");
+        assert_eq!(fit(&line, 27), line);
+        for width in 19..27 {
+            assert_eq!(fit(&line, width), format!("{start}  1m 30s >"));
+        }
+        for width in 11..19 {
+            assert_eq!(fit(&line, width), format!("{start} >"));
+        }
+        assert_eq!(fit(&line, 0), MORE);
+        assert_eq!(fit(&"ä".repeat(50), 40), "ä".repeat(38) + MORE);
     }
 
     #[test]

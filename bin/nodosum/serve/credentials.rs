@@ -283,7 +283,9 @@ pub(crate) fn enroll_failure(error: EnrollError) -> Failure {
         EnrollError::TokenExpired { .. } => {
             "make a new one with 'nodosum token create'; no token outlasts its CA"
         }
-        EnrollError::NoSeed => "add --seed HOST:PORT with the address of any member",
+        EnrollError::NoSeed => {
+            "add --seed HOST:PORT with the address of any member, such as 10.0.0.1:7946"
+        }
         EnrollError::OtherCluster { .. } => {
             "check --seed, and compare the CAs in 'nodosum token inspect' or 'nodosum tls inspect' with 'nodosum tls status'"
         }

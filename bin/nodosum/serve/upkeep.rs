@@ -39,6 +39,7 @@ use crate::{
         settings::{self, Settings},
         watch::{Stamps, Watches},
     },
+    values::SEED_HINT,
 };
 
 /// The maximum time between two calls of [`Upkeep::tick`], which updates the status that
@@ -265,7 +266,7 @@ impl Upkeep {
         if invalid.is_empty() {
             return Ok(());
         }
-        Err(format!("one HOST:PORT a line, not {invalid:?}").into())
+        Err(format!("one HOST:PORT a line, not {invalid:?}; {SEED_HINT}").into())
     }
 
     /// Reloads the settings after a SIGHUP signal, and reports the reload to systemd.
@@ -528,7 +529,7 @@ mod tests {
         let is = |used: &str, wrong: &str| (used.to_owned(), wrong.to_owned());
         let some_bad = is(
             "a:1 b:2",
-            "one HOST:PORT a line, not {\"10.0.0.1\", \"c:3 d:4\"}",
+            "one HOST:PORT a line, not {\"10.0.0.1\", \"c:3 d:4\"}; a node's default port is 7946, as in 10.0.0.1:7946",
         );
         assert_eq!(look(Some("10.0.0.1\nb:2\nc:3 d:4\n")), some_bad);
         assert_eq!(look(Some("10.0.0.1:5\nb:2")), is("10.0.0.1:5 a:1 b:2", ""));

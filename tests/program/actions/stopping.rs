@@ -101,12 +101,20 @@ fn a_busy_node_fails_its_probe_and_ends_only_the_jobs_that_are_not_its_workers()
     await_file(&site, "mailbox");
     let _standalone = Running::script(&n1, &["lock", "backup"], &job("backup"));
     await_file(&site, "backup");
+    assert_eq!(n1.exit_code(&["members", "--status", "stopping"]), 4);
+    let too_few = n1.client(&["wait", "--members", "2", "--timeout", "100ms"]);
+    assert!(!error_of(&too_few, 4).contains("stopping"));
 
     terminate(&n1);
 
     await_file(&site, "backup-ended");
     let probe = n1.client(&["wait", "--joined", "--timeout", "500ms"]);
     assert!(error_of(&probe, 4).contains("is stopping"));
+    let too_few = n1.client(&["wait", "--members", "1", "--timeout", "100ms"]);
+    assert!(error_of(&too_few, 4).contains("n1 is stopping"));
+    for status in ["stopping", "alive"] {
+        assert_eq!(n1.exit_code(&["members", "--status", status]), 0);
+    }
     assert!(!site.path("mailbox-ended").exists());
     open_gate(&site);
     assert!(n1.ended(TIMEOUT).success());

@@ -41,14 +41,15 @@ const KEY_HELP: &str = "
   q, Ctrl-C   quit
   o           next order: peer, state, rtt, lost, in, out, up, idle
   r           reverse the order
-  f, /        filter the peers by a regular expression; Enter keeps it, Escape drops it
+  f, /        filter peers by regular expression; Enter keeps, Escape drops it
   p, space    pause and resume
   e           the last events instead of the peers
   + and -     faster and slower
   ?           this help
 
   LOST counts packets of the connection; IN and OUT are UDP bytes per second.
-  A health score above 0 means that this node itself is slow, so it gives others more time.";
+  A health score above 0 means that this node itself is slow, so it gives
+  others more time.";
 
 /// The settings of the screen. The user can change most of these settings by pressing keys.
 #[derive(Default)]

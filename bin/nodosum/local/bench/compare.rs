@@ -86,13 +86,8 @@ pub(crate) fn compare(before: &str, after: &str) -> Result<String, String> {
             continue;
         };
         let ratio = new.spread.median / old.spread.median;
-        let words: Vec<&str> = name.iter().skip(1).map(|word| word.trim()).collect();
         rows.push(vec![
-            words
-                .join(" ")
-                .split_whitespace()
-                .collect::<Vec<_>>()
-                .join(" "),
+            title(&name[1..]),
             figure_digits(old.spread.median),
             figure_digits(new.spread.median),
             old.unit.clone(),
@@ -110,7 +105,8 @@ pub(crate) fn compare(before: &str, after: &str) -> Result<String, String> {
         .filter(|name| !before.contains_key(*name))
         .count();
     if rows.len() == 1 {
-        return Err("the two files have no figure in common".to_owned());
+        let why = why_disjoint(&before, &after);
+        return Err(format!("the two files have no figure in common: {why}"));
     }
 
     let mut out = aligned(&rows);
@@ -121,6 +117,32 @@ pub(crate) fn compare(before: &str, after: &str) -> Result<String, String> {
          {alone} figures are in one file only."
     );
     Ok(out)
+}
+
+fn why_disjoint(
+    before: &BTreeMap<Vec<String>, Figure>,
+    after: &BTreeMap<Vec<String>, Figure>,
+) -> String {
+    let remedy = "'nodosum bench -o json' writes them";
+    match (before.keys().next(), after.keys().next()) {
+        (None, None) => format!("neither has results; {remedy}"),
+        (None, Some(_)) => format!("the first has no results; {remedy}"),
+        (Some(_), None) => format!("the second has no results; {remedy}"),
+        (Some(old), Some(new)) => format!(
+            "they measure different things, such as {:?} and {:?}; run both with the same options",
+            title(old),
+            title(new)
+        ),
+    }
+}
+
+/// Joins the parts of a figure's name, without their padding.
+fn title(parts: &[String]) -> String {
+    let words: Vec<_> = parts
+        .iter()
+        .flat_map(|part| part.split_whitespace())
+        .collect();
+    words.join(" ")
 }
 
 fn figure_digits(value: f64) -> String {

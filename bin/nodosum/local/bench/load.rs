@@ -94,7 +94,13 @@ pub(super) fn measure(
 
     let handled = end.handled_requests - begin.handled_requests;
     if handled == 0.0 || tally.replies.in_window == 0 {
-        return Err("no request was answered during the measurement".to_owned());
+        let remedy = match load.rate {
+            Some(_) => "a longer --for or a higher --rate",
+            None => "a longer --for",
+        };
+        return Err(format!(
+            "no request was answered during the measurement; try {remedy}"
+        ));
     }
 
     // A mesh can have more connections than it uses, so opening and using them are counted apart.
