@@ -283,7 +283,8 @@ pub enum StateError {
     /// The node cannot tell who is alive, and so not whether all living members have its state.
     #[error("this node's state may not have reached everybody: {0}")]
     MembersUnknown(crate::observe::contact::Incomplete),
-    /// The node has left the cluster or is shutting down, so no member would see the write.
+    /// The node has announced that it leaves the cluster, so no member would see the write. Until then, a node that is
+    /// shutting down can still write.
     #[error("this node has left the cluster")]
     Left,
     /// The node has stopped.

@@ -1,36 +1,102 @@
-//! nodosum joins several processes into one cluster, without an async runtime.
+//! nodosum turns several processes into one cluster, from blocking Rust without an async runtime.
 //!
-//! This is the API reference. The manual is in the repository: `docs/README.md` is its index, and `docs/PROGRAMS.md` the
-//! guide to this library. `examples/` has whole programs, such as a production service (`service.rs`), leader election
-//! (`leader.rs`) and service discovery (`registry.rs`).
+//! Each process runs a *node*. Nodes find each other and detect failures by SWIM gossip. They talk over QUIC with mutual
+//! TLS, so each knows who is at the other end. Your program gets messages, requests, byte streams, shared state,
+//! distributed locks and leader election, and needs no separate server for them. nodosum keeps none of your data on disk.
 //!
-//! # What a program needs
+//! # Two nodes that talk
 //!
-//! | to | use |
-//! |---|---|
-//! | prove the name of this process | an [`Identity`], most simply from a [`Secret`] that all nodes share |
-//! | start it, and find the others through *seeds*, the addresses of some nodes | a [`Builder`], which gives a [`Node`]; wait until that is [`Ready`] |
-//! | know who is alive | [`Node::members`] and [`Node::events`]; a [`NodeId`] names each member |
-//! | talk to other nodes | an [`App`], which sends and handles each [`Request`], [`Message`] and [`Stream`] |
-//! | publish keys and values that every member can read and watch | [`State`] |
-//! | let only one node do a job, or elect a leader | a [`Lease`] |
-//!
-//! The [modules](#modules) group what these take and return. Apart from `ca`, `explain` and `testing`, you can also import
-//! their items from the root: `nodosum::RequestError` is `nodosum::errors::RequestError`.
+//! One node answers requests, and another joins it and asks. Here they share a process, so that you can run this as it is:
 //!
 //! ```
 //! use std::time::Duration;
 //! use nodosum::{Identity, Node, Ready, Secret};
 //!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let secret = Secret::generate(&"test".parse()?)?;
-//! let node = Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?;
-//! node.wait_ready(Ready::Started, Duration::from_secs(5))?;
-//! assert_eq!(node.members().len(), 1);
-//! node.shutdown(Duration::from_secs(5));
-//! # Ok(())
-//! # }
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let timeout = Duration::from_secs(10);
+//!     let secret = Secret::generate(&"demo".parse()?)?;
+//!
+//!     let n1 = Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?;
+//!     let server = n1.register("shout")?;
+//!     // The handler runs on two threads.
+//!     server.on_request(2, |request| Ok(request.payload.to_ascii_uppercase()))?;
+//!
+//!     let n2 = Node::builder(Identity::from_secret(&secret, &"n2".parse()?)?)
+//!         .seed(n1.quic_addr().to_string())
+//!         .start()?;
+//!     n2.wait_ready(Ready::Peers(1), timeout)?;
+//!     let client = n2.client("shout")?;
+//!     assert_eq!(client.request(n1.id(), "hello", timeout)?, b"HELLO");
+//!
+//!     n2.shutdown(timeout);
+//!     n1.shutdown(timeout);
+//!     Ok(())
+//! }
 //! ```
+//!
+//! - An [`Identity`] proves the name of a node. These two come from a [`Secret`] that the cluster shares.
+//! - A *seed* is the address of any other node. Through it, a [`Node`] learns of all [members](Node::members), and from
+//!   then on its [events](Node::events) say who comes and goes.
+//! - Nodes talk under the name of an *application*, here `shout`. An [`App`] is your handle to it.
+//! - A node listens on loopback by default. For a cluster of several hosts, set [`Builder::bind`].
+//!
+//! # Which way to talk
+//!
+//! If in doubt, use a request, because its reply tells you that the work was done.
+//!
+//! | to | use | guarantee |
+//! |---|---|---|
+//! | ask one node (RPC) | [`App::request`] | one reply or one typed error within the timeout |
+//! | ask any node that can answer | [`App::request_any`] | fails over only if the request certainly did not run |
+//! | ask from async code | [`App::try_request`] | as `request`, but never blocks; works with any runtime |
+//! | tell one node something | [`App::send`] | in order for each application and peer, at most once |
+//! | tell many nodes something | [`App::broadcast`] | as `send`; a slow node delays no other |
+//! | move many bytes, or talk both ways | [`App::open_stream`] | ordered and complete up to its end, or an error |
+//! | send something that may be lost | [`App::send_datagram`] | once or not at all |
+//! | tell every node something small | [`Node::emit_event`] | best effort, unordered, at most once per member |
+//! | ask all nodes something small | [`Node::query`] | reports who answered, refused or stayed silent |
+//! | publish keys, also to nodes that join later | [`Node::state`] | each member ends with the latest; entries vanish with their process |
+//! | take a lock, or elect a leader | [`Node::lease`], [`Node::campaign`] | one holder at a time; needs [voters](Builder::voters) |
+//!
+//! A payload is bytes, in any encoding you like. `send` and `request` never retry. After an error,
+//! [`RequestError::may_have_run`] says whether the other node may have done the work anyway.
+//!
+//! # Stopping
+//!
+//! Call [`Node::shutdown`] before `main` ends, while you still have your `App`s. The node refuses new work, works on what it
+//! has accepted, and then tells the others that it leaves. It gives up work that stalls or outlasts the timeout, and
+//! counts that in its [report](ShutdownReport).
+//!
+//! A process that just exits loses the messages that it has not sent yet, and the others need seconds to declare it dead.
+//! The library installs no signal handler, so catch SIGTERM yourself.
+//!
+//! # Whom a node trusts
+//!
+//! A node accepts the peers that have a certificate from its cluster's certificate authority (CA). There are three ways to get one:
+//!
+//! | way | use | an intruder on one node |
+//! |---|---|---|
+//! | all nodes share a secret | [`Identity::from_secret`] | can be any node, until you change the secret |
+//! | you give each node its files | [`Identity::from_dir`] | is that node, until you [deny it](Node::set_denied) |
+//! | some nodes issue and renew certificates | [`Enrollment`] | is that node too; on an issuer, can be any node |
+//!
+//! Every member may call every application. To restrict one, check [`Request::from`] in its handler.
+//! **Nobody outside the project has reviewed nodosum's security.**
+//!
+//! # Building, and supported systems
+//!
+//! QUIC comes from quiche, whose TLS library, BoringSSL, is compiled from source. So besides Rust 1.88 or newer, the build
+//! needs a C++ compiler, cmake 3.22 or newer, libclang and git. On Debian and Ubuntu:
+//!
+//! ```sh
+//! apt-get install build-essential cmake libclang-dev git
+//! ```
+//!
+//! BoringSSL clashes with OpenSSL. If your program links both, for example through `native-tls`, the link fails with an
+//! error that says what to do. The simplest way out is to use rustls in place of OpenSSL.
+//!
+//! Use Linux in production. All tests run on x86-64, and a few on emulated aarch64. macOS and Windows get a slower back end
+//! that is meant for development, and has not run on a real Mac or on real Windows yet. The BSDs are not supported.
 //!
 //! # Threads
 //!
@@ -44,23 +110,23 @@
 //! subscription, such as [`Events`], has its channel in `receiver()`. An [`App`] has three channels, named for what they
 //! carry.
 //!
-//! Async code uses [`App::try_request`], which never waits and needs no particular runtime.
+//! The [modules](#modules) group the types that calls take and return. Apart from `ca`, `explain` and `testing`, you can also
+//! import their items from the root: `nodosum::RequestError` is `nodosum::errors::RequestError`.
 //!
 //! Every function of [`Node`] or [`App`] that blocks has a timeout. Every queue has a maximum size. If a queue is
 //! full, the sender waits or gets an error, or the node drops the item and counts the loss.
 //!
-//! The library prints nothing, installs no signal handler and sets no logger. It logs through the crate `log`, with
+//! The library prints nothing and sets no logger. It logs through the crate `log`, with
 //! key-value pairs. The log targets are `swim`, `mesh`, `transport`, `reactor`, `node`, `lease`, `state` and `http`.
 //!
 //! # Features
 //!
-//! - `node` (default): the program `nodosum` and all other features in this list. Disable this feature if you need only
-//!   the library.
+//! - `node` (default): the program `nodosum` with `srv`, `ca`, `serde` and `http`. Set `default-features = false` if you need
+//!   only the library, which includes secrets and the renewal of certificates.
 //! - `srv`: finds seeds through DNS SRV records.
 //! - `ca`: creates CAs, certificates and join tokens, in [`ca`], and lets a node be an issuer.
 //! - `serde`: implements `Serialize` and `Deserialize` for [`NodeId`] and [`ClusterName`].
-//! - `testing`: runs a cluster with partitions and crashes inside a test, with `nodosum::testing`. `node` does not
-//!   include it.
+//! - `testing`: runs a cluster with partitions and crashes inside a test, with `nodosum::testing`.
 //! - `http`: serves a status page, metrics and health checks over HTTP, with `Builder::http`.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]

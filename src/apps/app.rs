@@ -235,6 +235,28 @@ impl App {
     /// # Errors
     ///
     /// [`SendError`] if the node does not send the message. The error contains the payload.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use nodosum::{Identity, Node, Ready, Secret};
+    /// # let secret = Secret::generate(&"shop".parse()?)?;
+    /// # let n1 = Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?;
+    /// # let builder = Node::builder(Identity::from_secret(&secret, &"n2".parse()?)?);
+    /// # let n2 = builder.seed(n1.quic_addr().to_string()).start()?;
+    /// # n2.wait_ready(Ready::Peers(1), Duration::from_secs(10))?;
+    /// let timeout = Duration::from_secs(5);
+    /// let receiver = n1.register("audit")?;
+    ///
+    /// let sender = n2.client("audit")?;
+    /// sender.send(n1.id(), "ada has logged in", timeout)?;
+    ///
+    /// let message = receiver.messages().recv_timeout(timeout)?;
+    /// assert_eq!(message.from.as_str(), "n2");
+    /// assert_eq!(&message.payload[..], b"ada has logged in");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn send(
         &self,
         to: &NodeId,
@@ -368,6 +390,32 @@ impl App {
     ///
     /// [`RequestError`], for example [`RequestError::NotConnected`] if there was no connection in time. After some
     /// errors, the peer may have executed the request; see [`RequestError::may_have_run`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use nodosum::{Identity, Node, Ready, Secret};
+    /// # let secret = Secret::generate(&"shop".parse()?)?;
+    /// # let n1 = Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?;
+    /// # let builder = Node::builder(Identity::from_secret(&secret, &"n2".parse()?)?);
+    /// # let n2 = builder.seed(n1.quic_addr().to_string()).start()?;
+    /// # n2.wait_ready(Ready::Peers(1), Duration::from_secs(10))?;
+    /// let timeout = Duration::from_secs(5);
+    /// let server = n1.register("stock")?;
+    /// server.on_request(1, |request| match &request.payload[..] {
+    ///     b"apples" => Ok(b"12".to_vec()),
+    ///     _ => Err("no such item".into()),
+    /// })?;
+    ///
+    /// let client = n2.client("stock")?;
+    /// assert_eq!(client.request(n1.id(), "apples", timeout)?, b"12");
+    ///
+    /// // The caller gets the handler's error too.
+    /// let error = client.request(n1.id(), "pears", timeout).unwrap_err();
+    /// assert!(error.to_string().contains("no such item"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn request(
         &self,
         to: &NodeId,

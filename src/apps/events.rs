@@ -112,7 +112,7 @@ pub enum EventKind {
     /// connection has ended before the peer had read them. So a program that has already dropped its [`Stream`](crate::Stream) learns of it too.
     ///
     /// The event does not say which streams they were. Use [`finish_confirmed`](crate::Stream::finish_confirmed) to know
-    /// that for each. A stream from this node to itself never causes this event.
+    /// that for each. A stream from this node to itself causes this event only if no application takes it.
     StreamsLost {
         /// The peer.
         node: NodeId,

@@ -70,7 +70,7 @@ pub struct Explanation {
 }
 
 /// What this node's connections to a member show: the member's last answer, and the last signs that it may be dead
-/// ([`Doubt`]s).
+/// ([`FailureSign`](Doubt)).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Evidence {
     /// The latest time at which the member's reactor thread was certainly running. This node learns the time from the
@@ -99,12 +99,12 @@ pub struct Case {
     /// With 0, the suspicion is that short from the start. A very small cluster uses 0 because it
     /// has too few members. A large cluster uses 0 because few members are connected to the suspect.
     pub wanted: usize,
-    /// The first accusations, at most [`MAX_CASE_ACCUSATIONS`]. The accusation at index 0 began the suspicion.
+    /// The first accusations, at most 16. The accusation at index 0 began the suspicion.
     pub accusations: Vec<Accused>,
     /// The number of accusations that were left out of `accusations`, because the list was full.
     pub more_accusations: u64,
     /// This node's own probes of the suspect that ended during the suspicion. If there were more than
-    /// [`MAX_CASE_PROBES`] probes, this list contains only the first probe and the latest ones.
+    /// 8 probes, this list contains only the first probe and the latest ones.
     pub probes: Vec<ProbeReport>,
     /// The number of probes that were left out of `probes`, because the list was full.
     pub more_probes: u64,

@@ -259,7 +259,7 @@ impl Builder {
     /// reported as lost. A stream also fails at once if the peer has restarted, or if its host says that the port is closed.
     ///
     /// The price: a read or a write without a timeout blocks for `duration` if the peer's host is gone for good, and the
-    /// connection keeps its thread and its socket for as long. As with TCP, a stream that was busy can take as long as the outage has lasted to resume.
+    /// connection keeps its thread and its socket for as long.
     pub fn keep_streams_for(mut self, duration: Duration) -> Self {
         let max = Duration::from_millis(transport::MAX_WAIT_MS);
         self.transport.keep_streams_for = Some(duration.min(max));
@@ -361,7 +361,11 @@ impl Builder {
     /// lease. Members compare their lists, and log a warning if they differ.
     ///
     /// After its start, a voter waits for one [`lease_time`](Self::lease_time) before it votes; see
-    /// [`Node::wait_voting`]. To change the list, follow the steps in `docs/LEASES.md`.
+    /// [`Node::wait_voting`].
+    ///
+    /// Change the list by one voter at a time, while all voters run. Start a new voter before the other nodes list it, and stop
+    /// an old one only when no node lists it any more. Once all nodes have the new list, wait for one `lease_time`, and until
+    /// none of them reports a [problem](Node::problems), before you make the next change.
     pub fn voters(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.voters = nodes.into_iter().map(Into::into).collect();
         self
@@ -493,6 +497,7 @@ impl Builder {
     }
 }
 
+/// # Starting
 impl Node {
     /// Returns a builder for a node with this identity.
     pub fn builder(identity: Identity) -> Builder {

@@ -40,6 +40,7 @@ pub enum JoinOutcome {
     NobodyToDial,
 }
 
+/// # Applications, events and cluster commands
 impl Node {
     /// Subscribes to all events from now on. To get every event since the node started, use
     /// [`Builder::events`](crate::Builder::events).

@@ -20,6 +20,7 @@ use crate::{
     wire::trust::Question,
 };
 
+/// # Certificates
 impl Node {
     /// Replaces this node's certificate while the node is running. The new certificate must contain the same node name
     /// and the same cluster name. Peers stay connected. New connections use the new certificate and the new

@@ -13,6 +13,7 @@ use crate::{
     observe::{contact::NoContact, rows::MemberInfo},
 };
 
+/// # Choosing members and checking contact
 impl Node {
     /// Waits until this node can reach at least `count` members for which `is_wanted` returns true. Returns all such
     /// members, ordered by name.

@@ -33,11 +33,11 @@ const MAX_PAUSE: Duration = Duration::from_millis(20);
 /// The end of the timeout, which is kept for the leave and the close. They need a few round trips.
 pub(super) const LEAVE_RESERVE: Duration = Duration::from_secs(1);
 
-/// A shorter standstill can be a lost packet or a busy host. The upper limit lets a stop without a real timeout end.
+/// A shorter pause can be a lost packet or a busy host. The upper limit lets a stop without a real timeout end.
 const MIN_STANDSTILL: Duration = Duration::from_secs(1);
 const MAX_STANDSTILL: Duration = Duration::from_secs(60);
 
-/// The standstill after which a dropped node gives up its program's streams and channels.
+/// The time without progress after which a dropped node gives up its program's streams and channels.
 const DROP_STANDSTILL: Duration = Duration::from_millis(50);
 
 /// How long a dropped node stays for flushed bytes. A program that flushes and returns from `main` expects them to arrive, as

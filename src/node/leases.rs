@@ -11,6 +11,7 @@ use crate::{
     sys::waker::now,
 };
 
+/// # Locks and leader election
 impl Node {
     /// Waits until this node holds the lease `name`, but not longer than `timeout`.
     ///

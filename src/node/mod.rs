@@ -67,7 +67,15 @@ pub use stop::ShutdownReport;
 /// A handler that runs on this node must not own a clone of the `Node`, because the last clone would then never be
 /// dropped. Give the handler a [`WeakNode`].
 ///
-/// Every function of `Node` that waits has a timeout.
+/// Every function of `Node` that waits has a timeout. The functions come in these groups:
+///
+/// - [Starting](#starting)
+/// - [Applications, events and cluster commands](#applications-events-and-cluster-commands), with seeds, gossip keys, queries and tags
+/// - [Certificates](#certificates)
+/// - [Choosing members and checking contact](#choosing-members-and-checking-contact)
+/// - [Locks and leader election](#locks-and-leader-election)
+/// - [Stopping](#stopping)
+/// - [Addresses, members, state and monitoring](#addresses-members-state-and-monitoring)
 #[derive(Clone)]
 #[must_use = "the node shuts down when the last `Node` is dropped"]
 pub struct Node {
@@ -129,6 +137,7 @@ impl fmt::Debug for Node {
     }
 }
 
+/// # Addresses, members, state and monitoring
 impl Node {
     /// Returns a reference to this node that does not keep the node running.
     pub fn downgrade(&self) -> WeakNode {

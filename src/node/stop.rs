@@ -43,8 +43,8 @@ pub struct ShutdownReport {
     /// includes the finished ones that had not reached their peer by the end of the shutdown.
     ///
     /// So 0 does not prove that every stream was read. The number leaves out the streams that the program had not
-    /// finished, those that wait at their peer for a reader, those to this node itself, and those that a peer of version
-    /// 0.1.2 or older has reset.
+    /// finished, those that wait at their peer for a reader, and those that a peer of version 0.1.2 or older has reset.
+    /// A stream to this node itself counts only if no application has taken it.
     pub streams_lost: u64,
     /// The other work that the node has given up. It also logs a warning unless this is empty.
     pub unfinished: Unfinished,
@@ -62,6 +62,7 @@ enum StopMode<'a> {
     Abort,
 }
 
+/// # Stopping
 impl Node {
     /// Finishes the node's work and leaves the cluster, as [`shutdown`](Self::shutdown) does, but ends no thread.
     ///

@@ -32,7 +32,7 @@
 //! | folder | holds |
 //! |---|---|
 //! | `endpoint` | the listener, and all that a new connection needs |
-//! | `session` | the state of one connection, without socket, lock or thread |
+//! | `session` | the state of one connection, without socket or thread |
 //! | `calls` | what applications do with a connection, and what it delivers to them |
 //! | `threads` | who works on a connection, and when |
 //! | `socket` | the way of datagrams to the network |

@@ -58,6 +58,31 @@ pub(super) const EVENT_CONTEXT: &[u8] = b"nodosum event v1\0";
 pub(super) const STATE_CONTEXT: &[u8] = b"nodosum state v1\0";
 
 /// The certificate, the private key and the CA of a node. Cloning an identity is cheap.
+///
+/// The certificate names the node and its cluster, and the CA decides [whom the node trusts](crate#whom-a-node-trusts).
+///
+/// # Examples
+///
+/// The simplest identity comes from a [`Secret`](crate::Secret) that all nodes share, and a name that only this node has:
+///
+/// ```no_run
+/// use nodosum::{Identity, Node, Secret};
+///
+/// let secret: Secret = std::env::var("NODOSUM_SECRET")?.parse()?;
+/// let identity = Identity::from_secret(&secret, &"n1".parse()?)?;
+/// let node = Node::builder(identity).start()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// If nodes must not be able to act for each other, give each a certificate of its own:
+///
+/// ```no_run
+/// # use nodosum::Identity;
+/// // Reads `node.pem`, `node.key` and `ca.pem`.
+/// let identity = Identity::from_dir("/etc/shop/tls")?;
+/// println!("this is {} of {}", identity.node(), identity.cluster());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone)]
 pub struct Identity(Arc<Inner>);
 

@@ -1,4 +1,5 @@
-//! The state of one connection, as a state machine without a socket, a lock or a thread.
+//! The state of one connection, as a state machine without a socket or a thread. It never waits for a caller, but it does
+//! take short locks, for example to put a result into the `Slot` on which a caller waits.
 //!
 //! The caller passes in received datagrams, commands and the current time. The session returns datagrams to send, and
 //! *notices*, which are reports for the reactor. The session passes received data to applications through the [`Host`].
