@@ -4,7 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::{BufRead as _, BufReader, Write as _},
     path::Path,
@@ -207,6 +207,81 @@ fn the_manual_shows_the_code_of_the_service() {
     let (_, rest) = manual.split_once("```rust\n").unwrap();
     let (code, _) = rest.split_once("```").unwrap();
     assert!(include_str!("../../examples/service.rs").contains(code));
+}
+
+const TUTORIAL: &str = include_str!("../../docs/TUTORIAL.md");
+
+#[test]
+fn the_tutorial_shows_the_whole_code_of_the_greeter() {
+    let (_, rest) = TUTORIAL.split_once("```rust\n").unwrap();
+    let (shown, _) = rest.split_once("```").unwrap();
+    let example = include_str!("../../examples/greeter.rs");
+    let (_, code) = example.split_once(")]\n\n").unwrap();
+    assert_eq!(shown, code);
+}
+
+/// Plays each `console` block in the terminal that the text before it names.
+#[test]
+fn the_terminals_of_the_tutorial_show_what_it_says() {
+    let site = Site::new(crate::PROGRAM, "tutorial");
+    let greeter = Path::new(crate::PROGRAM.path).with_file_name("examples/greeter");
+    let secret = Command::new(greeter)
+        .arg("secret")
+        .output()
+        .expect("run this first: cargo build --examples");
+    fs::write(site.path("secret"), secret.stdout).unwrap();
+
+    let mut terminals = BTreeMap::new();
+    // Free ports stand in for those of the tutorial.
+    let mut addresses: BTreeMap<&str, String> = BTreeMap::new();
+    let mut rest = TUTORIAL;
+    while let Some((text, after)) = rest.split_once("```console\n") {
+        let (_, name) = text.rsplit_once("**terminal ").unwrap();
+        let (terminal, _) = name.split_once("**").unwrap();
+        let (block, after) = after.split_once("```").unwrap();
+        rest = after;
+
+        let mut lines = block.lines().filter(|line| !line.starts_with("$ export"));
+        if block.starts_with('$') {
+            let args = lines.next().unwrap().strip_prefix("$ cargo run -q -- ");
+            let args: Vec<&str> = args.unwrap().split(' ').collect();
+            assert_eq!(lines.next().unwrap(), format!("{} at {}", args[0], args[1]));
+            let seed = args.get(2).map(|seed| addresses[seed].as_str());
+            let (program, address) = Program::start(&site, "greeter", args[0], seed);
+            addresses.insert(args[1], address);
+            terminals.insert(terminal, program);
+        }
+        play(terminals.get_mut(terminal).unwrap(), lines);
+    }
+
+    assert_eq!(terminals.len(), 3);
+    for terminal in ["2", "3"] {
+        let child = &mut terminals.get_mut(terminal).unwrap().child;
+        eventually("the program exits", || child.try_wait().unwrap().is_some());
+        assert!(child.wait().unwrap().success());
+    }
+}
+
+/// Types the input among `lines`, and expects the others as output.
+fn play<'a>(program: &mut Program, lines: impl Iterator<Item = &'a str>) {
+    let mut shown = Vec::new();
+    let mut printed = Vec::new();
+    for line in lines {
+        if let Some(input) = line.strip_suffix("← you type this") {
+            program.write(input.trim_end());
+        } else if line == "^C" {
+            // Tests that a shell runs in the background would ignore SIGINT, and so would their children.
+            program.kill();
+        } else {
+            shown.push(line);
+            printed.push(program.line());
+        }
+    }
+
+    // A node can learn of two members in either order.
+    shown.sort_unstable();
+    printed.sort_unstable();
+    assert_eq!(printed, shown);
 }
 
 #[test]
