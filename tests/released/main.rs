@@ -15,6 +15,7 @@ mod v0_1_1;
 mod v0_1_2;
 mod v0_1_3;
 mod v0_1_4;
+mod v0_1_5;
 
 use std::{
     borrow::Borrow,
