@@ -1159,7 +1159,7 @@ fn any_other_spelling_is_refused_with_the_right_form() {
         ("run --tags a=1,b=2", "'--tag'"),
         ("run --log warning", "error, warn, info"),
         ("log set swim=warning", "error, warn, info"),
-        ("version n2", "unrecognized"),
+        ("version n2", "'nodosum version' alone"),
     ] {
         let output = typed(line);
         let error = stderr(&output);

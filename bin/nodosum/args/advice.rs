@@ -16,7 +16,10 @@ pub(crate) fn improve(program: &Command, mut error: Error) -> Error {
         command = command.find_subcommand(word).unwrap_or(command);
     }
 
-    if let Some(tip) = about_format(command, &error).or_else(|| about_dashes(command, &error)) {
+    let tip = about_version(&error)
+        .or_else(|| about_format(command, &error))
+        .or_else(|| about_dashes(command, &error));
+    if let Some(tip) = tip {
         error.remove(ContextKind::SuggestedArg);
         error.insert(
             ContextKind::Suggested,
@@ -27,6 +30,13 @@ pub(crate) fn improve(program: &Command, mut error: Error) -> Error {
         error.remove(ContextKind::Suggested);
     }
     error
+}
+
+fn about_version(error: &Error) -> Option<String> {
+    if error.get(ContextKind::InvalidSubcommand)?.to_string() != "version" {
+        return None;
+    }
+    Some("write 'nodosum version' alone; 'nodosum members' shows the versions of nodes".to_owned())
 }
 
 fn about_format(command: &Command, error: &Error) -> Option<String> {
