@@ -14,9 +14,11 @@ use nodosum::{EventKind, Events, Identity, Node, Secret};
 const TIMEOUT: Duration = Duration::from_secs(6);
 
 fn main() -> Result<(), Box<dyn Error>> {
+    env_logger::init();
     let args: Vec<String> = env::args().skip(1).collect();
     if args == ["secret"] {
-        println!("{}", Secret::generate(&"tutorial".parse()?)?.expose());
+        let cluster = "tutorial".parse()?;
+        println!("{}", Secret::generate(&cluster)?.expose());
         return Ok(());
     }
     let [name, address, seeds @ ..] = &args[..] else {
@@ -26,7 +28,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Say who this node is, where it listens, and where it finds the others.
     let secret = env::var("NODOSUM_SECRET").map_err(|_| "set NODOSUM_SECRET")?;
     let identity = Identity::from_secret(&secret.parse()?, &name.parse()?)?;
-    let builder = Node::builder(identity).bind(address.parse()?).seeds(seeds);
+    let address = address.parse().map_err(|_| "the address must be IP:PORT")?;
+    let builder = Node::builder(identity).bind(address).seeds(seeds);
 
     // Answer the requests to the application "greeter", on one thread.
     let greeter = builder.register("greeter")?;

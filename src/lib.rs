@@ -34,11 +34,14 @@
 //! }
 //! ```
 //!
-//! - An [`Identity`] proves the name of a node. These two come from a [`Secret`] that the cluster shares.
-//! - A *seed* is the address of any other node. Through it, a [`Node`] learns of all [members](Node::members), and from
-//!   then on its [events](Node::events) say who comes and goes.
-//! - Nodes talk under the name of an *application*, here `shout`. An [`App`] is your handle to it.
-//! - A node listens on loopback by default. For a cluster of several hosts, set [`Builder::bind`].
+//! - An [`Identity`] proves the name of a node, which must be unique. These two come from the [`Secret`] of the cluster
+//!   `demo`. To pass it to another process, [`expose`](Secret::expose) it as text, and `parse` it there.
+//! - A *seed* is the QUIC address of any other node. Through it, a [`Node`] learns of all [members](Node::members), and
+//!   from then on its [events](Node::events) say who comes and goes.
+//! - Nodes talk under the name of an *application*, here `shout`. An [`App`] is your handle to it. One from `register` can
+//!   answer and ask, and one from `client` only asks.
+//! - A node listens on loopback by default. For a cluster of several hosts, [`bind`](Builder::bind) it to an address such as
+//!   `0.0.0.0:7946`. It uses that UDP port for QUIC, and the next one for gossip.
 //!
 //! # Which way to talk
 //!
@@ -48,6 +51,7 @@
 //! |---|---|---|
 //! | ask one node (RPC) | [`App::request`] | one reply or one typed error within the timeout |
 //! | ask any node that can answer | [`App::request_any`] | fails over only if the request certainly did not run |
+//! | the same, if it may run twice | [`App::request_any_idempotent`] | also fails over after a timeout or a crash |
 //! | ask from async code | [`App::try_request`] | as `request`, but never blocks; works with any runtime |
 //! | tell one node something | [`App::send`] | in order for each application and peer, at most once |
 //! | tell many nodes something | [`App::broadcast`] | as `send`; a slow node delays no other |
@@ -56,16 +60,16 @@
 //! | tell every node something small | [`Node::emit_event`] | best effort, unordered, at most once per member |
 //! | ask all nodes something small | [`Node::query`] | reports who answered, refused or stayed silent |
 //! | publish keys, also to nodes that join later | [`Node::state`] | each member ends with the latest; entries vanish with their process |
-//! | take a lock, or elect a leader | [`Node::lease`], [`Node::campaign`] | one holder at a time; needs [voters](Builder::voters) |
+//! | take a lock, or elect a leader | [`Node::lease`], [`Node::campaign`] | one holder at a time, chosen by a few [voting nodes](Builder::voters) |
 //!
 //! A payload is bytes, in any encoding you like. `send` and `request` never retry. After an error,
 //! [`RequestError::may_have_run`] says whether the other node may have done the work anyway.
 //!
 //! # Stopping
 //!
-//! Call [`Node::shutdown`] before `main` ends, while you still have your `App`s. The node refuses new work, works on what it
-//! has accepted, and then tells the others that it leaves. It gives up work that stalls or outlasts the timeout, and
-//! counts that in its [report](ShutdownReport).
+//! Call [`Node::shutdown`] before `main` ends, and keep your `App`s until then, because dropping one ends its application.
+//! The node refuses new work, works on what it has accepted, and then tells the others that it leaves. It gives up work that
+//! stalls or outlasts the timeout, and counts that in its [report](ShutdownReport).
 //!
 //! A process that just exits loses the messages that it has not sent yet, and the others need seconds to declare it dead.
 //! The library installs no signal handler, so catch SIGTERM yourself.
@@ -78,7 +82,7 @@
 //! |---|---|---|
 //! | all nodes share a secret | [`Identity::from_secret`] | can be any node, until you change the secret |
 //! | you give each node its files | [`Identity::from_dir`] | is that node, until you [deny it](Node::set_denied) |
-//! | some nodes issue and renew certificates | [`Enrollment`] | is that node too; on an issuer, can be any node |
+//! | some nodes issue and renew certificates | [`Enrollment`] | is that node too; on one that issues, can be any node |
 //!
 //! Every member may call every application. To restrict one, check [`Request::from`] in its handler.
 //! **Nobody outside the project has reviewed nodosum's security.**
@@ -100,15 +104,15 @@
 //!
 //! # Threads
 //!
-//! One reactor thread runs membership. Each connection that applications use has a thread of its own, which blocks on its
+//! One thread, the *reactor*, runs membership. Each connection that applications use has a thread of its own, which blocks on its
 //! socket, and handlers run on further threads. [`Builder::workers`] lets a few threads serve all connections instead. The
 //! command `nodosum bench` measures both models on your machine, with 1 to 1,024 connections.
 //!
 //! # Conventions
 //!
-//! Whatever you receive comes as from a channel of [`crossbeam_channel`], whose errors tell a timeout from the end. A
-//! subscription, such as [`Events`], has its channel in `receiver()`. An [`App`] has three channels, named for what they
-//! carry.
+//! Instead of setting a handler, you can read [`App::messages`], [`App::streams`] and [`App::datagrams`] on threads of your own.
+//! They are channels of the crate `crossbeam_channel`, so `select!` waits for several. A subscription, such as [`Events`],
+//! has its channel in `receiver()`.
 //!
 //! The [modules](#modules) group the types that calls take and return. Apart from `ca`, `explain` and `testing`, you can also
 //! import their items from the root: `nodosum::RequestError` is `nodosum::errors::RequestError`.
@@ -118,6 +122,7 @@
 //!
 //! The library prints nothing and sets no logger. It logs through the crate `log`, with
 //! key-value pairs. The log targets are `swim`, `mesh`, `transport`, `reactor`, `node`, `lease`, `state` and `http`.
+//! They have no prefix, so a filter for `env_logger` looks like `RUST_LOG=warn,swim=debug`.
 //!
 //! # Features
 //!
