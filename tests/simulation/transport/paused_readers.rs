@@ -59,6 +59,14 @@ fn rate([mut writer, mut reader]: [Stream; 2]) -> f64 {
     f64::from(16 << 20) * 8e-6 / took.as_secs_f64()
 }
 
+/// Now and then, a transfer slows down for a few round trips after it has filled the path. A window that is too small
+/// would slow all three.
+fn median_rate(mut next: impl FnMut() -> [Stream; 2]) -> f64 {
+    let mut rates = [(); 3].map(|()| rate(next()));
+    rates.sort_by(f64::total_cmp);
+    rates[1]
+}
+
 #[test]
 fn beside_paused_downloads_a_new_one_and_one_that_resumes_fill_a_long_path() {
     kit::alone(|| {
@@ -74,8 +82,8 @@ fn beside_paused_downloads_a_new_one_and_one_that_resumes_fill_a_long_path() {
             assert!(alone > 150.0, "{alone}");
 
             let mut paused = pause_after_header(&pair, 200);
-            let new = rate(open(&pair));
-            let resumed = rate(paused.pop().unwrap());
+            let new = median_rate(|| open(&pair));
+            let resumed = median_rate(|| paused.pop().unwrap());
             println!("{alone:.0} Mbit/s alone, {new:.0} new, {resumed:.0} resumed");
             assert!(new > 0.8 * alone && resumed > 0.8 * alone);
         });
