@@ -24,6 +24,8 @@ use crate::sys::udp::RECEIVE_BYTES;
 /// settings, or for one thread per CPU on most machines.
 const MAX_KEPT: usize = 64;
 
+/// Nobody waits for this lock, since a thread can do without the pool. If its holder lost the CPU, the threads of all
+/// connections would queue up, and then pass it on only as fast as the system wakes them.
 static KEPT: Mutex<Vec<Box<[u8]>>> = Mutex::new(Vec::new());
 
 /// A buffer of [`RECEIVE_BYTES`] bytes. When this value is dropped, its memory goes back to this
@@ -33,7 +35,7 @@ pub(in crate::transport) struct Buffer(pub(in crate::transport) Box<[u8]>);
 
 /// Returns a buffer. The buffer can contain old data.
 pub(in crate::transport) fn take() -> Buffer {
-    let kept = KEPT.lock().pop();
+    let kept = KEPT.try_lock().and_then(|mut kept| kept.pop());
     Buffer(kept.unwrap_or_else(|| vec![0; RECEIVE_BYTES].into_boxed_slice()))
 }
 
@@ -98,8 +100,9 @@ impl AsRef<[u8]> for Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         let buffer = std::mem::take(&mut self.0);
-        let mut kept = KEPT.lock();
-        if kept.len() < MAX_KEPT {
+        if let Some(mut kept) = KEPT.try_lock()
+            && kept.len() < MAX_KEPT
+        {
             kept.push(buffer);
         }
     }
@@ -107,7 +110,10 @@ impl Drop for Buffer {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::sys::threads;
 
     #[test]
     fn buffers_come_back_and_no_more_are_kept_than_the_limit() {
@@ -115,6 +121,21 @@ mod tests {
         assert!(taken.iter().all(|buffer| buffer.0.len() == RECEIVE_BYTES));
         drop(taken);
         assert!(KEPT.lock().len() <= MAX_KEPT);
+    }
+
+    #[test]
+    fn a_thread_that_stalls_in_the_pool_holds_up_no_other() {
+        let _stalled = KEPT.lock();
+        let (sender, done) = crossbeam_channel::bounded(1);
+        let _other = threads::spawn("other", move || {
+            let length = take().0.len();
+            sender.send(length).unwrap();
+        })
+        .unwrap();
+        assert_eq!(
+            done.recv_timeout(Duration::from_secs(30)),
+            Ok(RECEIVE_BYTES)
+        );
     }
 
     #[test]

@@ -19,8 +19,9 @@
 
 use std::{
     collections::BTreeMap,
-    io,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak},
+    hint, io,
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError, Weak},
+    thread,
     time::{Duration, Instant},
 };
 
@@ -102,6 +103,13 @@ impl Precision {
 /// How long the thread sleeps if no check is planned. A longer time could overflow the system's clock.
 const MAX_SLEEP: Duration = Duration::from_secs(365 * 86_400);
 
+/// A holder of the lock that has a CPU is done within so many attempts.
+const LOCK_SPINS: usize = 100;
+
+/// The pauses of a thread that waits for the lock double between these two. The longest is a few time slices of the system.
+const MIN_LOCK_PAUSE: Duration = Duration::from_micros(20);
+const MAX_LOCK_PAUSE: Duration = Duration::from_millis(10);
+
 /// The connections whose deadlines the timer will check, sorted by the time of the check. Several
 /// checks can have the same time, so the key also contains the connection's serial number.
 type Looks = BTreeMap<(Time, u64), Arc<Connection>>;
@@ -114,6 +122,18 @@ struct State {
     is_stopped: bool,
 }
 
+impl State {
+    /// Plans the next check of `connection`, and returns its time.
+    fn plan(&mut self, connection: Arc<Connection>) -> Time {
+        if self.is_stopped {
+            return Time::MAX;
+        }
+        let at = connection.due.plan();
+        self.looks.insert((at, connection.serial), connection);
+        at
+    }
+}
+
 impl Timer {
     fn time_of(&self, at: Instant) -> Time {
         at.saturating_duration_since(self.began).as_micros() as Time
@@ -123,9 +143,26 @@ impl Timer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Takes the lock for a connection's thread. If the holder loses its CPU, hundreds of these can come to wait. In the
+    /// mutex's own queue, each would wake the next only after it has got a CPU itself, which adds up to seconds.
+    fn lock_without_queuing(&self) -> MutexGuard<'_, State> {
+        let mut pause = MIN_LOCK_PAUSE;
+        loop {
+            for _ in 0..LOCK_SPINS {
+                match self.state.try_lock() {
+                    Ok(state) => return state,
+                    Err(TryLockError::Poisoned(error)) => return error.into_inner(),
+                    Err(TryLockError::WouldBlock) => hint::spin_loop(),
+                }
+            }
+            thread::sleep(pause);
+            pause = MAX_LOCK_PAUSE.min(2 * pause);
+        }
+    }
+
     /// Makes the timer's thread watch the deadlines of `connection` from now on.
     pub(in crate::transport) fn add(&self, connection: &Arc<Connection>) {
-        self.plan(&mut self.lock(), Arc::clone(connection));
+        self.plan_and_wake(self.lock(), Arc::clone(connection));
     }
 
     /// Notes that the connection needs work at the time `at`.
@@ -134,21 +171,19 @@ impl Timer {
         if !connection.due.set((self.time_of(at) / tick + 1) * tick) {
             return;
         }
-        let mut state = self.lock();
+        let mut state = self.lock_without_queuing();
         let key = (connection.due.look_at(), connection.serial);
         if let Some(connection) = state.looks.remove(&key) {
-            self.plan(&mut state, connection);
+            self.plan_and_wake(state, connection);
         }
     }
 
-    fn plan(&self, state: &mut MutexGuard<'_, State>, connection: Arc<Connection>) {
-        if state.is_stopped {
-            return;
-        }
-        let at = connection.due.plan();
-        state.looks.insert((at, connection.serial), connection);
+    fn plan_and_wake(&self, mut state: MutexGuard<'_, State>, connection: Arc<Connection>) {
+        let at = state.plan(connection);
         if state.sleeps_until.is_some_and(|until| at < until) {
             state.sleeps_until = None;
+            // The woken thread often takes this one's CPU, so the lock must be free by then.
+            drop(state);
             self.wake.notify_one();
         }
     }
@@ -169,14 +204,14 @@ impl Timer {
                 if connection.due.at() > time {
                     // Another thread has postponed the connection's deadline since this check was planned. So the
                     // connection needs no check yet.
-                    self.plan(&mut state, connection);
+                    state.plan(connection);
                     continue;
                 }
                 connection.due.begin_look();
                 drop(state);
                 if connection.look(now) {
                     state = self.lock();
-                    self.plan(&mut state, connection);
+                    state.plan(connection);
                 } else {
                     connection.leave();
                     state = self.lock();
