@@ -14,7 +14,8 @@ use rustix::process::Pid;
 use crate::Outcome;
 
 /// The longest wait for all processes to report something. Serf's slowest verdict takes half a minute.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
+/// An agent of Serf that has missed a join learns of it only at a periodic sync, which can take minutes among 100.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 
 struct Line {
     node: usize,
