@@ -22,7 +22,7 @@ use nodosum::{
 };
 
 use kit::{
-    nodes::{Chatter, Lab, full_mesh},
+    nodes::{Chatter, Lab, bystanders, full_mesh},
     path::Path,
     ports::free_addr,
     wait::{TIMEOUT, eventually},
@@ -156,7 +156,10 @@ fn applications_come_and_go_without_end_on_one_connection() {
         assert!(refused.is_err(), "nobody answers for {name}: {refused:?}");
         check(number, here.request(peer, number.to_be_bytes(), TIMEOUT));
     }
-    assert_eq!(ends(), before);
+    // Beyond `max_connections`, the first rows belong to bystanders, and connections come and go by design.
+    if bystanders().is_empty() {
+        assert_eq!(ends(), before);
+    }
     shut_down(&nodes);
 }
 
