@@ -11,22 +11,35 @@
 //! [`MAX_KEPT`] unused buffers.
 
 use std::{
+    hint,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
-use crate::sys::udp::RECEIVE_BYTES;
+use crate::sys::{threads::LOCK_SPINS, udp::RECEIVE_BYTES};
 
 /// The maximum number of unused buffers in the pool (4 MiB in all). That is enough for one busy stream with the default
 /// settings, or for one thread per CPU on most machines.
 const MAX_KEPT: usize = 64;
 
-/// Nobody waits for this lock, since a thread can do without the pool. If its holder lost the CPU, the threads of all
+/// Nobody sleeps for this lock, since a thread can do without the pool. If its holder lost the CPU, the threads of all
 /// connections would queue up, and then pass it on only as fast as the system wakes them.
 static KEPT: Mutex<Vec<Box<[u8]>>> = Mutex::new(Vec::new());
+
+/// Gives up only on a holder that has lost its CPU. A thread that does without the pool allocates one more buffer, so
+/// the pool of a process with two busy threads would otherwise grow to its limit.
+fn try_lock_pool() -> Option<MutexGuard<'static, Vec<Box<[u8]>>>> {
+    for _ in 0..LOCK_SPINS {
+        if let Some(kept) = KEPT.try_lock() {
+            return Some(kept);
+        }
+        hint::spin_loop();
+    }
+    None
+}
 
 /// A buffer of [`RECEIVE_BYTES`] bytes. When this value is dropped, its memory goes back to this
 /// module, so that [`take`] can return it again.
@@ -35,7 +48,7 @@ pub(in crate::transport) struct Buffer(pub(in crate::transport) Box<[u8]>);
 
 /// Returns a buffer. The buffer can contain old data.
 pub(in crate::transport) fn take() -> Buffer {
-    let kept = KEPT.try_lock().and_then(|mut kept| kept.pop());
+    let kept = try_lock_pool().and_then(|mut kept| kept.pop());
     Buffer(kept.unwrap_or_else(|| vec![0; RECEIVE_BYTES].into_boxed_slice()))
 }
 
@@ -100,7 +113,7 @@ impl AsRef<[u8]> for Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         let buffer = std::mem::take(&mut self.0);
-        if let Some(mut kept) = KEPT.try_lock()
+        if let Some(mut kept) = try_lock_pool()
             && kept.len() < MAX_KEPT
         {
             kept.push(buffer);
