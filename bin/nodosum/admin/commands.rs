@@ -94,8 +94,10 @@ pub(super) fn execute(
                 JoinOutcome::NobodyToDial => 0,
             },
         },
-        Command::Leave => {
-            let report = stop::with_clients(node, held, jobs, timeout()?, |timeout, has_jobs| {
+        Command::Leave { lineage } => {
+            let timeout = timeout()?;
+            jobs.spare_ancestors_of(client, &lineage);
+            let report = stop::with_clients(node, held, jobs, timeout, |timeout, has_jobs| {
                 node.leave_with_jobs(timeout, has_jobs)
             })?;
             Reply::Left {

@@ -56,7 +56,8 @@ struct State {
     phase_of_workers: Phase,
     /// An older lock of unknown origin counts as standalone, because the leave timeout is meant to cover a worker's longest job.
     workers_since: Option<Instant>,
-    running: usize,
+    /// The client's process of each job that a stop must end.
+    running: Vec<Option<i32>>,
     /// The process of each registered application.
     workers: Vec<Option<i32>>,
 }
@@ -83,9 +84,7 @@ impl Jobs {
 
     /// The client names its `lineage`, because a service manager may hide the processes of other users from the node.
     pub(super) fn origin_of(&self, node: &Node, client: &UnixStream, lineage: &[i32]) -> Origin {
-        // An older client names none, and the process ids of another container mean nothing here.
-        let is_known = pid_of(client).is_some_and(|pid| lineage.first() == Some(&pid));
-        if !is_known {
+        if !is_lineage_of(client, lineage) {
             if node.has_work() {
                 return Origin::PossiblyWorker { asked_at: now() };
             }
@@ -105,8 +104,17 @@ impl Jobs {
         }
     }
 
+    /// Keeps a stop from ending or awaiting the jobs that have started `client`. A job that calls `nodosum leave` waits for
+    /// the node, so the node must not wait for it.
+    pub(super) fn spare_ancestors_of(&self, client: &UnixStream, lineage: &[i32]) {
+        if is_lineage_of(client, lineage) {
+            let running = &mut self.state.lock().running;
+            running.retain(|pid| !pid.is_some_and(|pid| lineage.contains(&pid)));
+        }
+    }
+
     pub(super) fn are_running(&self) -> bool {
-        self.state.lock().running > 0
+        !self.state.lock().running.is_empty()
     }
 
     pub(super) fn phase(&self, origin: Origin) -> Phase {
@@ -114,13 +122,18 @@ impl Jobs {
     }
 
     /// Counts a job until the result is dropped. Returns `None` if the node is stopping.
-    pub(super) fn admit(&self, origin: Origin) -> Option<Job<'_>> {
+    pub(super) fn admit(&self, client: &UnixStream, origin: Origin) -> Option<Job<'_>> {
+        let pid = pid_of(client);
         let mut state = self.state.lock();
         if state.phase_of(origin) != Phase::Open {
             return None;
         }
-        state.running += 1;
-        Some(Job(self))
+        state.running.push(pid);
+        Some(Job {
+            jobs: self,
+            pid,
+            origin,
+        })
     }
 
     /// Ends the jobs while `stop` runs, which makes the node leave or shut down. The node waits up to `leave_timeout` for
@@ -135,7 +148,7 @@ impl Jobs {
             state.phase = Phase::Closed;
         }
         state.workers_since = now().checked_sub(leave_timeout);
-        let jobs = state.running;
+        let jobs = state.running.len();
         drop(state);
 
         let mut timeout = leave_timeout;
@@ -157,8 +170,8 @@ impl Jobs {
             if !is_busy || last_call.is_over() {
                 state.phase_of_workers = state.phase;
             }
-            remaining_jobs.set(state.running);
-            state.running > 0
+            remaining_jobs.set(state.running.len());
+            !state.running.is_empty()
         });
 
         let jobs = remaining_jobs.get();
@@ -171,11 +184,25 @@ impl Jobs {
 }
 
 /// Keeps a stopping node in the cluster. Drop the lease first, so that the release can still reach the voters.
-pub(super) struct Job<'a>(&'a Jobs);
+pub(super) struct Job<'a> {
+    jobs: &'a Jobs,
+    pid: Option<i32>,
+    origin: Origin,
+}
+
+impl Job<'_> {
+    pub(super) fn must_exit(&self) -> bool {
+        let state = self.jobs.state.lock();
+        state.phase_of(self.origin) == Phase::Terminating && state.running.contains(&self.pid)
+    }
+}
 
 impl Drop for Job<'_> {
     fn drop(&mut self) {
-        self.0.state.lock().running -= 1;
+        let running = &mut self.jobs.state.lock().running;
+        if let Some(index) = running.iter().position(|pid| *pid == self.pid) {
+            running.swap_remove(index);
+        }
     }
 }
 
@@ -190,6 +217,11 @@ impl Drop for Worker<'_> {
         let index = workers.iter().position(|pid| *pid == self.pid);
         workers.swap_remove(index.expect("it was added"));
     }
+}
+
+/// An older client names no lineage, and the process ids of another container mean nothing here.
+fn is_lineage_of(client: &UnixStream, lineage: &[i32]) -> bool {
+    pid_of(client).is_some_and(|pid| lineage.first() == Some(&pid))
 }
 
 fn pid_of(client: &UnixStream) -> Option<i32> {

@@ -7,7 +7,7 @@ use std::{io, mem, os::unix::net::UnixStream, time::Duration};
 use nodosum::{Lease, LeaseError, Node};
 
 use super::{
-    jobs::{Jobs, Origin, Phase},
+    jobs::{Job, Jobs, Origin, Phase},
     lines::Lines,
     liveness::has_stopped,
     protocol::{LockReply, LockRequest, RELEASE_TIMEOUT},
@@ -52,9 +52,9 @@ pub(super) fn serve(
     };
 
     while let Some(lease) = locker.acquire(name)? {
-        let job = jobs.admit(locker.origin).ok_or(LeaseError::Stopped)?;
+        let job = jobs.admit(client, origin).ok_or(LeaseError::Stopped)?;
         if locker.offer(&lease) {
-            locker.hold(&lease);
+            locker.hold(&lease, &job);
             release(lease);
             break;
         }
@@ -175,13 +175,10 @@ impl Locker<'_> {
 
     /// Returns when the lease is lost, or when the client's side of the connection closes, because the job has exited.
     /// Nothing that it writes ends the lease, because the job may still be running.
-    fn hold(&mut self, lease: &Lease) {
+    fn hold(&mut self, lease: &Lease, job: &Job<'_>) {
         let mut is_asked_to_exit = false;
         while lease.is_held() {
-            if self.dialogue
-                && !is_asked_to_exit
-                && self.jobs.phase(self.origin) == Phase::Terminating
-            {
+            if self.dialogue && !is_asked_to_exit && job.must_exit() {
                 self.lines.send(&LockReply::Stopping);
                 is_asked_to_exit = true;
             }

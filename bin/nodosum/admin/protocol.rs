@@ -88,7 +88,11 @@ pub(crate) enum Command {
     Join {
         seeds: Vec<String>,
     },
-    Leave,
+    Leave {
+        /// As for [`Lock`](Self::Lock).
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        lineage: Vec<i32>,
+    },
     ForceLeave {
         node: NodeId,
     },
@@ -164,7 +168,7 @@ impl Command {
     pub(crate) fn change(&self) -> Option<&'static str> {
         Some(match self {
             Self::Join { .. } => "join",
-            Self::Leave => "leave",
+            Self::Leave { .. } => "leave",
             Self::Reload => "reload",
             Self::ForceLeave { .. } => "force_leave",
             Self::RotateKey => "rotate_key",
@@ -492,7 +496,10 @@ mod tests {
             Command::Join {
                 seeds: vec!["h:1".into()],
             },
-            Command::Leave,
+            Command::Leave { lineage: vec![] },
+            Command::Leave {
+                lineage: vec![7, 1],
+            },
             Command::ForceLeave { node: node("n3") },
             Command::Owners(Owners {
                 key: "k".into(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use nodosum::NodeId;
 use serde::Serialize;
 
+use super::lock::lineage;
 use crate::{
     admin::{Client, Command, Reply, call, protocol, unexpected},
     args::{Admin, Join, Owners},
@@ -26,7 +27,8 @@ pub(crate) fn join(args: &Join) -> Result<Exit, Failure> {
 }
 
 pub(crate) fn leave(admin: &Admin, timeout: Duration) -> Result<Exit, Failure> {
-    let mut client = Client::ask(admin, Command::Leave, &[], Some(timeout))?;
+    let lineage = lineage().unwrap_or_default();
+    let mut client = Client::ask(admin, Command::Leave { lineage }, &[], Some(timeout))?;
     let Reply::Left {
         confirmed,
         unconfirmed,

@@ -46,6 +46,21 @@ fn leave_ends_the_jobs_before_it_returns() {
 }
 
 #[test]
+fn leave_spares_the_jobs_that_have_called_it_and_no_other() {
+    let site = Site::new(crate::PROGRAM, "leave-in-job");
+    let n1 = start(&site, &["--voter", "n1", "--lease-time", "15s"]);
+    let _other = Running::script(&n1, &["lock", "backup"], &job("backup"));
+    await_file(&site, "backup");
+
+    let locks = ["lock", "outer", "--", PROGRAM, "lock", "inner", "--"];
+    let leave = [PROGRAM, "leave", "--timeout", "10m"];
+    let output = n1.text(&[&locks[..], &leave].concat());
+
+    assert!(output.starts_with("left"), "{output}");
+    assert!(site.path("backup-ended").exists());
+}
+
+#[test]
 fn a_worker_has_a_full_member_until_it_has_answered() {
     let site = Site::new(crate::PROGRAM, "stopping-answer");
     let mut n1 = start(

@@ -193,7 +193,7 @@ impl Child {
 const MAX_ANCESTORS: usize = 1_024;
 
 /// Returns the ids of this process and all its ancestors, or `None` if `/proc` hides one.
-pub(super) fn lineage() -> Option<Vec<i32>> {
+pub(in crate::ask) fn lineage() -> Option<Vec<i32>> {
     let mut id = fs::read_link("/proc/self").ok()?.to_str()?.to_owned();
     let mut ids = Vec::new();
     while ids.len() < MAX_ANCESTORS {

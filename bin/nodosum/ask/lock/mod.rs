@@ -37,6 +37,7 @@ use std::{
 use rustix::process::{Signal, WaitOptions, WaitStatus, waitpid};
 use signal_hook::low_level::emulate_default_handler;
 
+pub(super) use self::children::lineage;
 pub(crate) use self::helper::Role;
 use self::{
     acquire::Outcome,
