@@ -15,9 +15,6 @@ const STACK_BYTES: usize = 512 * 1_024;
 /// can rely on that size.
 const APP_STACK_BYTES: usize = 2 << 20;
 
-/// A thread that holds a lock for a few instructions, and has a CPU, is done within so many attempts of another.
-pub(crate) const LOCK_SPINS: usize = 100;
-
 pub(crate) type Handle = thread::JoinHandle<()>;
 
 /// Starts a thread that runs no application code other than inline handlers. The name must have at most 15 bytes,

@@ -11,35 +11,23 @@
 //! [`MAX_KEPT`] unused buffers.
 
 use std::{
-    hint,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
 };
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
-use crate::sys::{threads::LOCK_SPINS, udp::RECEIVE_BYTES};
+use crate::sys::udp::RECEIVE_BYTES;
 
 /// The maximum number of unused buffers in the pool (4 MiB in all). That is enough for one busy stream with the default
 /// settings, or for one thread per CPU on most machines.
 const MAX_KEPT: usize = 64;
 
-/// Nobody sleeps for this lock, since a thread can do without the pool. If its holder lost the CPU, the threads of all
-/// connections would queue up, and then pass it on only as fast as the system wakes them.
-static KEPT: Mutex<Vec<Box<[u8]>>> = Mutex::new(Vec::new());
-
-/// Gives up only on a holder that has lost its CPU. A thread that does without the pool allocates one more buffer, so
-/// the pool of a process with two busy threads would otherwise grow to its limit.
-fn try_lock_pool() -> Option<MutexGuard<'static, Vec<Box<[u8]>>>> {
-    for _ in 0..LOCK_SPINS {
-        if let Some(kept) = KEPT.try_lock() {
-            return Some(kept);
-        }
-        hint::spin_loop();
-    }
-    None
-}
+/// Each slot has a lock of its own, and a thread passes over a locked one. If the holder of a single lock lost the CPU, the
+/// threads of all connections would either queue up, or each allocate a buffer. Every search begins at the first slot, so
+/// the same few buffers stay in use, and in the CPU's cache.
+static KEPT: [Mutex<Option<Box<[u8]>>>; MAX_KEPT] = [const { Mutex::new(None) }; MAX_KEPT];
 
 /// A buffer of [`RECEIVE_BYTES`] bytes. When this value is dropped, its memory goes back to this
 /// module, so that [`take`] can return it again.
@@ -48,7 +36,7 @@ pub(in crate::transport) struct Buffer(pub(in crate::transport) Box<[u8]>);
 
 /// Returns a buffer. The buffer can contain old data.
 pub(in crate::transport) fn take() -> Buffer {
-    let kept = try_lock_pool().and_then(|mut kept| kept.pop());
+    let kept = KEPT.iter().find_map(|slot| slot.try_lock()?.take());
     Buffer(kept.unwrap_or_else(|| vec![0; RECEIVE_BYTES].into_boxed_slice()))
 }
 
@@ -112,11 +100,9 @@ impl AsRef<[u8]> for Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        let buffer = std::mem::take(&mut self.0);
-        if let Some(mut kept) = try_lock_pool()
-            && kept.len() < MAX_KEPT
-        {
-            kept.push(buffer);
+        let mut slots = KEPT.iter().filter_map(Mutex::try_lock);
+        if let Some(mut slot) = slots.find(|slot| slot.is_none()) {
+            *slot = Some(std::mem::take(&mut self.0));
         }
     }
 }
@@ -129,26 +115,27 @@ mod tests {
     use crate::sys::threads;
 
     #[test]
-    fn buffers_come_back_and_no_more_are_kept_than_the_limit() {
-        let taken: Vec<Buffer> = (0..2 * MAX_KEPT).map(|_| take()).collect();
-        assert!(taken.iter().all(|buffer| buffer.0.len() == RECEIVE_BYTES));
-        drop(taken);
-        assert!(KEPT.lock().len() <= MAX_KEPT);
+    fn more_buffers_can_be_taken_and_returned_than_the_pool_keeps() {
+        for _ in 0..2 {
+            let taken: Vec<Buffer> = (0..2 * MAX_KEPT).map(|_| take()).collect();
+            assert!(taken.iter().all(|buffer| buffer.0.len() == RECEIVE_BYTES));
+        }
     }
 
     #[test]
-    fn a_thread_that_stalls_in_the_pool_holds_up_no_other() {
-        let _stalled = KEPT.lock();
+    fn others_go_on_reusing_buffers_while_a_thread_stalls_in_the_pool() {
+        let _stalled = KEPT[0].lock();
         let (sender, done) = crossbeam_channel::bounded(1);
         let _other = threads::spawn("other", move || {
-            let length = take().0.len();
-            sender.send(length).unwrap();
+            // A new buffer has only zeros. Other tests share the pool, and can take a marked one.
+            let is_reused = (0..1_000).any(|_| {
+                take().0[0] = 1;
+                take().0[0] == 1
+            });
+            sender.send(is_reused).unwrap();
         })
         .unwrap();
-        assert_eq!(
-            done.recv_timeout(Duration::from_secs(30)),
-            Ok(RECEIVE_BYTES)
-        );
+        assert_eq!(done.recv_timeout(Duration::from_secs(30)), Ok(true));
     }
 
     #[test]

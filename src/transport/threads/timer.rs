@@ -103,6 +103,9 @@ impl Precision {
 /// How long the thread sleeps if no check is planned. A longer time could overflow the system's clock.
 const MAX_SLEEP: Duration = Duration::from_secs(365 * 86_400);
 
+/// A holder of the lock that has a CPU is done within so many attempts.
+const LOCK_SPINS: usize = 100;
+
 /// The pauses of a thread that waits for the lock double between these two. The longest is a few time slices of the system.
 const MIN_LOCK_PAUSE: Duration = Duration::from_micros(20);
 const MAX_LOCK_PAUSE: Duration = Duration::from_millis(10);
@@ -145,7 +148,7 @@ impl Timer {
     fn lock_without_queuing(&self) -> MutexGuard<'_, State> {
         let mut pause = MIN_LOCK_PAUSE;
         loop {
-            for _ in 0..threads::LOCK_SPINS {
+            for _ in 0..LOCK_SPINS {
                 match self.state.try_lock() {
                     Ok(state) => return state,
                     Err(TryLockError::Poisoned(error)) => return error.into_inner(),
