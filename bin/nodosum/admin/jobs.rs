@@ -56,13 +56,23 @@ struct State {
     phase_of_workers: Phase,
     /// An older lock of unknown origin counts as standalone, because the leave timeout is meant to cover a worker's longest job.
     workers_since: Option<Instant>,
-    /// The client's process of each job that a stop must end.
-    running: Vec<Option<i32>>,
+    running: Vec<RunningJob>,
     /// The process of each registered application.
     workers: Vec<Option<i32>>,
 }
 
+struct RunningJob {
+    /// The process of its client.
+    pid: Option<i32>,
+    /// True if a stop neither ends nor awaits the job.
+    is_spared: bool,
+}
+
 impl State {
+    fn awaited(&self) -> impl Iterator<Item = &RunningJob> {
+        self.running.iter().filter(|job| !job.is_spared)
+    }
+
     fn phase_of(&self, origin: Origin) -> Phase {
         match origin {
             Origin::Worker => self.phase_of_workers,
@@ -104,17 +114,25 @@ impl Jobs {
         }
     }
 
-    /// Keeps a stop from ending or awaiting the jobs that have started `client`. A job that calls `nodosum leave` waits for
-    /// the node, so the node must not wait for it.
+    /// Spares each job that may have started `client`. A job that calls `nodosum leave` waits for the node, so the node must
+    /// not wait for it.
     pub(super) fn spare_ancestors_of(&self, client: &UnixStream, lineage: &[i32]) {
-        if is_lineage_of(client, lineage) {
-            let running = &mut self.state.lock().running;
-            running.retain(|pid| !pid.is_some_and(|pid| lineage.contains(&pid)));
+        let is_known = is_lineage_of(client, lineage);
+        for job in &mut self.state.lock().running {
+            if !is_known || job.pid.is_some_and(|pid| lineage.contains(&pid)) {
+                job.is_spared = true;
+            }
         }
     }
 
-    pub(super) fn are_running(&self) -> bool {
-        !self.state.lock().running.is_empty()
+    pub(super) fn spare_none(&self) {
+        for job in &mut self.state.lock().running {
+            job.is_spared = false;
+        }
+    }
+
+    pub(super) fn are_awaited(&self) -> bool {
+        self.state.lock().awaited().count() > 0
     }
 
     pub(super) fn phase(&self, origin: Origin) -> Phase {
@@ -128,7 +146,10 @@ impl Jobs {
         if state.phase_of(origin) != Phase::Open {
             return None;
         }
-        state.running.push(pid);
+        state.running.push(RunningJob {
+            pid,
+            is_spared: false,
+        });
         Some(Job {
             jobs: self,
             pid,
@@ -148,7 +169,7 @@ impl Jobs {
             state.phase = Phase::Closed;
         }
         state.workers_since = now().checked_sub(leave_timeout);
-        let jobs = state.running.len();
+        let jobs = state.awaited().count();
         drop(state);
 
         let mut timeout = leave_timeout;
@@ -170,8 +191,8 @@ impl Jobs {
             if !is_busy || last_call.is_over() {
                 state.phase_of_workers = state.phase;
             }
-            remaining_jobs.set(state.running.len());
-            !state.running.is_empty()
+            remaining_jobs.set(state.awaited().count());
+            remaining_jobs.get() > 0
         });
 
         let jobs = remaining_jobs.get();
@@ -193,16 +214,16 @@ pub(super) struct Job<'a> {
 impl Job<'_> {
     pub(super) fn must_exit(&self) -> bool {
         let state = self.jobs.state.lock();
-        state.phase_of(self.origin) == Phase::Terminating && state.running.contains(&self.pid)
+        state.phase_of(self.origin) == Phase::Terminating
+            && state.awaited().any(|job| job.pid == self.pid)
     }
 }
 
 impl Drop for Job<'_> {
     fn drop(&mut self) {
         let running = &mut self.jobs.state.lock().running;
-        if let Some(index) = running.iter().position(|pid| *pid == self.pid) {
-            running.swap_remove(index);
-        }
+        let index = running.iter().position(|job| job.pid == self.pid);
+        running.swap_remove(index.expect("it was admitted"));
     }
 }
 

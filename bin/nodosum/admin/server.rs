@@ -93,6 +93,7 @@ impl Server {
     /// Shuts the node down, and ends the jobs of `nodosum lock` before it leaves.
     pub(crate) fn shut_down(&self, node: &Node, leave_timeout: Duration) -> ShutdownReport {
         let Shared { held, jobs } = &*self.shared;
+        jobs.spare_none();
         stop::with_clients(node, held, jobs, leave_timeout, |timeout, has_jobs| {
             node.shutdown_with_jobs(timeout, has_jobs)
         })

@@ -15,7 +15,7 @@ pub(super) fn with_clients<T>(
     stop: impl FnOnce(Duration, &dyn Fn(bool) -> bool) -> T,
 ) -> T {
     // An idle node leaves at once, and its keys go with it. A watch with a grace period keeps them for its restart.
-    if node.has_work() || jobs.are_running() {
+    if node.has_work() || jobs.are_awaited() {
         held.withdraw(node);
     }
     jobs.end_during(timeout, stop)

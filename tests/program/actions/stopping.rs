@@ -1,6 +1,11 @@
 //! What becomes of the work of `answer` and `receive` when their node gets SIGTERM.
 
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    io::{self, Write as _},
+    os::unix::net::UnixStream,
+    time::Duration,
+};
 
 use nodosum::RequestError;
 use rustix::process::Signal;
@@ -57,6 +62,34 @@ fn leave_spares_the_jobs_that_have_called_it_and_no_other() {
     let output = n1.text(&[&locks[..], &leave].concat());
 
     assert!(output.starts_with("left"), "{output}");
+    assert!(site.path("backup-ended").exists());
+}
+
+#[test]
+fn a_leave_of_unknown_origin_spares_the_jobs_until_sigterm() {
+    let site = Site::new(crate::PROGRAM, "leave-unknown");
+    let flags = [
+        "--leave-timeout",
+        "1m",
+        "--voter",
+        "n1",
+        "--lease-time",
+        "20s",
+    ];
+    let mut n1 = start(&site, &flags);
+    let _backup = Running::script(&n1, &["lock", "backup"], &job("backup"));
+    await_file(&site, "backup");
+
+    // An older program names no ancestors.
+    let mut client = UnixStream::connect(site.path("n1.sock")).unwrap();
+    let request = r#"{"version": 1, "command": "leave", "timeout_seconds": 60}"#;
+    writeln!(client, "{request}").unwrap();
+    let reply = io::read_to_string(client).unwrap();
+    assert!(reply.contains("unconfirmed"), "{reply}");
+    assert!(!site.path("backup-ended").exists());
+
+    n1.signal(Signal::TERM);
+    assert!(n1.ended(TIMEOUT).success());
     assert!(site.path("backup-ended").exists());
 }
 
