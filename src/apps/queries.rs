@@ -652,6 +652,14 @@ impl Queries {
             .collect()
     }
 
+    pub(crate) fn is_overload_logged(&self, now: Instant) -> bool {
+        self.handlers
+            .lock()
+            .iter()
+            .flat_map(|handlers| handlers.by_name.values())
+            .any(|questions| questions.is_overload_logged(now))
+    }
+
     /// Sends an answer to the asking node, which can also be this node.
     fn answer(self: &Arc<Self>, question: &Question, outcome: Outcome) {
         let answer = AnswerWire {

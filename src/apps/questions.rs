@@ -123,6 +123,10 @@ impl<T> Questions<T> {
         queue.waiting().requests + queue.running().requests
     }
 
+    pub(super) fn is_overload_logged(&self, now: Instant) -> bool {
+        self.refusals.is_overload_logged(now)
+    }
+
     pub(super) fn is_overloaded(&self, now: Instant) -> bool {
         self.refusals.is_overloaded(now) || self.state.lock().queue.has_expired(now)
     }

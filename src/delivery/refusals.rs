@@ -40,6 +40,8 @@ pub(crate) struct Refusals {
 struct Times {
     overloaded_until: Option<Instant>,
     next_warning_at: Option<Instant>,
+    /// True if the present overload has got a warning.
+    has_warned: bool,
 }
 
 impl Refusals {
@@ -72,9 +74,14 @@ impl Refusals {
 
     pub(crate) fn note_overload(&self, now: Instant) {
         let mut times = self.times.lock();
+        if times.overloaded_until.is_some_and(|until| now >= until) {
+            times.has_warned = false;
+        }
         times.overloaded_until = Some(now + OVERLOADED_FOR);
+
         if times.next_warning_at.is_none_or(|at| now >= at) {
             times.next_warning_at = Some(now + WARNING_INTERVAL);
+            times.has_warned = true;
             self.is_warning_due.store(true, Relaxed);
         }
     }
@@ -94,6 +101,11 @@ impl Refusals {
             .is_some_and(|until| now < until)
     }
 
+    /// Returns true during an overload of which the log has told.
+    pub(crate) fn is_overload_logged(&self, now: Instant) -> bool {
+        self.is_overloaded(now) && self.times.lock().has_warned
+    }
+
     pub(crate) fn is_warning_due(&self) -> bool {
         self.is_warning_due.load(Relaxed)
     }
@@ -109,7 +121,7 @@ impl Refusals {
     fn warn(&self) {
         match &self.subject {
             Subject::Application(app) => log::warn!(target: "node", app = app.as_str();
-                "an application is overloaded, and its requests wait too long to be answered; unless its handlers hang, add handlers or replicas"),
+                "an application is overloaded, and its requests wait too long to be answered, or take too much memory; unless its handlers hang, add handlers or replicas"),
             Subject::Query(query) => log::warn!(target: "node", query = query.as_str();
                 "a query handler is overloaded, and its queries wait too long to be answered; unless it hangs, ask less often or answer faster"),
         }

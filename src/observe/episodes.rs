@@ -44,6 +44,8 @@ pub(crate) struct Findings {
     pub(crate) problems: Vec<Problem>,
     /// True if a write has taken too long, and has not failed.
     pub(crate) disk_hangs: bool,
+    /// The warning of an overload has a rate limit, so a short one may have got none.
+    pub(crate) is_overload_logged: bool,
 }
 
 pub(crate) enum Line<'a> {
@@ -171,6 +173,7 @@ impl Findings {
             Kind::RosterUnsaved | Kind::CertificateUnsaved if self.disk_hangs => {
                 Beginning::After(CRITICAL_AFTER)
             }
+            Kind::Overloaded if !self.is_overload_logged => Beginning::Quiet,
             Kind::StateIncomplete
                 if matches!(status.state_incomplete, Some(Incomplete::Omitted(_))) =>
             {

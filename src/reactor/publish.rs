@@ -270,7 +270,16 @@ impl Shared {
             wall,
             status,
             disk_hangs: self.writer.hangs(),
+            is_overload_logged: self.is_overload_logged(),
         }
+    }
+
+    fn is_overload_logged(&self) -> bool {
+        let now = Instant::now();
+        let apps = self.context.registry.of_program();
+        apps.iter()
+            .any(|app| app.requests.refusals.is_overload_logged(now))
+            || self.queries.is_overload_logged(now)
     }
 
     /// Returns the number of threads of this node for each role.

@@ -11,7 +11,7 @@ use kit::{
     },
 };
 use log::{Level, LevelFilter};
-use nodosum::{Identity, Node, ca::CertificateAuthority, unversioned::transport::Config};
+use nodosum::{Identity, Node, Request, ca::CertificateAuthority, unversioned::transport::Config};
 
 use super::SECOND;
 
@@ -178,6 +178,32 @@ fn a_ca_gets_a_warning_before_it_expires_and_another_afterwards() {
             sleep(12 * MINUTE);
             assert_eq!(count("a CA above the certificate expires on 2027-"), 1);
             assert_eq!(count("a CA above the certificate expired on 2027-"), 1);
+        });
+    });
+}
+
+#[test]
+fn the_end_of_an_overload_is_logged_only_if_it_has_got_a_warning() {
+    kit::alone(|| {
+        with_log(|| {
+            let [server, caller] = nodes::pair([0, 1], Config::default);
+            let service = server.register("slow").unwrap();
+            service.limit_queue_time(SECOND / 10).unwrap();
+            let handler = |_: &Request| {
+                sleep(SECOND);
+                Ok(Vec::new())
+            };
+            service.on_request(1, handler).unwrap();
+            let client = caller.client("slow").unwrap();
+
+            for _ in 0..6 {
+                let running = client.request_async(server.id(), "", LONG).unwrap();
+                client.request(server.id(), "", LONG).unwrap_err();
+                running.wait().unwrap();
+                sleep(20 * SECOND);
+            }
+            assert_eq!(count("an application is overloaded"), 2);
+            assert_eq!(count("a problem has ended"), 2);
         });
     });
 }
