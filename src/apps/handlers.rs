@@ -14,6 +14,7 @@ use crate::{delivery::stream::Stream, error::RequestError};
 use crate::{
     delivery::{
         inbox::{Inbox, InlineMessages, InlineRequests, Message, Owner},
+        memory::Budgets,
         request::{Answer, Request, Responder},
     },
     error::RegisterError,
@@ -118,7 +119,8 @@ impl App {
     /// A handler gets at least one thread, and at most 256. The node warns if you ask for more.
     ///
     /// Up to 4,096 requests, or 16 MiB of them, can be without a reply. Beyond that, only callers with less than their
-    /// share get through. If your program can do fewer at once, say so with [`limit_concurrency`](Self::limit_concurrency).
+    /// share get through, and beyond the budget for receiving these get [`RequestError::Overloaded`]. If your
+    /// program can do fewer at once, say so with [`limit_concurrency`](Self::limit_concurrency).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -323,9 +325,10 @@ impl App {
     ) -> Result<(), RegisterError> {
         let inbox = self.inbox();
         self.serve(workers, &inbox.takes_requests, work)?;
-        inbox
-            .requests
-            .change_limits(|limits| limits.threads = workers.min(MAX_WORKERS));
+        inbox.requests.change_limits(|limits| {
+            limits.threads = workers.min(MAX_WORKERS);
+            limits.max_running_bytes = Budgets::default().unread.limit();
+        });
         Ok(())
     }
 

@@ -3,9 +3,9 @@
 //! Each caller has a *lane*, in which its requests keep their order. The lanes take turns. A turn is one request, or as
 //! many quick ones as fit into the time that the last caller has taken.
 //!
-//! Waiting and running requests
-//! have separate budgets. While a budget is used up, a caller that has less than its equal share may still use it. So no
-//! caller can keep another one out, and replicas that ask each other do not deadlock.
+//! Waiting and running requests have separate budgets. While a budget is used up, a caller that has less than its equal
+//! share may still use it. So no caller can keep another one out, and replicas that ask each other do not deadlock. If the
+//! running requests of many callers take too much memory, further ones are refused, because those might wait for them.
 //!
 //! A request without room is not refused: it waits at its caller. [`Rejection`] lists the reasons for a refusal.
 
@@ -27,7 +27,8 @@ pub const MAX_WAITING_BYTES: usize = 1 << 20;
 /// The budget for running requests, if there are more of them than handler threads.
 const MAX_RUNNING_BYTES: usize = 16 << 20;
 
-/// Callers below their share can take either budget to this size, which is four of the largest requests.
+/// Callers below their share can take either budget to this size, which is four of the largest requests. Running requests
+/// may take [more](Limits::max_running_bytes).
 const HARD_LIMIT_BYTES: usize = 64 << 20;
 
 /// What a waiting request needs beside its payload.
@@ -47,13 +48,14 @@ const MAX_TURN: Duration = Duration::from_millis(100);
 pub enum Rejection {
     /// Its deadline has passed.
     Expired,
-    /// It has made way for a newer one, or has waited for [`Limits::max_queue_time`]. A handler can also give this reason.
+    /// It has made way for a newer one, has waited for [`Limits::max_queue_time`], or would take too much memory. A handler
+    /// can also give this reason.
     Overloaded,
     /// The node would stop before the reply.
     Stopping,
 }
 
-/// What the program has chosen.
+/// What the program has chosen, and what its process can afford.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Limits {
     /// The number of handler threads. So many requests may run, however large they are.
@@ -62,6 +64,8 @@ pub struct Limits {
     pub max_running: Option<usize>,
     /// The longest time that a request waits in this queue.
     pub max_queue_time: Option<Duration>,
+    /// While the running requests hold this much, and at least 64 MiB, those that would start are refused.
+    pub max_running_bytes: usize,
 }
 
 /// A number of requests, and the bytes that they count as.
@@ -182,7 +186,16 @@ impl<T> Queue<T> {
             .lanes
             .get(caller)
             .is_none_or(|lane| lane.waiting_bytes < MAX_WAITING_BYTES / self.lanes.len());
-        is_below_share && self.waiting.bytes < HARD_LIMIT_BYTES
+        is_below_share && (self.waiting.bytes < HARD_LIMIT_BYTES || self.would_be_next(caller))
+    }
+
+    /// Returns true if a request of this caller could start, while none of the waiting ones can. They may all depend on it.
+    fn would_be_next(&self, caller: &NodeId) -> bool {
+        let may_start = self
+            .lanes
+            .get(caller)
+            .is_none_or(|lane| self.may_start(lane));
+        may_start && !self.is_at_max_running() && !self.has_work()
     }
 
     /// Tells whether a request that arrives now is refused at once, with or without room.
@@ -254,8 +267,16 @@ impl<T> Queue<T> {
 
         loop {
             let caller = self.turns.remove(self.next_turn()?)?;
-            if self.refuse_from_front(now, &caller, refused) {
+            if !self.refuse_from_front(now, &caller, refused) {
+                continue;
+            }
+            if !self.is_out_of_memory() {
                 return Some(self.start_first(now, caller));
+            }
+
+            refused.push((self.remove_first(&caller).request, Rejection::Overloaded));
+            if self.first_of(&caller).is_some() {
+                self.turns.push_back(caller);
             }
         }
     }
@@ -387,8 +408,7 @@ impl<T> Queue<T> {
 
     /// Returns the place in `turns` of the first caller that may start a request.
     fn next_turn(&self) -> Option<usize> {
-        let max_running = self.limits.max_running.unwrap_or(usize::MAX);
-        if self.turns.is_empty() || self.running.requests >= max_running {
+        if self.turns.is_empty() || self.is_at_max_running() {
             return None;
         }
         // This is asked several times for each request, so the usual case looks at no lane.
@@ -434,8 +454,16 @@ impl<T> Queue<T> {
             return true;
         }
 
-        let is_below_share = lane.running_bytes < MAX_RUNNING_BYTES / self.lanes.len();
-        is_below_share && self.running.bytes < HARD_LIMIT_BYTES
+        lane.running_bytes < MAX_RUNNING_BYTES / self.lanes.len()
+    }
+
+    fn is_at_max_running(&self) -> bool {
+        self.running.requests >= self.limits.max_running.unwrap_or(usize::MAX)
+    }
+
+    fn is_out_of_memory(&self) -> bool {
+        self.running.bytes >= HARD_LIMIT_BYTES.max(self.limits.max_running_bytes)
+            && self.running.requests >= self.limits.threads
     }
 
     fn judge(

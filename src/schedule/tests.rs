@@ -181,19 +181,58 @@ fn a_request_is_refused_at_the_limit_of_its_time_in_the_queue_and_not_before() {
     assert_eq!(queue.oldest_arrival(), Some(now + MS));
 }
 
-#[test]
-fn many_callers_with_large_requests_meet_the_hard_limit() {
+/// Offers a request of the largest size for each of a hundred callers, and returns how many were refused.
+fn offer_largest(queue: &mut Queue<()>, has_free_thread: bool) -> usize {
     let now = Instant::now();
-    let mut queue = Queue::default();
-    let callers = (0..100).map(|i| id(&format!("n{i}")));
-    for caller in callers {
+    let mut refused = Vec::new();
+    for caller in (0..100).map(|i| id(&format!("n{i}"))) {
         if queue.has_room_for(&caller) {
             queue.push(now, caller, waited(now, 0), 16 << 20, ());
         }
+        if has_free_thread {
+            queue.start(now, &mut refused);
+        }
+    }
+    refused.len()
+}
+
+#[test]
+fn large_requests_of_many_callers_run_up_to_the_limit_and_are_then_refused() {
+    for (max_running_bytes, running) in [(0, 4), (256 << 20, 16)] {
+        let mut queue = Queue::default();
+        queue.limits.max_running_bytes = max_running_bytes;
+
+        assert_eq!(offer_largest(&mut queue, true), 100 - running);
+        assert_eq!(queue.running().requests, running);
+        assert_eq!(queue.waiting().requests, 0);
+    }
+}
+
+#[test]
+fn a_request_that_could_start_gets_in_although_those_that_cannot_fill_the_queue() {
+    let now = Instant::now();
+    let mut queue = Queue::default();
+    queue.limits.max_running_bytes = 256 << 20;
+    for caller in ["n1", "n2", "n3", "n4"].repeat(2) {
+        queue.push(now, id(caller), waited(now, 0), 16 << 20, ());
         queue.start(now, &mut Vec::new());
     }
+    assert_eq!(queue.waiting().requests, 4);
 
-    assert_eq!(queue.running().requests, 4);
+    assert!(queue.has_room_for(&id("replica")));
+    queue.push(now, id("replica"), waited(now, 0), 16 << 20, ());
+    assert!(!queue.has_room_for(&id("another")));
+}
+
+#[test]
+fn large_requests_wait_for_a_thread_or_a_place_and_meet_the_hard_limit() {
+    let mut queue = Queue::default();
+    assert_eq!(offer_largest(&mut queue, false), 0);
+    assert_eq!(queue.waiting().requests, 4);
+
+    let mut queue = Queue::default();
+    queue.limits.max_running = Some(4);
+    assert_eq!(offer_largest(&mut queue, true), 0);
     assert_eq!(queue.waiting().requests, 4);
 }
 

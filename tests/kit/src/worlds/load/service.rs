@@ -99,6 +99,7 @@ impl Service {
             threads,
             max_running: Some(threads),
             max_queue_time: None,
+            ..Limits::default()
         };
 
         Self {
