@@ -614,7 +614,7 @@ pub enum RequestError {
     /// one was dropped to shorten it. The node did not send the request.
     #[error("too many requests to {0} are in flight")]
     Busy(NodeId),
-    /// The peer has refused the request, because it gets more than it can answer in time, or because of its
+    /// The peer has refused the request, because it gets more than it can answer in time or keep in memory, or because of its
     /// [`limit_queue_time`](crate::App::limit_queue_time). Or its handler has [refused](crate::Request::refuse) the request
     /// without doing anything. Ask another node, or try again later.
     #[error("{0} is overloaded, and did not run the request")]

@@ -1,10 +1,13 @@
 //! Bounds the memory of the large messages, requests and replies that have not reached their application yet.
 //!
 //! Such a *unit* is of no use until it is whole. If all were read side by side, their parts could fill the budget, and none
-//! could finish. So once they hold a quarter of the budget, they take turns, and the rest of each waits at its sender.
+//! could finish. So memory is *short* once they hold a quarter of the budget, and the rest of most units waits at its sender.
 //!
-//! A unit keeps its turn until its inbox has room. Each application has separate turns for messages, requests and replies,
-//! because one of them may have to arrive before the program takes another.
+//! Messages and replies cannot be refused, so they then take turns. One keeps its turn until its inbox has room. Each
+//! application has separate turns for both kinds, because one of them may have to arrive before the program takes the other.
+//!
+//! Requests take no turns, because a running one may wait for that of any other caller. Each caller sends one at a time
+//! instead, and those that take their application beyond the budget are refused.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -44,16 +47,27 @@ pub(crate) struct Assemblies {
     /// So many units at the head of each queue have their turn.
     turns: usize,
     queues: Mutex<BTreeMap<QueueName, VecDeque<Waiter>>>,
+    /// So much of each unit arrives in any case.
+    window_bytes: usize,
+    /// What the requests of each application hold beyond their first windows. Counting those too would refuse requests
+    /// for the mere length of a batch, and counting all applications together for the overload of another one.
+    request_bytes: Mutex<BTreeMap<String, usize>>,
     next_id: AtomicU64,
 }
 
 impl Assemblies {
-    pub(crate) fn new(budget: &Arc<Budget>, max_unit_bytes: usize) -> Arc<Self> {
+    pub(crate) fn new(
+        budget: &Arc<Budget>,
+        max_unit_bytes: usize,
+        window_bytes: usize,
+    ) -> Arc<Self> {
         Arc::new(Self {
             budget: Arc::clone(budget),
             bytes: AtomicUsize::new(0),
             turns: buffers::turns(budget.limit(), max_unit_bytes),
             queues: Mutex::default(),
+            window_bytes,
+            request_bytes: Mutex::default(),
             next_id: AtomicU64::new(0),
         })
     }
@@ -78,8 +92,26 @@ impl Assemblies {
         }
     }
 
-    fn take_turns(&self) -> bool {
+    fn is_short(&self) -> bool {
         buffers::share(self.budget.limit(), self.bytes.load(Relaxed)).is_some()
+    }
+
+    fn resize_request(&self, app: &str, old_bytes: usize, new_bytes: usize) {
+        let before = old_bytes.saturating_sub(self.window_bytes);
+        let after = new_bytes.saturating_sub(self.window_bytes);
+        if before == after {
+            return;
+        }
+
+        let mut by_app = self.request_bytes.lock();
+        let Some(bytes) = by_app.get_mut(app) else {
+            by_app.insert(app.to_owned(), after);
+            return;
+        };
+        *bytes = *bytes + after - before;
+        if *bytes == 0 {
+            by_app.remove(app);
+        }
     }
 }
 
@@ -105,22 +137,43 @@ pub(crate) struct Assembly {
 
 impl Assembly {
     pub(crate) fn set_bytes(&self, bytes: usize) {
+        if self.queue.kind == UnitKind::Request {
+            self.all
+                .resize_request(&self.queue.app, self.charge.bytes(), bytes);
+        }
         self.all.bytes.fetch_add(bytes, Relaxed);
         self.all.bytes.fetch_sub(self.charge.bytes(), Relaxed);
         self.charge.set(bytes);
+    }
+
+    pub(crate) fn is_memory_short(&self) -> bool {
+        self.all.is_short()
+    }
+
+    /// Returns true if the requests for this unit's application hold more than the budget.
+    pub(crate) fn exceeds_budget(&self) -> bool {
+        let by_app = self.all.request_bytes.lock();
+        by_app
+            .get(&self.queue.app)
+            .is_some_and(|bytes| *bytes > self.all.budget.limit())
+    }
+
+    pub(crate) fn wake_connection(&self) {
+        self.waker.wake();
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
         self.place == Place::Waiting
     }
 
-    /// Returns true if the caller may add the bytes that have arrived. Otherwise, the unit waits for its turn.
+    /// Returns true if the caller may add the bytes that have arrived. Otherwise, the message or reply waits for its turn.
     pub(crate) fn may_grow(&mut self) -> bool {
+        debug_assert_ne!(self.queue.kind, UnitKind::Request);
         if let Place::Turn { has_moved } = &mut self.place {
             *has_moved = true;
             return true;
         }
-        if !self.all.take_turns() {
+        if !self.all.is_short() {
             self.leave_queue();
             return true;
         }
@@ -183,10 +236,11 @@ mod tests {
     use crate::delivery::memory::Budgets;
 
     const UNIT_BYTES: usize = 100;
+    const WINDOW_BYTES: usize = 10;
 
     /// Returns four half units, of which two can have their turn.
     fn four(budgets: &Budgets) -> [Assembly; 4] {
-        let all = Assemblies::new(&budgets.unread, UNIT_BYTES);
+        let all = Assemblies::new(&budgets.unread, UNIT_BYTES, WINDOW_BYTES);
         let waker = Arc::new(Waker::new().unwrap());
         [(); 4].map(|()| {
             let unit = all.begin("reports", UnitKind::Message, &waker);
@@ -214,6 +268,36 @@ mod tests {
         drop([second, third, fourth]);
         assert_eq!(budgets.used(), 0);
         assert!(all.queues.lock().is_empty());
+    }
+
+    #[test]
+    fn only_the_requests_of_one_application_beyond_their_first_windows_can_exceed_the_budget() {
+        let budgets = Budgets::new(Some(4 * UNIT_BYTES));
+        let all = Assemblies::new(&budgets.unread, UNIT_BYTES, WINDOW_BYTES);
+        let waker = Arc::new(Waker::new().unwrap());
+        let begin = |app, kind, bytes| {
+            let unit = all.begin(app, kind, &waker);
+            unit.set_bytes(bytes);
+            unit
+        };
+
+        let others = [
+            begin("store", UnitKind::Message, UNIT_BYTES),
+            begin("store", UnitKind::Request, WINDOW_BYTES),
+            begin("search", UnitKind::Request, UNIT_BYTES),
+        ];
+        let first = begin("store", UnitKind::Request, UNIT_BYTES);
+        let second = begin("store", UnitKind::Request, 2 * WINDOW_BYTES);
+        assert!(!second.exceeds_budget());
+
+        second.set_bytes(2 * WINDOW_BYTES + 1);
+        assert!(second.exceeds_budget());
+        assert!(!others[2].exceeds_budget());
+
+        drop(first);
+        assert!(!second.exceeds_budget());
+        drop((second, others));
+        assert!(all.request_bytes.lock().is_empty());
     }
 
     #[test]

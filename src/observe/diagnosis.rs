@@ -288,7 +288,7 @@ impl Facts<'_> {
             let Some(inbox) = stats.inbox else { continue };
             if inbox.is_overloaded {
                 let message = format!(
-                    "application {app} is overloaded: requests wait too long to be answered"
+                    "application {app} is overloaded: requests wait too long to be answered, or take too much memory"
                 );
                 problems.push(Problem::new(Kind::Overloaded, message));
             }

@@ -71,7 +71,7 @@ named! {
         MemberSuspect = "member_suspect",
         /// A member is dead.
         MemberDead = "member_dead",
-        /// An application gets more requests, or a handler more queries, than it can answer in time.
+        /// An application gets more requests, or a handler more queries, than it can answer in time or keep in memory.
         Overloaded = "overloaded",
         /// An application is slower than its senders, which wait.
         InboxFull = "inbox_full",

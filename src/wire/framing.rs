@@ -184,6 +184,8 @@ pub struct Decoder {
     /// The frame whose body the decoder is reading. `None` if the next bytes are the header of a frame.
     current: Option<OpenFrame>,
     unit: Vec<u8>,
+    /// True while the bytes of the current unit are dropped.
+    is_skipping: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -284,6 +286,13 @@ impl Decoder {
             } else {
                 None
             };
+            if self.is_skipping {
+                if take < left {
+                    return Ok(None);
+                }
+                self.is_skipping = more;
+                continue;
+            }
             if is_whole && self.unit.is_empty() {
                 return Ok(Some(Cow::Borrowed(body)));
             }
@@ -328,10 +337,20 @@ impl Decoder {
         &self.unit
     }
 
+    /// Drops the incomplete unit, and what is still to come of it.
+    pub(crate) fn skip_unit(&mut self) {
+        debug_assert!(!self.unit.is_empty(), "a unit has begun");
+        self.unit = Vec::new();
+        self.is_skipping = true;
+    }
+
     /// Returns true if the decoder is not in the middle of a unit. A stream that ends in the middle of a unit is
     /// invalid.
     pub fn is_at_boundary(&self) -> bool {
-        self.current.is_none() && self.header_bytes == 0 && self.unit.is_empty()
+        self.current.is_none()
+            && self.header_bytes == 0
+            && self.unit.is_empty()
+            && !self.is_skipping
     }
 }
 
@@ -488,6 +507,27 @@ mod tests {
                 .chunks(piece_bytes)
                 .find_map(|mut piece| decoder.unit(&mut piece).unwrap());
             assert_eq!(unit.unwrap().into_owned().capacity(), 60_000);
+        }
+    }
+
+    #[test]
+    fn a_skipped_unit_takes_no_memory_and_the_next_one_is_whole() {
+        let skipped = frames(&[], &vec![1; 3 * MAX_FRAME_BYTES]);
+        let frame_end = HEADER_BYTES + MAX_FRAME_BYTES;
+        for cut in [100, frame_end, frame_end + 1, skipped.len() - 1] {
+            let mut decoder = Decoder::new(4 * MAX_FRAME_BYTES);
+            assert_eq!(decoder.unit(&mut &skipped[..cut]), Ok(None));
+            decoder.skip_unit();
+
+            for mut piece in skipped[cut..].chunks(1_000) {
+                assert!(!decoder.is_at_boundary());
+                assert_eq!(decoder.unit(&mut piece), Ok(None));
+                assert_eq!(decoder.buffered(), 0);
+            }
+            assert!(decoder.is_at_boundary());
+
+            let next = frames(&[], b"next");
+            assert_eq!(*decoder.unit(&mut &next[..]).unwrap().unwrap(), *b"next");
         }
     }
 

@@ -34,7 +34,7 @@ use crate::{
     transport::{
         Connection,
         connection::{Guard, clock},
-        session::{Host, Refusal, Taken, outbox::Outbox, refusal},
+        session::{Admitted, Host, Refusal, Taken, outbox::Outbox, refusal},
         threads::role::Role,
     },
     trust,
@@ -244,6 +244,93 @@ impl<'a> NodeHost<'a> {
         let registry = &self.connection.context.registry;
         registry.restricts(inbox, Admission::Messages)
     }
+
+    /// Decides by its header whether a request goes to its application, waits, or is refused.
+    #[inline]
+    fn admit_request(
+        &mut self,
+        app: &str,
+        id: u64,
+        timing: &Timing,
+        outbox: &mut Outbox,
+    ) -> Result<Admitted<Destination>, Refusal> {
+        let connection = self.connection;
+        let inbox = self.look_up(app);
+        let Some(inbox) = inbox.filter(|inbox| inbox.takes_requests.load(Relaxed)) else {
+            let app = app.into();
+            if !outbox.has_room_for_no_handler(&app, REPLY_HEAD_BYTES) {
+                // The queue of `NoHandler` replies is full: the peer keeps sending requests, but does not read the
+                // replies. So this node closes the connection.
+                return Err(refusal(CloseCode::Overloaded));
+            }
+
+            connection.push_refusal(outbox, &app, id, Answer::NoHandler);
+            return Ok(Admitted::Refused);
+        };
+
+        self.note_asked();
+        // If the peer does not read its replies, the peer's further requests must wait. Otherwise,
+        // one peer could keep all handler threads busy.
+        if !outbox.takes_replies(&inbox.name) {
+            return Ok(Admitted::Later);
+        }
+
+        if self.refuses(&inbox) {
+            inbox.stats.requests_received.fetch_add(1, Relaxed);
+            inbox.stats.drop_for(DropReason::Stopping, 1);
+            connection.push_refusal(
+                outbox,
+                &inbox.name,
+                id,
+                Answer::Refused(Rejection::Stopping),
+            );
+            return Ok(Admitted::Refused);
+        }
+
+        let from = connection.peer_name();
+        let inline_handler = inbox.inline_requests();
+        if inline_handler.is_some() {
+            // An inline handler runs on this thread, so its requests need no room in an inbox. But the
+            // replies need memory, so the number of unanswered requests is limited.
+            if outbox.answering >= connection.context.config.max_requests_in_flight {
+                return Ok(Admitted::Later);
+            }
+        } else {
+            let admitted = inbox
+                .requests
+                .admit(self.now, &from, timing, &connection.waker);
+            self.warn_if_overloaded(&inbox);
+            match admitted {
+                Ok(()) => {}
+                Err(NotQueued::NoRoom) => return Ok(Admitted::Later),
+                Err(NotQueued::Refused(answer)) => {
+                    connection.push_refusal(outbox, &inbox.name, id, answer);
+                    return Ok(Admitted::Refused);
+                }
+            }
+        }
+
+        Ok(Admitted::Yes(Destination {
+            inbox,
+            inline_handler,
+            from,
+        }))
+    }
+
+    fn warn_if_overloaded(&mut self, inbox: &Arc<Inbox>) {
+        if inbox.requests.refusals.is_warning_due() {
+            let effect = Effect::Warning(Arc::clone(inbox));
+            self.delivery.effects.push_back(effect);
+        }
+    }
+}
+
+/// Where an admitted request goes.
+struct Destination {
+    inbox: Arc<Inbox>,
+    /// `None` if the request goes into the queue of the inbox.
+    inline_handler: Option<Arc<InlineRequests>>,
+    from: NodeId,
 }
 
 impl Host for NodeHost<'_> {
@@ -330,6 +417,32 @@ impl Host for NodeHost<'_> {
         Taken::Yes
     }
 
+    fn admit_partial_request(
+        &mut self,
+        app: &str,
+        head: &RequestHead,
+        timing: &Timing,
+        exceeds_budget: bool,
+        outbox: &mut Outbox,
+    ) -> Result<Admitted<()>, Refusal> {
+        let inbox = match self.admit_request(app, head.id, timing, outbox)? {
+            Admitted::Yes(destination) => destination.inbox,
+            Admitted::Later => return Ok(Admitted::Later),
+            Admitted::Refused => return Ok(Admitted::Refused),
+        };
+        if !exceeds_budget {
+            return Ok(Admitted::Yes(()));
+        }
+
+        let rejection = Rejection::Overloaded;
+        inbox.stats.requests_received.fetch_add(1, Relaxed);
+        inbox.requests.refusals.note(self.now, rejection);
+        self.warn_if_overloaded(&inbox);
+        self.connection
+            .push_refusal(outbox, &inbox.name, head.id, Answer::Refused(rejection));
+        Ok(Admitted::Refused)
+    }
+
     fn take_request(
         &mut self,
         app: &str,
@@ -340,48 +453,18 @@ impl Host for NodeHost<'_> {
     ) -> Result<Taken, Refusal> {
         let connection = self.connection;
         let id = head.id;
-
-        let inbox = self.look_up(app);
-        let Some(inbox) = inbox.filter(|inbox| inbox.takes_requests.load(Relaxed)) else {
-            let app = app.into();
-            if !outbox.has_room_for_no_handler(&app, REPLY_HEAD_BYTES) {
-                // The queue of `NoHandler` replies is full: the peer keeps sending requests, but does not read the
-                // replies. So this node closes the connection.
-                return Err(refusal(CloseCode::Overloaded));
-            }
-
-            connection.push_refusal(outbox, &app, id, Answer::NoHandler);
-            return Ok(Taken::Yes);
+        let Destination {
+            inbox,
+            inline_handler,
+            from,
+        } = match self.admit_request(app, id, timing, outbox)? {
+            Admitted::Yes(destination) => destination,
+            Admitted::Later => return Ok(Taken::Later(unit.into_owned())),
+            Admitted::Refused => return Ok(Taken::Yes),
         };
 
-        self.note_asked();
-        // If the peer does not read its replies, the peer's further requests must wait. Otherwise,
-        // one peer could keep all handler threads busy.
-        if !outbox.takes_replies(&inbox.name) {
-            return Ok(Taken::Later(unit.into_owned()));
-        }
-
-        if self.refuses(&inbox) {
-            inbox.stats.requests_received.fetch_add(1, Relaxed);
-            inbox.stats.drop_for(DropReason::Stopping, 1);
-            connection.push_refusal(
-                outbox,
-                &inbox.name,
-                id,
-                Answer::Refused(Rejection::Stopping),
-            );
-            return Ok(Taken::Yes);
-        }
-
-        let from = connection.peer_name();
-        if let Some(handler) = inbox.inline_requests() {
-            // An inline handler runs on this thread, so its requests need no room in an inbox. But the
-            // replies need memory, so the number of unanswered requests is limited.
-            if outbox.answering >= connection.context.config.max_requests_in_flight {
-                return Ok(Taken::Later(unit.into_owned()));
-            }
-
-            let request = Request::inline(from, head.payload_of(unit), timing.deadline);
+        let request = Request::inline(from, head.payload_of(unit), timing.deadline);
+        if let Some(handler) = inline_handler {
             outbox.answering += 1;
             self.delivery.effects.push_back(Effect::Request {
                 handler,
@@ -389,28 +472,9 @@ impl Host for NodeHost<'_> {
                 id,
                 request,
             });
-
             return Ok(Taken::Yes);
         }
 
-        let admitted = inbox
-            .requests
-            .admit(self.now, &from, timing, &connection.waker);
-        if inbox.requests.refusals.is_warning_due() {
-            self.delivery
-                .effects
-                .push_back(Effect::Warning(Arc::clone(&inbox)));
-        }
-        match admitted {
-            Ok(()) => {}
-            Err(NotQueued::NoRoom) => return Ok(Taken::Later(unit.into_owned())),
-            Err(NotQueued::Refused(answer)) => {
-                connection.push_refusal(outbox, &inbox.name, id, answer);
-                return Ok(Taken::Yes);
-            }
-        }
-
-        let request = Request::inline(from, head.payload_of(unit), timing.deadline);
         let pending = PendingRequest::new(request, &inbox.name, connection.replier(), id);
         if inbox.requests.push(self.now, *timing, pending) {
             outbox.asked.insert(id);

@@ -45,6 +45,16 @@ pub(crate) trait Host {
     fn open_messages(&mut self, app: &str) -> Option<StreamOrder>;
     fn begin_assembly(&self, app: &str, kind: UnitKind) -> Assembly;
     fn take_message(&mut self, app: &str, payload: Cow<'_, [u8]>) -> Taken;
+    /// Tells whether a request that has arrived only in part could be taken now. If it could, but `exceeds_budget` is true,
+    /// it is refused as overloaded.
+    fn admit_partial_request(
+        &mut self,
+        app: &str,
+        head: &RequestHead,
+        timing: &Timing,
+        exceeds_budget: bool,
+        outbox: &mut Outbox,
+    ) -> Result<Admitted<()>, Refusal>;
     fn take_request(
         &mut self,
         app: &str,
@@ -79,6 +89,15 @@ pub(crate) enum Taken {
     Later(Vec<u8>),
     /// This node has no such application.
     Unwanted,
+}
+
+/// Whether an application can take a request.
+pub(crate) enum Admitted<T> {
+    Yes(T),
+    /// The connection is woken when there is room.
+    Later,
+    /// The answer is in the outbox.
+    Refused,
 }
 
 /// What most functions of [`Session`](super::Session) need during a turn.

@@ -37,7 +37,7 @@ use std::{
 
 use self::{flow::windows::Windows, life::Life, outbox::Outbox, path::Path, streams::Inbound};
 pub(super) use self::{
-    host::{Host, Taken, Turn},
+    host::{Admitted, Host, Taken, Turn},
     life::{
         closing::{Refusal, classify, protocol, refusal},
         phase::Phase,

@@ -129,8 +129,19 @@ mod of_two {
         fn begin_assembly(&self, app: &str, kind: UnitKind) -> Assembly {
             let config = Config::default();
             let waker = Arc::new(Waker::new().unwrap());
-            Assemblies::new(&config.budgets.unread, config.max_message_bytes)
+            let window = config.stream_window as usize;
+            Assemblies::new(&config.budgets.unread, config.max_message_bytes, window)
                 .begin(app, kind, &waker)
+        }
+        fn admit_partial_request(
+            &mut self,
+            _: &str,
+            _: &RequestHead,
+            _: &Timing,
+            _: bool,
+            _: &mut Outbox,
+        ) -> Result<Admitted<()>, Refusal> {
+            Ok(Admitted::Yes(()))
         }
         fn is_denied(&self, _: &[u8]) -> bool {
             false

@@ -8,6 +8,7 @@
 #[path = "../../../benches/sim/interpose.rs"]
 mod interpose;
 mod large_messages;
+mod large_requests;
 mod paused_readers;
 mod problem_log;
 

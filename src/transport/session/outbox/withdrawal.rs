@@ -69,6 +69,16 @@ impl Outbox {
         Some((awaited, Withdrawal::InFlight))
     }
 
+    /// Drops what is unsent of a large request that has got its answer, which can only be a refusal.
+    #[cold]
+    pub(crate) fn abort_refused_request(&mut self, request: u64) {
+        if let Some(large) = self.large.get(&request)
+            && self.get(large.stream).is_some()
+        {
+            self.abort(large.stream, WITHDRAWN);
+        }
+    }
+
     /// Withdraws the requests that have expired. Ignores a request if a thread blocks on its reply, because that thread
     /// handles the timeout itself.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<(Awaited, Withdrawal)> {

@@ -59,6 +59,8 @@ pub(crate) struct Incoming {
     pub(crate) blocked: Option<Vec<u8>>,
     /// Set while the partial or blocked unit is large.
     pub(super) assembly: Option<Assembly>,
+    /// True while the partial request waits for an older one of its caller.
+    pub(super) awaits_older_request: bool,
     /// The number of messages that have reached the application's inbox.
     pub(super) delivered: u64,
     /// Set for a stream of messages that an application takes.
@@ -66,7 +68,7 @@ pub(crate) struct Incoming {
     /// True if no application on this node wants the data of this stream. This node then drops everything
     /// that arrives.
     pub(crate) refused: bool,
-    /// The number of messages, requests, replies or control frames that have arrived completely.
+    /// The number of messages, requests, replies or control frames that have arrived completely, or were skipped.
     frames: usize,
     pub(crate) progress: Progress,
     pub(crate) fin: bool,
@@ -111,12 +113,28 @@ impl Incoming {
         self.preamble.as_ref().map_or("", |preamble| &preamble.app)
     }
 
-    fn blocked_request(&self) -> Option<u64> {
+    /// Returns the header of the request that is blocked or partial.
+    pub(super) fn next_request(&self) -> Option<RequestHead> {
         if !self.is(StreamKind::Requests) && !self.is(StreamKind::LargeRequest) {
             return None;
         }
-        let head = RequestHead::decode(self.blocked.as_deref()?).ok()?;
-        Some(head.id)
+        let unit = match &self.blocked {
+            Some(unit) => unit,
+            None => self.decoder.partial_unit(),
+        };
+        RequestHead::decode(unit).ok()
+    }
+
+    fn blocked_request(&self) -> Option<u64> {
+        self.blocked.as_ref()?;
+        Some(self.next_request()?.id)
+    }
+
+    /// Drops the partial request, and what is still to come of it.
+    pub(super) fn skip_request(&mut self) {
+        self.decoder.skip_unit();
+        self.assembly = None;
+        self.frames += 1;
     }
 
     pub(crate) fn partial_bytes(&self) -> usize {
@@ -261,6 +279,10 @@ impl Session {
                 self.close_for(code, reason);
                 return;
             }
+        }
+
+        if self.is_stalled() {
+            self.wake_for_oldest_request();
         }
     }
 
@@ -453,7 +475,7 @@ impl Session {
                 return incoming.judge_end(id);
             }
 
-            if self.is_crowded(id) || self.awaits_turn(turn, id, incoming) {
+            if self.is_crowded(id) || self.must_hold_up(turn, id, incoming)? {
                 return Ok(Reading::Stalled);
             }
 
@@ -794,6 +816,9 @@ impl Session {
         unit: Cow<'_, [u8]>,
     ) -> Result<(), Refusal> {
         let (id, status, payload) = framing::split_reply(unit).map_err(protocol)?;
+        if !self.outbox.large.is_empty() {
+            self.outbox.abort_refused_request(id);
+        }
         let (Some(awaited), Some(peer)) = (self.outbox.answered(id), &self.peer) else {
             // The caller gave up before the reply arrived.
             self.count(|counts| counts.replies_late += 1);

@@ -1,11 +1,13 @@
-//! Charges large messages, requests and replies to the budget, and lets them [take turns](crate::delivery::assembly).
-
-use std::time::Instant;
+//! Charges large messages, requests and replies to the budget, and decides which of them are read while
+//! [memory is short](crate::delivery::assembly).
+//!
+//! A request then grows beyond its first window only if it is its caller's oldest, and the inbox would admit that caller now.
+//! So only the inbox decides among callers, as it does for small requests.
 
 use super::incoming::Incoming;
 use crate::{
     delivery::assembly::{Assembly, UnitKind},
-    transport::session::{Host, Session, Turn},
+    transport::session::{Admitted, Host, Refusal, Session, Turn},
     wire::framing::{MAX_FRAME_BYTES, RequestHead, StreamKind},
 };
 
@@ -45,32 +47,111 @@ impl Incoming {
 
 impl Session {
     /// Returns true if the rest of a partial unit must stay unread for now.
-    pub(super) fn awaits_turn(&self, turn: &Turn<'_>, id: u64, incoming: &mut Incoming) -> bool {
+    pub(super) fn must_hold_up(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: u64,
+        incoming: &mut Incoming,
+    ) -> Result<bool, Refusal> {
         // One window arrives in any case, so nothing is saved by holding up a smaller unit.
         if incoming.decoder.buffered() as u64 <= self.config.stream_window {
-            return false;
+            return Ok(false);
         }
+
+        incoming.awaits_older_request = false;
         if !self.quic.stream_readable(id) {
-            return false;
+            return Ok(false);
         }
 
         incoming.charge_unit(turn.host);
-        if incoming.assembly.as_mut().is_none_or(Assembly::may_grow) {
-            return false;
-        }
+        let request = incoming.next_request();
+        let Some(assembly) = &mut incoming.assembly else {
+            return Ok(false);
+        };
 
         // Little more can come, and the stream must reach its end.
-        let is_ending = self.quic.peer_error().is_some() || self.has_expired(incoming, turn.now);
-        if is_ending && let Some(assembly) = &mut incoming.assembly {
+        if self.quic.peer_error().is_some() {
             assembly.leave_queue();
+            return Ok(false);
         }
-        !is_ending
+
+        let Some(head) = request else {
+            return Ok(!assembly.may_grow());
+        };
+        if !assembly.is_memory_short() {
+            return Ok(false);
+        }
+        let exceeds_budget = assembly.exceeds_budget();
+        self.must_hold_up_request(turn, incoming, &head, exceeds_budget)
     }
 
-    fn has_expired(&self, incoming: &Incoming, now: Instant) -> bool {
-        incoming.is(StreamKind::LargeRequest)
-            && RequestHead::decode(incoming.decoder.partial_unit())
-                .is_ok_and(|head| self.life.peer_clock.timing(now, &head).deadline < now)
+    #[cold]
+    fn must_hold_up_request(
+        &mut self,
+        turn: &mut Turn<'_>,
+        incoming: &mut Incoming,
+        head: &RequestHead,
+        exceeds_budget: bool,
+    ) -> Result<bool, Refusal> {
+        if self.inbound.early_withdrawals.take(head.id) {
+            self.count(|counts| counts.requests_withdrawn += 1);
+            incoming.skip_request();
+            return Ok(false);
+        }
+
+        // A caller aborts the stream of an expired request, and that stream must reach its end.
+        let timing = self.life.peer_clock.timing(turn.now, head);
+        if timing.deadline < turn.now {
+            self.check_peer_clock(turn.now);
+            if incoming.is(StreamKind::LargeRequest) && !exceeds_budget {
+                return Ok(false);
+            }
+        }
+
+        if self.has_older_request(incoming) {
+            incoming.awaits_older_request = true;
+            return Ok(true);
+        }
+
+        let admitted = turn.host.admit_partial_request(
+            incoming.app(),
+            head,
+            &timing,
+            exceeds_budget,
+            &mut self.outbox,
+        )?;
+        match admitted {
+            Admitted::Yes(()) => Ok(false),
+            Admitted::Later => Ok(true),
+            Admitted::Refused => {
+                incoming.skip_request();
+                Ok(false)
+            }
+        }
+    }
+
+    fn has_older_request(&self, incoming: &Incoming) -> bool {
+        let Some(own) = incoming.next_request() else {
+            return false;
+        };
+        self.incoming().any(|(_, other)| {
+            other.next_request().is_some_and(|it| it.id < own.id) && other.app() == incoming.app()
+        })
+    }
+
+    /// Asks for another turn if a request has become its caller's oldest since its stream was visited.
+    #[cold]
+    pub(super) fn wake_for_oldest_request(&self) {
+        for id in &self.inbound.stalled {
+            if let Some(incoming) = self.incoming_at(*id)
+                && incoming.awaits_older_request
+                && !self.has_older_request(incoming)
+                && let Some(assembly) = &incoming.assembly
+            {
+                assembly.wake_connection();
+                return;
+            }
+        }
     }
 
     /// Takes the turn from each partial unit of which nothing has arrived since the last call.

@@ -2,12 +2,14 @@
 //!
 //! One node, the *hub*, has up to a dozen peers. A seed draws their [settings and paths](setup), some [`programs`] between the hub
 //! and a peer, and some [`faults`]. Programs use only the public interface, and check its promises as they go. When all have
-//! ended, the nodes must be [as good as new](aftermath). Last, new nodes must reach the [`capacity`] of a path.
+//! ended, the nodes must be [as good as new](aftermath). Last, new nodes must reach the [`capacity`] of a path, and
+//! complete requests with [`dependencies`] at any size.
 //!
 //! Each run has a [`process`] of its own, because the library and its dependencies have static variables.
 
 mod aftermath;
 mod capacity;
+mod dependencies;
 mod faults;
 pub mod kernel;
 pub mod nodes;
@@ -77,6 +79,9 @@ impl World for TransportWorld {
                     "a transfer fills its path",
                     "paused readers leave another its window",
                     "large messages keep to the budget",
+                    "replicas forward their writes",
+                    "workers pass a barrier",
+                    "a quiet caller passes batches",
                 ],
             ),
         ],
@@ -114,4 +119,5 @@ fn play(script: &Seeded) {
 
     aftermath::check(scene);
     capacity::check(scene.setup.path_to(1), &mut rng);
+    dependencies::check(scene.setup.path_to(1), &mut rng);
 }
