@@ -364,7 +364,7 @@ pub mod unversioned {
             group,
             open_files::raise_open_files_limit,
             text_file,
-            threads::spawn_for_app,
+            threads::spawn as spawn_for_app,
             udp::forbid_fragments,
         },
     };

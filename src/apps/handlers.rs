@@ -199,8 +199,7 @@ impl App {
     ///
     /// The handler can also run on a thread of your application. While such a thread waits for a reply or uses a
     /// [`Stream`], it also reads other data from the peer. If this data contains a request, the same thread calls the
-    /// handler. So the handler must not take a lock that your thread holds at that time. On threads of the node, the
-    /// handler has a stack of only 512 KiB.
+    /// handler. So the handler must not take a lock that your thread holds at that time.
     ///
     /// # Errors
     ///

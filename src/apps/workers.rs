@@ -47,7 +47,7 @@ impl Workers {
 
         let name = format!("nd-work-{}", running.started % 10_000_000);
         let owner = self.address();
-        let thread = threads::spawn_for_app(&name, move || {
+        let thread = threads::spawn(&name, move || {
             OWNER.set(Some(owner));
             body();
         })

@@ -1,51 +1,38 @@
 //! Starts the threads of the library, and waits for their end.
 
 use std::{
-    fs, io,
+    env, fs, io,
     panic::{AssertUnwindSafe, catch_unwind},
+    sync::LazyLock,
     thread,
     time::{Duration, Instant},
 };
 
-/// The stack size of threads that run only library code and inline handlers. A TLS handshake needs most of this size in
-/// builds without optimisation.
-const STACK_BYTES: usize = 512 * 1_024;
-
-/// The stack size of threads that run application code. This is also the default size in Rust, and application code
-/// can rely on that size.
-const APP_STACK_BYTES: usize = 2 << 20;
+/// What a thread of `std` gets by default. Any thread of the library can run code of the program, such as an inline handler
+/// or the logger, and glibc takes the program's thread-local data out of each stack. Only the part in use takes memory.
+const MIN_STACK_BYTES: usize = 2 << 20;
 
 pub(crate) type Handle = thread::JoinHandle<()>;
 
-/// Starts a thread that runs no application code other than inline handlers. The name must have at most 15 bytes,
-/// because Linux cuts off longer names.
+/// Starts a thread with at least the stack of a thread of `std`. The name must have at most 15 bytes, because Linux cuts off
+/// longer names.
 ///
 /// # Errors
 ///
 /// Returns the error of the operating system if it cannot start the thread.
-pub(crate) fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<Handle> {
-    start(name, STACK_BYTES, body)
-}
-
-/// Starts a thread that runs application code. Such a thread has a larger stack than the threads of the library.
-///
-/// # Errors
-///
-/// Returns the error of the operating system if it cannot start the thread.
-pub fn spawn_for_app(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<Handle> {
-    start(name, APP_STACK_BYTES, body)
-}
-
-fn start(
-    name: &str,
-    stack_bytes: usize,
-    body: impl FnOnce() + Send + 'static,
-) -> io::Result<Handle> {
+pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<Handle> {
     debug_assert!(name.len() <= 15, "{name} would be cut");
     thread::Builder::new()
         .name(name.to_owned())
-        .stack_size(stack_bytes)
+        .stack_size(stack_bytes())
         .spawn(body)
+}
+
+/// Follows `RUST_MIN_STACK` as `std` does, but only upwards, because a TLS handshake needs a large stack.
+fn stack_bytes() -> usize {
+    static WANTED: LazyLock<Option<usize>> =
+        LazyLock::new(|| env::var("RUST_MIN_STACK").ok()?.parse().ok());
+    MIN_STACK_BYTES.max(WANTED.unwrap_or(0))
 }
 
 /// Returns the number of threads in this process, or `None` if the system does not tell it.
