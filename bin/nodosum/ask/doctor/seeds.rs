@@ -41,7 +41,11 @@ const NO_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
 
 /// Returns true if a QUIC server answers at `addr`.
 pub(super) fn is_reachable(addr: SocketAddr, timeout: Duration) -> bool {
-    socket_to(addr).is_ok_and(|socket| ask(&socket, SIZES[0], timeout).is_some())
+    let Ok(socket) = connected(addr) else {
+        return false;
+    };
+    let _ = forbid_fragments(&socket);
+    ask(&socket, SIZES[0], timeout).is_some()
 }
 
 pub(super) fn check(name: &str, timeout: Duration) -> Vec<Finding> {
@@ -64,16 +68,25 @@ pub(super) fn check(name: &str, timeout: Duration) -> Vec<Finding> {
 }
 
 fn reach(subject: &str, addr: SocketAddr, timeout: Duration) -> Finding {
-    let socket = match socket_to(addr) {
+    let socket = match connected(addr) {
         Ok(socket) => socket,
         Err(error) => {
             let message = format!("{addr}: {error}");
             return fail(subject, message, "check the route to it");
         }
     };
+    // A sandbox may refuse this, and a node then does without it too.
+    let may_fragment = forbid_fragments(&socket).is_err();
     let Some(rtt) = ask(&socket, SIZES[0], timeout) else {
         return unreached(subject, addr, timeout);
     };
+    if may_fragment {
+        let message = format!(
+            "{addr} answers in {}; what the path carries is unknown, because this system refuses Don't Fragment",
+            duration(rtt)
+        );
+        return ok(subject, message);
+    }
 
     // Tries the larger sizes with a timeout of a few round trips. A datagram that is too large for the
     // path gets no answer, and would otherwise cost the whole `timeout`.
@@ -110,7 +123,7 @@ fn answers_short_packet(addr: SocketAddr, timeout: Duration) -> bool {
     const SHORT_HEADER: u8 = 0x40;
 
     // A new socket, because the old one may hold an error about the large datagram.
-    let Ok(socket) = socket_to(addr) else {
+    let Ok(socket) = connected(addr) else {
         return false;
     };
     let wait = (timeout / TRIES).max(Duration::from_millis(1));
@@ -131,14 +144,6 @@ fn answers_short_packet(addr: SocketAddr, timeout: Duration) -> bool {
         }
     }
     false
-}
-
-/// Creates a UDP socket that is connected to `addr`. IP fragmentation is off (Don't Fragment), so a datagram that
-/// exceeds the path MTU is dropped.
-fn socket_to(addr: SocketAddr) -> std::io::Result<UdpSocket> {
-    let socket = connected(addr)?;
-    forbid_fragments(&socket)?;
-    Ok(socket)
 }
 
 /// Sends a datagram with `size` bytes and returns the round-trip time. Returns `None` if no answer arrives.
