@@ -688,7 +688,7 @@ pub enum RegisterError {
     #[error("{0:?} is not an application name: 1 to 64 of letters, digits, '.', '_' and '-'")]
     Invalid(String),
     /// The application already has a handler of this kind. Two handlers would compete for the same
-    /// messages or requests.
+    /// messages, requests or streams.
     #[error("application {0:?} already has a handler of this kind")]
     HasHandler(String),
     /// The [`App`](crate::App) is a [client](crate::Node::client), so a handler would never be called.

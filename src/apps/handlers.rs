@@ -1,6 +1,7 @@
 //! Sets the handlers of an application, and starts the threads that run them.
 
 use std::{
+    io,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -10,15 +11,16 @@ use std::{
 
 use super::{app::App, workers::catch_panic};
 #[cfg(doc)]
-use crate::{delivery::stream::Stream, error::RequestError};
+use crate::error::RequestError;
 use crate::{
     delivery::{
         inbox::{Inbox, InlineMessages, InlineRequests, Message, Owner},
         memory::Budgets,
         request::{Answer, Request, Responder},
+        stream::{HANDLER_FAILED, PANICKED, Stream},
     },
-    error::RegisterError,
-    sys::yielding,
+    error::{RegisterError, StreamError},
+    sys::{threads::log_safely, yielding},
 };
 
 /// The maximum number of threads that run one handler of an application.
@@ -148,6 +150,48 @@ impl App {
         self.serve_requests(workers, move |inbox| {
             while let Some((request, responder)) = inbox.requests.next(None) {
                 catch_panic(inbox, || handler(request, responder));
+            }
+        })
+    }
+
+    /// Starts `workers` threads that call `handler` for each stream that a peer opens. A handler gets at least one thread,
+    /// and at most 256.
+    ///
+    /// If the handler returns `Ok`, the node [finishes](Stream::finish) the stream. After an error, it
+    /// [resets](Stream::reset) the stream with code 5, and after a panic with code 3. So the peer never takes a part of the
+    /// data for all of it. The node logs the error, unless it came from a stream.
+    ///
+    /// While all threads are busy, further streams wait, and their writers block once the buffers are full. So set a
+    /// [timeout](Stream::set_read_timeout) if a peer may stay silent. A stop waits for the handler as for any other, so
+    /// end an endless stream at the event [`Leaving`](crate::EventKind::Leaving).
+    ///
+    /// ```
+    /// # use std::{io::{self, Read, Write}, time::Duration};
+    /// # use nodosum::{Node, ca::CertificateAuthority};
+    /// # let hour = Duration::from_secs(3_600);
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
+    /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
+    /// let app = node.register("greetings")?;
+    /// app.on_stream(4, |stream| stream.write_all(b"hello"))?;
+    ///
+    /// let stream = app.open_stream(node.id(), Duration::from_secs(5))?;
+    /// assert_eq!(io::read_to_string(stream)?, "hello");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The same errors as for [`on_message`](Self::on_message).
+    pub fn on_stream(
+        &self,
+        workers: usize,
+        handler: impl Fn(&mut Stream) -> io::Result<()> + Send + Sync + 'static,
+    ) -> Result<(), RegisterError> {
+        self.serve(workers, &self.inbox().has_stream_handler, move |inbox| {
+            while let Ok(stream) = yielding::receive(&inbox.streams, None) {
+                inbox.running_stream_handlers.fetch_add(1, Relaxed);
+                handle_stream(inbox, stream, &handler);
+                inbox.running_stream_handlers.fetch_sub(1, Relaxed);
             }
         })
     }
@@ -372,4 +416,27 @@ impl App {
         }
         Ok(())
     }
+}
+
+fn handle_stream(
+    inbox: &Inbox,
+    mut stream: Stream,
+    handler: impl Fn(&mut Stream) -> io::Result<()>,
+) {
+    let error = match catch_panic(inbox, || handler(&mut stream)) {
+        Some(Ok(())) => return stream.finish(),
+        Some(Err(error)) => error,
+        None => return stream.reset(PANICKED),
+    };
+    stream.reset(HANDLER_FAILED);
+
+    // The peer learns only the code. But one that goes away is no news, and must not fill the log.
+    let level = match StreamError::of(&error) {
+        Some(_) => log::Level::Debug,
+        None => log::Level::Warn,
+    };
+    log_safely(|| {
+        log::log!(target: "node", level, app = &*inbox.name, peer:% = stream.peer(), error:%;
+            "a handler has failed, and its stream is reset");
+    });
 }

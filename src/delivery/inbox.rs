@@ -408,6 +408,9 @@ pub(crate) struct Inbox {
     pub(crate) has_message_threads: AtomicBool,
     /// The number of threads that are in the handler for messages, which may have dropped its message already.
     pub(crate) running_handlers: AtomicUsize,
+    pub(crate) has_stream_handler: AtomicBool,
+    /// The number of threads that are in the handler for streams.
+    pub(crate) running_stream_handlers: AtomicUsize,
     /// True after the inbox was closed.
     is_gone: AtomicBool,
     /// The counters for this application name. If the application is closed and registered again,
@@ -432,6 +435,8 @@ impl Inbox {
 
     /// Adds what this application has yet to do. Connections and the loopback count its awaited requests and open streams.
     fn survey(&self, scope: Scope, work: &mut LocalWork) {
+        work.busy_handlers += self.running_stream_handlers.load(Relaxed);
+
         let messages = self.message_budget.items(scope);
         work.held += messages;
         if scope == Scope::All {
@@ -728,6 +733,8 @@ impl Registry {
             takes_messages: AtomicBool::new(false),
             has_message_threads: AtomicBool::new(false),
             running_handlers: AtomicUsize::new(0),
+            has_stream_handler: AtomicBool::new(false),
+            running_stream_handlers: AtomicUsize::new(0),
             is_gone: AtomicBool::new(false),
             stats,
             handler_panics: AtomicU64::new(0),

@@ -23,10 +23,13 @@ use crate::{
 pub(crate) const MAX_STREAMS: usize = 1_024;
 
 /// The error code of a stream that was dropped by a panic.
-const PANICKED: u64 = 3;
+pub(crate) const PANICKED: u64 = 3;
 
 /// The error code of a stream that was dropped with unread bytes, by an end that had neither written nor finished.
 pub(crate) const DROPPED_UNREAD: u64 = 4;
+
+/// The code with which a stream is reset if its handler returns an error.
+pub(crate) const HANDLER_FAILED: u64 = 5;
 
 /// Peeked bytes no longer count towards the window of their stream, so there is a limit for them.
 const MAX_PEEK_BYTES: usize = 64 << 10;
@@ -89,7 +92,8 @@ pub(crate) fn write_after_end() -> io::Error {
 ///
 /// A stream carries bytes in both directions, reliably and in order. If the reader is slow, the
 /// writer must wait. [`App::open_stream`](crate::App::open_stream) opens a stream.
-/// [`App::streams`](crate::App::streams) returns the streams that peers have opened.
+/// [`App::on_stream`](crate::App::on_stream) handles the streams that peers have opened, and
+/// [`App::streams`](crate::App::streams) is their channel.
 ///
 /// [`Read`] and [`Write`] block the calling thread. They also work on `&Stream`, so one thread can
 /// read while another thread writes. If a read or a write takes too long, it fails with

@@ -39,6 +39,7 @@ mod slow_threads;
 mod sockets;
 #[cfg(all(feature = "node", unix))]
 mod state;
+mod stream_handlers;
 mod stream_outages;
 #[cfg(unix)]
 mod streams;

@@ -2,13 +2,17 @@
 
 use std::{
     error::Error,
+    fs::{self, File},
     io::{self, Read},
-    thread,
+    path::PathBuf,
 };
 
-use nodosum::{App, NodeId};
+use nodosum::{App, NodeId, RegisterError};
 
-use kit::{nodes::Lab, wait::TIMEOUT};
+use kit::{
+    nodes::Lab,
+    wait::{TIMEOUT, eventually},
+};
 
 fn upload(files: &App, to: &NodeId, mut file: impl Read) -> Result<(), Box<dyn Error>> {
     let mut stream = files.open_stream(to, TIMEOUT)?;
@@ -18,11 +22,13 @@ fn upload(files: &App, to: &NodeId, mut file: impl Read) -> Result<(), Box<dyn E
     Ok(())
 }
 
-fn download(files: &App) -> Result<Vec<u8>, Box<dyn Error>> {
-    let mut stream = files.streams().recv()?;
-    let mut content = Vec::new();
-    stream.read_to_end(&mut content)?;
-    Ok(content)
+fn receive(files: &App, dir: PathBuf) -> Result<(), RegisterError> {
+    files.on_stream(4, move |stream| {
+        let path = dir.join(stream.peer().as_str());
+        let partial = path.with_extension("part");
+        io::copy(stream, &mut File::create(&partial)?)?;
+        fs::rename(partial, path)
+    })
 }
 
 struct BrokenDisk;
@@ -43,12 +49,22 @@ fn the_upload_of_the_manual_arrives_whole_or_fails_at_both_ends() {
     let nodes = Lab::new("uploads").start(2);
     let [sender, receiver] = [0, 1].map(|i| nodes[i].register("files").unwrap());
     let to = nodes[1].id();
+    let dir =
+        PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("uploads-{}", std::process::id()));
+    receive(&receiver, dir.clone()).unwrap();
     let file = vec![7; 3 << 20];
-    thread::scope(|scope| {
-        scope.spawn(|| upload(&sender, to, &file[..]).unwrap());
-        assert!(download(&receiver).unwrap() == file);
-    });
+    assert!(
+        upload(&sender, to, &file[..]).is_err(),
+        "the directory is missing"
+    );
+
+    fs::create_dir_all(&dir).unwrap();
+    upload(&sender, to, &file[..]).unwrap();
+    let stored = dir.join(nodes[0].id().as_str());
+    eventually("the file is stored", || stored.exists());
 
     assert!(upload(&sender, to, b"a part".chain(BrokenDisk)).is_err());
-    assert!(download(&receiver).is_err());
+    nodes[1].shutdown(TIMEOUT);
+    assert!(fs::read(stored).unwrap() == file);
+    fs::remove_dir_all(dir).unwrap();
 }
