@@ -6,8 +6,13 @@ use std::{fmt, io, net::SocketAddr, path::PathBuf, time::Duration};
 use crate::{
     names::{CaId, KeyId, NodeId},
     observe::{certificates::IssuerRefusal, words::Length},
+    sys::fork,
     wire::{close::CloseReason, control::StreamRefusal},
 };
+
+pub(crate) fn why_stopped() -> &'static str {
+    fork::explain_or("node is shut down")
+}
 
 /// The reason why a node did not start. After this error, no part of the node is running.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +54,9 @@ pub enum StartError {
     /// The operating system refused a resource, such as a thread or a file descriptor.
     #[error("cannot start: {0}")]
     System(#[from] io::Error),
+    /// This process is a [forked child](crate#the-host-program) of one that had a node. Fork first, or call `exec`.
+    #[error("cannot start: {}", fork::EXPLANATION)]
+    Forked,
 }
 
 /// The reason why a node cannot use a certificate, a key or a certificate authority.
@@ -226,8 +234,8 @@ pub enum NotReady {
     /// The node has failed and cannot recover, for example because of a panic.
     #[error("node failed: {0}")]
     Failed(String),
-    /// The node was shut down.
-    #[error("node is shut down")]
+    /// The node was shut down, or this process is a [forked child](crate#the-host-program).
+    #[error("{}", why_stopped())]
     Stopped,
 }
 
@@ -287,8 +295,8 @@ pub enum StateError {
     /// shutting down can still write.
     #[error("this node has left the cluster")]
     Left,
-    /// The node has stopped.
-    #[error("node is shut down")]
+    /// The node has stopped, or this process is a [forked child](crate#the-host-program).
+    #[error("{}", why_stopped())]
     Stopped,
 }
 
@@ -395,8 +403,8 @@ pub enum SendErrorKind {
     /// peer.
     #[error("waiting for {0} here would deadlock: this thread reads what peers send")]
     WouldDeadlock(NodeId),
-    /// The node is shut down.
-    #[error("node is shut down")]
+    /// The node is shut down, or this process is a [forked child](crate#the-host-program).
+    #[error("{}", why_stopped())]
     Stopped,
 }
 
@@ -480,8 +488,8 @@ pub enum StreamError {
     /// The peer has version 0.1.2 or older, and does not say what it has read. The stream is finished, and may still arrive.
     #[error("the peer is too old to confirm a stream")]
     Unconfirmable,
-    /// The node is shut down. Only a stream from a node to itself fails like this.
-    #[error("node is shut down")]
+    /// The node is shut down, and the stream is to itself. Or this process is a [forked child](crate#the-host-program).
+    #[error("{}", why_stopped())]
     Stopped,
 }
 
@@ -542,8 +550,8 @@ pub enum DatagramError {
     /// network can carry them.
     #[error("the queue of datagrams to {0} is full")]
     Full(NodeId),
-    /// The node is shut down.
-    #[error("node is shut down")]
+    /// The node is shut down, or this process is a [forked child](crate#the-host-program).
+    #[error("{}", why_stopped())]
     Stopped,
 }
 
@@ -619,6 +627,9 @@ pub enum RequestError {
     /// without doing anything. Ask another node, or try again later.
     #[error("{0} is overloaded, and did not run the request")]
     Overloaded(NodeId),
+    /// The parent of this [forked child](crate#the-host-program) has sent the request, and only it gets the reply.
+    #[error("the parent has sent this request: {}", fork::EXPLANATION)]
+    Inherited,
     /// This node could not open a connection to the peer in time, because all its connections have work in flight, and
     /// their number is at the hard limit; see [`Builder::max_connections`](crate::Builder::max_connections). The node
     /// has sent nothing.
@@ -644,8 +655,8 @@ pub enum RequestError {
     /// itself.
     #[error("{0} is this node itself; it has connections to others only")]
     ToItself(NodeId),
-    /// The node is shut down.
-    #[error("node is shut down")]
+    /// The node is shut down, or this process is a [forked child](crate#the-host-program).
+    #[error("{}", why_stopped())]
     Stopped,
 }
 
@@ -661,6 +672,7 @@ impl RequestError {
             Self::Timeout { .. }
             | Self::Disconnected { .. }
             | Self::Remote { .. }
+            | Self::Inherited
             | Self::WouldDeadlock(_) => true,
             Self::NotConnected(_)
             | Self::NoHandler { .. }
@@ -700,8 +712,8 @@ pub enum RegisterError {
     /// The system could not start a thread for the handler.
     #[error("cannot start a handler thread: {0}")]
     Thread(String),
-    /// The node is shut down.
-    #[error("node is shut down")]
+    /// The node is shut down, or this process is a [forked child](crate#the-host-program).
+    #[error("{}", why_stopped())]
     Stopped,
 }
 
@@ -784,8 +796,8 @@ pub enum CommandError {
     /// The node has left the cluster, so the change would not reach the other nodes.
     #[error("node has left")]
     Left,
-    /// The node is shut down.
-    #[error("node is shut down")]
+    /// The node is shut down, or this process is a [forked child](crate#the-host-program).
+    #[error("{}", why_stopped())]
     Stopped,
     /// The deny-list names a CA that the node trusts, or that is above its own certificate or above a CA that it trusts.
     /// First give the node an identity without those CAs.
@@ -860,8 +872,8 @@ pub enum EventError {
     /// The node has left the cluster.
     #[error("node has left")]
     Left,
-    /// The node is shut down.
-    #[error("node is shut down")]
+    /// The node is shut down, or this process is a [forked child](crate#the-host-program).
+    #[error("{}", why_stopped())]
     Stopped,
 }
 

@@ -108,6 +108,12 @@
 //! socket, and handlers run on further threads. [`Builder::workers`] lets a few threads serve all connections instead. The
 //! command `nodosum bench` measures both models on your machine, with 1 to 1,024 connections.
 //!
+//! # The host program
+//!
+//! Fork first, and then set handlers and start the node. In a child that was forked later, every call fails at once, drops do
+//! nothing, and no other node can start. Block signals for `sigwait` or `signalfd` just as early. The section "The host program" in
+//! `docs/PROGRAMS.md` has the details.
+//!
 //! # Conventions
 //!
 //! Instead of setting a handler, you can read [`App::messages`], [`App::streams`] and [`App::datagrams`] on threads of your own.

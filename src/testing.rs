@@ -47,7 +47,7 @@ use crate::{
     names::{ClusterName, NodeId},
     node::{Builder, Node},
     observe::rows::{MemberInfo, MemberStatus},
-    sys::{exclusive::Exclusive, open_files::raise_open_files_limit},
+    sys::{exclusive::Exclusive, fork, open_files::raise_open_files_limit},
     transport::socket::gate::Network,
 };
 
@@ -403,6 +403,9 @@ impl<P> fmt::Debug for Cluster<P> {
 
 impl<P> Drop for Cluster<P> {
     fn drop(&mut self) {
+        if fork::is_child() {
+            return;
+        }
         // A graceful shutdown would wait for the nodes behind a partition.
         for node in self.nodes() {
             self.network.resume(node.id());

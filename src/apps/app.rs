@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, LazyLock, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -24,6 +24,7 @@ use crate::{
     names::NodeId,
     observe::counts::DropReason,
     sys::{
+        fork::{self, ParentOwned, ParentReceiver},
         threads::log_safely,
         waker::{deadline_after, now},
     },
@@ -49,12 +50,14 @@ use crate::{
 /// once. Waiting could block the thread that reads from the peer. To try again, pass the work to another thread.
 #[derive(Clone)]
 #[must_use = "the application and its handlers end when the last `App` is dropped"]
-pub struct App(Arc<Registration>);
+pub struct App(Arc<ParentOwned<Registration>>);
 
 /// Unregisters the application when the last clone of the [`App`] is dropped.
 struct Registration {
     inbox: Arc<Inbox>,
-    messages: Receiver<Message>,
+    messages: ParentReceiver<Message>,
+    streams: ParentReceiver<Stream>,
+    datagrams: ParentReceiver<Datagram>,
     context: Arc<AppContext>,
 }
 
@@ -77,7 +80,7 @@ impl Drop for Registration {
         });
         let was_registered = self.end();
 
-        self.messages = crossbeam_channel::never();
+        self.messages = crossbeam_channel::never().into();
         let messages = self.inbox.discard_messages() as u64;
         let snapshot = &self.context.snapshot;
         snapshot
@@ -107,16 +110,18 @@ impl fmt::Debug for App {
 impl App {
     fn new(context: &Arc<AppContext>, inbox: Arc<Inbox>) -> Self {
         let context = Arc::clone(context);
-        Self(Arc::new(Registration {
-            messages: inbox.messages(),
+        Self(Arc::new(ParentOwned::new(Registration {
+            messages: inbox.messages().into(),
+            streams: inbox.streams.clone().into(),
+            datagrams: inbox.datagrams.clone().into(),
             inbox,
             context,
-        }))
+        })))
     }
 
     /// Registers an application of the user.
     pub(crate) fn register(context: &Arc<AppContext>, name: &str) -> Result<Self, RegisterError> {
-        check_name(context, name)?;
+        check_name(context.here(), name)?;
         let app = Self::new(context, context.snapshot.registry.register(name)?);
         if context.snapshot.is_stopped() {
             // The node has stopped since `check_name` saw it running. It may have closed all inboxes before
@@ -155,23 +160,26 @@ impl App {
 
     /// Returns an application that only sends. It gets no data, and other nodes do not learn about it.
     pub(crate) fn client(context: &Arc<AppContext>, name: &str) -> Result<Self, RegisterError> {
-        check_name(context, name)?;
+        check_name(context.here(), name)?;
         let inbox = context.snapshot.registry.inbox(name, Owner::Client);
         inbox.close();
         Ok(Self::new(context, inbox))
     }
 
     pub(super) fn context(&self) -> &AppContext {
-        &self.0.context
+        self.0.context.here()
     }
 
     pub(super) fn inbox(&self) -> &Arc<Inbox> {
+        if fork::refuses() {
+            return stand_in_inbox();
+        }
         &self.0.inbox
     }
 
     /// Returns the application's name.
     pub fn name(&self) -> &str {
-        &self.inbox().name
+        &self.0.inbox.name
     }
 
     /// Unregisters the application and stops its handlers. Clones of this `App` can still send messages afterwards.
@@ -179,6 +187,9 @@ impl App {
     /// Dropping the last clone also unregisters the application. But if one of its handlers contains a clone, you must
     /// call `close`. Otherwise, that clone keeps the application registered until the node stops.
     pub fn close(&self) {
+        if fork::refuses() {
+            return;
+        }
         self.0.end();
     }
 
@@ -503,7 +514,7 @@ impl App {
                 )?;
                 Pending::OfPeer(sent)
             };
-            Ok(PendingReply(pending))
+            Ok(PendingReply(ParentOwned::new(pending)))
         })
     }
 
@@ -603,7 +614,7 @@ impl App {
     /// use it in `crossbeam_channel::select!`. Streams wait here for as long as it takes, up to 1,024 of each peer. If a
     /// peer opens several streams at once, they can arrive in any order.
     pub fn streams(&self) -> &Receiver<Stream> {
-        &self.inbox().streams
+        &self.0.streams
     }
 
     /// Sends a datagram to the application with the same name on the node `to`. This call does not
@@ -656,7 +667,7 @@ impl App {
     /// `crossbeam_channel::select!`. The channel has room for 1,024 datagrams. If it is full, the node drops new
     /// datagrams; see [`dropped_datagrams`](Self::dropped_datagrams).
     pub fn datagrams(&self) -> &Receiver<Datagram> {
-        &self.inbox().datagrams
+        &self.0.datagrams
     }
 
     /// Returns how many received datagrams the node has dropped because this application reads too slowly.
@@ -685,7 +696,7 @@ impl App {
 /// A reply that you have not read yet. If you drop this value, the node no longer waits for the reply. The peer may
 /// still execute the request.
 #[must_use = "nobody waits for the reply after this value is dropped"]
-pub struct PendingReply(Pending);
+pub struct PendingReply(ParentOwned<Pending>);
 
 enum Pending {
     OfPeer(transport::SentRequest),
@@ -709,7 +720,7 @@ impl PendingReply {
     ///
     /// The same errors as for [`App::request`].
     pub fn wait(self) -> Result<Vec<u8>, RequestError> {
-        match self.0 {
+        match self.0.into_inner().ok_or(RequestError::Inherited)? {
             Pending::OfPeer(pending) => pending.wait(),
             Pending::OfSelf(pending) => pending.wait(),
             Pending::Deferred(pending) => pending.wait(),
@@ -720,12 +731,12 @@ impl PendingReply {
     /// Then call [`wait`](Self::wait) for the outcome. After false, you can wait again, or drop this value to withdraw
     /// the request. In an inline handler, this call does not wait.
     pub fn wait_ready(&self, timeout: Duration) -> bool {
-        if must_not_wait() {
+        if must_not_wait() || fork::is_child() {
             return self.is_ready();
         }
 
         let until = deadline_after(now(), timeout);
-        match &self.0 {
+        match &*self.0 {
             Pending::OfPeer(pending) => pending.await_ready(until),
             Pending::OfSelf(pending) => pending.await_ready(until),
             Pending::Deferred(pending) => pending.await_ready(until),
@@ -734,7 +745,10 @@ impl PendingReply {
 
     /// Returns true if the reply or an error has arrived. [`wait`](Self::wait) then returns immediately.
     pub fn is_ready(&self) -> bool {
-        match &self.0 {
+        if fork::refuses() {
+            return true;
+        }
+        match &*self.0 {
             Pending::OfPeer(pending) => pending.is_ready(),
             Pending::OfSelf(pending) => pending.is_ready(),
             Pending::Deferred(pending) => pending.is_ready(),
@@ -754,4 +768,16 @@ fn check_name(context: &AppContext, name: &str) -> Result<(), RegisterError> {
         return Err(RegisterError::Taken(name.to_owned()));
     }
     Ok(())
+}
+
+/// Returns the inbox of every application in a forked child; see [`AppContext::stand_in`].
+#[cold]
+fn stand_in_inbox() -> &'static Arc<Inbox> {
+    static INBOX: LazyLock<Arc<Inbox>> = LazyLock::new(|| {
+        let registry = &AppContext::stand_in().snapshot.registry;
+        let inbox = registry.inbox("forked-child", Owner::Program);
+        inbox.close();
+        inbox
+    });
+    &INBOX
 }

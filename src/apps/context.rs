@@ -1,11 +1,15 @@
 //! The parts of a node that all its applications use.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, LazyLock},
+};
 
 use super::{deferred::DeferredRequests, loopback::Loopback, workers::Workers};
 use crate::{
     names::NodeId,
     published::{Snapshot, Stage},
+    sys::fork,
 };
 
 /// The state that all applications of a node share. It exists before the node starts, so that applications can set
@@ -38,6 +42,26 @@ impl AppContext {
             loopback,
             deferred,
         })
+    }
+
+    /// Returns what a forked child uses in place of the context of any node: that of one which has stopped.
+    #[cold]
+    pub(crate) fn stand_in() -> &'static Arc<Self> {
+        static STAND_IN: LazyLock<Arc<AppContext>> = LazyLock::new(|| {
+            let context = AppContext::new("forked-child".parse().expect("the name is valid"));
+            context.close();
+            context
+        });
+        &STAND_IN
+    }
+
+    /// Returns this context, unless the process is a forked child.
+    #[inline]
+    pub(crate) fn here(self: &Arc<Self>) -> &Arc<Self> {
+        if fork::refuses() {
+            return Self::stand_in();
+        }
+        self
     }
 
     /// Wakes all connections and the reactor, so that they announce this node's current list of applications to other

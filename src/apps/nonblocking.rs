@@ -14,6 +14,7 @@ use super::{app::App, deferred::Caller, withdrawal::Withdrawal, workers::catch_p
 use crate::{
     error::RequestError,
     names::NodeId,
+    sys::fork,
     transport::{Callback, run_inline},
 };
 
@@ -141,7 +142,7 @@ impl ReplyFuture {
 
 impl Drop for ReplyFuture {
     fn drop(&mut self) {
-        if !self.withdraws_on_drop {
+        if !self.withdraws_on_drop || fork::is_child() {
             return;
         }
 
@@ -164,6 +165,9 @@ impl Future for ReplyFuture {
     type Output = Result<Vec<u8>, RequestError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        if fork::refuses() {
+            return Poll::Ready(Err(RequestError::Inherited));
+        }
         // Cloning and dropping a waker runs code of the runtime, so both happen outside the lock.
         let waker = context.waker().clone();
         let mut progress = self.progress.lock();

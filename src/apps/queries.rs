@@ -35,7 +35,8 @@ use crate::{
     observe::words::Length,
     schedule::{Rejection, RunEnd, Ticket, Timing},
     sys::{
-        threads::{catch, log_safely},
+        fork,
+        threads::{catch_handler, log_safely},
         waker::{deadline_after, now},
     },
 };
@@ -139,6 +140,9 @@ impl QueryResponder {
     }
 
     fn finish(mut self, outcome: Outcome) {
+        if fork::refuses() {
+            return;
+        }
         self.end = Some(match outcome {
             Outcome::Refusal(_) => RunEnd::Error,
             Outcome::Answer(_) => RunEnd::Reply,
@@ -149,6 +153,9 @@ impl QueryResponder {
 
 impl Drop for QueryResponder {
     fn drop(&mut self) {
+        if fork::is_child() {
+            return;
+        }
         if let Some((questions, ticket)) = self.place.take() {
             questions.finish(ticket, self.end.unwrap_or(RunEnd::Error));
         }
@@ -184,6 +191,9 @@ pub struct QueryHandler {
 
 impl Drop for QueryHandler {
     fn drop(&mut self) {
+        if fork::is_child() {
+            return;
+        }
         if let Some(queries) = self.queries.upgrade()
             && let Some(handlers) = &mut *queries.handlers.lock()
             && let Some(questions) = handlers.by_name.remove(&self.name)
@@ -347,6 +357,9 @@ impl Answers {
     ///
     /// `Timeout` if no answer has arrived in this time, and `Disconnected` if no more answers will arrive.
     pub fn recv_timeout(&self, timeout: Duration) -> Result<(NodeId, Vec<u8>), RecvTimeoutError> {
+        if fork::refuses() {
+            return Err(RecvTimeoutError::Disconnected);
+        }
         let until = deadline_after(now(), timeout).min(self.deadline);
         let mut state = self.slot.state.lock();
         loop {
@@ -380,6 +393,9 @@ impl Answers {
 
     /// Returns the nodes that have answered so far, and the nodes that have not.
     pub fn report(&self) -> QueryReport {
+        if fork::refuses() {
+            return QueryReport::default();
+        }
         let state = self.slot.state.lock();
         let mut refused = state.refused.clone();
         for node in &state.stopping {
@@ -504,7 +520,7 @@ impl Queries {
     ) -> Result<QueryHandler, RegisterError> {
         self.add_handler(name, move |responder| {
             let query = responder.question.query.clone();
-            if let Err(why) = catch(|| handler(query, responder)) {
+            if let Err(why) = catch_handler(|| handler(query, responder)) {
                 log_safely(|| {
                     log::error!(target: "node", panic = why.as_str(); "a query handler panicked");
                 });
@@ -739,7 +755,7 @@ impl Queries {
 
 /// Calls the handler of the application. If the handler panics, this function returns a refusal.
 fn run_handler(handler: &Handler, query: &Query) -> Outcome {
-    match catch(|| handler(query)) {
+    match catch_handler(|| handler(query)) {
         Ok(Some(answer)) => Outcome::of_answer(answer),
         Ok(None) => Outcome::Refusal("no answer".to_owned()),
         Err(why) => {

@@ -16,7 +16,10 @@ use std::{
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use parking_lot::Mutex;
 
-use crate::apps::events::{Event, EventKind};
+use crate::{
+    apps::events::{Event, EventKind},
+    sys::fork::{self, ParentReceiver},
+};
 
 /// The maximum number of events that wait for one subscriber. The node also remembers this number
 /// of past events.
@@ -110,6 +113,13 @@ impl Subscribers {
     pub(crate) fn replay(&self) -> (VecDeque<Arc<Event>>, Events) {
         let (sender, receiver) = crossbeam_channel::bounded(EVENT_CAPACITY + 1);
         let subscription = Arc::new(());
+        let events = Events {
+            receiver: receiver.into(),
+            _subscription: Arc::clone(&subscription),
+        };
+        if fork::refuses() {
+            return (VecDeque::new(), events);
+        }
 
         let recent = self.recent.lock();
         let history = recent.clone();
@@ -136,11 +146,6 @@ impl Subscribers {
         if !has_room {
             log::warn!(target: "node", "more than {MAX_SUBSCRIBERS} event subscribers; refused");
         }
-
-        let events = Events {
-            receiver,
-            _subscription: subscription,
-        };
         (history, events)
     }
 
@@ -181,7 +186,7 @@ impl Subscribers {
 #[derive(Debug)]
 #[must_use = "the subscription ends when this value is dropped"]
 pub struct Events {
-    receiver: Receiver<Event>,
+    receiver: ParentReceiver<Event>,
     _subscription: Arc<()>,
 }
 

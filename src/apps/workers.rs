@@ -8,7 +8,10 @@ use parking_lot::Mutex;
 use crate::{
     delivery::inbox::Inbox,
     error::RegisterError,
-    sys::threads::{self, Handle, log_safely},
+    sys::{
+        fork::Claim,
+        threads::{self, Handle, log_safely},
+    },
 };
 
 thread_local! {
@@ -28,6 +31,8 @@ struct Running {
     started: usize,
     /// True after the node has stopped. No thread can start after that, because nobody would wait for its end.
     is_stopped: bool,
+    /// Handlers can have threads before their node starts.
+    claim: Option<Claim>,
 }
 
 impl Workers {
@@ -44,6 +49,7 @@ impl Workers {
         // Removes the threads that have already ended, for example because their application was closed.
         running.threads.retain(|thread| !thread.is_finished());
         running.started += 1;
+        running.claim.get_or_insert_with(Claim::new);
 
         let name = format!("nd-work-{}", running.started % 10_000_000);
         let owner = self.address();
@@ -86,6 +92,7 @@ impl Workers {
         let mut running = self.0.lock();
         running.is_stopped = true;
         let threads = std::mem::take(&mut running.threads);
+        let _claim = running.claim.take();
         // Releases the lock before the wait, because a handler may need this lock before it can end.
         drop(running);
 
@@ -98,7 +105,7 @@ impl Workers {
 
 /// Runs code of the application. If that code panics, this function logs and counts the panic, and returns `None`.
 pub(super) fn catch_panic<T>(inbox: &Inbox, body: impl FnOnce() -> T) -> Option<T> {
-    match threads::catch(body) {
+    match threads::catch_handler(body) {
         Ok(value) => Some(value),
         Err(why) => {
             inbox.handler_panics.fetch_add(1, Relaxed);

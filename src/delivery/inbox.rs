@@ -47,7 +47,7 @@ use crate::{
     },
     schedule::{MAX_WAITING_BYTES, Replicas},
     sys::{
-        AsFd as _, lock,
+        AsFd as _, fork, lock,
         waker::{self, Interest, Waker, now},
     },
 };
@@ -296,6 +296,9 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
+        if fork::is_child() {
+            return;
+        }
         self.budget.release(self);
     }
 }

@@ -16,7 +16,10 @@ use crate::{
     names::NodeId,
     observe::words::Length,
     schedule::{Rejection, RunEnd},
-    sys::waker::now,
+    sys::{
+        fork::{self, ParentOwned},
+        waker::now,
+    },
     wire::framing::{self, ReplyStatus},
 };
 
@@ -30,7 +33,7 @@ pub struct Request {
     expires_at: Instant,
     /// Where to send the reply. `None` if an inline handler gets the request straight from the connection, because the
     /// connection then sends the handler's return value itself.
-    reply_path: Option<Arc<ReplyPath>>,
+    reply_path: Option<Arc<ParentOwned<ReplyPath>>>,
     /// True after [`refuse`](Self::refuse). No text of an error can stand for that, because handlers pass on those of others.
     is_refused: AtomicBool,
 }
@@ -92,7 +95,7 @@ impl Request {
     /// In a handler from [`on_inline_request`](crate::App::on_inline_request), the result is false until the
     /// [`deadline`](Self::deadline), even if the requester gives up earlier.
     pub fn is_given_up(&self) -> bool {
-        if now() >= self.expires_at {
+        if now() >= self.expires_at || fork::refuses() {
             return true;
         }
         match &self.reply_path {
@@ -240,7 +243,7 @@ pub(crate) trait Replier: Send + Sync {
 /// A request that waits for a handler.
 pub(crate) struct PendingRequest {
     pub(super) request: Request,
-    reply_path: Arc<ReplyPath>,
+    reply_path: Arc<ParentOwned<ReplyPath>>,
 }
 
 impl PendingRequest {
@@ -252,12 +255,12 @@ impl PendingRequest {
         replier: Arc<dyn Replier>,
         id: u64,
     ) -> Self {
-        let reply_path = Arc::new(ReplyPath {
+        let reply_path = Arc::new(ParentOwned::new(ReplyPath {
             replier,
             id,
             app: Arc::clone(app),
             expires_at: request.expires_at,
-        });
+        }));
         request.reply_path = Some(Arc::clone(&reply_path));
         Self {
             request,
@@ -292,7 +295,7 @@ impl PendingRequest {
 ///
 /// If you drop this value without a reply, the requester gets an error at once.
 pub struct Responder {
-    reply_path: Arc<ReplyPath>,
+    reply_path: Arc<ParentOwned<ReplyPath>>,
     /// The place of the request among the running ones. `None` after the reply.
     place: Option<Place>,
 }
@@ -329,6 +332,9 @@ impl Responder {
     }
 
     fn answer(&mut self, answer: Answer) {
+        if fork::refuses() {
+            return;
+        }
         self.free_place(&answer);
         self.reply_path.answer(answer);
     }
@@ -355,7 +361,7 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        if self.place.is_none() {
+        if self.place.is_none() || fork::is_child() {
             return;
         }
 

@@ -15,8 +15,12 @@ use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 
 use crate::{
+    error::StreamError,
     names::NodeId,
-    sys::waker::{deadline_after, now},
+    sys::{
+        fork::{self, ParentOwned},
+        waker::{deadline_after, now},
+    },
 };
 
 /// The maximum number of streams that one application can have open to one peer.
@@ -125,7 +129,7 @@ pub(crate) fn write_after_end() -> io::Error {
 #[must_use = "the stream ends when its last `Stream` is dropped"]
 #[derive(Clone)]
 pub struct Stream {
-    shared: Arc<Shared>,
+    shared: Arc<ParentOwned<Shared>>,
 }
 
 struct Shared {
@@ -148,17 +152,26 @@ impl Drop for Shared {
 }
 
 impl Shared {
+    /// Returns the pipe, unless the process is a forked child.
+    fn pipe(&self) -> io::Result<&dyn Pipe> {
+        if fork::refuses() {
+            return Err(StreamError::Stopped.of_write());
+        }
+        Ok(&*self.pipe)
+    }
+
     /// Makes a call of the pipe, which may wait for `timeout`, or not at all if the stream is nonblocking.
     fn call<T>(
         &self,
         timeout: &Mutex<Option<Duration>>,
         call: impl FnOnce(&dyn Pipe, Instant) -> io::Result<T>,
     ) -> io::Result<T> {
+        let pipe = self.pipe()?;
         if !self.is_nonblocking.load(Relaxed) {
-            return call(&*self.pipe, deadline(timeout));
+            return call(pipe, deadline(timeout));
         }
 
-        match call(&*self.pipe, now()) {
+        match call(pipe, now()) {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
                 Err(io::ErrorKind::WouldBlock.into())
             }
@@ -186,13 +199,13 @@ fn deadline(timeout: &Mutex<Option<Duration>>) -> Instant {
 impl Stream {
     pub(crate) fn new(pipe: Arc<dyn Pipe>) -> Self {
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(ParentOwned::new(Shared {
                 pipe,
                 read_timeout: Mutex::default(),
                 write_timeout: Mutex::default(),
                 is_finished: AtomicBool::new(false),
                 is_nonblocking: AtomicBool::new(false),
-            }),
+            })),
         }
     }
 
@@ -282,7 +295,9 @@ impl Stream {
     /// stream.
     pub fn finish(&self) {
         self.shared.is_finished.store(true, Relaxed);
-        self.shared.pipe.finish();
+        if let Ok(pipe) = self.shared.pipe() {
+            pipe.finish();
+        }
     }
 
     /// Ends the sending direction, and waits until the peer's application has read all written bytes. The peer says so
@@ -309,17 +324,21 @@ impl Stream {
     /// After a timeout, `Disconnected` and `Unconfirmable`, the peer may read everything all the same.
     pub fn finish_confirmed(&self, timeout: Duration) -> io::Result<()> {
         self.finish();
-        self.shared.pipe.confirm(deadline_after(now(), timeout))
+        self.shared.pipe()?.confirm(deadline_after(now(), timeout))
     }
 
     /// Aborts the sending direction. The reads of the peer fail, and written bytes can be lost.
     pub fn reset(&self, code: u64) {
-        self.shared.pipe.reset(code);
+        if let Ok(pipe) = self.shared.pipe() {
+            pipe.reset(code);
+        }
     }
 
     /// Ends the receiving direction. The peer's further writes to this stream fail.
     pub fn stop(&self) {
-        self.shared.pipe.stop();
+        if let Ok(pipe) = self.shared.pipe() {
+            pipe.stop();
+        }
     }
 
     /// Calls [`stop`](Self::stop), [`finish`](Self::finish) or both, for code that was written for a
@@ -371,7 +390,7 @@ impl Write for &Stream {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.shared.pipe.flush()
+        self.shared.pipe()?.flush()
     }
 }
 

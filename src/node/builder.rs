@@ -19,7 +19,7 @@ use crate::{
     error::{RegisterError, StartError},
     membership, mesh,
     names::{Fingerprint, NodeId},
-    sys::group,
+    sys::{fork, group},
     transport::{self, socket::gate::Gate},
     trust::{Identity, Issuer, Policy},
 };
@@ -108,7 +108,7 @@ pub(super) struct Unstarted {
 
 impl Drop for Unstarted {
     fn drop(&mut self) {
-        if !self.is_started {
+        if !self.is_started && !fork::is_child() {
             self.context.close();
             self.context.workers.await_end(Instant::now());
         }

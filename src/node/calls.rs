@@ -22,7 +22,7 @@ use crate::{
     },
     observe::rows::Keys,
     reactor::{Reactor, explain::Explanation},
-    sys::waker::deadline_after,
+    sys::{fork, waker::deadline_after},
     transport::must_not_wait,
     trust::KeyId,
     wire::framing::is_app_name,
@@ -162,7 +162,7 @@ impl Node {
         for seed in &add {
             check_seed(seed)?;
         }
-        let current = self.handle.shared.snapshot.seeds();
+        let current = self.snapshot().seeds();
         let kept = current
             .iter()
             .map(|info| &info.seed)
@@ -281,6 +281,9 @@ impl Node {
         filter: membership::QueryFilter,
         timeout: Duration,
     ) -> Result<Answers, EventError> {
+        if fork::refuses() {
+            return Err(EventError::Stopped);
+        }
         let deadline = deadline_after(Instant::now(), timeout);
         self.handle.shared.queries.app();
         let slot = Arc::new(Slot::default());
@@ -326,6 +329,9 @@ impl Node {
         name: &str,
         handler: impl Fn(&Query) -> Option<Vec<u8>> + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
+        if fork::refuses() {
+            return Err(RegisterError::Stopped);
+        }
         if !is_app_name(name) {
             return Err(RegisterError::Invalid(name.chars().take(80).collect()));
         }
@@ -344,6 +350,9 @@ impl Node {
         name: &str,
         handler: impl Fn(Query, QueryResponder) + Send + 'static,
     ) -> Result<QueryHandler, RegisterError> {
+        if fork::refuses() {
+            return Err(RegisterError::Stopped);
+        }
         if !is_app_name(name) {
             return Err(RegisterError::Invalid(name.chars().take(80).collect()));
         }
@@ -399,7 +408,7 @@ impl Node {
         }
 
         let deadline = deadline_after(Instant::now(), timeout);
-        let snapshot = &self.handle.shared.snapshot;
+        let snapshot = self.snapshot();
         snapshot.on_current(node, Some(deadline), deadline, |connection| {
             connection.ping(timeout, deadline)
         })

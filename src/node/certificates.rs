@@ -16,6 +16,7 @@ use crate::{
     names::{Fingerprint, NodeId},
     observe::certificates::{Silence, TrustReport},
     reactor::{issuing::Issuing, writer::Content},
+    sys::fork,
     trust::{self, Identity},
     wire::trust::Question,
 };
@@ -95,6 +96,9 @@ impl Node {
     /// [`status`](Self::status) has it, in [`is_renewal_requested`](crate::CertificateStatus::is_renewal_requested) and
     /// [`request_error`](crate::CertificateStatus::request_error).
     pub fn request_renewal(&self) {
+        if fork::refuses() {
+            return;
+        }
         let shared = &self.handle.shared;
         shared.issuing.request_renewal(shared);
     }
@@ -154,6 +158,9 @@ impl Node {
         &self,
         certificates: impl IntoIterator<Item = Fingerprint>,
     ) -> Result<(), CommandError> {
+        if fork::refuses() {
+            return Err(CommandError::Stopped);
+        }
         let denied: BTreeSet<Fingerprint> = certificates.into_iter().collect();
         if denied.len() > trust::MAX_DENIED {
             return Err(CommandError::TooManyDenied(trust::MAX_DENIED));
@@ -195,6 +202,9 @@ impl Node {
 
     /// Returns the list of denied certificates; see [`set_denied`](Self::set_denied).
     pub fn denied(&self) -> BTreeSet<Fingerprint> {
+        if fork::refuses() {
+            return BTreeSet::new();
+        }
         self.handle.denials.lock().listed().clone()
     }
 }

@@ -45,7 +45,7 @@ impl Node {
         is_wanted: impl Fn(&MemberInfo) -> bool,
         timeout: Duration,
     ) -> Result<Vec<NodeId>, NotReady> {
-        let snapshot = &self.handle.shared.snapshot;
+        let snapshot = self.snapshot();
         snapshot.wait_for(count, is_wanted, timeout)
     }
 
@@ -94,7 +94,7 @@ impl Node {
         count: usize,
         may_own: impl Fn(&MemberInfo) -> bool,
     ) -> Vec<NodeId> {
-        let members = self.handle.shared.snapshot.view();
+        let members = self.snapshot().view();
         let candidates = members
             .iter()
             .filter(|member| member.can_take_work() && may_own(member))
@@ -116,7 +116,7 @@ impl Node {
     ///
     /// [`NoContact`], which is the reason.
     pub fn contact(&self) -> Result<(), NoContact> {
-        self.handle.shared.snapshot.standing().contact
+        self.snapshot().standing().contact
     }
 
     /// Returns true if more than half of all members answer this node. Unlike for [`contact`](Self::contact), every dead
@@ -138,7 +138,7 @@ impl Node {
     ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it does not count them. The result is
     ///   false while the node reaches none of its seeds, but without seeds it is a majority all by itself.
     pub fn majority(&self) -> bool {
-        self.handle.shared.snapshot.standing().has_majority
+        self.snapshot().standing().has_majority
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
         Image,
         disk::{self, StateDir},
     },
-    sys::{files, random_bytes, waker::deadline_after},
+    sys::{files, fork, random_bytes, waker::deadline_after},
     transport::ask_for_certificate,
     trust::{self, Applicant, Bundle, Identity, JoinToken, Setback, load::read_file},
     wire::record::Record,
@@ -266,6 +266,9 @@ impl Builder {
     /// [`StartError::Enroll`] if the issuers refuse or do not answer. [`StartError::Identity`] if the certificate has
     /// expired in a cluster without issuers. [`StartError::StateDir`] or [`StartError::Config`].
     pub fn renew_if_expired(&mut self, timeout: Duration) -> Result<(), StartError> {
+        if fork::refuses() {
+            return Err(StartError::Forked);
+        }
         if let Some(renewed) = self.state_dir.as_deref().and_then(trust::read_renewed) {
             self.identity = self.identity.or_renewed(&renewed);
         }

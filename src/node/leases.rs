@@ -8,7 +8,7 @@ use crate::{
     lease::{VoterState, error::LeaseError},
     node::Node,
     published::Ready,
-    sys::waker::now,
+    sys::{fork, waker::now},
 };
 
 /// # Locks and leader election
@@ -131,6 +131,9 @@ impl Node {
     /// [`NotReady::Timeout`], [`NotReady::Failed`] or [`NotReady::Stopped`]. A voter gives the last as soon as it begins
     /// to stop, because its votes are about to end.
     pub fn wait_voting(&self, timeout: Duration) -> Result<(), NotReady> {
+        if fork::refuses() {
+            return Err(NotReady::Stopped);
+        }
         let Some(leases) = &self.handle.shared.leases else {
             return Ok(());
         };
@@ -160,6 +163,9 @@ impl Node {
     }
 
     fn lease_service(&self) -> Result<&Arc<Leases>, LeaseError> {
+        if fork::refuses() {
+            return Err(LeaseError::Forked);
+        }
         self.handle
             .shared
             .leases

@@ -39,13 +39,17 @@ use crate::{
     error::NotReady,
     names::{BootId, ClusterName, NodeId},
     observe::{
+        contact::{Incomplete, NoContact},
         counts::Stats,
-        problem::Problem,
+        problem::{Problem, ProblemKind},
         rows::{ClosedConnection, ConnectionInfo, MemberInfo, PeerInfo, Status},
     },
-    published::Ready,
+    published::{Ready, Snapshot},
     reactor::shared::Shared,
-    sys::threads,
+    sys::{
+        fork::{self, Claim, ParentOwned},
+        threads,
+    },
 };
 
 pub use crate::reactor::commands::LeaveReport;
@@ -79,7 +83,7 @@ pub use stop::ShutdownReport;
 #[derive(Clone)]
 #[must_use = "the node shuts down when the last `Node` is dropped"]
 pub struct Node {
-    handle: Arc<Handle>,
+    handle: Arc<ParentOwned<Handle>>,
 }
 
 /// Refers to a node, but does not keep it running. [`Node::downgrade`] returns this value. Use it in the node's
@@ -103,7 +107,7 @@ pub struct Node {
 /// ```
 #[derive(Debug, Clone)]
 pub struct WeakNode {
-    handle: Weak<Handle>,
+    handle: Weak<ParentOwned<Handle>>,
 }
 
 impl WeakNode {
@@ -124,8 +128,34 @@ struct Handle {
     /// The report of the first shutdown. The lock is held during that shutdown, so a second shutdown waits for the
     /// first.
     ended: Mutex<Option<ShutdownReport>>,
+    /// `None` once the node has stopped.
+    claim: Mutex<Option<Claim>>,
+    for_child: ForChild,
     #[cfg(feature = "http")]
     http: Mutex<Option<http::Server>>,
+}
+
+/// What a forked child learns about the node. It dates from the start, because the present values lie behind locks.
+struct ForChild {
+    status: Status,
+    gossip_addr: SocketAddr,
+}
+
+impl ForChild {
+    fn of(shared: &Shared) -> Self {
+        let status = Status {
+            ready: false,
+            contact: Err(NoContact::Left),
+            state_incomplete: Some(Incomplete::NoContact(NoContact::Left)),
+            leaving: true,
+            threads: 0,
+            ..shared.status()
+        };
+        Self {
+            status,
+            gossip_addr: shared.advertised.lock().gossip,
+        }
+    }
 }
 
 impl fmt::Debug for Node {
@@ -163,11 +193,17 @@ impl Node {
     /// Returns the address at which other nodes connect to this node. Other nodes can use this address as a seed. The
     /// address can change if the settings do not fix it; see [`Builder::bind`].
     pub fn quic_addr(&self) -> SocketAddr {
+        if fork::is_child() {
+            return self.handle.for_child.status.quic_addr;
+        }
         self.handle.shared.advertised.lock().quic
     }
 
     /// Returns the address to which other nodes send gossip datagrams.
     pub fn gossip_addr(&self) -> SocketAddr {
+        if fork::is_child() {
+            return self.handle.for_child.gossip_addr;
+        }
         self.handle.shared.advertised.lock().gossip
     }
 
@@ -184,7 +220,7 @@ impl Node {
     /// [`NotReady::Failed`] and [`NotReady::Stopped`] if the node cannot become ready any more. In these two cases, the
     /// call returns immediately.
     pub fn wait_ready(&self, ready: Ready, timeout: Duration) -> Result<(), NotReady> {
-        self.handle.shared.snapshot.wait(ready, timeout)
+        self.snapshot().wait(ready, timeout)
     }
 
     /// Returns all members that this node knows, including this node, ordered by name.
@@ -192,7 +228,7 @@ impl Node {
     /// This call copies all data of each member. To choose a node for each request, use [`App::members`](crate::App::members)
     /// or [`owners`](Self::owners).
     pub fn members(&self) -> Vec<MemberInfo> {
-        self.handle.shared.members()
+        self.snapshot().members()
     }
 
     /// Returns the shared state: the keys that this node publishes, and those of all other members.
@@ -202,9 +238,7 @@ impl Node {
 
     /// Returns all connected peers, ordered by name.
     pub fn peers(&self) -> Vec<PeerInfo> {
-        self.handle
-            .shared
-            .snapshot
+        self.snapshot()
             .peers()
             .into_iter()
             .map(|(node, connection)| PeerInfo {
@@ -219,17 +253,23 @@ impl Node {
     /// Returns all connections. Members without a connection also get an entry, with two exceptions: members that have
     /// left the cluster, and members to which this node connects only on demand.
     pub fn connections(&self) -> Vec<ConnectionInfo> {
+        if fork::refuses() {
+            return Vec::new();
+        }
         self.handle.shared.connections()
     }
 
     /// Returns the 64 connections that ended most recently, the oldest first. Failed handshakes are also in the list.
     /// If several handshakes with one peer failed for the same reason, they share one row.
     pub fn closed_connections(&self) -> Vec<ClosedConnection> {
-        self.handle.shared.snapshot.closed()
+        self.snapshot().closed()
     }
 
     /// Returns a summary of the node's current state.
     pub fn status(&self) -> Status {
+        if fork::refuses() {
+            return self.handle.for_child.status.clone();
+        }
         self.handle.shared.status()
     }
 
@@ -245,6 +285,9 @@ impl Node {
     /// # }
     /// ```
     pub fn problems(&self) -> Vec<Problem> {
+        if fork::refuses() {
+            return vec![Problem::new(ProblemKind::Failed, fork::EXPLANATION)];
+        }
         self.handle.shared.problems()
     }
 
@@ -260,6 +303,9 @@ impl Node {
     /// Timing the requests of applications has a small cost. So a node does that only if it serves metrics over HTTP.
     /// On other nodes, the result contains no request durations, and the number of open requests is 0.
     pub fn stats(&self) -> Stats {
+        if fork::refuses() {
+            return Stats::default();
+        }
         self.handle.shared.stats()
     }
 
@@ -276,8 +322,16 @@ impl Node {
         &self,
         timeout: Duration,
     ) -> BTreeMap<NodeId, BTreeMap<NodeId, Duration>> {
+        if fork::refuses() {
+            return BTreeMap::new();
+        }
         let shared = &self.handle.shared;
         let peers: Vec<NodeId> = shared.snapshot.peers().into_keys().collect();
         shared.rtts.ask(&peers, timeout)
+    }
+
+    /// Returns the snapshot, which in a forked child is that of a node that has stopped.
+    fn snapshot(&self) -> &Snapshot {
+        &self.handle.shared.apps.here().snapshot
     }
 }

@@ -12,7 +12,7 @@ use std::{
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
-use super::{Builder, Handle, Node, Profile, State, denials, sockets::Addresses};
+use super::{Builder, ForChild, Handle, Node, Profile, State, denials, sockets::Addresses};
 #[cfg(feature = "http")]
 use crate::http;
 use crate::{
@@ -32,7 +32,12 @@ use crate::{
         writer::{Content, Writer},
     },
     roster::{Image, disk::StateDir},
-    sys::{random_bytes, threads, udp::Offload, waker::Waker},
+    sys::{
+        fork::{self, Claim, ParentOwned},
+        random_bytes, threads,
+        udp::Offload,
+        waker::Waker,
+    },
     transport::{Context, Endpoint, Notice, millis, quic_config, threads::timer},
     trust,
     wire::record::{PROTOCOL_VERSIONS, Record, VerifiedRecord, fitting_apps},
@@ -72,6 +77,11 @@ impl Builder {
     /// [`StartError`] for every problem that would make the node useless, for example if a port is already in use.
     /// After an error, no part of the node is running.
     pub fn start(mut self) -> Result<Node, StartError> {
+        if fork::refuses() {
+            return Err(StartError::Forked);
+        }
+        let claim = Claim::new();
+
         self.renew_if_expired(RENEWAL_TIMEOUT)?;
         let started_at = Instant::now();
         self.check()?;
@@ -133,9 +143,10 @@ impl Builder {
             commands,
         );
         reactor.advertised = addresses.updates;
-        let handle = Arc::new(spawn_reactor(
-            shared, self.state, denials, reactor, self.seeds, image,
-        )?);
+        let handle = spawn_reactor(
+            shared, self.state, denials, reactor, self.seeds, image, claim,
+        )?;
+        let handle = Arc::new(ParentOwned::new(handle));
         self.apps.is_started = true;
 
         #[cfg(feature = "http")]
@@ -320,7 +331,9 @@ fn spawn_reactor(
     reactor: Reactor,
     seeds: Vec<String>,
     image: Option<Image>,
+    claim: Claim,
 ) -> io::Result<Handle> {
+    let for_child = ForChild::of(&shared);
     let thread = match threads::spawn(reactor::THREAD, move || reactor::run(reactor, seeds, image))
     {
         Ok(thread) => thread,
@@ -339,6 +352,8 @@ fn spawn_reactor(
         has_left: AtomicBool::new(false),
         is_aborted: AtomicBool::new(false),
         ended: Mutex::new(None),
+        claim: Mutex::new(Some(claim)),
+        for_child,
         #[cfg(feature = "http")]
         http: Mutex::new(None),
     })

@@ -14,7 +14,7 @@ use crate::{
         drain::{Drain, LEAVE_RESERVE, Limits},
     },
     reactor::commands::LeaveReport,
-    sys::{threads, waker::deadline_after},
+    sys::{fork, threads, waker::deadline_after},
 };
 
 /// The maximum time that a shutdown spends on leaving the cluster.
@@ -85,7 +85,7 @@ impl Node {
     ) -> Result<LeaveReport, CommandError> {
         let deadline = deadline_after(Instant::now(), timeout);
         let shared = &self.handle.shared;
-        if shared.snapshot.is_stopped() {
+        if self.snapshot().is_stopped() {
             return Err(CommandError::Stopped);
         }
 
@@ -166,6 +166,9 @@ impl Node {
     /// Stops the node immediately, like `kill -9`. The node does not tell its peers that it stops. Use this call to
     /// test how the other nodes react, or to end a [`shutdown`](Self::shutdown) that takes too long.
     pub fn abort(&self) {
+        if fork::refuses() {
+            return;
+        }
         self.handle.is_aborted.store(true, Relaxed);
         if self.handle.ended.try_lock_for(ABORT_GRACE).is_none() {
             // That shutdown waits for its peers, which ends with the reactor.
@@ -209,6 +212,9 @@ impl Handle {
 
     /// Ends the node. If another call is already doing this, waits for that call.
     fn shutdown(&self, timeout: Duration, mode: StopMode<'_>) -> ShutdownReport {
+        if fork::refuses() {
+            return ShutdownReport::default();
+        }
         let now = Instant::now();
         let mut deadline = deadline_after(now, timeout);
 
@@ -250,6 +256,7 @@ impl Handle {
         }
 
         report.threads_stuck = self.stop(deadline);
+        *self.claim.lock() = None;
         report.streams_lost = self.shared.streams_lost.load(Relaxed);
         if let StopMode::Graceful { .. } = mode {
             report.unfinished.unhandled_messages +=

@@ -2,7 +2,10 @@
 
 use std::{fmt, time::Instant};
 
-use crate::names::{BootId, NodeId};
+use crate::{
+    names::{BootId, NodeId},
+    sys::fork,
+};
 
 /// The reason why a node is not in contact with its cluster; see [`Node::contact`](crate::Node::contact).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +29,7 @@ pub enum NoContact {
     Displaced,
     /// The node has not run for some seconds, for example because its process was suspended.
     Stalled,
-    /// The node is leaving the cluster, has left it, or has stopped.
+    /// The node is leaving the cluster, has left it, or has stopped. Or this process is a [forked child](crate#the-host-program).
     Left,
 }
 
@@ -57,7 +60,7 @@ impl fmt::Display for NoContact {
                 f.write_str("another process with this node's name has taken its place")
             }
             Self::Stalled => f.write_str("this node has not run for some seconds"),
-            Self::Left => f.write_str("this node has left the cluster"),
+            Self::Left => f.write_str(fork::explain_or("this node has left the cluster")),
         }
     }
 }

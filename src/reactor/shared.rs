@@ -27,7 +27,7 @@ use crate::{
     },
     published::Snapshot,
     reactor::{Reactor, THREAD, commands::Command, issuing::Issuing, reports::Reports},
-    sys::waker::deadline_after,
+    sys::{fork, waker::deadline_after},
     transport::{Context, holds_lock},
 };
 
@@ -95,6 +95,9 @@ impl Shared {
         deadline: Instant,
         command: impl FnOnce(&mut Reactor, Instant) + Send + 'static,
     ) -> Result<(), CommandError> {
+        if fork::refuses() {
+            return Err(CommandError::Stopped);
+        }
         let started = Instant::now();
         self.commands
             .send_deadline(Box::new(command), deadline)

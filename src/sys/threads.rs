@@ -8,6 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::fork;
+
 /// What a thread of `std` gets by default. Any thread of the library can run code of the program, such as an inline handler
 /// or the logger, and glibc takes the program's thread-local data out of each stack. Only the part in use takes memory.
 const MIN_STACK_BYTES: usize = 2 << 20;
@@ -86,6 +88,16 @@ pub(crate) fn join_by(handle: Handle, deadline: Instant) -> Option<String> {
 pub(crate) fn log_safely(log: impl FnOnce()) {
     // The panic hook has reported the panic, and the log cannot.
     let _ = catch(log);
+}
+
+/// Does the same as [`catch`] for a handler or a callback of the program. If that forks, the child exits when it returns, with
+/// the code that `main` would give.
+pub(crate) fn catch_handler<T>(body: impl FnOnce() -> T) -> Result<T, String> {
+    let outcome = catch(body);
+    if fork::is_child() {
+        fork::exit_child(if outcome.is_ok() { 0 } else { 101 });
+    }
+    outcome
 }
 
 /// Runs code that may panic. After a panic, returns the message of the panic.

@@ -10,6 +10,7 @@ use std::{
 };
 
 use super::sha256;
+use crate::sys::fork;
 
 /// The cache removes unused results only when it has at least this many entries.
 const MIN_CHECKED: usize = 1_024;
@@ -48,6 +49,11 @@ impl<T> Checked<T> {
         facts: &[&[u8]],
         check: impl FnOnce() -> Result<T, E>,
     ) -> Result<Arc<T>, E> {
+        // A thread of the parent may have held the lock.
+        if fork::is_child() {
+            return check().map(Arc::new);
+        }
+
         // The hash also covers the lengths. Otherwise, `["ab", "c"]` and `["a", "bc"]` would have the same key.
         let lengths: Vec<u8> = facts
             .iter()

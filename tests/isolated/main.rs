@@ -5,13 +5,18 @@ mod alone;
 mod closing;
 mod cluster;
 mod endurance;
+#[cfg(target_os = "linux")]
+mod forks;
 mod formation;
 mod forwarding;
 mod garbage;
 mod heap;
 mod loggers;
+#[cfg(target_os = "linux")]
+mod sandbox;
 mod settings;
 mod soak;
+mod stacks;
 mod stalled;
 
 use std::alloc::System;

@@ -59,7 +59,7 @@ fn only_a_handler_that_succeeds_ends_its_stream_cleanly() {
         for (question, expected) in [(b'e', 5), (b'p', 3)] {
             let error = io::read_to_string(ask(app, &nodes[1], question)).unwrap_err();
             assert!(
-                matches!(StreamError::of(&error), Some(StreamError::Reset { code }) if *code == expected),
+                matches!(StreamError::of(&error), Some(StreamError::Reset { code }) if *code == Some(expected)),
                 "{error}"
             );
         }
@@ -103,8 +103,8 @@ fn a_stop_waits_for_a_handler_whose_stream_stands_still() {
     there
         .on_stream(1, move |stream| {
             begin.send(()).unwrap();
-            // A stop gives up the idle stream of another thread after a third of its timeout, in each of two steps.
-            for_a_while(STOP_TIMEOUT * 7 / 10);
+            // A stop gives up the idle stream of another thread after a third of its timeout.
+            for_a_while(STOP_TIMEOUT / 2);
             let answer = helper.request(&peer, "", TIMEOUT);
             stream.write_all(&answer.map_err(io::Error::other)?)
         })

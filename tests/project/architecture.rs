@@ -17,9 +17,9 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("pure", &[]),
     ("strain", &[]),
     ("sys", &["names"]),
-    ("observe", &["names"]),
+    ("observe", &["names", "sys"]),
     ("wire", &["names", "observe"]),
-    ("error", &["names", "observe", "wire"]),
+    ("error", &["names", "observe", "wire", "sys"]),
     ("schedule", &["names", "pure"]),
     (
         "delivery",

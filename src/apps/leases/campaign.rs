@@ -9,6 +9,7 @@ use crate::{
     lease::{LeaseLoss, error::LeaseError},
     names::NodeId,
     sys::{
+        fork::{self, ParentReceiver},
         waker::{deadline_after, now},
         yielding,
     },
@@ -41,7 +42,7 @@ pub enum CampaignEvent {
 pub struct Campaign {
     leases: Arc<Leases>,
     id: CampaignId,
-    events: Receiver<CampaignEvent>,
+    events: ParentReceiver<CampaignEvent>,
 }
 
 impl Campaign {
@@ -72,7 +73,11 @@ impl Campaign {
         })?;
 
         let leases = Arc::clone(leases);
-        Ok(Self { leases, id, events })
+        Ok(Self {
+            leases,
+            id,
+            events: events.into(),
+        })
     }
 
     /// Returns the channel of gains and losses, for a loop or for `crossbeam_channel::select!`. It loses no event, and
@@ -95,6 +100,9 @@ impl Campaign {
     /// [`LeaseError::Taken`] or [`LeaseError::NoMajority`] at the timeout. The campaign goes on, and keeps its place in
     /// the queue. [`LeaseError::Stopped`] if the node has stopped.
     pub fn wait(&self, timeout: Duration) -> Result<Lease, LeaseError> {
+        if fork::refuses() {
+            return Err(LeaseError::Forked);
+        }
         let deadline = deadline_after(now(), timeout);
         self.leases
             .state
@@ -127,6 +135,9 @@ impl Campaign {
     /// voters whose votes are missing. Returns `None` if the campaign does not wait, or if the first answers are still on
     /// their way. This call does not use the network.
     pub fn waiting_for(&self) -> Option<LeaseError> {
+        if fork::refuses() {
+            return Some(LeaseError::Forked);
+        }
         let state = self.leases.state.lock();
         let claim = state.claims.claim_of(self.id)?;
         let now = clocks();
@@ -188,6 +199,9 @@ impl fmt::Debug for Campaign {
 
 impl Drop for Campaign {
     fn drop(&mut self) {
+        if fork::is_child() {
+            return;
+        }
         self.leases
             .update(|state, now| state.claims.end_campaign(&mut state.core, now, self.id));
         // A clone of the receiver would keep an unread lease alive.

@@ -126,7 +126,7 @@ impl Claims {
             campaign,
             fence,
             loss: Arc::clone(&term.loss),
-            lost,
+            lost: lost.into(),
         };
         self.held.insert(claim, term);
         candidate.tell(CampaignEvent::Gained(lease));

@@ -10,7 +10,10 @@ use std::{
 use crossbeam_channel::Receiver;
 
 use super::{Leases, Phase, claims::CampaignId, clocks};
-use crate::lease::{ClaimId, Fence, LeaseLoss, error::LeaseError};
+use crate::{
+    lease::{ClaimId, Fence, LeaseLoss, error::LeaseError},
+    sys::fork::{self, ParentReceiver},
+};
 
 /// A lease that this node holds; see [`Node::lease`](crate::Node::lease). When you drop this value, the
 /// next node gets the lease at once. So drop it before this node leaves the cluster. [`release`](Self::release) also
@@ -23,7 +26,7 @@ pub struct Lease {
     pub(super) campaign: CampaignId,
     pub(super) fence: Fence,
     pub(super) loss: Arc<OnceLock<LeaseLoss>>,
-    pub(super) lost: Receiver<Infallible>,
+    pub(super) lost: ParentReceiver<Infallible>,
 }
 
 impl Lease {
@@ -45,6 +48,9 @@ impl Lease {
     /// Returns how long the lease stays valid if it is not renewed. The node renews it regularly, so
     /// the result is normally between half and four fifths of the lease's full duration.
     pub fn remaining(&self) -> Duration {
+        if fork::refuses() {
+            return Duration::ZERO;
+        }
         let state = self.leases.state.lock();
         if state.phase == Phase::Stopped {
             return Duration::ZERO;
@@ -63,6 +69,9 @@ impl Lease {
 
     /// Returns why the lease was lost, or `None` while it is held.
     pub fn loss(&self) -> Option<LeaseLoss> {
+        if fork::refuses() {
+            return Some(LeaseLoss::Stopped);
+        }
         self.notice_expiry();
         self.loss.get().cloned()
     }
@@ -87,6 +96,9 @@ impl Lease {
     /// [`LeaseError::Stopped`]. This node no longer holds the lease in any case, but others may have to wait until it
     /// expires. With a `timeout` of zero, or after [`Node::leave`](crate::Node::leave), no confirmation can arrive.
     pub fn release(self, timeout: Duration) -> Result<(), LeaseError> {
+        if fork::refuses() {
+            return Err(LeaseError::Forked);
+        }
         let leases = Arc::clone(&self.leases);
         let name = Arc::clone(&self.name);
         let fence = self.fence;
@@ -121,6 +133,9 @@ impl fmt::Debug for Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
+        if fork::is_child() {
+            return;
+        }
         self.notice_expiry();
         let is_stopping = self.leases.context().snapshot.registry.is_stopping();
         self.leases.update(|state, now| {

@@ -8,7 +8,10 @@ use parking_lot::Mutex;
 use super::{LeaseState, Leases, Phase, check_name, clocks};
 use crate::{
     lease::{VoterState, WatchId, error::LeaseError},
-    sys::waker::{deadline_after, now},
+    sys::{
+        fork::{self, ParentReceiver},
+        waker::{deadline_after, now},
+    },
 };
 
 /// The maximum number of unread changes. At this limit the oldest is dropped, because the latest matters most.
@@ -43,7 +46,7 @@ impl Subscriber {
 pub struct LeaseWatch {
     leases: Arc<Leases>,
     id: WatchId,
-    changes: Receiver<LeaseState>,
+    changes: ParentReceiver<LeaseState>,
     latest: Arc<Mutex<LeaseState>>,
 }
 
@@ -73,7 +76,7 @@ impl LeaseWatch {
         Ok(Self {
             leases: Arc::clone(leases),
             id,
-            changes,
+            changes: changes.into(),
             latest,
         })
     }
@@ -96,6 +99,9 @@ impl LeaseWatch {
     /// Returns the latest state, which is [`Unknown`](LeaseState::Unknown) before the first answer. This call does not
     /// use the network.
     pub fn state(&self) -> LeaseState {
+        if fork::refuses() {
+            return LeaseState::Unknown;
+        }
         self.latest.lock().clone()
     }
 
@@ -129,6 +135,9 @@ impl fmt::Debug for LeaseWatch {
 
 impl Drop for LeaseWatch {
     fn drop(&mut self) {
+        if fork::is_child() {
+            return;
+        }
         let mut state = self.leases.state.lock();
         state.core.unwatch(self.id);
         state.watches.remove(&self.id);

@@ -13,13 +13,14 @@ use parking_lot::ReentrantMutex;
 
 pub use self::watch::{StateChange, StateWatch};
 use crate::{
+    apps::context::AppContext,
     error::StateError,
     names::NodeId,
     observe::{contact::Incomplete, state::StateStats, words::Length},
     published::{Snapshot, Stage},
     reactor::shared::Shared,
     state::{Changes, Map},
-    sys::waker::deadline_after,
+    sys::{fork, waker::deadline_after},
 };
 
 /// The maximum number of reasons in [`StateError::Timeout`].
@@ -251,6 +252,9 @@ impl State {
         &self,
         change: impl FnOnce(&mut StateUpdate) -> Result<T, E>,
     ) -> Result<T, E> {
+        if fork::refuses() {
+            return Err(StateError::Stopped.into());
+        }
         let _writer = self.0.writer.lock();
         let mut update = StateUpdate {
             before: self.own_map(),
@@ -267,7 +271,7 @@ impl State {
         let edit = self.own_map().prepare(update.changes)?;
         self.check_membership()?;
 
-        let snapshot = &self.0.snapshot;
+        let snapshot = self.snapshot();
         if !edit.is_empty() && snapshot.state.write(&self.0.me, edit) {
             snapshot.wake_reactor();
         }
@@ -275,7 +279,7 @@ impl State {
     }
 
     fn check_membership(&self) -> Result<(), StateError> {
-        match self.0.snapshot.stage() {
+        match self.snapshot().stage() {
             Stage::Joining | Stage::Started | Stage::Draining => Ok(()),
             Stage::Leaving => Err(StateError::Left),
             Stage::Failed(_) | Stage::Stopped => Err(StateError::Stopped),
@@ -309,28 +313,36 @@ impl State {
         }
 
         self.check_membership()?;
-        match self.0.snapshot.standing().incomplete() {
+        match self.snapshot().standing().incomplete() {
             Some(why) if members.is_empty() => Err(StateError::MembersUnknown(why)),
             Some(_) | None => Err(StateError::Unconfirmed { members }),
         }
     }
 
+    /// Returns the snapshot, which in a forked child is that of a node that has stopped.
+    fn snapshot(&self) -> &Arc<Snapshot> {
+        if fork::refuses() {
+            return &AppContext::stand_in().snapshot;
+        }
+        &self.0.snapshot
+    }
+
     fn own_map(&self) -> Arc<Map> {
-        self.0.snapshot.state.map(&self.0.me).unwrap_or_default()
+        self.snapshot().state.map(&self.0.me).unwrap_or_default()
     }
 
     /// Returns the value that a member has for a key. `node` can be this node.
     ///
     /// Two calls can see different versions. To read several keys at one moment, use [`scan`](Self::scan).
     pub fn get(&self, node: &NodeId, key: &str) -> Option<Bytes> {
-        self.0.snapshot.state.map(node)?.get(key).cloned()
+        self.snapshot().state.map(node)?.get(key).cloned()
     }
 
     /// Returns the entries whose keys begin with `prefix`, of this node and of all members that are alive or suspect.
     /// They are from one moment, and sorted by node and key. An empty prefix gives all entries.
     pub fn scan(&self, prefix: &str) -> Vec<StateEntry> {
         let mut entries = Vec::new();
-        for (node, map) in self.0.snapshot.state.view().iter() {
+        for (node, map) in self.snapshot().state.view().iter() {
             for (key, value) in map.scan(prefix) {
                 entries.push(StateEntry::new(node, key, value));
             }
@@ -341,7 +353,7 @@ impl State {
     /// Follows the entries whose keys begin with `prefix`, of all members including this node. The watch first reports
     /// the entries that exist, and then each change.
     pub fn watch(&self, prefix: &str) -> StateWatch {
-        StateWatch::begin(Arc::clone(&self.0.snapshot), prefix)
+        StateWatch::begin(Arc::clone(self.snapshot()), prefix)
     }
 
     /// Returns why this node's view may lack entries or have stale ones, or `None` if the view is complete. Only in a
@@ -354,7 +366,7 @@ impl State {
     /// The answer can change between this call and a read. [`StateWatch::incomplete`] is of the same moment as the
     /// entries.
     pub fn incomplete(&self) -> Option<Incomplete> {
-        let snapshot = &self.0.snapshot;
+        let snapshot = self.snapshot();
         let members = snapshot.standing().incomplete();
         members.or_else(|| snapshot.state.incomplete())
     }
@@ -371,7 +383,7 @@ impl State {
     ///   [`state_capacity`](crate::Builder::state_capacity).
     /// - [`StateError::Left`] or [`StateError::Stopped`].
     pub fn wait_synced(&self, timeout: Duration) -> Result<(), StateError> {
-        let snapshot = &self.0.snapshot;
+        let snapshot = self.snapshot();
         let mut incomplete = None;
         snapshot.await_condition(deadline_after(Instant::now(), timeout), || {
             incomplete = self.incomplete();
@@ -396,6 +408,6 @@ impl State {
 
     /// Returns the sizes of the members' state, and how far this node lags behind its peers.
     pub fn stats(&self) -> StateStats {
-        self.0.snapshot.state.stats()
+        self.snapshot().state.stats()
     }
 }

@@ -22,7 +22,10 @@ use crate::{
         state::{Moment, View, WatcherId},
     },
     state::Map,
-    sys::waker::deadline_after,
+    sys::{
+        fork::{self, ParentReceiver},
+        waker::deadline_after,
+    },
 };
 
 /// One difference that a [`StateWatch`] reports.
@@ -74,7 +77,7 @@ pub struct StateWatch {
     snapshot: Arc<Snapshot>,
     id: WatcherId,
     prefix: String,
-    ready: Receiver<()>,
+    ready: ParentReceiver<()>,
     reported: Mutex<Reported>,
 }
 
@@ -120,7 +123,7 @@ impl StateWatch {
             snapshot,
             id,
             prefix: prefix.to_owned(),
-            ready,
+            ready: ready.into(),
             reported: Mutex::new(reported),
         }
     }
@@ -131,6 +134,9 @@ impl StateWatch {
     /// A kept entry is replaced as soon as the next process sets its key. An entry that its owner removes still goes at
     /// once, and so do the entries of a member that is declared dead.
     pub fn with_grace(self, period: Duration) -> Self {
+        if fork::refuses() {
+            return self;
+        }
         self.snapshot
             .state
             .edit_keeper(self.id, |keeper| keeper.grace = period);
@@ -144,6 +150,9 @@ impl StateWatch {
     /// Deaths alone never empty such a watch: the last entries stay until there is another one, or their owners are
     /// [forced out](crate::Node::force_leave). An entry is reported again whenever [`StateEntry::is_kept`] changes.
     pub fn keep_missing(self) -> Self {
+        if fork::refuses() {
+            return self;
+        }
         self.snapshot
             .state
             .edit_keeper(self.id, |keeper| keeper.keeps_missing = true);
@@ -165,6 +174,9 @@ impl StateWatch {
     ///
     /// This can change while no entry does. [`receiver`](Self::receiver) signals that too.
     pub fn incomplete(&self) -> Option<Incomplete> {
+        if fork::refuses() {
+            return Some(Incomplete::NoContact(NoContact::Left));
+        }
         self.reported.lock().moment.incomplete.clone()
     }
 
@@ -174,6 +186,9 @@ impl StateWatch {
     ///
     /// `Empty` if nothing has changed, and `Disconnected` if the node has stopped too.
     pub fn try_recv(&self) -> Result<Vec<StateChange>, TryRecvError> {
+        if fork::refuses() {
+            return Err(TryRecvError::Disconnected);
+        }
         // The signal is taken first, so that a change during the comparison raises it again.
         let mut signal = self.ready.try_recv();
         if signal.is_ok() {
@@ -251,6 +266,9 @@ impl fmt::Debug for StateWatch {
 
 impl Drop for StateWatch {
     fn drop(&mut self) {
+        if fork::is_child() {
+            return;
+        }
         self.snapshot.state.unsubscribe(self.id);
     }
 }

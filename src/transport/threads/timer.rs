@@ -26,12 +26,17 @@ use std::{
 };
 
 use super::due::Time;
-use crate::{sys::threads, transport::connection::Connection};
+use crate::{
+    sys::{fork::Claim, threads},
+    transport::connection::Connection,
+};
 
 /// Keeps the timer's thread running. Each node of the process holds a reference to this value.
 pub(crate) struct Running {
     pub(crate) timer: Arc<Timer>,
     thread: Option<threads::Handle>,
+    /// A child would inherit this value without its thread, even if the node has been told to stop.
+    _claim: Claim,
 }
 
 impl Running {
@@ -49,7 +54,11 @@ impl Running {
         });
         let body = Arc::clone(&timer);
         let thread = Some(threads::spawn("nd-time", move || body.run())?);
-        let running = Arc::new(Self { timer, thread });
+        let running = Arc::new(Self {
+            timer,
+            thread,
+            _claim: Claim::new(),
+        });
         *shared = Arc::downgrade(&running);
         Ok(running)
     }
