@@ -1,7 +1,8 @@
 //! Bounds the memory of the large messages, requests and replies that have not reached their application yet.
 //!
 //! Such a *unit* is of no use until it is whole. If all were read side by side, their parts could fill the budget, and none
-//! could finish. So memory is *short* once they hold a quarter of the budget, and the rest of most units waits at its sender.
+//! could finish. So memory is *short* once those without a turn hold a quarter of the budget, and the rest of most units waits
+//! at its sender.
 //!
 //! Messages and replies cannot be refused, so they then take turns. One keeps its turn until its inbox has room. Each
 //! application has separate turns for both kinds, because one of them may have to arrive before the program takes the other.
@@ -43,6 +44,7 @@ struct Waiter {
 /// The large units of a node.
 pub(crate) struct Assemblies {
     budget: Arc<Budget>,
+    /// What the units without a turn hold. Turns have their own part of the budget, so that slow ones hold up nobody else.
     bytes: AtomicUsize,
     /// So many units at the head of each queue have their turn.
     turns: usize,
@@ -141,9 +143,15 @@ impl Assembly {
             self.all
                 .resize_request(&self.queue.app, self.charge.bytes(), bytes);
         }
-        self.all.bytes.fetch_add(bytes, Relaxed);
-        self.all.bytes.fetch_sub(self.charge.bytes(), Relaxed);
+        if !self.has_turn() {
+            self.all.bytes.fetch_add(bytes, Relaxed);
+            self.all.bytes.fetch_sub(self.charge.bytes(), Relaxed);
+        }
         self.charge.set(bytes);
+    }
+
+    fn has_turn(&self) -> bool {
+        matches!(self.place, Place::Turn { .. })
     }
 
     pub(crate) fn is_memory_short(&self) -> bool {
@@ -192,6 +200,7 @@ impl Assembly {
         let has_turn = head.any(|it| it.id == self.id);
         if has_turn {
             self.place = Place::Turn { has_moved: true };
+            self.all.bytes.fetch_sub(self.charge.bytes(), Relaxed);
         }
         has_turn
     }
@@ -208,6 +217,9 @@ impl Assembly {
     pub(crate) fn leave_queue(&mut self) {
         if self.place == Place::Outside {
             return;
+        }
+        if self.has_turn() {
+            self.all.bytes.fetch_add(self.charge.bytes(), Relaxed);
         }
         self.place = Place::Outside;
 
@@ -267,6 +279,7 @@ mod tests {
 
         drop([second, third, fourth]);
         assert_eq!(budgets.used(), 0);
+        assert_eq!(all.bytes.load(Relaxed), 0);
         assert!(all.queues.lock().is_empty());
     }
 

@@ -61,6 +61,25 @@ fn a_sender_that_falls_silent_gives_up_its_turn_and_can_finish_later() {
 }
 
 #[test]
+fn a_slow_sender_with_a_turn_leaves_the_rest_of_the_budget_to_others() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            network::change_both(0, 1, |link| link.mbit = 4);
+            let nodes = three();
+            let to = nodes[0].id();
+            let [receiver, slow, near] = register(&nodes, "reports");
+            receiver.on_message(1, drop).unwrap();
+            slow.send(to, vec![1; BYTES], LONG).unwrap();
+
+            while slow.flush(to, SECOND).is_err() {
+                near.send_confirmed(to, vec![2; 800_000], SECOND / 2)
+                    .unwrap();
+            }
+        });
+    });
+}
+
+#[test]
 fn unread_messages_hold_up_neither_requests_nor_replies_nor_another_application() {
     kit::alone(|| {
         kernel::run(1, || {
