@@ -13,7 +13,7 @@ use std::{
 };
 
 use nodosum::{
-    App, Node, NodeId, Ready, RequestError, Responder,
+    App, Node, NodeId, Ready, Request, RequestError, Responder,
     unversioned::{
         Rng,
         transport::{Budgets, Config},
@@ -44,13 +44,13 @@ const SIZES: [usize; 7] = [
 /// The smallest that SECURITY allows.
 const CONTAINER_BYTES: usize = 256 << 20;
 
-/// More than the running requests of an application may take, so that further ones wait.
-const BACKLOG_BYTES: usize = 20 << 20;
+/// More than the running requests of an application may take, and enough on top to make memory short in a container.
+const BACKLOG_BYTES: usize = 40 << 20;
 
 const SLACK: Duration = Duration::from_millis(400);
 
 pub(super) fn check(path: Link, rng: &mut Rng) {
-    // These programs move up to half a gigabyte.
+    // These programs move up to a gigabyte.
     if !rng.one_in(10) {
         return;
     }
@@ -70,7 +70,7 @@ fn forward(service: &Service) {
     const FORWARDED: u8 = 1;
 
     let clients = service.clients.len();
-    let writes = 1 + BACKLOG_BYTES.div_ceil(clients * service.bytes).min(8);
+    let writes = 1 + BACKLOG_BYTES.div_ceil(clients * service.bytes).min(12);
     let disk_time = service.time_for(writes);
     let timeout = disk_time * (4 * clients * writes) as u32;
 
@@ -78,7 +78,7 @@ fn forward(service: &Service) {
         let app = service.servers[own].clone();
         let other = service.nodes[other].id().clone();
         let may_refuse = service.may_refuse();
-        let handler = move |mut request: nodosum::Request, responder: Responder| {
+        let handler = move |mut request: Request, responder: Responder| {
             if request.payload[0] == FORWARDED {
                 return responder.reply(Ok(Vec::new()));
             }
