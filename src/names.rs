@@ -22,13 +22,12 @@ pub(crate) fn full_name(node: &NodeId, cluster: &ClusterName) -> String {
     format!("{node}.{cluster}.{NAME_SUFFIX}")
 }
 
-/// Converts an IPv4-mapped IPv6 address, such as `::ffff:192.0.2.1`, to the IPv4 address. Without this conversion, the
-/// same address could have two different forms.
+/// Gives an address the one form in which it can be compared. An IPv4-mapped IPv6 address, such as `::ffff:192.0.2.1`,
+/// becomes the IPv4 address. Only a link-local address keeps its scope id, because the system reports none for other senders.
 pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     match addr.ip().to_canonical() {
-        IpAddr::V4(ip) => SocketAddr::from((ip, addr.port())),
-        // Returns `addr` unchanged. Rebuilding it from the `IpAddr` would lose its IPv6 scope id.
-        IpAddr::V6(_) => addr,
+        IpAddr::V6(ip) if ip.is_unicast_link_local() => addr,
+        ip => SocketAddr::new(ip, addr.port()),
     }
 }
 
@@ -325,6 +324,13 @@ mod tests {
         ] {
             assert!(NodeId::new(bad).is_err(), "{bad:?} was taken");
         }
+    }
+
+    #[test]
+    fn only_a_link_local_address_keeps_its_scope_id() {
+        let form = |text: &str| canonical(text.parse().unwrap()).to_string();
+        assert_eq!(form("[2001:db8::1%2]:7946"), "[2001:db8::1]:7946");
+        assert_eq!(form("[fe80::1%2]:7946"), "[fe80::1%2]:7946");
     }
 
     #[test]
