@@ -11,13 +11,17 @@
 //! time, but without EDNS. EDNS is an extension of DNS for longer answers. Some servers and firewalls refuse or drop
 //! queries with EDNS (RFC 6891 §7).
 //!
-//! If a name does not exist or has no SRV records, this module appends each search domain of `/etc/resolv.conf` and
-//! asks again, as the system's resolver does for hosts. The module uses no cache and no DNSSEC. A false answer does
-//! little harm, because the node verifies the certificate of each peer that it dials.
+//! This module also tries the name below each search domain of `/etc/resolv.conf`, as the system's resolver does for
+//! hosts. A name with fewer dots than the option `ndots` is tried there first, and any other name last. The search goes on
+//! after a name for which the servers report a failure. It skips the remaining search domains after one whose query has
+//! timed out, so servers that never answer cost the wait for two names at most.
+//!
+//! The module uses no cache and no DNSSEC. A false answer does little harm, because the node verifies the certificate of
+//! each peer that it dials.
 
 use std::{
     fs,
-    io::{self, Read as _, Write as _},
+    io::{self, ErrorKind, Read as _, Write as _},
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, ToSocketAddrs as _},
     path::Path,
     time::Duration,
@@ -47,10 +51,12 @@ const MAX_ANSWER_BYTES: usize = u16::MAX as usize;
 
 const MIN_RECORD_BYTES: usize = 11;
 
-/// The maximum number of hosts that this module looks up for one SRV name. It prefers the hosts
-/// with the best priority and weight. More would not help, because a node dials at most
-/// `MAX_SEED_ADDRS` addresses in one attempt to reach a seed.
-const MAX_TARGETS: usize = 16;
+/// How many of the hosts with the best priority and weight this module looks up for one SRV name. More would not help,
+/// because a node dials at most `MAX_SEED_ADDRS` addresses in one attempt to reach a seed.
+const BEST_TARGETS: usize = 16;
+
+/// How many of the other hosts it adds. It draws them anew each time, so each gets its turn if all the best are dead.
+const OTHER_TARGETS: usize = 8;
 
 const MAX_RESOLV_CONF_BYTES: u64 = 64 * 1024;
 
@@ -110,26 +116,55 @@ fn resolv_conf(path: &Path) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Returns `name`, and then `name` with each search domain appended. A name with a final dot is absolute, and gets no
-/// search domain. If several lines list search domains, only the last one counts, as resolv.conf(5) defines.
-fn names(name: &str, resolv_conf: &str) -> Vec<String> {
-    let mut names = vec![name.to_owned()];
+/// A name to ask for.
+#[derive(Debug, PartialEq, Eq)]
+enum Candidate {
+    AsGiven(String),
+    BelowSearchDomain(String),
+}
+
+/// Returns `name`, and `name` with each search domain appended, in the order in which to ask for them. A name with a final
+/// dot is absolute, and gets no search domain.
+fn names(name: &str, resolv_conf: &str) -> Vec<Candidate> {
+    let as_given = Candidate::AsGiven(name.to_owned());
     if name.ends_with('.') {
-        return names;
+        return vec![as_given];
     }
 
+    let mut names: Vec<Candidate> = search_domains(resolv_conf)
+        .into_iter()
+        .map(|domain| format!("{name}.{domain}"))
+        .filter(|qualified| Name::new(qualified).is_ok())
+        .map(Candidate::BelowSearchDomain)
+        .collect();
+    if name.matches('.').count() < ndots(resolv_conf) {
+        names.push(as_given);
+    } else {
+        names.insert(0, as_given);
+    }
+    names
+}
+
+/// Returns the search domains. If several lines list some, only the last one counts, as resolv.conf(5) defines.
+fn search_domains(resolv_conf: &str) -> Vec<&str> {
     for line in resolv_conf.lines().rev() {
         let mut words = line.split_whitespace();
         if matches!(words.next(), Some("search" | "domain")) {
-            let qualified = words
-                .take(MAX_SEARCHES)
-                .map(|domain| format!("{name}.{domain}"))
-                .filter(|qualified| Name::new(qualified).is_ok());
-            names.extend(qualified);
-            break;
+            return words.take(MAX_SEARCHES).collect();
         }
     }
-    names
+    Vec::new()
+}
+
+/// Returns the last option `ndots`, or 1, which is its default in resolv.conf(5).
+fn ndots(resolv_conf: &str) -> usize {
+    resolv_conf
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("options"))
+        .flat_map(str::split_whitespace)
+        .filter_map(|option| option.strip_prefix("ndots:")?.parse().ok())
+        .next_back()
+        .unwrap_or(1)
 }
 
 /// Returns the servers from the `nameserver` lines of resolv.conf. If there is no such line, returns a server on this
@@ -159,24 +194,58 @@ fn parse_server(line: &str) -> Option<SocketAddr> {
 /// Each host is an absolute name with a final dot.
 fn targets(
     servers: &[SocketAddr],
-    names: &[String],
+    names: &[Candidate],
     timeout: Duration,
 ) -> Result<Vec<(String, u16)>, String> {
-    let mut error = "no name server".to_owned();
-    let Some((name, others)) = names.split_first() else {
-        return Err(error);
-    };
+    let mut absence = "no name".to_owned();
+    let mut first_failure = None;
+    let mut is_search_over = false;
 
-    for with_edns in [true, false] {
-        for server in servers {
-            match ask(*server, name, with_edns, timeout) {
-                Ok(Err(_)) if !others.is_empty() => return targets(servers, others, timeout),
-                Ok(answer) => return answer,
-                Err(why) => error = format!("name server {}: {why}", server.ip()),
+    for candidate in names {
+        let name = match candidate {
+            Candidate::BelowSearchDomain(_) if is_search_over => continue,
+            Candidate::BelowSearchDomain(name) | Candidate::AsGiven(name) => name,
+        };
+        match ask_all(servers, name, timeout) {
+            Ok(Ok(targets)) => return Ok(targets),
+            Ok(Err(why)) => absence = why,
+            Err(failure) => {
+                if failure.has_timed_out && matches!(candidate, Candidate::BelowSearchDomain(_)) {
+                    is_search_over = true;
+                }
+                first_failure.get_or_insert(failure.why);
             }
         }
     }
-    Err(error)
+
+    // After a failure, it is not known that the name has no records.
+    Err(first_failure.unwrap_or(absence))
+}
+
+/// Why no server has given a final answer about a name.
+struct Failure {
+    why: String,
+    has_timed_out: bool,
+}
+
+fn ask_all(servers: &[SocketAddr], name: &str, timeout: Duration) -> Result<Answer, Failure> {
+    let mut failure = Failure {
+        why: "no name server".to_owned(),
+        has_timed_out: false,
+    };
+    for with_edns in [true, false] {
+        for server in servers {
+            let error = match ask(*server, name, with_edns, timeout) {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
+                failure.has_timed_out = true;
+            }
+            failure.why = format!("name server {}: {error}", server.ip());
+        }
+    }
+    Err(failure)
 }
 
 /// A name server's final answer about one name. It contains the hosts with their ports, or the reason why there are
@@ -295,9 +364,12 @@ fn best_targets(packet: &Packet<'_>) -> Answer {
     // Sorts by priority, the smallest number first, and then by weight, the largest first. RFC 2782 asks for a random
     // choice by weight, but a fixed order is enough, because a node also dials the other hosts later.
     records.sort_by_key(|srv| (srv.priority, std::cmp::Reverse(srv.weight)));
+    if let Some(others) = records.get_mut(BEST_TARGETS..) {
+        others.sort_by_cached_key(|_| random_bytes::<4>().unwrap_or_default());
+    }
     Ok(records
         .iter()
-        .take(MAX_TARGETS)
+        .take(BEST_TARGETS + OTHER_TARGETS)
         .map(|srv| (format!("{}.", srv.target), srv.port))
         .collect())
 }
@@ -309,7 +381,10 @@ fn trimmed(name: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, UdpSocket};
+    use std::{
+        collections::BTreeSet,
+        net::{TcpListener, UdpSocket},
+    };
 
     use simple_dns::{ResourceRecord, rdata::SRV};
 
@@ -355,6 +430,13 @@ mod tests {
         (addr, thread.unwrap())
     }
 
+    fn order(name: &str, resolv_conf: &str) -> Vec<String> {
+        names(name, resolv_conf)
+            .into_iter()
+            .map(|(Candidate::AsGiven(name) | Candidate::BelowSearchDomain(name))| name)
+            .collect()
+    }
+
     #[test]
     fn names_of_srv_records_are_told_from_hosts() {
         assert!(is_srv(NAME) && is_srv("_a._tcp.b."));
@@ -383,7 +465,7 @@ mod tests {
                 ],
             )
         }]);
-        let found = targets(&[addr], &[NAME.into()], Duration::from_secs(20)).unwrap();
+        let found = targets(&[addr], &names(NAME, ""), Duration::from_secs(20)).unwrap();
         thread.join().unwrap();
         let expected = [
             ("heavy.example.", 3),
@@ -397,17 +479,76 @@ mod tests {
     fn a_name_that_does_not_exist_is_tried_below_the_search_domains() {
         let text = "domain old.example\nsearch svc.example example\n";
         let expected = ["_a._udp.b", "_a._udp.b.svc.example", "_a._udp.b.example"];
-        assert_eq!(names("_a._udp.b", text), expected);
-        assert_eq!(names("_a._udp.b.", text), ["_a._udp.b."]);
+        assert_eq!(order("_a._udp.b", text), expected);
+        assert_eq!(order("_a._udp.b.", text), ["_a._udp.b."]);
         // The first answer has the error NXDOMAIN, and consists only of a header.
         let (addr, thread) = server([
             |question| [&question[..2], &[0x81, 0x03, 0, 0, 0, 0, 0, 0, 0, 0]].concat(),
             |question| answer(question, &[(1, 1, 7_946, "n1.example")]),
         ]);
-        let names = ["_nodosum._udp".to_owned(), NAME.to_owned()];
+        let names = names("_nodosum._udp", "search example.org");
         let found = targets(&[addr], &names, Duration::from_secs(20)).unwrap();
         thread.join().unwrap();
         assert_eq!(found, [("n1.example.".to_owned(), 7_946)]);
+    }
+
+    #[test]
+    fn a_name_with_fewer_dots_than_ndots_is_tried_below_the_search_domains_first() {
+        let text = "search svc\noptions ndots:1\noptions edns0 ndots:3\n";
+        assert_eq!(order("_a._udp.b", text), ["_a._udp.b.svc", "_a._udp.b"]);
+        assert_eq!(
+            order("_a._udp.b.c", text),
+            ["_a._udp.b.c", "_a._udp.b.c.svc"]
+        );
+    }
+
+    #[test]
+    fn the_search_goes_on_after_a_name_for_which_the_server_fails() {
+        let servfail: Lie =
+            |question| [&question[..2], &[0x81, 0x02, 0, 0, 0, 0, 0, 0, 0, 0]].concat();
+        let (addr, thread) = server([servfail, servfail, servfail, servfail, |question| {
+            answer(question, &[(1, 1, 7_946, "n1.example")])
+        }]);
+
+        let names = names("_nodosum._udp", "search broken example.org");
+        let found = targets(&[addr], &names, Duration::from_secs(20)).unwrap();
+        thread.join().unwrap();
+        assert_eq!(found, [("n1.example.".to_owned(), 7_946)]);
+    }
+
+    #[test]
+    fn a_silent_server_is_asked_below_one_search_domain_and_for_the_name_as_given() {
+        let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let names = names("_a._udp.b", "search c d e\noptions ndots:5");
+        let addr = silent.local_addr().unwrap();
+        targets(&[addr], &names, Duration::from_millis(10)).unwrap_err();
+
+        silent.set_nonblocking(true).unwrap();
+        let mut asked = Vec::new();
+        let mut buffer = [0; 2_048];
+        while let Ok(length) = silent.recv(&mut buffer) {
+            let packet = Packet::parse(&buffer[..length]).unwrap();
+            asked.push(packet.questions[0].qname.to_string());
+        }
+        asked.dedup();
+        assert_eq!(asked, ["_a._udp.b.c", "_a._udp.b"]);
+    }
+
+    #[test]
+    fn every_lookup_has_the_best_records_and_each_backup_gets_its_turn() {
+        let records: Vec<_> = (1..=40).map(|rank| (rank, 0, rank, "n.example")).collect();
+        let bytes = answer(&question(NAME, true).unwrap(), &records);
+        let packet = Packet::parse(&bytes).unwrap();
+
+        let mut seen = BTreeSet::new();
+        for _ in 0..200 {
+            let found = best_targets(&packet).unwrap();
+            let ports: Vec<u16> = found.into_iter().map(|(_, port)| port).collect();
+            assert!(ports.len() <= BEST_TARGETS + OTHER_TARGETS);
+            assert_eq!(ports[..16], Vec::from_iter(1..=16));
+            seen.extend(ports);
+        }
+        assert_eq!(seen.len(), records.len());
     }
 
     #[test]
@@ -432,7 +573,7 @@ mod tests {
             let length = u16::try_from(whole.len()).unwrap().to_be_bytes();
             stream.write_all(&[&length, &whole[..]].concat()).unwrap();
         });
-        let found = targets(&[addr], &[NAME.into()], Duration::from_secs(20)).unwrap();
+        let found = targets(&[addr], &names(NAME, ""), Duration::from_secs(20)).unwrap();
         assert_eq!(found, [("n1.example.".to_owned(), 7_946)]);
         thread.unwrap().join().unwrap();
     }
@@ -448,7 +589,7 @@ mod tests {
             assert!(Packet::parse(question).unwrap().opt().is_none());
             answer(question, &[(1, 1, 7_946, "n1.example")])
         }]);
-        let found = targets(&[addr], &[NAME.into()], Duration::from_secs(20)).unwrap();
+        let found = targets(&[addr], &names(NAME, ""), Duration::from_secs(20)).unwrap();
         thread.join().unwrap();
         assert_eq!(found, [("n1.example.".to_owned(), 7_946)]);
     }
@@ -492,7 +633,7 @@ mod tests {
             .unwrap()
             .local_addr()
             .unwrap();
-        let why = targets(&[nobody], &[NAME.into()], Duration::from_millis(50)).unwrap_err();
+        let why = targets(&[nobody], &names(NAME, ""), Duration::from_millis(50)).unwrap_err();
         assert!(why.starts_with("name server 127.0.0.1: "), "{why}");
     }
 
