@@ -14,8 +14,9 @@
 //! slots are reserved for members that are alive and have at most one failed dial. So thousands of
 //! dead members cannot delay the dials of healthy members. The other half is for *doubtful* peers.
 //! The members that this node still misses get up to half of that first, because their dials heal
-//! a partition. Then come failing peers and hints, and last all members that are gone, again with
-//! up to half. The caller names the missed members with each timeout, so only a timeout starts
+//! a partition. Then come failing peers and hints, and then the dead members, again with up to
+//! half. Members that have left come last. They get what the dead leave of that half, but at least
+//! one slot. The caller names the missed members with each timeout, so only a timeout starts
 //! doubtful dials.
 //!
 //! **Dead but connected.** The member table can list a connected peer as dead, for example because
@@ -105,7 +106,8 @@ pub(super) struct Dial {
 pub(super) enum DialClass {
     Fresh,
     Failing,
-    Gone,
+    Dead,
+    Left,
     Asked,
     Missed,
     Seed,
@@ -113,7 +115,13 @@ pub(super) enum DialClass {
 
 impl DialClass {
     /// The classes that have a set of planned dials in `Mesh::due`.
-    const PLANNED: [Self; 4] = [Self::Fresh, Self::Failing, Self::Gone, Self::Asked];
+    const PLANNED: [Self; 5] = [
+        Self::Fresh,
+        Self::Failing,
+        Self::Dead,
+        Self::Left,
+        Self::Asked,
+    ];
 }
 
 /// How soon this node dials a peer again.
@@ -149,8 +157,10 @@ impl Pace {
 
 impl Peer {
     fn dial_class(&self) -> DialClass {
-        if self.kind == PeerKind::Gone {
-            DialClass::Gone
+        if self.kind == PeerKind::Gone && self.has_left {
+            DialClass::Left
+        } else if self.kind == PeerKind::Gone {
+            DialClass::Dead
         } else if self.contact().asked_until.is_some() {
             DialClass::Asked
         } else if self.failures >= FAILING || self.kind == PeerKind::Hint {
@@ -331,18 +341,18 @@ impl Mesh {
         if missed.is_empty() || !self.may_start_dial(DialClass::Missed) {
             return None;
         }
-        self.due[DialClass::Gone as usize]
+        self.due[DialClass::Dead as usize]
             .iter()
             .find(|(_, node)| missed.contains(node))
     }
 
-    /// Returns the member that gets the next slot for those that are gone, if a dial is due.
-    fn most_urgent_gone(&self, now: Instant) -> Option<&NodeId> {
-        self.next_of(DialClass::Gone)?;
+    /// Returns the member that gets the next slot of the class `Dead` or `Left`, if a dial is due.
+    fn most_urgent_gone(&self, now: Instant, class: DialClass) -> Option<&NodeId> {
+        self.next_of(class)?;
 
         // A dozen silent hosts keep the slots busy. Those that went last are most likely to be back, and the others get
         // their turns at intervals that grow with their age.
-        self.due[DialClass::Gone as usize]
+        self.due[class as usize]
             .iter()
             .take_while(|(at, _)| *at <= now)
             .map(|(_, node)| (self.peers[node].urgency(now), node))
@@ -358,9 +368,10 @@ impl Mesh {
         // A busy host gets fewer concurrent dials, but at least two. With only one, the dial of a dead peer
         // could block all other dials.
         let max = self.strain.fewer(self.config.max_dials).max(2);
-        let gone = self.dials_in_flight(DialClass::Gone);
+        let dead = self.dials_in_flight(DialClass::Dead);
+        let left = self.dials_in_flight(DialClass::Left);
         let missed = self.dials_in_flight(DialClass::Missed);
-        let doubtful = self.dials_in_flight(DialClass::Failing) + missed + gone;
+        let doubtful = self.dials_in_flight(DialClass::Failing) + missed + dead + left;
         let has_slot = self.dials_in_flight(DialClass::Fresh) + doubtful < max;
         let has_doubtful_slot = has_slot && doubtful < max.div_ceil(2);
 
@@ -368,7 +379,8 @@ impl Mesh {
             DialClass::Fresh => has_slot,
             DialClass::Failing => has_doubtful_slot,
             DialClass::Missed => has_doubtful_slot && missed < max.div_ceil(4),
-            DialClass::Gone => has_doubtful_slot && gone < max.div_ceil(4),
+            DialClass::Dead => has_doubtful_slot && dead < max.div_ceil(4),
+            DialClass::Left => has_doubtful_slot && (left == 0 || dead + left < max.div_ceil(4)),
             DialClass::Asked => {
                 // The dial of a silent member keeps its slot for seconds, so even a low `max_connections` needs many
                 // slots. The other half of the hard limit is for connections that are busy.
@@ -424,8 +436,10 @@ impl Mesh {
             self.start_planned(now, &node, DialClass::Missed);
         }
         while self.start_next(now, DialClass::Failing) {}
-        while let Some(node) = self.most_urgent_gone(now).cloned() {
-            self.start_planned(now, &node, DialClass::Gone);
+        for class in [DialClass::Dead, DialClass::Left] {
+            while let Some(node) = self.most_urgent_gone(now, class).cloned() {
+                self.start_planned(now, &node, class);
+            }
         }
     }
 

@@ -303,10 +303,10 @@ pub struct Mesh {
     evictions_due: Option<Instant>,
     seeds: Seeds,
     /// The planned dials, ordered by time. There is one set for each [`DialClass`] except `Missed`, whose dials wait
-    /// among those of `Gone`, and `Seed`, because the seeds store their own times.
-    due: [BTreeSet<(Instant, NodeId)>; 4],
+    /// among those of `Dead`, and `Seed`, because the seeds store their own times.
+    due: [BTreeSet<(Instant, NodeId)>; 5],
     /// The number of dials in progress in each [`DialClass`].
-    dialling: [usize; 6],
+    dialling: [usize; 7],
     stopped: bool,
     strain: Strain,
     /// The peers whose [`PeerView`] may have changed since the caller last asked.
@@ -343,7 +343,7 @@ impl Mesh {
             evictions_due: None,
             seeds: Seeds::new(now),
             due: Default::default(),
-            dialling: [0; 6],
+            dialling: [0; 7],
             stopped: false,
             strain: Strain::new(now),
             changed: BTreeSet::new(),
@@ -599,7 +599,7 @@ impl Mesh {
             dial.node.is_some()
                 && matches!(
                     dial.class,
-                    DialClass::Missed | DialClass::Gone | DialClass::Seed
+                    DialClass::Missed | DialClass::Dead | DialClass::Left | DialClass::Seed
                 )
         })
     }

@@ -2316,6 +2316,61 @@ fn the_member_that_went_last_is_dialled_first_and_none_waits_for_ever() {
 }
 
 impl Story {
+    fn remember_as_left(&mut self, name: &str, addr: SocketAddr) {
+        self.remember(name, addr, Duration::ZERO);
+        self.gone(name, true);
+    }
+
+    /// Lets each dial time out after 5 s, for this many seconds. Returns the seconds in which each address was dialled.
+    fn meet_silence(&mut self, seconds: u32) -> BTreeMap<SocketAddr, Vec<u32>> {
+        let mut dialled: BTreeMap<SocketAddr, Vec<u32>> = BTreeMap::new();
+        let mut running = Vec::new();
+        for second in 0..seconds {
+            for (dial, _) in running.extract_if(.., |(_, since)| *since + 5 <= second) {
+                self.down(dial, CloseReason::HandshakeTimeout(5 * SECOND));
+            }
+            self.pass(SECOND);
+            for (dial, addr) in self.dials() {
+                running.push((dial, second));
+                dialled.entry(addr).or_default().push(second);
+            }
+        }
+        dialled
+    }
+}
+
+#[test]
+fn members_that_have_left_do_not_delay_the_dials_of_dead_ones() {
+    let mut story = Story::new();
+    for number in 0..60 {
+        story.remember_as_left(&format!("job{number}"), addr(1_000 + number));
+    }
+    for name in ["y", "z"] {
+        story.remember(name, home(name), Duration::ZERO);
+    }
+
+    let dialled = story.meet_silence(600);
+    for name in ["y", "z"] {
+        let seconds = &dialled[&home(name)];
+        assert!(seconds.len() >= 600 / 35, "{seconds:?}");
+        let longest = seconds.windows(2).map(|pair| pair[1] - pair[0]).max();
+        assert!(longest <= Some(5 + 30), "{seconds:?}");
+    }
+}
+
+#[test]
+fn dead_members_do_not_keep_one_that_has_left_from_its_dials() {
+    let mut story = Story::new();
+    for number in 0..60 {
+        story.remember(&format!("job{number}"), addr(1_000 + number), SECOND);
+    }
+    story.remember_as_left("z", home("z"));
+
+    let dialled = story.meet_silence(60);
+    assert!(dialled[&home("z")].len() >= 3, "{dialled:?}");
+}
+
+impl Story {
     /// Lets each lookup fail for `duration`.
     fn fail_lookups_for(&mut self, duration: Duration) {
         let end = self.now + duration;
