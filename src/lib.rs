@@ -364,6 +364,7 @@ pub mod unversioned {
         names::ConnectionId,
         node::check_seed,
         pure::Rng,
+        reactor::reachability::{WrongAddress, wrong_address},
         strain::Strain,
         sys::{
             address::{connected, is_here},

@@ -32,7 +32,11 @@ impl Node {
     /// # let identity = Identity::from_dir("/etc/nodosum/tls")?;
     /// # let mut work = vec![1, 2, 3];
     /// // Each node of the cluster names the same three voters.
-    /// let node = Node::builder(identity).seed("n1:7946").voters(["n1", "n2", "n3"]).start()?;
+    /// let node = Node::builder(identity)
+    ///     .bind("0.0.0.0:7946".parse()?)
+    ///     .seed("n1:7946")
+    ///     .voters(["n1", "n2", "n3"])
+    ///     .start()?;
     /// let lease = node.lease("nightly report", Duration::from_secs(30))?;
     /// while lease.is_held() && let Some(item) = work.pop() {
     ///     println!("write {item} with the fencing token {}", lease.fencing_token());

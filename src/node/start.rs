@@ -279,6 +279,7 @@ impl Builder {
             writer,
             commands,
             http_addr: addresses.http,
+            wrong_address: Mutex::default(),
             advertised: Mutex::new(AdvertisedAddrs {
                 quic: addresses.quic,
                 gossip: addresses.gossip,

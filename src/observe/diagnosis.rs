@@ -56,6 +56,8 @@ pub(crate) struct LocalFacts {
     /// Why the node has stopped.
     pub(crate) failure: Option<String>,
     pub(crate) has_further_names: bool,
+    /// Why other hosts cannot reach the node.
+    pub(crate) wrong_address: Option<Problem>,
     /// What the node cannot write to its state directory, and why.
     pub(crate) unsaved: Option<String>,
     /// The voters that do not vote for this node and are not about to, each with the reason.
@@ -89,6 +91,7 @@ impl Facts<'_> {
             problems.push(Problem::new(Kind::Left, NoContact::Left));
         } else {
             problems.extend(self.of_node());
+            problems.extend(self.local.wrong_address.clone());
             problems.extend(self.local.of_program.iter().cloned());
             problems.extend(self.of_renewal());
             problems.extend(self.of_voters());

@@ -39,7 +39,7 @@ named! {
         Isolated = "isolated",
         /// A seed does not answer.
         SeedUnreachable = "seed_unreachable",
-        /// Other hosts cannot reach the address that `nodosum run` advertises.
+        /// Other hosts cannot reach the address that this node advertises.
         AddressUnreachable = "address_unreachable",
         /// The certificate is in the last third of its validity.
         CertificateExpiring = "certificate_expiring",

@@ -2,7 +2,8 @@
 //!
 //! If the node is bound to an unspecified address such as `0.0.0.0`, it first advertises a guessed address. The first
 //! connection *settles* the address: this node takes the local address from which it reaches that peer. Each later
-//! connection can change it, if the host has lost the address, or if the new peer shows a better one.
+//! connection can change it, if the host has lost the address, or if the new peer shows a better one. A node on
+//! `0.0.0.0` can dial over IPv6, but does not listen there. So such a connection changes nothing.
 //!
 //! If the settings contain a host name to advertise, the node looks up this name in DNS at regular intervals.
 
@@ -94,6 +95,9 @@ impl Reactor {
         let Some(ip) = address::towards(canonical(peer)) else {
             return;
         };
+        if ip.is_ipv6() && self.endpoint.socket().addr.is_ipv4() {
+            return;
+        }
 
         self.advertised.source = Source::Routes { is_settled: true };
         if self.cluster.mesh.seed_of(connection).is_some() {
@@ -193,6 +197,7 @@ impl Reactor {
         self.cluster.swim.set_addrs(quic, gossip);
         // Signs the new record now, so that a new peer never gets the old one.
         self.execute_all(now);
+        self.problem_log.note_change(now);
     }
 }
 

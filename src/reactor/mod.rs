@@ -34,6 +34,7 @@ mod parked;
 mod problems;
 pub(crate) mod publish;
 mod rate_limit;
+pub(crate) mod reachability;
 mod renewal;
 pub(crate) mod reports;
 mod room;
@@ -417,6 +418,7 @@ impl Reactor {
                         // The peer may be a seed that this node failed to dial earlier. The published list of seeds
                         // must now show it as connected.
                         self.publish_seeds();
+                        self.check_loopback_against(&node);
                         self.emit(EventKind::Connected { node });
                     }
                     cluster::Event::Started => self.on_started(now),

@@ -66,6 +66,8 @@ impl Reactor {
             return;
         }
 
+        self.check_address();
+
         // A node that leaves no longer lists its problems, although they have not ended.
         let findings = self.shared.findings();
         if findings.status.leaving {

@@ -237,6 +237,7 @@ impl Shared {
         let mut local = LocalFacts {
             has_further_names: self.issuing.credentials().identity().has_further_names(),
             overloaded_queries: self.queries.overloaded(),
+            wrong_address: self.wrong_address.lock().clone(),
             of_program: self.program_problems.lock().clone(),
             ..LocalFacts::default()
         };

@@ -86,6 +86,8 @@ pub(crate) struct Shared {
     pub(crate) commands: Sender<Command>,
     pub(crate) http_addr: Option<SocketAddr>,
     pub(crate) advertised: Mutex<AdvertisedAddrs>,
+    /// Why other hosts cannot reach this node.
+    pub(crate) wrong_address: Mutex<Option<Problem>>,
 }
 
 impl Shared {

@@ -4,10 +4,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 
 use nodosum::{
     Builder, Node, NodeId,
-    unversioned::{
-        credentials::{Credentials, Plan},
-        is_here,
-    },
+    unversioned::credentials::{Credentials, Plan},
 };
 
 use crate::{
@@ -61,40 +58,6 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
         return false;
     }
     a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified()
-}
-
-/// Why other nodes cannot reach a node, and how to fix that.
-#[derive(Debug)]
-pub(crate) struct WrongAddress {
-    pub(crate) problem: String,
-    pub(crate) hint: &'static str,
-}
-
-/// Checks the addresses of a node.
-///
-/// - `bind`, the address that the node is bound to, must belong to this host.
-/// - `advertised` must have no loopback address if a node in `others` is on another host.
-pub(crate) fn wrong_address(
-    bind: SocketAddr,
-    advertised: &[SocketAddr],
-    others: impl IntoIterator<Item = SocketAddr>,
-) -> Option<WrongAddress> {
-    let ip = bind.ip();
-    if !is_here(ip) {
-        return Some(WrongAddress {
-            problem: format!("no interface of this host has the address {ip} now"),
-            hint: "bring the address back, or choose another --bind IP:PORT",
-        });
-    }
-
-    let loopback = advertised.iter().find(|addr| addr.ip().is_loopback())?;
-    let other = others.into_iter().find(|other| !is_here(other.ip()))?;
-    Some(WrongAddress {
-        problem: format!(
-            "others, such as the one at {other}, cannot reach this node at {loopback}, which it advertises"
-        ),
-        hint: "add --bind IP:PORT with an address of this host that they can reach",
-    })
 }
 
 /// Checks the settings without starting a node, apart from its identity, which the callers check separately. Without
@@ -217,20 +180,5 @@ mod tests {
             let hint = hint(bad).unwrap_or_default();
             assert!(hint.starts_with(expected), "{bad:?}: {hint}");
         }
-    }
-
-    #[test]
-    fn an_address_that_others_cannot_use_is_named_if_there_are_others() {
-        let addr = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let (loopback, elsewhere) = (addr("127.0.0.1:7946"), addr("192.0.2.1:7946"));
-        let mend = |bind, told, other| {
-            let wrong = wrong_address(bind, &[told], [loopback, other]);
-            wrong.map_or("", |wrong| wrong.hint)
-        };
-        assert_eq!(mend(loopback, loopback, addr("127.0.0.2:7946")), "");
-        assert!(mend(loopback, loopback, elsewhere).starts_with("add --bind"));
-        // Behind NAT, the advertised address need not be an address of this host.
-        assert_eq!(mend(addr("0.0.0.0:7946"), elsewhere, elsewhere), "");
-        assert!(mend(elsewhere, elsewhere, elsewhere).starts_with("bring the address back"));
     }
 }

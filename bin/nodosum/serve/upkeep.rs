@@ -29,7 +29,7 @@ use crate::{
     args::Run,
     print::{duration, plural, until},
     serve::{
-        configure::{check_combination, wrong_address},
+        configure::check_combination,
         credentials,
         lists::{Seeds, denied_of, seeds_of},
         logging,
@@ -73,7 +73,6 @@ pub(crate) struct Upkeep {
     review: Review,
     /// Why the last reload has refused the configuration file or its tags.
     wrong_settings: Vec<String>,
-    wrong_address: Option<Problem>,
     pub(crate) notify: Notify,
     /// The last status text that this process has sent to systemd.
     status: String,
@@ -91,7 +90,6 @@ impl Upkeep {
             seeds,
             wrong_seeds: None,
             wrong_settings: Vec::new(),
-            wrong_address: None,
             watches,
             review: Review::new(),
             notify,
@@ -115,7 +113,7 @@ impl Upkeep {
 
         let status = node.status();
         self.review.tick(node, &status, &self.settings.run);
-        self.report_status(node, &status);
+        self.report_status(&status);
         self.publish_problems(node);
         // `explain` only serves to test whether the reactor answers. If the reactor hangs, the call times out.
         // systemd then gets no watchdog report and kills the process.
@@ -126,45 +124,14 @@ impl Upkeep {
         }
     }
 
-    fn report_status(&mut self, node: &Node, status: &Status) {
+    fn report_status(&mut self, status: &Status) {
         let members = plural(status.members.alive, "member");
         let peers = plural(status.connections.established, "peer");
         let joining = if status.ready { "" } else { ", joining" };
         let text = format!("{members} alive, {peers} connected{joining}");
         if text != self.status && self.notify.status(&text) {
             self.status = text;
-            self.check_address(node);
         }
-    }
-
-    /// Warns if other nodes cannot reach the addresses that this node advertises. Runs only when the
-    /// status text for systemd changes. That is enough, because the text counts members and peers, and
-    /// these counts change with reachability.
-    fn check_address(&mut self, node: &Node) {
-        let run = &self.settings.run;
-        let seeds = run
-            .seeds
-            .iter()
-            .chain(&self.seeds)
-            .filter_map(|seed| seed.parse().ok());
-        let members = node.members().into_iter().map(|member| member.quic_addr);
-        let advertised = [node.quic_addr(), node.gossip_addr()];
-
-        let Some(wrong) = wrong_address(run.bind, &advertised, seeds.chain(members)) else {
-            self.wrong_address = None;
-            return;
-        };
-        if self
-            .wrong_address
-            .as_ref()
-            .is_none_or(|last| last.remedy != wrong.hint)
-        {
-            log::warn!(target: "node", error = wrong.problem.as_str(), mend = wrong.hint;
-                "others cannot reach this node");
-        }
-        let mut problem = Problem::new(ProblemKind::AddressUnreachable, wrong.problem);
-        wrong.hint.clone_into(&mut problem.remedy);
-        self.wrong_address = Some(problem);
     }
 
     /// Loads the certificates if their files have changed.
@@ -206,7 +173,6 @@ impl Upkeep {
             .iter()
             .map(|why| Problem::new(ProblemKind::ReloadRefused, why))
             .collect();
-        problems.extend(self.wrong_address.clone());
         problems.extend_from_slice(&self.review.problems);
         node.set_program_problems(problems);
 

@@ -20,7 +20,7 @@ use nodosum::{
     CertificateSource, Identity, IdentityError,
     unversioned::{
         credentials::{Plan, Step},
-        json,
+        json, wrong_address,
     },
 };
 
@@ -32,11 +32,7 @@ use crate::{
     args::{Admin, Doctor, Run, TextOrJson},
     print::{Exit, Failure, Paint, print, until},
     serve::{
-        access,
-        configure::{check_settings, wrong_address},
-        credentials,
-        hints::identity_hint,
-        lists::read_seeds,
+        access, configure::check_settings, credentials, hints::identity_hint, lists::read_seeds,
         settings,
     },
 };
