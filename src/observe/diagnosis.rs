@@ -11,7 +11,7 @@ use super::{
     contact::{Incomplete, NoContact},
     counts::AppStats,
     problem::{Problem, ProblemKind as Kind},
-    rows::{ConnectionInfo, MemberInfo, MemberStatus, Status, by_peer},
+    rows::{ConnectionInfo, MemberInfo, MemberStatus, NAME_TAKEN, Status, by_peer},
     words::{duration, plural},
 };
 use crate::names::NodeId;
@@ -39,6 +39,8 @@ const DENIED_BY_PEER: &str = "closed by the peer: certificate denied";
 
 const LOCKED_OUT: &str = "that peer has this node on its deny-list, or no longer trusts its CA; look at 'denied_file' \
                           and ca.pem there, or give this node a new identity";
+
+const RENAME: &str = "give each node its own name (--node, or a certificate for that name), or stop the other process";
 
 /// What a node knows without asking anybody.
 pub(crate) struct Facts<'a> {
@@ -104,6 +106,8 @@ impl Facts<'_> {
         for problem in &mut problems {
             if problem.message.contains(DENIED_BY_PEER) {
                 problem.remedy = LOCKED_OUT.to_owned();
+            } else if problem.message.contains(NAME_TAKEN) {
+                problem.remedy = RENAME.to_owned();
             }
         }
         problems.sort_by_key(|problem| Reverse(problem.severity()));

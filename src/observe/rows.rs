@@ -517,6 +517,9 @@ counters! {
 /// The text in `SeedInfo::last_error` if the seed's address belongs to this node itself.
 pub(crate) const ITSELF: &str = "is this node itself";
 
+/// The text in the last error of a seed or a connection if the process at its address has this node's name.
+pub(crate) const NAME_TAKEN: &str = "this node's name is taken by the process at that address";
+
 /// A seed: an address through which a node joins its cluster. After a network failure, the node also rejoins the
 /// cluster through its seeds.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use crate::{
     names::{ConnectionId, Fingerprint, KeyId, NodeId, full_name},
     observe::{
         certificates::IssuerRefusal,
-        rows::{ClosedConnection, MemberStatus, Side},
+        rows::{ClosedConnection, MemberStatus, NAME_TAKEN, Side},
     },
     reactor::{Reactor, rate_limit::Rate, sync::SyncKey},
     transport::{Command as WorkerCommand, Notice},
@@ -152,6 +152,7 @@ impl Reactor {
                 unacknowledged,
                 may_have_missed,
             } => {
+                let reason = self.explain_refusal(connection, reason);
                 self.on_down(now, connection, &reason, unacknowledged);
                 if self.parked.remove(&connection).is_none() {
                     self.handle_down(now, connection, &reason, unacknowledged, may_have_missed);
@@ -162,6 +163,17 @@ impl Reactor {
                 self.shared.snapshot.remove_link(connection);
             }
         }
+    }
+
+    /// Returns the cause if a peer has refused this node because both have the same name. The peer sends only a code, but
+    /// its certificate has shown the name. A node that has dialled itself gets another code.
+    fn explain_refusal(&self, connection: ConnectionId, reason: CloseReason) -> CloseReason {
+        let link = self.endpoint.connection(connection);
+        let is_namesake = link.is_some_and(|link| link.peer() == Some(&self.shared.node));
+        if is_namesake && reason == CloseReason::Peer(CloseCode::Identity) {
+            return CloseReason::WrongIdentity(NAME_TAKEN.to_owned());
+        }
+        reason
     }
 
     /// Tells the cluster and the applications that a connection carries no more messages and requests.
@@ -318,7 +330,10 @@ impl Reactor {
             return;
         }
 
-        if self.identity.trusts_secret() && why.kind() == "tls" {
+        if matches!(why, CloseReason::WrongIdentity(cause) if cause == NAME_TAKEN) {
+            log::warn!(target: "transport", addr:%, node:% = self.shared.node;
+                "two processes use one node name: the one at this address refuses this node");
+        } else if self.identity.trusts_secret() && why.kind() == "tls" {
             log::warn!(target: "transport", addr:%, side = side.as_str(), error:% = why;
                 "peer and this node do not accept each other: the secret is of another cluster, or not the same");
         } else {

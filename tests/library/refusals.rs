@@ -779,7 +779,7 @@ fn two_processes_of_one_identity_refuse_each_other() {
             .join_cluster(&[seed], TIMEOUT)
             .unwrap_err()
             .to_string();
-        assert!(error.contains("closed by the peer: identity"), "{error}");
+        assert!(error.contains("this node's name is taken"), "{error}");
     }
     let seed = witness.node.quic_addr().to_string();
     let honest = lab.builder("n9").seed(seed).start().unwrap();
