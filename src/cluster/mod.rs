@@ -288,6 +288,12 @@ impl Cluster {
         is_kept
     }
 
+    /// Lets the connection `to` take the place of the dial `from`; see [`Mesh::hand_over_dial`].
+    pub(crate) fn hand_over_dial(&mut self, from: ConnectionId, to: ConnectionId) {
+        self.mesh.hand_over_dial(from, to);
+        self.contact.joining.hand_over_dial(from, to);
+    }
+
     /// Handles the end of a connection or dial.
     pub fn handle_down(&mut self, now: Instant, connection: ConnectionId, reason: &CloseReason) {
         self.syncs.handle_down(connection);

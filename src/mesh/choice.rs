@@ -28,7 +28,7 @@ use std::time::Instant;
 
 use super::{
     Action, DIAL_GRACE, Event, Link, Mesh, Phase, STABLE_AFTER,
-    dialling::Pace,
+    dialling::{DialClass, Pace},
     peers::{LastUse, Peer, PeerKind},
     seeds::STOPPING,
 };
@@ -157,8 +157,8 @@ impl Mesh {
         self.start_dials(now);
     }
 
-    /// Dials the peer once, because a new connection would be faster than `connection`. If that dial fails, `connection`
-    /// stays.
+    /// Dials the peer once at its advertised address, because a new connection would be better than `connection`. If that
+    /// dial fails, `connection` stays. The dial takes no slot, because behind NAT it may be hopeless.
     pub fn try_replace(&mut self, connection: ConnectionId) {
         let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
             return;
@@ -169,7 +169,7 @@ impl Mesh {
         let has_other_dial = peer.contact().dialling.is_some() || peer.due.is_some();
         let may_dial = peer.kind == PeerKind::Alive && peer.addr.is_some() && !self.stopped;
         if may_dial && is_only_link && !has_other_dial {
-            self.dial_peer(&node);
+            self.dial_in_class(&node, DialClass::Seed);
         }
     }
 
@@ -431,7 +431,7 @@ impl Mesh {
         self.old_peers.contains(node)
     }
 
-    pub(super) fn close(&mut self, connection: ConnectionId, code: CloseCode) {
+    pub(crate) fn close(&mut self, connection: ConnectionId, code: CloseCode) {
         self.connections.insert(connection, Phase::Ending);
         self.actions.push_back(Action::Close { connection, code });
     }

@@ -495,7 +495,7 @@ impl Mesh {
         self.dial_in_class(node, self.peers[node].dial_class());
     }
 
-    fn dial_in_class(&mut self, node: &NodeId, class: DialClass) -> ConnectionId {
+    pub(super) fn dial_in_class(&mut self, node: &NodeId, class: DialClass) -> ConnectionId {
         let peer = self.peer_mut(node);
         peer.contact_mut().dials += 1;
         let dial = Dial {
@@ -533,6 +533,25 @@ impl Mesh {
             peer.contact_mut().dialling = None;
         }
         Some(dial)
+    }
+
+    /// Lets the connection `to` take the place of the dial `from`, and closes that. The caller has got `to` from
+    /// [`allocate`](Self::allocate), for another attempt at the same address. If the dial is over, closes `to` instead.
+    pub(crate) fn hand_over_dial(&mut self, from: ConnectionId, to: ConnectionId) {
+        let Some(dial) = self.end_dial(from) else {
+            self.close(to, CloseCode::Duplicate);
+            return;
+        };
+        self.close(from, CloseCode::Duplicate);
+
+        if let Some(node) = &dial.node
+            && let Some(peer) = self.peers.get_mut(node)
+        {
+            peer.contact_mut().dialling = Some(to);
+        }
+        self.seeds.hand_over_dial(from, to);
+        self.dialling[dial.class as usize] += 1;
+        self.connections.insert(to, Phase::Dialling(dial));
     }
 
     pub(super) fn abandon_dial(&mut self, connection: ConnectionId, code: CloseCode) {

@@ -592,8 +592,8 @@ impl Mesh {
         self.dial(connection)?.node.as_ref()
     }
 
-    /// Returns true if `connection` is a dial in progress to a member that has died or left. Another
-    /// node may use that member's address by now.
+    /// Returns true if `connection` is a dial in progress to a member that has died or left, or one of
+    /// [`try_replace`](Self::try_replace). Another node may answer at that address.
     pub fn is_long_shot(&self, connection: ConnectionId) -> bool {
         self.dial(connection).is_some_and(|dial| {
             dial.node.is_some()

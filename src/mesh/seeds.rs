@@ -178,6 +178,14 @@ impl Seeds {
             .expect("an attempt belongs to a seed")
     }
 
+    pub(super) fn hand_over_dial(&mut self, from: ConnectionId, to: ConnectionId) {
+        for seed in self.table.values_mut() {
+            if let Some(addr) = seed.dials.remove(&from) {
+                seed.dials.insert(to, addr);
+            }
+        }
+    }
+
     /// Makes room for one more seed. If the table is full, removes the seed that failed most often.
     /// Never removes the seeds in `names`, seeds without failures, or seeds with an attempt in
     /// progress. Returns `false` if the table stays full.

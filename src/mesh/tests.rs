@@ -492,6 +492,25 @@ fn a_slow_connection_gets_one_dial_and_stays_if_that_fails() {
 }
 
 #[test]
+fn a_dial_that_is_handed_over_ends_with_its_successor() {
+    let mut story = Story::new();
+    story.member("z", 1);
+    let first = story.dial_within(100 * MS);
+    let second = story.mesh.allocate();
+    story.mesh.hand_over_dial(first, second);
+
+    story.up(first, "z", 1, Side::Dialed);
+    story.down(first, CloseReason::Refused);
+    assert_eq!(story.events(), []);
+    assert_eq!((story.mesh.dialing(), story.next_dial("z")), (1, None));
+
+    story.down(second, CloseReason::Refused);
+    assert_eq!(story.mesh.dialing(), 0);
+    assert!(story.next_dial("z").is_some());
+    assert!(story.mesh.connections.is_empty());
+}
+
+#[test]
 fn a_worn_connection_is_replaced_although_there_is_no_room_for_another_peer() {
     let mut story = Story::with(Config {
         max_connections: 1,

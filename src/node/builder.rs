@@ -121,7 +121,8 @@ impl Builder {
     ///
     /// Other nodes dial this address, so they must be able to reach it. With an unspecified address such as `0.0.0.0`,
     /// this node advertises the local IP address from which it reaches its seeds. Until it has reached a seed, it
-    /// advertises its local IP address on the default route.
+    /// advertises its local IP address on the default route. With a specific address, this node also dials from there,
+    /// unless a peer answers only to the address that the system chooses.
     ///
     /// With the address `[::]`, the node accepts both IPv4 and IPv6. But the node can advertise only one address. If
     /// the advertised address is an IPv6 address, nodes with only IPv4 cannot dial this node. So this node must be able

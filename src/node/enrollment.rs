@@ -2,6 +2,7 @@
 
 use std::{
     io::ErrorKind,
+    net::IpAddr,
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant, SystemTime},
@@ -50,6 +51,7 @@ pub struct Enrollment {
     dir: Option<PathBuf>,
     node: Option<NodeId>,
     trusted: Option<Bundle>,
+    bind: Option<IpAddr>,
 }
 
 impl Enrollment {
@@ -61,6 +63,7 @@ impl Enrollment {
             dir: None,
             node: None,
             trusted: None,
+            bind: None,
         }
     }
 
@@ -87,6 +90,13 @@ impl Enrollment {
     #[doc(hidden)]
     pub fn trusted(mut self, cas: Option<Bundle>) -> Self {
         self.trusted = cas;
+        self
+    }
+
+    /// Asks a silent seed again from this address, on which the node will listen.
+    #[doc(hidden)]
+    pub fn bind(mut self, ip: IpAddr) -> Self {
+        self.bind = Some(ip);
         self
     }
 
@@ -119,7 +129,7 @@ impl Enrollment {
         let trusted = self.operators_cas()?;
         let applicant = Applicant::join(&self.token, trusted.as_ref(), self.node.as_ref())?;
         let deadline = deadline_after(Instant::now(), timeout);
-        let identity = keep_asking(&applicant, &self.seeds, deadline)?;
+        let identity = keep_asking(&applicant, self.bind, &self.seeds, deadline)?;
         log::info!(target: "node", node:% = identity.node(); "certificate received for the join token");
 
         let Some(dir) = &self.dir else {
@@ -171,12 +181,13 @@ impl Enrollment {
 
 fn keep_asking(
     applicant: &Applicant,
+    bind: Option<IpAddr>,
     seeds: &[String],
     deadline: Instant,
 ) -> Result<Identity, EnrollError> {
     let mut pause = FIRST_PAUSE;
     loop {
-        let reasons = match ask_once(applicant, seeds, deadline) {
+        let reasons = match ask_once(applicant, bind, seeds, deadline) {
             Err(EnrollError::Unavailable { reasons }) => reasons,
             outcome => return outcome,
         };
@@ -199,12 +210,13 @@ fn keep_asking(
 
 fn ask_once(
     applicant: &Applicant,
+    bind: Option<IpAddr>,
     seeds: &[String],
     deadline: Instant,
 ) -> Result<Identity, EnrollError> {
     // A slow name server must not use up the time for the question.
     let is_late = |lookup| Instant::now() >= deadline_after(deadline, lookup);
-    ask_for_certificate(applicant, seeds, &is_late)
+    ask_for_certificate(applicant, bind, seeds, &is_late)
 }
 
 /// A state directory that this process has locked.
@@ -318,11 +330,12 @@ impl Builder {
     ) -> Result<Identity, StartError> {
         let applicant = Applicant::renew(&self.identity)?;
         let deadline = deadline_after(Instant::now(), timeout);
+        let bind = Some(self.addresses.bind.ip());
         if step == Step::AwaitRenewal && !seeds.is_empty() {
-            return Ok(keep_asking(&applicant, seeds, deadline)?);
+            return Ok(keep_asking(&applicant, bind, seeds, deadline)?);
         }
 
-        match ask_once(&applicant, seeds, deadline) {
+        match ask_once(&applicant, bind, seeds, deadline) {
             Ok(identity) => Ok(identity),
             Err(error @ EnrollError::Refused(_)) => Err(error.into()),
             Err(error) => {

@@ -278,6 +278,7 @@ impl Builder {
             state_capacity: self.state_capacity,
             writer,
             commands,
+            bind: self.addresses.bind,
             http_addr: addresses.http,
             wrong_address: Mutex::default(),
             advertised: Mutex::new(AdvertisedAddrs {

@@ -52,6 +52,7 @@ impl Reactor {
                 is_old,
                 shares_state,
             } => {
+                self.end_race_with_winner(connection);
                 let fingerprint = Fingerprint(trust::fingerprint(&certificate));
                 self.endpoint.handle_up(connection, fingerprint);
                 self.learn_intermediates(&intermediates);
@@ -86,6 +87,7 @@ impl Reactor {
                     new.inherit_apps(in_use);
                 }
 
+                let is_seed = self.cluster.mesh.seed_of(connection).is_some();
                 let cluster = &mut self.cluster;
                 cluster.mesh.handle_version(&peer, is_old);
                 let is_kept =
@@ -101,6 +103,9 @@ impl Reactor {
                     self.endpoint.command(connection, WorkerCommand::Accept);
                     self.end_streams_of_other_processes(&peer, boot);
                     self.on_up(connection, &peer);
+                    if is_seed {
+                        self.seed_links.add(now, connection);
+                    }
                     if shares_state {
                         self.on_state_link(connection, &peer);
                     }
@@ -153,6 +158,7 @@ impl Reactor {
                 may_have_missed,
             } => {
                 let reason = self.explain_refusal(connection, reason);
+                self.end_race_with_failure(connection, &reason);
                 self.on_down(now, connection, &reason, unacknowledged);
                 if self.parked.remove(&connection).is_none() {
                     self.handle_down(now, connection, &reason, unacknowledged, may_have_missed);
@@ -299,7 +305,7 @@ impl Reactor {
         }
     }
 
-    fn count_down(&self, side: Side, was_up: bool, reason: &CloseReason) {
+    pub(super) fn count_down(&self, side: Side, was_up: bool, reason: &CloseReason) {
         let mut stats = self.shared.connections.lock();
         let kind = reason.kind();
         if was_up {
@@ -399,15 +405,7 @@ impl Reactor {
                 log::debug!(target: "mesh", connection:%, addr:%,
                     node = node.as_ref().map_or("unknown", NodeId::as_str),
                     seed = seed.as_deref().unwrap_or("none"); "dialling");
-                let endpoint = &mut self.endpoint;
-                if let Err(why) = endpoint.dial(connection, node.as_ref(), addr) {
-                    log::debug!(target: "mesh", addr:%, error = why.as_str(); "cannot dial");
-                    let reason = CloseReason::Io(why);
-                    self.count_down(Side::Dialed, false, &reason);
-                    self.cluster.handle_down(now, connection, &reason);
-                } else if let Some(link) = endpoint.connection(connection) {
-                    self.shared.snapshot.add_link(link);
-                }
+                self.dial(now, connection, node, addr);
                 return;
             }
             mesh::Action::MakeRoom => {
@@ -416,7 +414,10 @@ impl Reactor {
             }
             mesh::Action::Use { connection } => (connection, WorkerCommand::Use),
             mesh::Action::Drain { connection } => (connection, WorkerCommand::Drain),
-            mesh::Action::Close { connection, code } => (connection, WorkerCommand::Close(code)),
+            mesh::Action::Close { connection, code } => {
+                self.cancel_fallback(connection);
+                (connection, WorkerCommand::Close(code))
+            }
         };
         self.endpoint.command(connection, command);
     }

@@ -296,7 +296,8 @@ impl Issuing {
 
         seeds.extend(shared.snapshot.seeds().into_iter().map(|it| it.seed));
         let is_cancelled = |_| shared.snapshot.stage() != Stage::Started;
-        ask_for_certificate(&applicant, &seeds, &is_cancelled).map_err(|error| match error {
+        let bind = Some(shared.bind.ip());
+        ask_for_certificate(&applicant, bind, &seeds, &is_cancelled).map_err(|error| match error {
             EnrollError::Refused(refusal) => Setback::Refused(refusal),
             error => failed(error),
         })

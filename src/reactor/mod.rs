@@ -22,7 +22,9 @@ pub(crate) mod address;
 mod census;
 pub(crate) mod commands;
 mod connections;
+mod detours;
 pub(crate) mod explain;
+mod fallback;
 mod fetching;
 mod gaps;
 mod gossip;
@@ -68,7 +70,9 @@ use crate::{
         address::Advertised,
         census::Census,
         commands::{Command, LeaveWaiter, Shutdown},
+        detours::SeedLinks,
         explain::Moments,
+        fallback::Fallbacks,
         fetching::Fetches,
         problems::ProblemLog,
         rate_limit::RateLimiter,
@@ -131,6 +135,8 @@ pub(crate) struct Reactor {
     pub(crate) advertised: Advertised,
     /// The addresses of this host from which this node has reached a seed.
     seed_routes: BTreeSet<IpAddr>,
+    seed_links: SeedLinks,
+    fallbacks: Fallbacks,
     notices: Receiver<Box<(ConnectionId, Notice)>>,
     commands: Receiver<Command>,
     resolver: Resolver,
@@ -246,6 +252,8 @@ impl Reactor {
             replication,
             problem_log: ProblemLog::new(Instant::now()),
             seed_routes: BTreeSet::new(),
+            seed_links: SeedLinks::default(),
+            fallbacks: Fallbacks::default(),
             keyring: Keyring::new(),
             sealer: Sealer::new(&context.cluster, &context.node, context.boot),
             opener: Opener::new(&context.cluster, &context.node, context.boot),
@@ -342,6 +350,8 @@ impl Reactor {
                 .map(|waiter| waiter.deadline)
                 .min(),
             self.next_look_up(),
+            self.seed_links.poll_timeout(),
+            self.fallbacks.poll_timeout(),
             self.trust.poll_timeout(),
             self.shared.issuing.poll_timeout(),
             self.fetches.poll_timeout(),
@@ -383,6 +393,8 @@ impl Reactor {
             self.cluster.mesh.handle_resolved(now, &seed, result);
         }
 
+        self.start_fallbacks(now);
+        self.replace_detours(now);
         self.replace_stale(now);
         self.renew_if_due(now);
         self.fetch_certificates(now);

@@ -84,6 +84,8 @@ pub(crate) struct Shared {
     /// Writes the list of known members to the disk. `None` if the node has no state directory.
     pub(crate) writer: Writer,
     pub(crate) commands: Sender<Command>,
+    /// The address of the QUIC listener, as the settings give it.
+    pub(crate) bind: SocketAddr,
     pub(crate) http_addr: Option<SocketAddr>,
     pub(crate) advertised: Mutex<AdvertisedAddrs>,
     /// Why other hosts cannot reach this node.

@@ -26,9 +26,33 @@ pub(super) fn any_like(peer: SocketAddr) -> SocketAddr {
 
 /// Returns a UDP socket that is connected to `peer`. Connecting sends nothing.
 pub fn connected(peer: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind(any_like(peer))?;
+    connected_from(any_like(peer).ip(), peer)
+}
+
+/// Does the same as [`connected`], from the local address `source`.
+pub(crate) fn connected_from(source: IpAddr, peer: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind((source, 0))?;
     socket.connect(peer)?;
     Ok(socket)
+}
+
+/// Returns the address of `bind` if a node can send to `peer` from there, and the system would not do so by itself.
+/// `routed` is the source that the system chooses, if it has a route.
+pub(crate) fn bound_source(bind: IpAddr, routed: Option<IpAddr>, peer: IpAddr) -> Option<IpAddr> {
+    let bind = bind.to_canonical();
+    if !is_routable(bind) || !is_routable(peer) || bind.is_ipv4() != peer.is_ipv4() {
+        return None;
+    }
+    // Equal addresses at both ends tell the transport that the peer is on this host.
+    if routed == Some(bind) || routed == Some(peer) {
+        return None;
+    }
+    Some(bind)
+}
+
+fn is_routable(ip: IpAddr) -> bool {
+    let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    !ip.is_unspecified() && !ip.is_loopback() && !is_link_local
 }
 
 /// Returns the address from which this host sends to `peer`. Returns `None` if there is no route, or if other hosts
@@ -74,5 +98,40 @@ pub fn is_here(ip: IpAddr) -> bool {
     match UdpSocket::bind((ip, 0)) {
         Ok(_) => true,
         Err(error) => error.kind() != io::ErrorKind::AddrNotAvailable,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bound_address_is_a_source_only_towards_other_hosts_of_its_family() {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let second = ip("10.0.0.101");
+        let peer = ip("10.0.0.2");
+        assert_eq!(
+            bound_source(second, Some(ip("10.0.0.1")), peer),
+            Some(second)
+        );
+        assert_eq!(
+            bound_source(ip("::ffff:10.0.0.101"), None, peer),
+            Some(second)
+        );
+
+        for (bind, routed, peer) in [
+            ("10.0.0.1", "10.0.0.1", "10.0.0.2"),
+            ("0.0.0.0", "10.0.0.1", "10.0.0.2"),
+            ("127.0.0.1", "10.0.0.1", "10.0.0.2"),
+            ("::1", "fd00::1", "fd00::2"),
+            ("fe80::1", "fd00::1", "fd00::2"),
+            ("fd00::1", "fe80::1", "fe80::2"),
+            ("10.0.0.1", "fd00::1", "fd00::2"),
+            ("10.0.0.1", "127.0.0.1", "127.0.0.2"),
+            ("10.0.0.1", "10.1.0.1", "10.1.0.1"),
+        ] {
+            let source = bound_source(ip(bind), Some(ip(routed)), ip(peer));
+            assert_eq!(source, None, "from {bind} to {peer}");
+        }
     }
 }

@@ -172,7 +172,12 @@ pub(crate) fn gossip(addr: SocketAddr) -> io::Result<BoundSocket> {
 /// Opens the socket for a dialled connection. The system chooses a free port. Do not set `SO_REUSEPORT` on this socket:
 /// with that option, the system could choose a port that a listener already uses.
 pub(crate) fn dial(peer: SocketAddr) -> io::Result<UdpSocket> {
-    let addr = any_like(peer);
+    dial_from(any_like(peer).ip(), peer)
+}
+
+/// Does the same as [`dial`], from the local address `source`.
+pub(crate) fn dial_from(source: IpAddr, peer: SocketAddr) -> io::Result<UdpSocket> {
+    let addr = SocketAddr::new(source, 0);
     let socket = unbound(addr)?;
     socket.bind(&addr.into())?;
     backend::connect(socket, peer)

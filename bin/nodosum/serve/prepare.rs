@@ -178,7 +178,10 @@ impl Start {
         }
 
         let dir = dir_for_new(run);
-        let mut enrollment = Enrollment::new(token).seeds(seeds).trusted(inputs.trusted);
+        let mut enrollment = Enrollment::new(token)
+            .seeds(seeds)
+            .bind(run.bind.ip())
+            .trusted(inputs.trusted);
         if let Some(dir) = &dir {
             enrollment = enrollment.dir(dir);
         }

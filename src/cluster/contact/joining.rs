@@ -81,6 +81,12 @@ impl Joining {
         }
     }
 
+    pub(in crate::cluster) fn hand_over_dial(&mut self, from: ConnectionId, to: ConnectionId) {
+        for dial in self.asked.values_mut().filter(|dial| **dial == from) {
+            *dial = to;
+        }
+    }
+
     /// Notes that a seed was resolved, or that a dial or a connection has ended.
     pub(in crate::cluster) fn note_progress(&mut self) {
         self.needs_review = true;

@@ -11,7 +11,7 @@
 use std::{
     collections::BTreeSet,
     io::{self, ErrorKind},
-    net::{SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr, UdpSocket},
     time::{Duration, Instant, SystemTime},
 };
 
@@ -79,8 +79,10 @@ struct Setbacks {
 /// names are looked up at once, a slow one holds up no other, and its late answer is still used.
 ///
 /// Stops early when `is_cancelled` returns true. It gets the time that the present seeds have waited for their turn.
+/// `bind` is the address on which the node listens, or will.
 pub(crate) fn ask_for_certificate(
     applicant: &Applicant,
+    bind: Option<IpAddr>,
     seeds: &[String],
     is_cancelled: &dyn Fn(Duration) -> bool,
 ) -> Result<Identity, EnrollError> {
@@ -102,9 +104,13 @@ pub(crate) fn ask_for_certificate(
 
         let waited = began.elapsed();
         for addr in addresses {
-            if let Some(identity) =
-                ask_at(applicant, addr, &|| is_cancelled(waited), &mut setbacks)?
-            {
+            if let Some(identity) = ask_at(
+                applicant,
+                bind,
+                addr,
+                &|| is_cancelled(waited),
+                &mut setbacks,
+            )? {
                 return Ok(identity);
             }
         }
@@ -128,6 +134,7 @@ pub(crate) fn ask_for_certificate(
 /// Returns `None` if another seed may do better.
 fn ask_at(
     applicant: &Applicant,
+    bind: Option<IpAddr>,
     addr: SocketAddr,
     is_cancelled: &dyn Fn() -> bool,
     setbacks: &mut Setbacks,
@@ -136,7 +143,7 @@ fn ask_at(
         return Ok(None);
     }
 
-    let outcome = match exchange(applicant, addr, is_cancelled) {
+    let outcome = match exchange_from_either(applicant, bind, addr, is_cancelled) {
         Ok(reply) => applicant.accept(reply, SystemTime::now()),
         Err(Failure::Denied) => Err(Setback::Refused(IssuerRefusal::Denied)),
         Err(Failure::Foreign) => {
@@ -158,12 +165,44 @@ fn ask_at(
     Ok(None)
 }
 
-fn exchange(
+/// Asks from the address that the system chooses, and then from `bind`, because a firewall may admit only that. Unlike a
+/// connection, an exchange is too short to suffer from a source that moves to another host.
+fn exchange_from_either(
     applicant: &Applicant,
+    bind: Option<IpAddr>,
     addr: SocketAddr,
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Reply, Failure> {
-    let mut client = Client::connect(applicant.proof(), addr, is_cancelled)?;
+    let socket = address::connected(addr);
+    let routed = match &socket {
+        Ok(socket) => Some(socket.local_addr()?.ip()),
+        Err(_) => None,
+    };
+    let outcome = match socket {
+        Ok(socket) => exchange(applicant, socket, addr, is_cancelled),
+        Err(error) => Err(error.into()),
+    };
+
+    if matches!(outcome, Err(Failure::Other(_)))
+        && !is_cancelled()
+        && let Some(source) = bind.and_then(|bind| address::bound_source(bind, routed, addr.ip()))
+        && let Ok(socket) = address::connected_from(source, addr)
+    {
+        return match exchange(applicant, socket, addr, is_cancelled) {
+            Err(Failure::Other(_)) => outcome,
+            answered => answered,
+        };
+    }
+    outcome
+}
+
+fn exchange(
+    applicant: &Applicant,
+    socket: UdpSocket,
+    addr: SocketAddr,
+    is_cancelled: &dyn Fn() -> bool,
+) -> Result<Reply, Failure> {
+    let mut client = Client::connect(applicant.proof(), socket, addr, is_cancelled)?;
     let reply = client.ask(applicant.request());
 
     // The member frees the connection at its deadline, so a lost packet does no harm.
@@ -183,6 +222,7 @@ struct Client<'a> {
 impl<'a> Client<'a> {
     fn connect(
         proof: &Proof,
+        socket: UdpSocket,
         addr: SocketAddr,
         is_cancelled: &'a dyn Fn() -> bool,
     ) -> Result<Self, Failure> {
@@ -200,7 +240,6 @@ impl<'a> Client<'a> {
         config.set_initial_max_data(2 * MAX_CONTROL_BYTES as u64);
         config.set_initial_max_stream_data_bidi_local(2 * MAX_CONTROL_BYTES as u64);
 
-        let socket = address::connected(addr)?;
         let local = socket.local_addr()?;
         let id: [u8; ID_BYTES] = random_bytes()?;
         let id = quiche::ConnectionId::from_ref(&id);

@@ -31,7 +31,7 @@ pub mod token;
 use std::{
     collections::{BTreeMap, HashMap},
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, SocketAddr, UdpSocket},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
@@ -53,7 +53,7 @@ use crate::{
     observe::rows::Side,
     strain::Strain,
     sys::{
-        random_bytes, threads,
+        address, random_bytes, threads,
         udp::{self, BoundSocket, Listener},
     },
     trust::DenyList,
@@ -255,8 +255,8 @@ impl Endpoint {
             .is_some_and(|link| link.connection.command(command))
     }
 
-    /// Starts to open a connection to `addr`. Later, a [`Notice`](super::Notice) reports whether
-    /// the connection has succeeded.
+    /// Starts to open a connection to `addr`, from the address that the system chooses. Later, a
+    /// [`Notice`](super::Notice) reports whether the connection has succeeded.
     ///
     /// # Errors
     ///
@@ -268,8 +268,42 @@ impl Endpoint {
         node: Option<&NodeId>,
         addr: SocketAddr,
     ) -> Result<(), String> {
+        self.dial_on(udp::dial(addr), id, node, addr)
+    }
+
+    /// Does the same as [`dial`](Self::dial), but from the listener's address if that is possible. Returns true if the
+    /// system would have chosen another one.
+    pub(crate) fn dial_from_bind(
+        &mut self,
+        id: ConnectionId,
+        node: Option<&NodeId>,
+        addr: SocketAddr,
+    ) -> Result<bool, String> {
+        let routed = udp::dial(addr);
+        let routed_ip = match &routed {
+            Ok(socket) => socket.local_addr().ok().map(|local| local.ip()),
+            Err(_) => None,
+        };
+
+        if let Some(source) = address::bound_source(self.listener.addr.ip(), routed_ip, addr.ip())
+            && let Ok(socket) = udp::dial_from(source, addr)
+        {
+            self.dial_on(Ok(socket), id, node, addr)?;
+            return Ok(routed_ip.is_some());
+        }
+        self.dial_on(routed, id, node, addr)?;
+        Ok(false)
+    }
+
+    fn dial_on(
+        &mut self,
+        socket: io::Result<UdpSocket>,
+        id: ConnectionId,
+        node: Option<&NodeId>,
+        addr: SocketAddr,
+    ) -> Result<(), String> {
         let refused = |error: io::Error| error.to_string();
-        let socket = udp::dial(addr).map_err(refused)?;
+        let socket = socket.map_err(refused)?;
         let local = socket.local_addr().map_err(refused)?;
         self.context.gate.claim(local);
         let name = node.map(|node| full_name(node, &self.context.cluster));
