@@ -1,6 +1,7 @@
 //! Tests the program `nodosum`, the examples and the manual on real processes.
 
 mod actions;
+mod addresses;
 mod bench;
 mod churn;
 mod cli;

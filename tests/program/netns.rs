@@ -24,7 +24,7 @@ use kit::{
 };
 
 /// All nodes use this port for QUIC and the next one for gossip.
-const PORT: u16 = 7_946;
+pub(crate) const PORT: u16 = 7_946;
 
 /// If one of three members dies, the other two declare it dead within this time. After up to 4 s,
 /// one of them has sent a ping to the dead member and got no answer. After up to 0.5 s more, the
@@ -77,7 +77,7 @@ fn missing(test: &str) -> Option<String> {
 
 /// The hosts `n1`, `n2` and so on. Each host is a network namespace, and a bridge connects them. At
 /// the end of the test, the namespaces are removed.
-struct Network {
+pub(crate) struct Network {
     test: String,
     hosts: Vec<String>,
 }
@@ -85,7 +85,7 @@ struct Network {
 impl Network {
     /// Creates the namespaces. If the system does not allow this, prints the reason and returns
     /// `None`.
-    fn new(test: &str, count: u8) -> Option<Self> {
+    pub(crate) fn new(test: &str, count: u8) -> Option<Self> {
         if let Some(why) = missing(test) {
             kit::skip(why);
             return None;
@@ -115,18 +115,18 @@ impl Network {
         Some(network)
     }
 
-    fn add(&mut self, name: &str) -> String {
+    pub(crate) fn add(&mut self, name: &str) -> String {
         let namespace = self.namespace(name);
         ip(&["netns", "add", &namespace]);
         self.hosts.push(name.to_owned());
         namespace
     }
 
-    fn namespace(&self, name: &str) -> String {
+    pub(crate) fn namespace(&self, name: &str) -> String {
         name_of(&self.test, name)
     }
 
-    fn address(&self, name: &str, address: &str) {
+    pub(crate) fn address(&self, name: &str, address: &str) {
         let with_mask = format!("{address}/24");
         let namespace = self.namespace(name);
         ip(&[
@@ -134,7 +134,7 @@ impl Network {
         ]);
     }
 
-    fn remove_address(&self, name: &str, address: &str) {
+    pub(crate) fn remove_address(&self, name: &str, address: &str) {
         let with_mask = format!("{address}/24");
         let namespace = self.namespace(name);
         ip(&[
@@ -170,7 +170,7 @@ impl Network {
     }
 
     /// Prepares a node with these flags on the host with this number.
-    fn node<'site>(&self, site: &'site Site, number: u8, flags: &[&str]) -> Node<'site> {
+    pub(crate) fn node<'site>(&self, site: &'site Site, number: u8, flags: &[&str]) -> Node<'site> {
         let name = format!("n{number}");
         let namespace = self.namespace(&name);
         let mut node = site.node(&name).flags(flags);
@@ -455,11 +455,11 @@ fn a_connection_whose_probe_was_lost_is_replaced_once_and_nobody_notices() {
     nothing_alarming(&nodes);
 }
 
-fn address(number: u8) -> String {
+pub(crate) fn address(number: u8) -> String {
     format!("10.77.0.{number}")
 }
 
-fn quic(number: u8) -> String {
+pub(crate) fn quic(number: u8) -> String {
     format!("{}:{PORT}", address(number))
 }
 
@@ -618,7 +618,7 @@ fn a_restarted_node_finds_the_others_although_no_seed_is_left() {
 }
 
 /// Checks that each node answers the requests of all others.
-fn everybody_answers(nodes: &[Node<'_>]) {
+pub(crate) fn everybody_answers(nodes: &[Node<'_>]) {
     for node in nodes {
         for peer in nodes.iter().filter(|peer| peer.name != node.name) {
             assert!(node.asks(&peer.name), "{} to {}", node.name, peer.name);
