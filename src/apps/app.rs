@@ -70,6 +70,21 @@ impl Registration {
         }
         was_registered
     }
+
+    fn report_discarded(&self, inbox: &Inbox, messages: usize) {
+        if messages == 0 {
+            return;
+        }
+
+        let messages = messages as u64;
+        let registry = &self.context.snapshot.registry;
+        registry.discarded_messages.fetch_add(messages, Relaxed);
+        inbox.stats.drop_for(DropReason::NoApplication, messages);
+        log_safely(|| {
+            log::warn!(target: "node", app = &*inbox.name, messages;
+                "an application was dropped, and its unhandled messages are discarded");
+        });
+    }
 }
 
 impl Drop for Registration {
@@ -81,22 +96,35 @@ impl Drop for Registration {
         let was_registered = self.end();
 
         self.messages = crossbeam_channel::never().into();
-        let messages = self.inbox.discard_messages() as u64;
-        let snapshot = &self.context.snapshot;
-        snapshot
-            .registry
-            .discarded_messages
-            .fetch_add(messages, Relaxed);
 
-        // A stop warns of what is left in the registered applications.
-        if messages > 0 && !(was_registered && snapshot.is_stopped()) {
-            self.inbox
-                .stats
-                .drop_for(DropReason::NoApplication, messages);
-            log_safely(|| {
-                log::warn!(target: "node", app = &*self.inbox.name, messages;
-                    "an application was dropped, and its unhandled messages are discarded");
-            });
+        let snapshot = &self.context.snapshot;
+        if snapshot.is_stopped() {
+            let messages = self.inbox.discard_messages();
+            if was_registered {
+                // A stop warns of what is left in the registered applications, and may still be counting.
+                let discarded = &snapshot.registry.discarded_messages;
+                discarded.fetch_add(messages as u64, Relaxed);
+            } else {
+                self.report_discarded(&self.inbox, messages);
+            }
+            return;
+        }
+
+        let messages = self.inbox.unread_messages();
+        if messages == 0
+            || !self.inbox.may_have_readers()
+            || snapshot.registry.is_promised(&self.inbox)
+        {
+            self.report_discarded(&self.inbox, self.inbox.discard_messages());
+            return;
+        }
+
+        log_safely(|| {
+            log::info!(target: "node", app = &*self.inbox.name, messages;
+                "an application was dropped, so only a clone of its channel can read its messages");
+        });
+        if let Some(oldest) = snapshot.registry.keep_dropped(&self.inbox) {
+            self.report_discarded(&oldest, oldest.discard_messages());
         }
     }
 }
@@ -317,6 +345,7 @@ impl App {
 
     /// Sends a message, and waits until it is in the inbox of the receiving application. For many messages, it is
     /// faster to call `send` for each, and then to wait for all of them with one [`flush`](Self::flush).
+    /// A receiver that has begun to stop confirms the message only when its program has taken it.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -355,14 +384,14 @@ impl App {
     }
 
     /// Waits until the node `to` has received all messages that this application has sent to it before this call. A
-    /// message is received when it is in the inbox of the peer's application. If the connection was lost, this call
-    /// waits for a new connection; see [`App`].
+    /// message is received when it is in the inbox of the peer's application. If it arrives while the peer stops, the
+    /// program there must also have taken it. If the connection was lost, this call waits for a new connection; see [`App`].
     ///
     /// # Errors
     ///
     /// - [`SendErrorKind::Timeout`] if the peer did not receive all messages in time.
     /// - [`SendErrorKind::NotConnected`] if there was no connection to the peer in time.
-    /// - [`SendErrorKind::NoApplication`] if the peer has no application with this name.
+    /// - [`SendErrorKind::NoApplication`] if the peer has no application with this name, or has stopped without taking them.
     /// - [`SendErrorKind::Disconnected`] if messages were lost because their connection ended.
     /// - [`SendErrorKind::WouldDeadlock`] in an inline handler, if messages are still in flight.
     ///
@@ -684,6 +713,7 @@ impl App {
     /// If you clone the receiver, each message goes to only one of the clones. A message takes up room in the inbox
     /// until you drop it. The channel ends when the node stops or when you close the application.
     pub fn messages(&self) -> &Receiver<Message> {
+        self.inbox().lend_channel();
         &self.0.messages
     }
 

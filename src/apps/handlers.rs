@@ -46,19 +46,19 @@ impl App {
         workers: usize,
         handler: impl Fn(Message) + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        let messages = self.messages().clone();
+        let messages = self.inbox().messages();
         self.serve(workers, &self.inbox().takes_messages, move |inbox| {
             while !inbox.is_gone()
                 && let Ok(message) = yielding::receive(&messages, None)
             {
                 inbox.running_handlers.fetch_add(1, Relaxed);
-                catch_panic(inbox, || handler(message));
+                run_unless_withdrawn(inbox, &handler, message);
                 // The thread stays counted while messages wait, because each write to the inbox disturbs the cache of the
                 // thread that fills it.
                 while !inbox.is_gone()
                     && let Ok(message) = messages.try_recv()
                 {
-                    catch_panic(inbox, || handler(message));
+                    run_unless_withdrawn(inbox, &handler, message);
                 }
                 inbox.running_handlers.fetch_sub(1, Relaxed);
             }
@@ -439,4 +439,10 @@ fn handle_stream(
         log::log!(target: "node", level, app = &*inbox.name, peer:% = stream.peer(), error:%;
             "a handler has failed, and its stream is reset");
     });
+}
+
+fn run_unless_withdrawn(inbox: &Inbox, handler: &impl Fn(Message), message: Message) {
+    if message.claim() {
+        catch_panic(inbox, || handler(message));
+    }
 }

@@ -235,7 +235,16 @@ impl Loopback {
 
         let message = Message::new(self.node.clone(), payload.to_vec(), permit);
         let Some(handler) = inbox.inline_messages() else {
-            inbox.deliver(message);
+            // The tickets of a stop must cover all of the newest messages.
+            if self
+                .snapshot
+                .registry
+                .restricts(&inbox, Admission::Messages)
+            {
+                inbox.deliver_late(message);
+            } else {
+                inbox.deliver(message);
+            }
             return Ok(());
         };
         inbox.stats.received.fetch_add(1, Relaxed);

@@ -31,6 +31,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{
     delivery::{
+        late::{Channel, Ticket},
         memory::Budgets,
         order::NewestStreams,
         pipe::OwnStreams,
@@ -312,6 +313,8 @@ pub struct Message {
     /// The payload of the message.
     pub payload: Vec<u8>,
     permit: Permit,
+    /// Set if the message has arrived during a stop.
+    pub(super) ticket: Option<Ticket>,
 }
 
 impl fmt::Debug for Message {
@@ -348,7 +351,13 @@ impl Message {
             from,
             payload,
             permit,
+            ticket: None,
         }
+    }
+
+    /// Returns false if a stop has withdrawn the message, so that no handler may get it.
+    pub(crate) fn claim(&self) -> bool {
+        self.ticket.as_ref().is_none_or(Ticket::claim)
     }
 
     /// Returns an empty message that takes no room, but for which a stop waits as for this one. Only the program `nodosum`
@@ -390,7 +399,9 @@ pub(crate) struct Inbox {
     /// Limits this node's own requests to an inline handler, which do not pass through `requests`.
     pub(crate) own_request_budget: Arc<Budget>,
     pub(crate) message_streams: NewestStreams,
-    messages: Mutex<Receiver<Message>>,
+    messages: Mutex<Channel>,
+    /// True once the program has asked for the channel. It may then read it on any thread, and have clones of it.
+    is_channel_lent: AtomicBool,
     pub(crate) requests: Arc<RequestQueue>,
     /// What this application has seen of the nodes that it asks. Empty until it first orders them by load.
     pub(crate) replicas: OnceLock<Arc<Mutex<Replicas>>>,
@@ -426,7 +437,7 @@ impl Inbox {
     /// Returns the number and the size of the items in the inbox.
     fn waiting(&self) -> InboxStats {
         InboxStats {
-            messages: self.messages.lock().len(),
+            messages: self.unread_messages(),
             message_bytes: self.message_budget.held(),
             is_blocked: self.message_budget.is_blocked(),
             streams: self.streams.len(),
@@ -449,8 +460,7 @@ impl Inbox {
         }
 
         let is_read = self.takes_messages.load(Relaxed) && self.inline_messages().is_none();
-        if (is_read && !self.messages.lock().is_empty()) || self.running_handlers.load(Relaxed) > 0
-        {
+        if (is_read && self.unread_messages() > 0) || self.running_handlers.load(Relaxed) > 0 {
             work.busy_handlers += 1;
         }
     }
@@ -459,28 +469,40 @@ impl Inbox {
         self.message_budget.items(Scope::All) as u64
     }
 
-    pub(crate) fn handled_messages(&self) -> u64 {
-        let received = self.stats.received.load(Relaxed);
-        received.saturating_sub(self.unhandled_messages())
+    pub(crate) fn unread_messages(&self) -> usize {
+        self.messages.lock().receiver.len()
     }
 
     pub(crate) fn messages(&self) -> Receiver<Message> {
-        self.messages.lock().clone()
+        self.messages.lock().receiver.clone()
+    }
+
+    pub(crate) fn lend_channel(&self) {
+        // A reader comes here for each message, and a write would disturb the cache of the thread that fills the inbox.
+        if !self.is_channel_lent.load(Relaxed) {
+            self.is_channel_lent.store(true, Relaxed);
+        }
+    }
+
+    /// Returns true if threads of the program may read the channel after the application has ended.
+    pub(crate) fn may_have_readers(&self) -> bool {
+        self.is_channel_lent.load(Relaxed) && !self.has_message_threads.load(Relaxed)
     }
 
     /// Gives up the channel of a closed inbox, and returns how many messages are discarded with it. They stay if the program
     /// has a clone of the channel.
     pub(crate) fn discard_messages(&self) -> usize {
-        let messages = mem::replace(&mut *self.messages.lock(), crossbeam_channel::never());
-        if self.has_message_threads.load(Relaxed) {
-            // Those threads have clones too, but take nothing more.
-            return messages.try_iter().count();
+        let ended = Channel::new(crossbeam_channel::never());
+        let mut channel = mem::replace(&mut *self.messages.lock(), ended);
+        if !self.may_have_readers() {
+            // Handler threads have clones too, but take nothing more.
+            return channel.discard();
         }
 
         // Only the last receiver drops what waits, which frees its room.
-        let waiting = messages.len();
+        let waiting = channel.receiver.len();
         let before = self.message_budget.items(Scope::All);
-        drop(messages);
+        drop(channel);
         if self.message_budget.items(Scope::All) + waiting <= before {
             waiting
         } else {
@@ -495,6 +517,50 @@ impl Inbox {
         self.stats.received.fetch_add(1, Relaxed);
         // The send cannot fail, because the inbox itself keeps the channel's receiver alive.
         let _ = senders.messages.send(message);
+    }
+
+    /// Adds a message that arrives during a stop. Returns `None` if the inbox is closed.
+    #[cold]
+    pub(crate) fn deliver_late(&self, message: Message) -> Option<Ticket> {
+        let Some(senders) = &*self.senders.read() else {
+            self.stats.drop_for(DropReason::NoApplication, 1);
+            return None;
+        };
+        self.stats.received.fetch_add(1, Relaxed);
+        Some(self.messages.lock().push(message, &senders.messages))
+    }
+
+    /// See [`Channel::standstill`].
+    pub(crate) fn late_standstill(&self, now: Instant) -> Duration {
+        self.messages.lock().standstill(now)
+    }
+
+    /// Takes back the late messages that their connections have recalled, as far as that keeps the others in order.
+    /// `is_at_rest` is true if the program has stopped reading, or its time is up.
+    pub(crate) fn withdraw_recalled(&self, is_at_rest: bool) {
+        let senders = self.senders.read();
+        let mut channel = self.messages.lock();
+        let count = if self.has_message_threads.load(Relaxed) && !self.is_channel_lent.load(Relaxed)
+        {
+            channel.mark_recalled()
+        } else {
+            channel.remove_recalled(senders.as_ref().map(|it| &it.messages), is_at_rest)
+        };
+        self.count_withdrawn(count);
+    }
+
+    /// Leaves no withdrawn message in the channel, which the program may read when the node has stopped.
+    pub(crate) fn remove_withdrawn(&self) {
+        let senders = self.senders.read();
+        let sender = senders.as_ref().map(|it| &it.messages);
+        let count = self.messages.lock().remove_recalled(sender, true);
+        self.count_withdrawn(count);
+    }
+
+    fn count_withdrawn(&self, count: u64) {
+        if count > 0 {
+            self.stats.drop_for(DropReason::Stopping, count);
+        }
     }
 
     /// Returns false if the application is too far behind to get another stream; see [`MAX_LEFTOVER_BYTES`].
@@ -650,6 +716,8 @@ pub(crate) struct Registry {
     pub(crate) lost_messages: AtomicU64,
     /// The messages that were discarded with their application, and that no report has counted yet.
     pub(crate) discarded_messages: AtomicU64,
+    /// The dropped applications whose messages a clone of their channel may still read.
+    dropped: Mutex<VecDeque<Arc<Inbox>>>,
     /// The budgets of the applications that have promised to read their messages.
     promised: Mutex<Vec<Weak<Budget>>>,
 }
@@ -721,7 +789,8 @@ impl Registry {
             message_budget: Arc::default(),
             own_request_budget: Arc::default(),
             message_streams: NewestStreams::default(),
-            messages: Mutex::new(messages),
+            messages: Mutex::new(Channel::new(messages)),
+            is_channel_lent: AtomicBool::new(false),
             requests: RequestQueue::new(name, Arc::clone(&stats)),
             replicas: OnceLock::new(),
             streams,
@@ -843,13 +912,35 @@ impl Registry {
         self.admission.set(step);
         self.version.fetch_add(1, Relaxed);
         drop(apps);
+        self.mark_accepted();
+    }
 
+    /// Makes the first step of a stop wait for all messages that are here now.
+    pub(crate) fn mark_accepted(&self) {
         for inbox in self.of_program() {
             inbox.message_budget.mark_accepted();
         }
         for budget in self.promised() {
             budget.mark_accepted();
         }
+    }
+
+    /// Keeps the channel of a dropped application, because nothing else could tell a message that the program reads from one
+    /// that it drops with its last clone. Returns the oldest such inbox if there are more than a node can have at once.
+    pub(crate) fn keep_dropped(&self, inbox: &Arc<Inbox>) -> Option<Arc<Inbox>> {
+        let mut dropped = self.dropped.lock();
+        dropped.retain(|it| it.unread_messages() > 0);
+        dropped.push_back(Arc::clone(inbox));
+        if dropped.len() <= MAX_APPS {
+            return None;
+        }
+        dropped.pop_front()
+    }
+
+    pub(crate) fn is_promised(&self, inbox: &Inbox) -> bool {
+        self.promised()
+            .iter()
+            .any(|it| Arc::ptr_eq(it, &inbox.message_budget))
     }
 
     pub(crate) fn note_promised(&self, inbox: &Inbox) {
@@ -888,13 +979,13 @@ impl Registry {
 
     /// Counts the unhandled messages of all other applications. Discarded ones count only for the first call.
     pub(crate) fn take_unhandled_messages(&self) -> u64 {
-        let promised = self.promised();
         let mut count = self.discarded_messages.swap(0, Relaxed);
+        let dropped = mem::take(&mut *self.dropped.lock());
+        for inbox in dropped {
+            count += inbox.unread_messages() as u64;
+        }
         for inbox in self.of_program() {
-            if !promised
-                .iter()
-                .any(|it| Arc::ptr_eq(it, &inbox.message_budget))
-            {
+            if !self.is_promised(&inbox) {
                 count += inbox.unhandled_messages();
             }
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod assembly;
 pub(crate) mod inbox;
+pub(crate) mod late;
 pub(crate) mod memory;
 pub(crate) mod order;
 pub(crate) mod pipe;

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 
+use crate::names::ConnectionId;
+
 /// Which new work the program's applications get. Each step refuses what those before it refuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Admission {
@@ -85,15 +87,15 @@ pub(crate) struct SentWork {
 }
 
 /// The messages that peers have sent before they knew of the stop.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Arrivals {
     /// The peers that may have more on their way.
     pub(crate) senders: usize,
     /// Those that certainly have.
-    pub(crate) unfinished_senders: u64,
+    pub(crate) unfinished_senders: Vec<ConnectionId>,
     /// Changes while messages arrive. This and the next field leave out older peers, which may never stop sending.
     pub(crate) progress: usize,
-    /// True while a message waits for room in its inbox.
+    /// True while a message waits for room in its inbox, or for the program to take it.
     pub(crate) is_blocked: bool,
 }
 
@@ -110,7 +112,7 @@ pub struct Unfinished {
     pub unanswered_requests: u64,
     /// The streams that were still open, or that the program had not taken yet. Their ends get an error.
     pub open_streams: u64,
-    /// The peers whose earlier messages were still arriving when the node stopped waiting for them. It has refused the rest,
+    /// The peers whose earlier messages were still arriving, or not taken, when the node stopped waiting. It has refused these,
     /// which their [`flush`](crate::App::flush) reports.
     pub interrupted_senders: u64,
 }

@@ -5,7 +5,7 @@
 //!
 //! 1. It refuses peers, and waits for the work that it has accepted. The program can do everything meanwhile.
 //!    Messages still get in while requests are open, because a reply may depend on them, as in Raft. After that, those get
-//!    in that are already on their way.
+//!    in that are already on their way. Each is confirmed only when the program has [taken it](crate::delivery::late).
 //! 2. It takes new work only from its handler threads, and waits for what the first step has left behind.
 //! 3. It takes only the messages of reply callbacks, and waits until its peers have what it has sent.
 //!
@@ -13,14 +13,15 @@
 //! It polls, so that a running node need not signal the end of each piece of work.
 
 use std::{
+    collections::BTreeSet,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::{Duration, Instant},
 };
 
-use super::pace::Pace;
 use crate::{
     delivery::work::{Admission, Arrivals, LocalWork, Scope, SentWork, Unfinished},
+    names::ConnectionId,
     reactor::shared::Shared,
     sys::waker::deadline_after,
     transport::must_not_wait,
@@ -125,8 +126,7 @@ pub(super) struct Drain<'a> {
     /// The progress of the messages that are on their way, and until when they get in.
     arrivals: Standstill<usize>,
     arrivals_deadline: Instant,
-    paces: Vec<Pace>,
-    interrupted_senders: u64,
+    interrupted_senders: BTreeSet<ConnectionId>,
     /// The messages that the node had lost before it began to stop.
     lost_before: u64,
     /// The accepted streams that the program has never taken.
@@ -169,8 +169,7 @@ impl<'a> Drain<'a> {
             is_aborted,
             arrivals: Standstill::new(0),
             arrivals_deadline: deadline,
-            paces: registry.of_program().into_iter().map(Pace::of).collect(),
-            interrupted_senders: 0,
+            interrupted_senders: BTreeSet::new(),
             lost_before,
             untaken_streams: 0,
         };
@@ -215,7 +214,11 @@ impl<'a> Drain<'a> {
 
         // Without a refusal, the callers of what is left could not know that it is safe to ask another node.
         registry.stop_requests_by(Some(Instant::now()));
+        if !self.is_aborted.load(Relaxed) {
+            self.settle_late_messages(None);
+        }
         for inbox in registry.of_program() {
+            inbox.remove_withdrawn();
             self.untaken_streams += inbox.streams.len();
             inbox.refuse_waiting_streams();
         }
@@ -251,7 +254,7 @@ impl<'a> Drain<'a> {
             unhandled_messages: registry.promised_messages(),
             unanswered_requests: (local.requests + sent.requests) as u64,
             open_streams: (local.open_streams + self.untaken_streams) as u64,
-            interrupted_senders: self.interrupted_senders,
+            interrupted_senders: self.interrupted_senders.len() as u64,
         }
     }
 
@@ -266,6 +269,7 @@ impl<'a> Drain<'a> {
                 return;
             }
 
+            self.settle_late_messages(Some(self.limits.stalled));
             self.end_stalled_lease_waits();
             let pause = (self.started_at.elapsed() / 10).clamp(MIN_PAUSE, MAX_PAUSE);
             thread::sleep(pause.min(remaining));
@@ -273,7 +277,6 @@ impl<'a> Drain<'a> {
     }
 
     fn refuse_messages_if_due(&mut self) {
-        let has_time = self.has_time_for_more();
         let registry = &self.shared.snapshot.registry;
         if registry.admission.get() == Admission::Messages && !self.may_need_messages() {
             registry.refuse_peers(Admission::InFlight);
@@ -288,23 +291,24 @@ impl<'a> Drain<'a> {
 
         if registry.admission.get() == Admission::InFlight {
             let arrivals = self.survey_arrivals();
-            if !has_time || !self.awaits_arrivals(&arrivals) {
-                self.interrupted_senders = arrivals.unfinished_senders;
+            // Otherwise, an unread message would stand still twice: until this step ends, and afterwards.
+            registry.mark_accepted();
+            if !self.awaits_arrivals(&arrivals) {
+                self.interrupted_senders.extend(arrivals.unfinished_senders);
                 registry.refuse_peers(Admission::OwnNode);
                 self.shared.apps.advertise_apps();
             }
         }
     }
 
-    /// Returns false if an inbox needs most of the time that is left. A further message could be confirmed and then dropped,
-    /// whereas a refusal tells its sender.
-    fn has_time_for_more(&mut self) -> bool {
-        let remaining = self.deadline.saturating_duration_since(Instant::now());
-        let min_sample = self.limits.total / 20;
-        self.paces
-            .iter_mut()
-            .filter_map(|pace| pace.time_needed(min_sample))
-            .all(|needed| needed < remaining / 4 * 3)
+    /// Confirms the messages that have arrived during the stop and are taken. Refuses those whose senders have waited for
+    /// `max_standstill` while the program took nothing, or, with `None`, that wait at all.
+    fn settle_late_messages(&mut self, max_standstill: Option<Duration>) {
+        for connection in self.shared.snapshot.links() {
+            if connection.settle_late_messages(max_standstill, self.deadline) {
+                self.interrupted_senders.insert(connection.id);
+            }
+        }
     }
 
     /// A sender that falls silent is frozen, or too old to say that it has no more.

@@ -14,7 +14,6 @@ mod denials;
 mod drain;
 mod enrollment;
 mod leases;
-mod pace;
 mod sockets;
 mod start;
 mod state;

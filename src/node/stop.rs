@@ -115,7 +115,7 @@ impl Node {
     /// done, the program's new calls fail with `Stopped`, and the node delivers what it has sent. A reply can depend on
     /// messages, so those of a plain `send` still get in while requests are open, for up to half of the time.
     ///
-    /// Messages that a peer has sent before it knew of the stop are taken too.
+    /// Messages that a peer has sent before it knew of the stop get in too. Each is confirmed only when the program has taken it.
     ///
     /// Handlers, owed replies and finished streams may use the whole `timeout`, less a second for the leave. All else is
     /// given up when nothing has moved for a third of `timeout`, between a second and a minute. So a job that can take longer

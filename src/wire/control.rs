@@ -351,6 +351,10 @@ pub enum Control {
     /// Offers, fetches and answers of shared state; see [`Hello::shares_state`].
     #[prost(message, boxed, tag = "60")]
     State(Box<StateFrame>),
+    /// An answer to `Stopping(true)`: the peer should refuse the messages that its program has not taken, because all their
+    /// callers can go to another node. Older nodes skip this frame.
+    #[prost(bool, tag = "61")]
+    Recall(bool),
     /// Asks for a certificate; see [`enrollment`](super::enrollment). It is the only frame of its connection.
     #[prost(bytes = "vec", tag = "70")]
     Enroll(Vec<u8>),
@@ -442,7 +446,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 55, 58, 59, 60, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 30, 31, 32, 33, 34, 50, 51, 52, 53, 54, 55, 58, 59, 60, 61, 70, 71"
     )]
     body: Option<Control>,
 }
@@ -795,6 +799,7 @@ mod tests {
             Control::Unanswered(3),
             Control::Stopping(true),
             Control::Flushed(true),
+            Control::Recall(true),
             Control::EventClock(EventClock {
                 boot: vec![1; 16],
                 lamport: u64::MAX,

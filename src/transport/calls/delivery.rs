@@ -411,6 +411,11 @@ impl Host for NodeHost<'_> {
             inbox.stats.received.fetch_add(1, Relaxed);
             let effect = Effect::Message { handler, message };
             self.delivery.effects.push_back(effect);
+        } else if self.refuses(&inbox) {
+            return match inbox.deliver_late(message) {
+                Some(ticket) => Taken::Late(inbox, ticket),
+                None => Taken::Unwanted,
+            };
         } else {
             inbox.deliver(message);
         }

@@ -306,7 +306,7 @@ impl Connection {
     ) -> Sent<Option<Confirmation>> {
         let slot = Arc::new(Slot::default());
         let mut state = self.put(app, unit, deadline, &Reservation::default(), Some(&slot))?;
-        state.session.await_confirmations(clock());
+        let _waiter = state.session.await_confirmations(clock());
         if must_not_wait() {
             self.send_queued(state);
         } else {
@@ -341,7 +341,7 @@ impl Connection {
     ) -> Result<(), SendErrorKind> {
         let losses = self.losses();
         let mut state = State::enter(&self.state).ok_or_else(|| self.late())?;
-        state.session.await_confirmations(clock());
+        let _waiter = state.session.await_confirmations(clock());
 
         let mut awaited = None;
         let outcome = self.send_and_await_session(state, deadline, |session| {

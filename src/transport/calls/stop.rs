@@ -8,11 +8,11 @@ use std::{
 use crate::{
     delivery::{
         inbox::Owner,
-        work::{Arrivals, LocalWork, Scope, SentWork},
+        work::{Admission, Arrivals, LocalWork, Scope, SentWork},
     },
     transport::{
         connection::{Connection, Guard, clock},
-        session::Phase,
+        session::{Phase, Settlement},
         threads::role::{Role, holds_lock},
     },
 };
@@ -46,8 +46,45 @@ impl Connection {
         if let Some(state) = self.lock_if_open(deadline) {
             state
                 .session
-                .survey_arrivals(|app| self.is_of_program(app), arrivals);
+                .survey_arrivals(self.id, |app| self.is_of_program(app), arrivals);
         }
+    }
+
+    /// Confirms or refuses the peer's late messages; see [`Settlement`] for `max_standstill`. Returns true if that has
+    /// interrupted the peer.
+    pub(crate) fn settle_late_messages(
+        &self,
+        max_standstill: Option<Duration>,
+        deadline: Instant,
+    ) -> bool {
+        let Some(mut state) = self.lock_if_open(deadline) else {
+            return false;
+        };
+        if !state
+            .session
+            .incoming()
+            .any(|(_, it)| it.holds_confirmations())
+        {
+            return false;
+        }
+
+        let mut sent = SentWork::default();
+        state
+            .session
+            .survey_sent(|app| self.is_of_program(app), &mut sent);
+        let takes_new_messages = self.context.registry.admission.get() == Admission::Messages;
+        let now = clock();
+        let is_interrupted = state.session.settle_late_messages(&Settlement {
+            now,
+            max_standstill,
+            is_peer_stopping: self.is_peer_stopping(),
+            may_block_a_reply: takes_new_messages && sent.requests > 0,
+        });
+
+        self.send_now(state, now);
+        // A stream that has waited for room may be refused now, and only the worker reads on.
+        self.wake();
+        is_interrupted
     }
 
     fn lock_if_open(&self, deadline: Instant) -> Option<Guard<'_>> {

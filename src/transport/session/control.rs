@@ -53,6 +53,7 @@ impl Session {
                     self.notices.push_back(Notice::Control(frame));
                 }
             }
+            Control::Recall(_) => self.on_peer_recall(),
             Control::Flushed(_) => self.on_peer_flushed(),
             Control::Apps(apps) => turn.host.take_apps(apps.names),
             Control::Throttle(is_on) => self.on_throttle(is_on),

@@ -2,6 +2,7 @@
 
 use std::{
     borrow::Cow,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -9,7 +10,8 @@ use super::{Refusal, outbox::Outbox};
 use crate::{
     delivery::{
         assembly::{Assembly, UnitKind},
-        inbox::Permit,
+        inbox::{Inbox, Permit},
+        late::Ticket,
         order::StreamOrder,
         work::Admission,
     },
@@ -85,6 +87,8 @@ pub(crate) trait Host {
 /// The result of offering a message or a request to an application.
 pub(crate) enum Taken {
     Yes,
+    /// The message is in this inbox. But the node is stopping, so its confirmation must wait for the program.
+    Late(Arc<Inbox>, Ticket),
     /// The application has no room now. The caller must offer these bytes again later.
     Later(Vec<u8>),
     /// This node has no such application.

@@ -43,7 +43,7 @@ pub(super) use self::{
         phase::Phase,
     },
     path::{acks::LITTLE_BYTES, pace::MIN_ROOM_BYTES, probe::Probe},
-    streams::raw_read::RawRead,
+    streams::{late::Settlement, raw_read::RawRead},
 };
 use super::{Config, Counters, Notice, endpoint::quic::Quic};
 use crate::{

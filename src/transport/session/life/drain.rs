@@ -126,7 +126,9 @@ impl Session {
     /// Returns true if applications would lose something if the connection ended now, as far as this node can see.
     pub(super) fn has_work_in_flight(&self) -> bool {
         !self.has_finished_own_work()
-            || self.incoming().any(|(_, stream)| stream.is_unfinished())
+            || self
+                .incoming()
+                .any(|(_, it)| it.is_unfinished() || it.holds_confirmations())
             || self.life.health.is_awaited()
     }
 

@@ -9,7 +9,7 @@
 use std::time::Instant;
 
 use super::peer_clock::PeerClock;
-use super::stop::PeerFlush;
+use super::stop::Flush;
 use crate::{
     delivery::work::Admission,
     names::NodeId,
@@ -157,7 +157,7 @@ impl Session {
         self.life.peer_boot = Some(hello.boot);
         self.life.eviction.is_negotiated = hello.negotiates_evictions();
         if hello.reports_flush() {
-            self.life.peer_flush = PeerFlush::Pending;
+            self.life.peer_flush = Flush::Pending;
         }
         self.outbox.marks_ends = hello.marks_ends();
         self.outbox.aborts_in_band = hello.aborts_in_band();

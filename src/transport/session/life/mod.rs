@@ -35,9 +35,9 @@ pub(super) struct Life {
     /// The version of the application list that this node last sent to the peer.
     advertised_apps: Option<u64>,
     announced_stop: Option<stop::Announced>,
-    peer_flush: stop::PeerFlush,
-    /// True once this node has sent `Flushed`.
-    has_flushed: bool,
+    peer_flush: stop::Flush,
+    /// What this node has told the peer in turn.
+    own_flush: stop::Flush,
     /// True if applications were ever allowed to use the connection.
     was_in_use: bool,
     pub(super) eviction: Eviction,
@@ -62,8 +62,8 @@ impl Life {
             health: Health::new(now),
             advertised_apps: None,
             announced_stop: None,
-            peer_flush: stop::PeerFlush::Unreported,
-            has_flushed: false,
+            peer_flush: stop::Flush::Unreported,
+            own_flush: stop::Flush::Pending,
             was_in_use: false,
             eviction: Eviction::default(),
             peer_drained: PeerDrained::NotYet,

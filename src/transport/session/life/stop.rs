@@ -2,11 +2,15 @@
 //!
 //! Messages end in two steps, as the requests of HTTP/2 do (RFC 9113, section 6.8). `Stopping(true)` makes the peer queue no
 //! further one. This node still takes those that are on their way, until the peer says `Flushed`.
+//!
+//! It confirms them [late](crate::transport::session::streams::late). A caller of `send_confirmed` need not wait for that,
+//! because it can go to another node. So the peer says `Recall` as soon as only such messages are left.
 
 use std::sync::Arc;
 
 use crate::{
     delivery::work::{Admission, Arrivals, LocalWork, Scope, SentWork},
+    names::ConnectionId,
     transport::session::{
         Host, Phase, RawRead, Session,
         outbox::send_stream::SendStream,
@@ -22,12 +26,14 @@ pub(super) struct Announced {
     last_request: Option<u64>,
 }
 
-/// Whether the peer has said that all its messages are here.
+/// What a sender has said about its messages to a stopping node.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum PeerFlush {
+pub(super) enum Flush {
     /// It is too old to say so.
     Unreported,
     Pending,
+    /// Those that are left may be refused.
+    Recalled,
     Done,
 }
 
@@ -60,6 +66,7 @@ impl Session {
     pub(crate) fn on_peer_stopping(&mut self, host: &dyn Host, refuses_messages: bool) -> bool {
         if refuses_messages {
             self.outbox.peer_refuses_messages = true;
+            self.allow_delay_unless_awaited();
         }
         self.outbox.has_changed = true;
         self.outbox.dismiss_openers();
@@ -68,26 +75,53 @@ impl Session {
 
     #[cold]
     pub(crate) fn report_flush_if_due(&mut self, host: &dyn Host) {
-        if self.life.has_flushed || !self.phase.is_established() {
+        if self.life.own_flush == Flush::Done || !self.phase.is_established() {
             return;
         }
 
         let mut sent = SentWork::default();
         self.survey_sent(|app| host.is_of_program(app), &mut sent);
         if sent.messages == 0 {
-            self.life.has_flushed = true;
+            self.life.own_flush = Flush::Done;
             self.outbox.push_control(Control::Flushed(true));
+        } else if self.life.own_flush == Flush::Pending
+            && !self
+                .outbox
+                .has_plain_messages(|app| host.is_of_program(app))
+        {
+            self.life.own_flush = Flush::Recalled;
+            self.outbox.push_control(Control::Recall(true));
         }
     }
 
+    pub(crate) fn on_peer_recall(&mut self) {
+        if self.life.peer_flush == Flush::Pending && self.life.announced_stop.is_some() {
+            self.life.peer_flush = Flush::Recalled;
+        }
+    }
+
+    pub(crate) fn has_peer_recalled(&self) -> bool {
+        self.life.peer_flush == Flush::Recalled
+    }
+
+    /// Returns true if the peer answers `Stopping`.
+    pub(crate) fn reports_flush(&self) -> bool {
+        self.life.peer_flush != Flush::Unreported
+    }
+
     pub(crate) fn on_peer_flushed(&mut self) {
-        self.life.peer_flush = PeerFlush::Done;
+        self.life.peer_flush = Flush::Done;
     }
 
     /// Adds the peer if it may have messages on their way to the applications for which `counts` is true.
-    pub(crate) fn survey_arrivals(&self, counts: impl Fn(&str) -> bool, arrivals: &mut Arrivals) {
+    pub(crate) fn survey_arrivals(
+        &self,
+        id: ConnectionId,
+        counts: impl Fn(&str) -> bool,
+        arrivals: &mut Arrivals,
+    ) {
         let may_send = self.phase.is_established() || matches!(self.phase, Phase::Ready { .. });
-        if !may_send || self.phase.is_parked() || self.life.peer_flush == PeerFlush::Done {
+        if !may_send || self.phase.is_parked() || self.life.peer_flush == Flush::Done {
             return;
         }
 
@@ -97,10 +131,10 @@ impl Session {
             .filter(|it| it.is(StreamKind::Messages) && !it.refused && counts(it.app()))
             .collect();
         if streams.iter().any(|it| it.is_unfinished()) {
-            arrivals.unfinished_senders += 1;
+            arrivals.unfinished_senders.push(id);
         }
 
-        if self.life.peer_flush == PeerFlush::Unreported {
+        if self.life.peer_flush == Flush::Unreported {
             if !streams.is_empty() {
                 arrivals.senders += 1;
             }
@@ -110,7 +144,7 @@ impl Session {
         arrivals.senders += 1;
         for stream in streams {
             arrivals.progress += stream.units_of_apps() + stream.partial_bytes();
-            if stream.is_held_up() {
+            if stream.is_held_up() || stream.awaits_program() {
                 arrivals.is_blocked = true;
             }
         }

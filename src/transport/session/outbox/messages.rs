@@ -142,6 +142,16 @@ impl Outbox {
         }
     }
 
+    /// Returns true if an application for which `counts` is true has unacknowledged messages of a plain `send`.
+    #[cold]
+    pub(crate) fn has_plain_messages(&self, counts: impl Fn(&str) -> bool) -> bool {
+        self.streams.iter().any(|stream| {
+            stream.stopped.is_none()
+                && stream.unacknowledged() > stream.confirmations.len() as u64
+                && counts(&stream.app)
+        })
+    }
+
     /// Notes that the first `count` messages of a stream have reached the application's inbox at the peer.
     pub(crate) fn acknowledge(&mut self, id: u64, count: u64) {
         if let Some(stream) = find(&mut self.streams, id) {

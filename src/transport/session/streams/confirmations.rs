@@ -9,7 +9,10 @@
 //!
 //! A peer before protocol version 5 never allows a delay, and ignores the offer.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use crate::{
     transport::{MIN_DATAGRAM_BYTES, session::Session},
@@ -34,6 +37,8 @@ pub(crate) struct Confirmations {
     peer_may_delay: bool,
     /// When a thread of this node last began to wait for a confirmation.
     awaited_at: Option<Instant>,
+    /// Each thread that waits now holds a clone.
+    waiters: Arc<()>,
 }
 
 impl Session {
@@ -49,23 +54,29 @@ impl Session {
         self.inbound.confirmations.messages > 0
     }
 
-    /// Notes that a thread is about to wait for confirmations. The caller must then send what the outbox holds.
-    pub(crate) fn await_confirmations(&mut self, now: Instant) {
+    /// Notes that a thread waits for confirmations until it drops the result. It must first send what the outbox holds.
+    pub(crate) fn await_confirmations(&mut self, now: Instant) -> Arc<()> {
         self.inbound.confirmations.awaited_at = Some(now);
         if self.inbound.confirmations.peer_may_delay && !self.phase.has_ended() {
             self.inbound.confirmations.peer_may_delay = false;
             self.outbox.push_control(Control::DelayAcks(false));
         }
+        Arc::clone(&self.inbound.confirmations.waiters)
     }
 
     pub(crate) fn on_confirmation(&mut self, ack: &MessageAck, now: Instant) {
         self.outbox.acknowledge(ack.stream, ack.count);
 
+        let awaited_at = self.inbound.confirmations.awaited_at;
+        if awaited_at.is_none_or(|at| now >= at + AWAITED_FOR) {
+            self.allow_delay_unless_awaited();
+        }
+    }
+
+    /// A stopping peer also concludes from this that nobody would learn of a refusal.
+    pub(crate) fn allow_delay_unless_awaited(&mut self) {
         let confirmations = &mut self.inbound.confirmations;
-        let is_awaited = confirmations
-            .awaited_at
-            .is_some_and(|at| now < at + AWAITED_FOR);
-        if !is_awaited && !confirmations.peer_may_delay {
+        if !confirmations.peer_may_delay && Arc::strong_count(&confirmations.waiters) == 1 {
             confirmations.peer_may_delay = true;
             self.outbox.push_control(Control::DelayAcks(true));
         }
@@ -92,7 +103,7 @@ impl Session {
         self.inbound.confirmations.messages = 0;
         for stream in self.inbound.confirmations.streams.drain(..) {
             if let Some(Some(incoming)) = self.inbound.streams.get(&stream) {
-                let count = incoming.delivered;
+                let count = incoming.confirmed();
                 self.outbox
                     .push_control(Control::MessageAck(MessageAck { stream, count }));
             }

@@ -10,7 +10,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
-use super::raw_read::Reset;
+use super::{late::Unconfirmed, raw_read::Reset};
 use crate::{
     delivery::{assembly::Assembly, order::StreamOrder, request::Answer},
     observe::rows::Side,
@@ -63,6 +63,8 @@ pub(crate) struct Incoming {
     pub(super) awaits_older_request: bool,
     /// The number of messages that have reached the application's inbox.
     pub(super) delivered: u64,
+    /// The newest of them, if they have arrived during a stop and the program has yet to take them.
+    pub(super) unconfirmed: Option<Box<Unconfirmed>>,
     /// Set for a stream of messages that an application takes.
     order: Option<StreamOrder>,
     /// True if no application on this node wants the data of this stream. This node then drops everything
@@ -192,8 +194,13 @@ impl Incoming {
     /// library (quiche) never forgets the stream. The stream would then count towards the peer's limit for open
     /// streams forever.
     #[cold]
-    fn refuse(&mut self, id: u64, outbox: &mut outbox::Outbox) {
+    pub(super) fn refuse(&mut self, id: u64, outbox: &mut outbox::Outbox) {
         self.refused = true;
+        if self.holds_confirmations() {
+            // `settle_late_messages` comes back here when their fate is known.
+            return;
+        }
+
         // The peer takes all that is unconfirmed for refused, and may send it to another node.
         if self.delivered > 0 {
             outbox.push_control(Control::MessageAck(MessageAck {
@@ -593,6 +600,10 @@ impl Session {
     ) -> Result<bool, Refusal> {
         match self.hand_over(turn, id, incoming, unit)? {
             Taken::Yes => incoming.assembly = None,
+            Taken::Late(inbox, ticket) => {
+                incoming.assembly = None;
+                incoming.hold_confirmation(inbox, ticket);
+            }
             Taken::Later(unit) => incoming.blocked = Some(unit),
             Taken::Unwanted => incoming.refuse(id, &mut self.outbox),
         }
@@ -775,6 +786,9 @@ impl Session {
                     .is_some_and(StreamOrder::is_overtaken)
                 {
                     self.notices.push_back(Notice::Overtaken);
+                    return Ok(Taken::Unwanted);
+                }
+                if self.has_peer_recalled() && turn.host.is_of_program(&preamble.app) {
                     return Ok(Taken::Unwanted);
                 }
                 let taken = turn.host.take_message(&preamble.app, unit);

@@ -3,6 +3,7 @@
 pub(super) mod confirmations;
 pub(super) mod incoming;
 mod large;
+pub(super) mod late;
 mod raw_ends;
 pub(super) mod raw_read;
 pub(super) mod raw_table;

@@ -1,0 +1,159 @@
+//! Confirms the [late](crate::delivery::late) messages of a stopping node when its program has taken them, or refuses them.
+//!
+//! A stream has one count of confirmed messages, and its refusal covers all the others. So it can be refused only when each
+//! of its late messages is taken or withdrawn. Until then, it drops what still comes.
+//!
+//! A message is recalled only if its sender waits, and so learns of the refusal. The others stay in the inbox to the end,
+//! because nobody would send them to another node.
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::incoming::Incoming;
+use crate::{
+    delivery::{
+        inbox::Inbox,
+        late::{Fate, Ticket},
+    },
+    transport::session::Session,
+};
+
+/// The late messages of one stream that are not confirmed yet.
+pub(super) struct Unconfirmed {
+    inbox: Arc<Inbox>,
+    /// How many messages of the stream precede the first ticket.
+    confirmed: u64,
+    tickets: VecDeque<Ticket>,
+    is_recalled: bool,
+}
+
+/// What the stop knows when it looks at the late messages of a connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Settlement {
+    pub(crate) now: Instant,
+    /// How long a sender waits for an inbox from which nothing is taken. `None` at the end of the stop.
+    pub(crate) max_standstill: Option<Duration>,
+    /// A stopping peer waits for all its confirmations, although none of its threads may.
+    pub(crate) is_peer_stopping: bool,
+    /// True if the peer may give a reply only after its `flush`, and the program may read only after that reply.
+    pub(crate) may_block_a_reply: bool,
+}
+
+impl Incoming {
+    /// Counts a message that has reached its inbox during a stop.
+    pub(super) fn hold_confirmation(&mut self, inbox: Arc<Inbox>, ticket: Ticket) {
+        let confirmed = self.delivered;
+        let unconfirmed = self.unconfirmed.get_or_insert_with(|| {
+            Box::new(Unconfirmed {
+                inbox,
+                confirmed,
+                tickets: VecDeque::new(),
+                is_recalled: false,
+            })
+        });
+        unconfirmed.tickets.push_back(ticket);
+        self.delivered += 1;
+    }
+
+    /// Returns the number of messages that the peer may learn of.
+    pub(super) fn confirmed(&self) -> u64 {
+        self.unconfirmed
+            .as_ref()
+            .map_or(self.delivered, |it| it.confirmed)
+    }
+
+    pub(crate) fn holds_confirmations(&self) -> bool {
+        self.unconfirmed.is_some()
+    }
+
+    /// Returns true if late messages wait for an application that has not ended.
+    pub(crate) fn awaits_program(&self) -> bool {
+        self.unconfirmed
+            .as_ref()
+            .is_some_and(|it| !it.inbox.is_gone())
+    }
+}
+
+impl Unconfirmed {
+    fn confirm_taken(&mut self) {
+        while self.tickets.front().map(Ticket::fate) == Some(Fate::Taken) {
+            self.tickets.pop_front();
+            self.confirmed += 1;
+        }
+    }
+
+    fn are_all_withdrawn(&self) -> bool {
+        self.tickets.iter().all(|it| it.fate() == Fate::Withdrawn)
+    }
+}
+
+impl Session {
+    /// Confirms and refuses what it can. Returns true if it has refused messages that the peer had not recalled itself.
+    #[cold]
+    pub(crate) fn settle_late_messages(&mut self, settlement: &Settlement) -> bool {
+        let is_recalled_by_peer = self.has_peer_recalled();
+        let is_awaited = settlement.is_peer_stopping || !self.inbound.confirmations.may_delay;
+        let knows_stops = self.reports_flush();
+        let mut is_interrupted = false;
+        let mut advanced = Vec::new();
+
+        for (id, stream) in &mut self.inbound.streams {
+            let Some(stream) = stream else {
+                continue;
+            };
+            let Some(mut late) = stream.unconfirmed.take() else {
+                continue;
+            };
+            let confirmed_before = late.confirmed;
+
+            // An older peer may go on sending until it sees the refusal, which must therefore not wait.
+            let must_refuse_now = stream.refused && !knows_stops && !is_awaited;
+            if (settlement.may_block_a_reply || must_refuse_now) && !late.is_recalled {
+                late.confirmed += late.tickets.len() as u64;
+                late.tickets.clear();
+            }
+
+            let standstill = late.inbox.late_standstill(settlement.now);
+            let is_at_rest = settlement.max_standstill.is_none_or(|it| standstill >= it);
+            if !late.is_recalled && (is_recalled_by_peer || (is_awaited && is_at_rest)) {
+                late.is_recalled = true;
+                late.tickets.iter().for_each(Ticket::recall);
+            }
+            if late.is_recalled {
+                late.inbox.withdraw_recalled(is_at_rest);
+            }
+
+            late.confirm_taken();
+            if late.confirmed > confirmed_before {
+                advanced.push(*id);
+            }
+            if !late.are_all_withdrawn() {
+                if late.is_recalled {
+                    stream.drop_rest();
+                }
+                stream.unconfirmed = Some(late);
+                continue;
+            }
+
+            if !late.tickets.is_empty() {
+                stream.delivered = late.confirmed;
+                stream.drop_rest();
+                if !is_recalled_by_peer {
+                    is_interrupted = true;
+                }
+            }
+            if stream.refused {
+                stream.refuse(*id, &mut self.outbox);
+            }
+        }
+
+        for id in advanced {
+            self.note_delivered(id, settlement.now);
+            self.confirm();
+        }
+        is_interrupted
+    }
+}
