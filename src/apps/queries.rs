@@ -66,7 +66,7 @@ const REFUSAL_CAPACITY: usize = 1_024;
 /// The reason that the asking node gets from a handler that could not have answered in time.
 const OVERLOADED: &str = "overloaded";
 
-/// The reason of a member that takes no new work.
+/// How a member that takes no new work says so on the wire, and in a [`QueryReport`].
 const STOPPING: &str = "stopping";
 
 /// The maximum number of query handlers. Each handler needs a thread.
@@ -260,7 +260,9 @@ struct SlotState {
     waiting: BTreeSet<NodeId>,
     /// The members that have left without an answer.
     gone: BTreeSet<NodeId>,
-    /// The members whose refusal is certain, so that nobody waits for it.
+    /// The suspect members that have not answered. Nobody waits for them, unless they move to `waiting`.
+    suspects: BTreeSet<NodeId>,
+    /// The members that take no new work. Their refusal is certain, so nobody waits for it.
     stopping: BTreeSet<NodeId>,
     answered: BTreeSet<NodeId>,
     refused: BTreeMap<NodeId, String>,
@@ -280,8 +282,13 @@ impl Slot {
         self.state.lock().stopping.insert(node);
     }
 
+    pub(crate) fn note_suspect(&self, node: NodeId) {
+        self.state.lock().suspects.insert(node);
+    }
+
     fn give_up_on(&self, node: &NodeId) {
         let mut state = self.state.lock();
+        state.suspects.remove(node);
         if state.waiting.remove(node) {
             state.gone.insert(node.clone());
             self.changed.notify_all();
@@ -296,6 +303,7 @@ impl Slot {
             return Err("already answered");
         }
 
+        state.stopping.remove(from);
         let mut result = Ok(());
         match outcome {
             Outcome::Answer(answer)
@@ -311,6 +319,9 @@ impl Slot {
                 state.ready.push_back((from.clone(), answer));
             }
             Outcome::Refusal(reason) => {
+                if reason == STOPPING {
+                    state.stopping.insert(from.clone());
+                }
                 let reason = reason.chars().take(MAX_REASON).collect();
                 state.refused.insert(from.clone(), reason);
             }
@@ -318,7 +329,7 @@ impl Slot {
 
         state.waiting.remove(from);
         state.gone.remove(from);
-        state.stopping.remove(from);
+        state.suspects.remove(from);
         drop(state);
         self.changed.notify_all();
         result
@@ -389,6 +400,19 @@ impl Answers {
             Err(RecvTimeoutError::Timeout) => ControlFlow::Continue(None),
             Err(RecvTimeoutError::Disconnected) => ControlFlow::Break(()),
         }
+    }
+
+    /// Also waits for the members that were suspect when the query began. Only the program `nodosum` uses this call.
+    #[doc(hidden)]
+    pub fn await_suspects(&self) {
+        let state = &mut *self.slot.state.lock();
+        state.waiting.append(&mut state.suspects);
+    }
+
+    /// Returns the nodes that have refused because they are stopping. Only the program `nodosum` uses this call.
+    #[doc(hidden)]
+    pub fn stopping(&self) -> Vec<NodeId> {
+        self.slot.state.lock().stopping.iter().cloned().collect()
     }
 
     /// Returns the nodes that have answered so far, and the nodes that have not.

@@ -156,6 +156,8 @@ impl Reactor {
                     slot.note_stopping(member.node.clone());
                 } else if member.status == MemberStatus::Alive {
                     asked.insert(member.node.clone());
+                } else {
+                    slot.note_suspect(member.node.clone());
                 }
             }
             slot.expect(asked);

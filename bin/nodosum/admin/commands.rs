@@ -65,8 +65,12 @@ pub(super) fn execute(
         Command::Conns => Reply::Conns(json::connections(id, &node.connections())),
         Command::Status => Reply::Status(Box::new(json::status(&node.status(), &node.problems()))),
         Command::Events { follow } => return Ok(write_events(node, client, follow)),
-        Command::Wait(conditions) => {
-            wait(node, client, &conditions, timeout()?)?;
+        Command::Wait {
+            conditions,
+            lineage,
+        } => {
+            let origin = jobs.origin_of(node, client, &lineage);
+            wait(node, origin, client, &conditions, timeout()?)?;
             Reply::Done {
                 voting: conditions.voting,
                 in_contact: conditions.in_contact,
@@ -128,6 +132,9 @@ pub(super) fn execute(
         Command::Query(query) => {
             let (filter, absent) = filter(node, query.nodes, query.tags)?;
             let answers = node.query(&query.name, payload, filter, timeout()?)?;
+            if query.await_suspects {
+                answers.await_suspects();
+            }
             return Ok(write_answers(client, answers, absent));
         }
         Command::Owners(wanted) => Reply::Owners(owners(node, wanted)),

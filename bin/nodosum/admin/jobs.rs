@@ -37,16 +37,30 @@ pub(super) struct Jobs {
     state: Mutex<State>,
 }
 
-/// Who has asked for a lock. A worker may need one for work that a stopping node has accepted.
+/// Who has asked for a lock, or waits for a condition. A worker may need either for work that a stopping node has accepted.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Origin {
+pub(super) struct Origin {
+    ancestry: Ancestry,
+    /// When the client has asked, if a worker was busy at that time.
+    busy_at: Option<Instant>,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Ancestry {
     Standalone,
     /// A worker is among the client's ancestors.
     Worker,
-    /// The client's ancestors are unknown, and a worker was busy at that time.
-    PossiblyWorker {
-        asked_at: Instant,
-    },
+    Unknown,
+}
+
+impl Origin {
+    pub(super) fn may_be_worker(self) -> bool {
+        match self.ancestry {
+            Ancestry::Standalone => false,
+            Ancestry::Worker => true,
+            Ancestry::Unknown => self.busy_at.is_some(),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -54,7 +68,7 @@ struct State {
     phase: Phase,
     /// The locks of workers follow `phase` only when the work is done.
     phase_of_workers: Phase,
-    /// An older lock of unknown origin counts as standalone, because the leave timeout is meant to cover a worker's longest job.
+    /// An older lock counts as standalone, because the leave timeout is meant to cover a worker's longest job.
     workers_since: Option<Instant>,
     running: Vec<RunningJob>,
     /// The process of each registered application.
@@ -73,13 +87,20 @@ impl State {
         self.running.iter().filter(|job| !job.is_spared)
     }
 
+    /// Returns the phase for a job that has yet to begin.
     fn phase_of(&self, origin: Origin) -> Phase {
-        match origin {
-            Origin::Worker => self.phase_of_workers,
-            Origin::PossiblyWorker { asked_at } if Some(asked_at) >= self.workers_since => {
-                self.phase_of_workers
-            }
-            Origin::PossiblyWorker { .. } | Origin::Standalone => self.phase,
+        match origin.ancestry {
+            Ancestry::Standalone => self.phase,
+            Ancestry::Worker => self.phase_of_workers,
+            Ancestry::Unknown => self.phase_since(origin.busy_at),
+        }
+    }
+
+    fn phase_since(&self, busy_at: Option<Instant>) -> Phase {
+        if busy_at.is_some() && busy_at >= self.workers_since {
+            self.phase_of_workers
+        } else {
+            self.phase
         }
     }
 }
@@ -94,24 +115,17 @@ impl Jobs {
 
     /// The client names its `lineage`, because a service manager may hide the processes of other users from the node.
     pub(super) fn origin_of(&self, node: &Node, client: &UnixStream, lineage: &[i32]) -> Origin {
-        if !is_lineage_of(client, lineage) {
-            if node.has_work() {
-                return Origin::PossiblyWorker { asked_at: now() };
-            }
-            return Origin::Standalone;
-        }
-
+        let busy_at = node.has_work().then(now);
         let state = self.state.lock();
-        if state
-            .workers
-            .iter()
-            .flatten()
-            .any(|pid| lineage.contains(pid))
-        {
-            Origin::Worker
+        let mut workers = state.workers.iter().flatten();
+        let ancestry = if !is_lineage_of(client, lineage) {
+            Ancestry::Unknown
+        } else if workers.any(|pid| lineage.contains(pid)) {
+            Ancestry::Worker
         } else {
-            Origin::Standalone
-        }
+            Ancestry::Standalone
+        };
+        Origin { ancestry, busy_at }
     }
 
     /// Spares each job that may have started `client`. A job that calls `nodosum leave` waits for the node, so the node must
@@ -131,10 +145,6 @@ impl Jobs {
         }
     }
 
-    pub(super) fn are_awaited(&self) -> bool {
-        self.state.lock().awaited().count() > 0
-    }
-
     pub(super) fn phase(&self, origin: Origin) -> Phase {
         self.state.lock().phase_of(origin)
     }
@@ -150,10 +160,17 @@ impl Jobs {
             pid,
             is_spared: false,
         });
+
+        // Only a worker's job can begin in a stop.
+        let busy_at = if state.phase == Phase::Open {
+            origin.busy_at
+        } else {
+            Some(now())
+        };
         Some(Job {
             jobs: self,
             pid,
-            origin,
+            busy_at,
         })
     }
 
@@ -208,13 +225,15 @@ impl Jobs {
 pub(super) struct Job<'a> {
     jobs: &'a Jobs,
     pid: Option<i32>,
-    origin: Origin,
+    /// This alone decides when the job must exit. Its ancestors do not, because a worker can start a service that outlives
+    /// its request.
+    busy_at: Option<Instant>,
 }
 
 impl Job<'_> {
     pub(super) fn must_exit(&self) -> bool {
         let state = self.jobs.state.lock();
-        state.phase_of(self.origin) == Phase::Terminating
+        state.phase_since(self.busy_at) == Phase::Terminating
             && state.awaited().any(|job| job.pid == self.pid)
     }
 }

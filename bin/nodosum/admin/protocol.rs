@@ -70,7 +70,13 @@ pub(crate) enum Command {
         #[serde(default)]
         follow: bool,
     },
-    Wait(Conditions),
+    Wait {
+        #[serde(flatten)]
+        conditions: Conditions,
+        /// As for [`Lock`](Self::Lock).
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        lineage: Vec<i32>,
+    },
     Ping {
         node: NodeId,
     },
@@ -89,7 +95,7 @@ pub(crate) enum Command {
         seeds: Vec<String>,
     },
     Leave {
-        /// As for [`Lock`](Self::Lock).
+        /// The process ids of the client and its ancestors, or nothing if it cannot see them all.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         lineage: Vec<i32>,
     },
@@ -114,7 +120,7 @@ pub(crate) enum Command {
         /// True if the client knows the dialogue of [`LockReply`]. Clients and nodes of earlier versions do not.
         #[serde(default)]
         dialogue: bool,
-        /// The process ids of the client and its ancestors, or nothing if it cannot see them all.
+        /// The process ids of the client and of the ancestors that it can see.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         lineage: Vec<i32>,
     },
@@ -183,6 +189,14 @@ impl Command {
             _ => return None,
         })
     }
+}
+
+/// The process ids of a client and its ancestors.
+#[derive(Debug, Default)]
+pub(crate) struct Lineage {
+    pub(crate) ids: Vec<i32>,
+    /// False if `/proc` hides the parent of the last one.
+    pub(crate) is_complete: bool,
 }
 
 /// Selects the members to ask about their certificates, and what to compare their answers with.
@@ -374,6 +388,9 @@ pub(crate) struct Query {
     pub(crate) nodes: Vec<NodeId>,
     #[serde(default)]
     pub(crate) tags: BTreeMap<String, String>,
+    /// True if the node must also wait for the members that are suspect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) await_suspects: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -474,15 +491,18 @@ mod tests {
             Command::Conns,
             Command::Status,
             Command::Events { follow: true },
-            Command::Wait(Conditions {
-                members: Some(3),
-                connected: None,
-                ready: true,
-                voting: true,
-                in_contact: true,
-                joined: true,
-                quorum: true,
-            }),
+            Command::Wait {
+                lineage: vec![7, 1],
+                conditions: Conditions {
+                    members: Some(3),
+                    connected: None,
+                    ready: true,
+                    voting: true,
+                    in_contact: true,
+                    joined: true,
+                    quorum: true,
+                },
+            },
             Command::Ping { node: node("n2") },
             Command::Send {
                 to: vec![node("n2")],

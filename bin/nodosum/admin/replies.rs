@@ -65,6 +65,9 @@ pub(crate) enum Reply {
     Asked {
         refused: Vec<NodeError>,
         missing: Vec<NodeId>,
+        /// Those of `refused` that take no new work. `None` from a node up to version 0.1.5.
+        #[serde(default)]
+        stopping: Option<Vec<NodeId>>,
     },
     Owners(Owners),
     Leases(json::Leases),

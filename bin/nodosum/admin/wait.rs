@@ -5,6 +5,7 @@ use std::{os::unix::net::UnixStream, thread, time::Duration};
 use nodosum::{MemberStatus, NoContact, Node, NotReady, Ready, VoterState};
 
 use super::{
+    jobs::Origin,
     liveness::{has_stopped, stopped},
     socket::is_gone,
 };
@@ -19,13 +20,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Waits until all conditions are true at the same time.
 pub(super) fn wait(
     node: &Node,
+    origin: Origin,
     client: &UnixStream,
     wanted: &Conditions,
     timeout: Duration,
 ) -> Result<(), Failure> {
     let deadline = Deadline::after(timeout);
     loop {
-        let missing = missing(node, wanted);
+        let missing = missing(node, origin, wanted);
         if missing.is_empty() {
             return Ok(());
         }
@@ -42,13 +44,17 @@ pub(super) fn wait(
 }
 
 /// Returns a phrase for each condition that is not true now.
-fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
+fn missing(node: &Node, origin: Origin, wanted: &Conditions) -> Vec<String> {
     let status = node.status();
     let mut missing = Vec::new();
+    // The stop waits for the worker, so for the worker the node stays.
+    let is_exempt = status.leaving && origin.may_be_worker() && node.has_work();
 
     if let Some(count) = wanted.members {
         let mut members = node.members();
-        members.retain(|it| it.status == MemberStatus::Alive && it.can_take_work());
+        members.retain(|it| {
+            it.status == MemberStatus::Alive && (it.can_take_work() || (it.is_self && is_exempt))
+        });
         missing.extend(shortfall(Some(count), members.len(), "members alive"));
         if members.len() < count as usize {
             missing.extend(stopping_members(node));
@@ -69,7 +75,7 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
     }
     // A script takes each of these as a sign that the node stays.
     let must_stay = wanted.joined || wanted.in_contact || wanted.voting || wanted.quorum;
-    if must_stay && status.leaving {
+    if must_stay && status.leaving && !is_exempt {
         missing.push("this node is stopping".to_owned());
     }
     let needs_contact = wanted.in_contact || (wanted.voting && voter_state.is_some());

@@ -27,7 +27,13 @@ pub(crate) fn join(args: &Join) -> Result<Exit, Failure> {
 }
 
 pub(crate) fn leave(admin: &Admin, timeout: Duration) -> Result<Exit, Failure> {
-    let lineage = lineage().unwrap_or_default();
+    // Without a lineage, the node spares all jobs, any of which may be the hidden ancestor.
+    let lineage = lineage();
+    let lineage = if lineage.is_complete {
+        lineage.ids
+    } else {
+        Vec::new()
+    };
     let mut client = Client::ask(admin, Command::Leave { lineage }, &[], Some(timeout))?;
     let Reply::Left {
         confirmed,

@@ -18,9 +18,6 @@ use crate::{
     values::check_tags,
 };
 
-/// The refusal of a member that takes no new work. Like one that has left, it counts only if the user has named it.
-const STOPPING: &str = "stopping";
-
 /// The output of `-o json`.
 #[derive(Serialize)]
 struct Report {
@@ -28,6 +25,9 @@ struct Report {
     answers: Vec<Answer>,
     refused: Vec<NodeError>,
     missing: Vec<NodeId>,
+    /// Those of `refused` that take no new work. Like one that has left, each counts only if the user has named it.
+    #[serde(skip)]
+    stopping: Vec<NodeId>,
 }
 
 impl Report {
@@ -68,6 +68,7 @@ pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
         name: args.app(),
         nodes: args.nodes.clone(),
         tags: args.tags.iter().cloned().collect(),
+        await_suspects: args.strict,
     });
     let silent = silent_members(args)?;
     let mut report = collect(Client::ask(
@@ -93,8 +94,8 @@ pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
     judge(args, &report)
 }
 
-/// Returns the members that `--strict` expects an answer from, although the node does not wait for them. The node itself
-/// reports the dead among those that are named.
+/// Returns the members that `--strict` expects an answer from, although the node may not wait for them: the dead, and for
+/// an older node the suspect too. The node itself reports the dead among those that are named.
 fn silent_members(args: &Query) -> Result<Vec<NodeId>, Failure> {
     if !args.strict || !args.nodes.is_empty() {
         return Ok(Vec::new());
@@ -126,7 +127,7 @@ fn judge(args: &Query, report: &Report) -> Result<Exit, Failure> {
 
     let mut failed = Vec::from_iter(&report.missing);
     for refusal in &report.refused {
-        if !args.nodes.is_empty() || (args.strict && refusal.error != STOPPING) {
+        if !args.nodes.is_empty() || (args.strict && !report.stopping.contains(&refusal.node)) {
             failed.push(&refusal.node);
         }
     }
@@ -143,11 +144,16 @@ fn collect(mut client: Client) -> Result<Report, Failure> {
     loop {
         match client.reply()? {
             Reply::Answer(answer) => answers.push(answer),
-            Reply::Asked { refused, missing } => {
+            Reply::Asked {
+                refused,
+                missing,
+                stopping,
+            } => {
                 answers.sort_by(|a, b| a.node.cmp(&b.node));
                 return Ok(Report {
                     schema: SCHEMA,
                     answers,
+                    stopping: stopping.unwrap_or_else(|| stopping_of_older_node(&refused)),
                     refused,
                     missing,
                 });
@@ -155,6 +161,15 @@ fn collect(mut client: Client) -> Result<Report, Failure> {
             _ => return Err(unexpected()),
         }
     }
+}
+
+/// A node up to version 0.1.5 has only this word for them, which can no longer change.
+fn stopping_of_older_node(refused: &[NodeError]) -> Vec<NodeId> {
+    refused
+        .iter()
+        .filter(|it| it.error == "stopping")
+        .map(|it| it.node.clone())
+        .collect()
 }
 
 /// Returns one row for each node, sorted by the name of the node.
@@ -216,6 +231,7 @@ mod tests {
                 error: "no handler".to_owned(),
             }],
             missing: vec![node("n3")],
+            stopping: Vec::new(),
         };
         let expected = json!([
             { "node": "n1", "error": "no handler" },

@@ -2,6 +2,7 @@
 
 use std::{thread, time::Duration};
 
+use super::lock::lineage;
 use crate::{
     admin::{Client, Command, Reply, client, unexpected},
     args::{Admin, Conditions, Wait},
@@ -34,7 +35,10 @@ fn is_temporary(failure: &Failure) -> bool {
 }
 
 fn attempt(admin: &Admin, conditions: &Conditions, deadline: Deadline) -> Result<(), Failure> {
-    let command = Command::Wait(conditions.clone());
+    let command = Command::Wait {
+        conditions: conditions.clone(),
+        lineage: lineage().ids,
+    };
     let mut client = Client::ask(admin, command, &[], Some(deadline.remaining()))?;
     let Reply::Done {
         voting: has_checked,

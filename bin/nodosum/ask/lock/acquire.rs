@@ -97,7 +97,7 @@ fn wait_for_grant(args: &Lock) -> Result<Grant, Failure> {
     let command = Command::Lock {
         name: args.name.clone(),
         dialogue: true,
-        lineage: lineage().unwrap_or_default(),
+        lineage: lineage().ids,
     };
     let mut client = Client::ask(&args.admin, command, &[], Some(timeout(args)))?;
 

@@ -19,7 +19,10 @@ use rustix::{
 };
 
 use super::signals::Signals;
-use crate::print::{Exit, clean, note};
+use crate::{
+    admin::protocol::Lineage,
+    print::{Exit, clean, note},
+};
 
 /// How often to look for new orphans while a job is being ended. The kernel does not announce an adoption.
 pub(super) const ADOPTION_INTERVAL: Duration = Duration::from_millis(50);
@@ -192,21 +195,26 @@ impl Child {
 /// More ancestors than this mean that ids were reused while they were read.
 const MAX_ANCESTORS: usize = 1_024;
 
-/// Returns the ids of this process and all its ancestors, or `None` if `/proc` hides one.
-pub(in crate::ask) fn lineage() -> Option<Vec<i32>> {
-    let mut id = fs::read_link("/proc/self").ok()?.to_str()?.to_owned();
-    let mut ids = Vec::new();
-    while ids.len() < MAX_ANCESTORS {
-        ids.push(id.parse().ok()?);
-        id = stat_field(&Path::new("/proc").join(id), PARENT)?;
-        if id == "0" {
-            // A process between this one and its worker may have exited.
-            let worker = std::env::var("NODOSUM_WORKER_PID").unwrap_or_default();
-            ids.extend(worker.parse::<i32>());
-            return Some(ids);
+pub(in crate::ask) fn lineage() -> Lineage {
+    let mut lineage = Lineage::default();
+    let own = fs::read_link("/proc/self").ok();
+    let mut next = own.and_then(|it| it.to_str()?.parse::<i32>().ok());
+    while let Some(id) = next
+        && lineage.ids.len() < MAX_ANCESTORS
+    {
+        if id == 0 {
+            lineage.is_complete = true;
+            break;
         }
+        lineage.ids.push(id);
+        let parent = stat_field(&Path::new("/proc").join(id.to_string()), PARENT);
+        next = parent.and_then(|it| it.parse().ok());
     }
-    None
+
+    // A process between this one and its worker may be hidden, or have exited.
+    let worker = std::env::var("NODOSUM_WORKER_PID").unwrap_or_default();
+    lineage.ids.extend(worker.parse::<i32>());
+    lineage
 }
 
 /// The positions of fields in `/proc/PID/stat`, counted from the end of the program's name; see `proc_pid_stat(5)`.

@@ -2,6 +2,7 @@
 //! job before its lease expires.
 
 use crate::{
+    admin::protocol::Lineage,
     args::Lock,
     print::{Exit, Failure},
 };
@@ -13,6 +14,11 @@ impl Role {
     pub(crate) fn of_this_process() -> Option<Self> {
         None
     }
+}
+
+/// There is no `/proc` to ask.
+pub(in crate::ask) fn lineage() -> Lineage {
+    Lineage::default()
 }
 
 pub(crate) fn run(_args: &Lock) -> Result<Exit, Failure> {
