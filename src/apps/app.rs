@@ -23,6 +23,7 @@ use crate::{
     error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
     names::NodeId,
     observe::counts::DropReason,
+    published::Unsent,
     sys::{
         fork::{self, ParentOwned, ParentReceiver},
         threads::log_safely,
@@ -305,6 +306,7 @@ impl App {
         let payload = payload.into();
         let deadline = deadline_after(now(), timeout);
         self.send_bytes(to, &payload, Some(deadline), deadline, Connection::send)
+            .map_err(Unsent::into_error)
             .inspect_err(|kind| self.count_timeout(kind))
             .map_err(|kind| SendError { kind, payload })
     }
@@ -328,14 +330,17 @@ impl App {
         connect_by: Option<Instant>,
         deadline: Instant,
         send: impl Fn(&Connection, &Arc<str>, &[u8], Instant) -> Result<(), Rejected<SendErrorKind>>,
-    ) -> Result<(), SendErrorKind> {
+    ) -> Result<(), Unsent<SendErrorKind>> {
         let name = &self.inbox().name;
         if *to == self.context().node {
-            self.context().loopback.send(name, payload, deadline)?;
+            self.context()
+                .loopback
+                .send(name, payload, deadline)
+                .map_err(Unsent::Failed)?;
         } else {
             self.context()
                 .snapshot
-                .on_current(to, connect_by, deadline, |connection| {
+                .offer_to_current(to, connect_by, deadline, |connection| {
                     send(connection, name, payload, deadline)
                 })?;
         }
@@ -379,6 +384,7 @@ impl App {
             deadline,
             Connection::send_confirmed,
         )
+        .map_err(Unsent::into_error)
         .inspect_err(|kind| self.count_timeout(kind))
         .map_err(|kind| SendError { kind, payload })
     }

@@ -26,7 +26,7 @@ use crate::{
     },
     error::{RegisterError, RequestError},
     names::NodeId,
-    published::Snapshot,
+    published::{Snapshot, Unsent},
     schedule::Reservation,
     sys::waker::now,
     transport::{
@@ -275,15 +275,15 @@ impl DeferredRequests {
             let mut outcome = Ok(());
             run_inline(|| {
                 // With the present time as its deadline, `on_current` does not wait for the successor of a connection.
-                outcome = self
-                    .snapshot
-                    .on_current(to, None, options.started_at, |connection| {
-                        caller.send(connection, payload, options)
-                    });
+                outcome =
+                    self.snapshot
+                        .offer_to_current(to, None, options.started_at, |connection| {
+                            caller.send(connection, payload, options)
+                        });
             });
             match outcome {
                 Err(error) if is_worth_a_retry(&error, &self.snapshot, options.app, to) => {}
-                outcome => return outcome,
+                outcome => return outcome.map_err(Unsent::into_error),
             }
         }
 
@@ -450,13 +450,13 @@ impl Waiting {
             if is_worth_a_retry(&error, snapshot, &self.inbox, &self.to) {
                 return Attempt::NoRoom;
             }
-            self.fail(error);
+            self.fail(error.into_error());
         }
         Attempt::Done
     }
 
     /// Offers the request to the current connection, and does not wait for one.
-    fn send(&mut self, snapshot: &Snapshot) -> Result<(), RequestError> {
+    fn send(&mut self, snapshot: &Snapshot) -> Result<(), Unsent<RequestError>> {
         let options = RequestOptions {
             app: &self.inbox,
             started_at: self.started_at,
@@ -467,7 +467,7 @@ impl Waiting {
         };
 
         // With a deadline in the past, `on_current` does not hold up the other lanes for the successor of a connection.
-        let sent = snapshot.on_current(&self.to, None, self.started_at, |connection| {
+        let sent = snapshot.offer_to_current(&self.to, None, self.started_at, |connection| {
             self.caller.send(connection, &self.payload, &options)
         });
         self.tracking = options.tracking.take();
@@ -492,10 +492,19 @@ impl Waiting {
 
 /// Returns true if no connection has accepted the request, but one may do so soon. A retry then cannot deliver the
 /// request twice.
-fn is_worth_a_retry(error: &RequestError, snapshot: &Snapshot, app: &Inbox, to: &NodeId) -> bool {
+fn is_worth_a_retry(
+    unsent: &Unsent<RequestError>,
+    snapshot: &Snapshot,
+    app: &Inbox,
+    to: &NodeId,
+) -> bool {
+    let error = match unsent {
+        // A stopping member serves the library's own applications until it has left.
+        Unsent::Stopping(_) if app.owner != Owner::Library => return false,
+        Unsent::Stopping(error) | Unsent::Failed(error) => error,
+    };
     match error {
         RequestError::Busy(_) => true,
-        _ if app.owner != Owner::Library && snapshot.has_withdrawn(to) => false,
         RequestError::NotConnected(_)
         | RequestError::TooManyConnections { .. }
         | RequestError::PeerFull(_) => snapshot.may_connect(to),

@@ -4,7 +4,6 @@
 //! get it at once, and the call waits for all others together.
 
 use std::{
-    cell::Cell,
     collections::BTreeMap,
     time::{Duration, Instant},
 };
@@ -13,9 +12,10 @@ use super::app::App;
 use crate::{
     error::SendErrorKind,
     names::NodeId,
+    published::Unsent,
     schedule::Reservation,
     sys::waker::{deadline_after, now},
-    transport::{Rejected, Unit, must_not_wait},
+    transport::{Unit, must_not_wait},
 };
 
 /// A thread can wait for room on only one connection at a time. It looks at the others at this interval, which is
@@ -45,6 +45,8 @@ struct Target<'a> {
     reservation: Reservation,
 }
 
+type Outcome = Result<(), Unsent<SendErrorKind>>;
+
 /// One call of [`App::send_many`].
 struct Fanout<'a> {
     app: &'a App,
@@ -53,7 +55,7 @@ struct Fanout<'a> {
     unit: Unit<'a>,
     deadline: Instant,
     /// The outcomes so far, by the index of the target.
-    outcomes: BTreeMap<usize, Result<(), SendErrorKind>>,
+    outcomes: BTreeMap<usize, Outcome>,
 }
 
 impl App {
@@ -67,6 +69,11 @@ impl App {
     /// [on demand](crate::MemberInfo::on_demand). Sending to any other member fails at once if its connection was lost,
     /// because that member has probably crashed.
     pub fn send_many(&self, to: &[NodeId], payload: &[u8], timeout: Duration) -> Delivery {
+        self.summarise(self.fan_out(to, payload, timeout))
+    }
+
+    /// Returns the outcomes in the order of `to`.
+    fn fan_out(&self, to: &[NodeId], payload: &[u8], timeout: Duration) -> Vec<(NodeId, Outcome)> {
         let start = now();
         let mut fanout = Fanout {
             app: self,
@@ -92,7 +99,11 @@ impl App {
             let seen = snapshot.changes();
             fanout.pass(&mut targets);
             if targets.is_empty() {
-                return fanout.into_delivery(to);
+                return to
+                    .iter()
+                    .cloned()
+                    .zip(fanout.outcomes.into_values())
+                    .collect();
             }
             if !targets.iter().any(|target| target.is_full) {
                 snapshot.await_news(seen, fanout.deadline);
@@ -111,10 +122,22 @@ impl App {
         *broadcast_at = Some(now());
         drop(broadcast_at);
 
-        let mut delivery = self.send_many(&others, payload, timeout);
-        delivery.failed.retain(|(node, error)| {
-            !(error.is_missing_connection() && snapshot.has_withdrawn(node))
-        });
+        let mut outcomes = self.fan_out(&others, payload, timeout);
+        outcomes.retain(|(_, outcome)| !matches!(outcome, Err(Unsent::Stopping(_))));
+        self.summarise(outcomes)
+    }
+
+    fn summarise(&self, outcomes: Vec<(NodeId, Outcome)>) -> Delivery {
+        let mut delivery = Delivery::default();
+        for (node, outcome) in outcomes {
+            match outcome.map_err(Unsent::into_error) {
+                Ok(()) => delivery.ok.push(node),
+                Err(kind) => {
+                    self.count_timeout(&kind);
+                    delivery.failed.push((node, kind));
+                }
+            }
+        }
         delivery
     }
 }
@@ -141,28 +164,8 @@ impl Fanout<'_> {
         });
     }
 
-    fn into_delivery(self, to: &[NodeId]) -> Delivery {
-        let mut delivery = Delivery::default();
-        for (index, outcome) in self.outcomes {
-            let node = to[index].clone();
-            match outcome {
-                Ok(()) => delivery.ok.push(node),
-                Err(kind) => {
-                    self.app.count_timeout(&kind);
-                    delivery.failed.push((node, kind));
-                }
-            }
-        }
-        delivery
-    }
-
     /// Returns the outcome for one target, or `None` if it is worth another try.
-    fn offer(
-        &self,
-        target: &mut Target<'_>,
-        until: Instant,
-        is_last: bool,
-    ) -> Option<Result<(), SendErrorKind>> {
+    fn offer(&self, target: &mut Target<'_>, until: Instant, is_last: bool) -> Option<Outcome> {
         let node = target.node;
         target.is_full = false;
         let is_connected = self.app.context().snapshot.peer(node).is_some();
@@ -170,32 +173,29 @@ impl Fanout<'_> {
             return None;
         }
 
-        let is_refused = Cell::new(false);
         let outcome = self.app.send_bytes(
             node,
             self.payload,
             None,
             until,
             |connection, app, _, until| {
-                let sent = connection.send_unit(
+                connection.send_unit(
                     app,
                     &self.unit,
                     self.payload.len(),
                     until,
                     &target.reservation,
-                );
-                is_refused.set(matches!(sent, Err(Rejected::Failed(_))));
-                sent
+                )
             },
         );
         match outcome {
-            Err(SendErrorKind::Timeout(_)) if !is_last => {
+            Err(Unsent::Failed(SendErrorKind::Timeout(_))) if !is_last => {
                 target.is_full = true;
                 None
             }
-            // A stopping peer refuses with the error of a missing connection, but a new one would not help.
-            outcome if is_refused.get() => Some(outcome),
-            Err(kind) if kind.is_missing_connection() && !is_last && self.may_connect(target) => {
+            Err(Unsent::Failed(kind))
+                if kind.is_missing_connection() && !is_last && self.may_connect(target) =>
+            {
                 None
             }
             outcome => Some(outcome),

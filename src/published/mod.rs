@@ -33,7 +33,11 @@ use self::{
     closed::ClosedLog, contact::PublishedStanding, members::MemberTable, pulse::Pulse,
     state::StateStore, traffic::Totals, view::View,
 };
-pub(crate) use self::{connections::add_dials, members::Row, routing::ConnectionLimits};
+pub(crate) use self::{
+    connections::add_dials,
+    members::Row,
+    routing::{ConnectionLimits, Unsent},
+};
 use crate::{
     delivery::inbox::Registry,
     names::{ConnectionId, NodeId},

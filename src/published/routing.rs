@@ -29,6 +29,21 @@ pub(crate) struct ConnectionLimits {
     pub(crate) is_at_hard_limit: bool,
 }
 
+/// The error of a call that no connection has accepted, with what the error itself does not tell.
+pub(crate) enum Unsent<E> {
+    /// The member is stopping or has left. That is no failure of it, and a retry would not help.
+    Stopping(E),
+    Failed(E),
+}
+
+impl<E> Unsent<E> {
+    pub(crate) fn into_error(self) -> E {
+        match self {
+            Self::Stopping(error) | Self::Failed(error) => error,
+        }
+    }
+}
+
 impl Snapshot {
     pub(crate) fn set_limits(&self, limits: ConnectionLimits) {
         *self.limits.lock() = limits;
@@ -43,24 +58,50 @@ impl Snapshot {
         to: &NodeId,
         connect_by: Option<Instant>,
         deadline: Instant,
-        mut act: impl FnMut(&Arc<Connection>) -> Result<T, Rejected<E>>,
+        act: impl FnMut(&Arc<Connection>) -> Result<T, Rejected<E>>,
     ) -> Result<T, E> {
-        loop {
+        self.offer_to_current(to, connect_by, deadline, act)
+            .map_err(Unsent::into_error)
+    }
+
+    /// Does the same as [`on_current`](Self::on_current) for a caller that treats a stopping member differently.
+    pub(crate) fn offer_to_current<T, E: From<SendErrorKind>>(
+        &self,
+        to: &NodeId,
+        connect_by: Option<Instant>,
+        deadline: Instant,
+        mut act: impl FnMut(&Arc<Connection>) -> Result<T, Rejected<E>>,
+    ) -> Result<T, Unsent<E>> {
+        let missing = loop {
             // An inline handler must not wait for the connection: its own thread may be needed to establish it.
             let connection = match connect_by {
-                Some(connect_by) if !must_not_wait() => self.await_connection(to, connect_by)?,
-                _ => self.connection(to)?,
+                Some(connect_by) if !must_not_wait() => self.await_connection(to, connect_by),
+                _ => self.connection(to),
             };
+            let connection = match connection {
+                Ok(connection) => connection,
+                Err(error) => break error,
+            };
+
             match act(&connection) {
                 Ok(value) => return Ok(value),
-                Err(Rejected::Failed(error)) => return Err(error),
+                Err(Rejected::Failed(error)) => return Err(Unsent::Failed(error)),
+                Err(Rejected::Stopping) => {
+                    let error = SendErrorKind::NotConnected(to.clone());
+                    return Err(Unsent::Stopping(error.into()));
+                }
                 Err(Rejected::Gone) => {
                     if !self.await_other(to, connection.id, deadline) {
-                        return Err(SendErrorKind::NotConnected(to.clone()).into());
+                        break SendErrorKind::NotConnected(to.clone());
                     }
                 }
             }
+        };
+
+        if missing.is_missing_connection() && self.has_withdrawn(to) {
+            return Err(Unsent::Stopping(missing.into()));
         }
+        Err(Unsent::Failed(missing.into()))
     }
 
     /// Waits until this node no longer sends to `node` on the connection `current`. Returns `false` if it still does at

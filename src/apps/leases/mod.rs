@@ -365,7 +365,7 @@ impl Leases {
                     .send_bytes(&to, &letter.bytes, Some(now), now, Connection::send)
             });
             if let Err(error) = sent {
-                self.handle_unsent(state, &to, letter, &error);
+                self.handle_unsent(state, &to, letter, &error.into_error());
             }
         }
         state.is_sending = false;

@@ -45,6 +45,8 @@ pub(crate) enum Rejected<E> {
     /// The connection has ended or is being replaced. The caller must try again on the next connection
     /// to the peer.
     Gone,
+    /// The peer is stopping, so no other connection would help.
+    Stopping,
     /// The operation has failed, and the caller must return this error.
     Failed(E),
 }
@@ -74,14 +76,12 @@ impl Connection {
         &self,
         deadline: Instant,
         late: impl FnOnce(NodeId) -> E,
-        mut take: impl FnMut(&mut Outbox) -> Result<Option<T>, E>,
+        mut take: impl FnMut(&mut Outbox) -> Result<Option<T>, Rejected<E>>,
     ) -> Result<(T, Guard<'_>), Rejected<E>> {
         let taken = self.await_session(deadline, |session| match session.phase {
             Phase::InUse if self.is_replaced() => Some(Err(Rejected::Gone)),
             Phase::InUse if session.is_paused() => None,
-            Phase::InUse => take(&mut session.outbox)
-                .map_err(Rejected::Failed)
-                .transpose(),
+            Phase::InUse => take(&mut session.outbox).transpose(),
             Phase::Ended(_) if must_not_wait() => Some(Err(E::from(self.lost(session, "")).into())),
             Phase::Draining(_) | Phase::Ended(_) => Some(Err(Rejected::Gone)),
             _ => None,
@@ -110,7 +110,7 @@ impl Connection {
         unit: &Unit<'_>,
         deadline: Instant,
         slot: Option<&Arc<Slot<Confirmation>>>,
-    ) -> Result<bool, SendErrorKind> {
+    ) -> Sent<bool> {
         let replaced = self.history.lock().replaced.clone();
         for earlier in replaced.iter().filter_map(Weak::upgrade) {
             let outcome = earlier.await_session(deadline, |session| {
@@ -145,21 +145,16 @@ impl Connection {
     /// this node waits for everything that passes.
     ///
     /// A call that `can_fail_over` learns its outcome, so it fails even while the peer still takes messages.
-    fn check_admission(
-        &self,
-        outbox: &Outbox,
-        app: &str,
-        can_fail_over: bool,
-    ) -> Result<(), SendErrorKind> {
+    fn check_admission(&self, outbox: &Outbox, app: &str, can_fail_over: bool) -> Sent<()> {
         let is_refused = outbox.peer_refuses_messages || (can_fail_over && self.is_peer_stopping());
         if is_refused && self.is_of_program(app) {
-            return Err(SendErrorKind::NotConnected(self.peer_name()));
+            return Err(Rejected::Stopping);
         }
 
         // A reply's callback may still send, because it completes a request for which the stop has waited.
         let is_closed = self.context.registry.admission.get() == Admission::Nothing;
         if is_closed && !must_not_wait() && self.is_of_program(app) {
-            return Err(SendErrorKind::Stopped);
+            return Err(SendErrorKind::Stopped.into());
         }
         Ok(())
     }
@@ -251,7 +246,7 @@ impl Connection {
                     messages,
                     was_refused: true,
                 }),
-                (Some(_), None) => return Err(self.no_application(app)),
+                (Some(_), None) => return Err(self.no_application(app).into()),
             }
 
             if !outbox.offer_in_turn(StreamKind::Messages, app, unit, None, reservation) {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::Requested;
+use super::{Rejected, Requested};
 use crate::{
     delivery::{
         inbox::{Inbox, Owner, Registry},
@@ -131,14 +131,14 @@ impl Connection {
             // The refusal of a peer that is about to leave could get lost with its connection.
             let is_refused = outbox.peer_refuses_messages && options.app.owner != Owner::Library;
             if is_refused || outbox.reported_unanswered.is_some() {
-                return Err(RequestError::NotConnected(self.peer_name()));
+                return Err(Rejected::Stopping);
             }
 
             if !outbox
                 .requests
                 .has_place(app, self.context.config.max_requests_in_flight)
             {
-                return Err(RequestError::Busy(self.peer_name()));
+                return Err(RequestError::Busy(self.peer_name()).into());
             }
             let reservation = &options.reservation;
             if !outbox.offer_in_turn(StreamKind::Requests, app, &unit, Some(id), reservation) {
