@@ -66,7 +66,9 @@ impl Session {
     pub(crate) fn on_peer_stopping(&mut self, host: &dyn Host, refuses_messages: bool) -> bool {
         if refuses_messages {
             self.outbox.peer_refuses_messages = true;
-            self.allow_delay_unless_awaited();
+            if self.phase.is_established() {
+                self.allow_delay_unless_awaited();
+            }
         }
         self.outbox.has_changed = true;
         self.outbox.dismiss_openers();
