@@ -12,9 +12,10 @@ use std::{
 };
 
 use nodosum::{
-    App, EventKind, LeaseError, MemberStatus, Node, Profile, QueryFilter, RequestError,
+    App, EventKind, LeaseError, MemberStatus, Message, Node, Profile, QueryFilter, RequestError,
     SendErrorKind, ShutdownReport,
     crossbeam_channel::{Receiver, Sender, bounded, unbounded},
+    stats::DropReason,
     testing::Cluster,
 };
 
@@ -96,6 +97,29 @@ fn overfill(app: &App, to: &str) {
     for _ in 0..15 {
         app.send(&id(to), vec![0; 100_000], TIMEOUT).unwrap();
     }
+}
+
+/// A message of this size leaves an inbox no room for a [`record`]. That stays on its way until this one is dropped.
+const BLOCKER_BYTES: usize = 1_000_000;
+
+fn record(mark: u8) -> Vec<u8> {
+    vec![mark; 100_000]
+}
+
+/// Returns the blocker, which the consumer has taken.
+fn block(producer: &App, consumer: &App) -> Message {
+    producer
+        .send_confirmed(&id("n2"), vec![0; BLOCKER_BYTES], TIMEOUT)
+        .unwrap();
+    consumer.messages().recv().unwrap()
+}
+
+fn marks_left_in(app: &App) -> Vec<u8> {
+    app.messages().try_iter().map(|it| it.payload[0]).collect()
+}
+
+fn await_stopping(node: &Node) {
+    eventually("it is stopping", || node.status().leaving);
 }
 
 #[test]
@@ -429,15 +453,172 @@ fn a_sender_whose_messages_find_no_room_in_time_is_counted() {
 fn a_stop_refuses_the_backlog_that_it_has_no_time_to_handle() {
     let (cluster, [producer, consumer]) = pair();
     overfill(&producer, "n2");
+    let (note, handled) = unbounded();
 
-    // The inbox takes 7 of the 9 seconds. The whole backlog would take more than 10.
+    // The stop has 9 seconds, and the backlog would take 12.
     consumer
-        .on_message(1, |_message| for_a_while(7 * SECOND / 10))
+        .on_message(1, move |_message| {
+            note.send(()).unwrap();
+            for_a_while(8 * SECOND / 10);
+        })
         .unwrap();
+    let flush = thread::spawn(move || producer.flush(&id("n2"), AMPLE));
     let unfinished = cluster.node("n2").shutdown(10 * SECOND).unfinished;
 
-    assert_eq!(unfinished.unhandled_messages, 0);
+    assert!(!flush.join().unwrap().unwrap_err().may_have_arrived());
     assert_eq!(unfinished.interrupted_senders, 1);
+    let refused = cluster.node("n1").stats().apps["work"].dropped[&DropReason::NoApplication];
+    assert_eq!(handled.len() as u64 + refused, 15);
+    assert!(consumer.messages().is_empty());
+}
+
+#[test]
+fn a_message_that_arrives_during_a_stop_is_confirmed_when_it_is_taken() {
+    let (cluster, [producer, consumer]) = pair();
+    let n2 = id("n2");
+    let blocker = block(&producer, &consumer);
+    producer.send(&n2, record(1), TIMEOUT).unwrap();
+
+    stop_cleanly(cluster.node("n2"), || {
+        drop(blocker);
+        eventually("it gets in", || consumer.messages().len() == 1);
+        let early = producer.flush(&n2, SECOND / 2);
+        assert_eq!(early, Err(SendErrorKind::Timeout(id("n2"))));
+
+        // A message of the node itself must not hide that the one before it is taken.
+        consumer.send(&n2, [2], TIMEOUT).unwrap();
+        let taken = consumer.messages().recv().unwrap();
+        producer.flush(&n2, TIMEOUT).unwrap();
+        drop(taken);
+        assert_eq!(marks_left_in(&consumer), [2]);
+    });
+}
+
+#[test]
+fn a_message_that_a_stop_never_takes_is_refused_only_if_its_sender_waits() {
+    for is_flushed in [true, false] {
+        let (cluster, [producer, consumer]) = pair();
+        let n2 = &id("n2");
+        let blocker = block(&producer, &consumer);
+        producer.send_confirmed(n2, [1], TIMEOUT).unwrap();
+        producer.send(n2, record(2), TIMEOUT).unwrap();
+
+        let report = thread::scope(|scope| {
+            let stop = scope.spawn(|| stop_before_the_deadline(cluster.node("n2")));
+            await_stopping(cluster.node("n2"));
+            drop(blocker);
+            eventually("it gets in", || consumer.messages().len() == 2);
+            consumer.send(n2, [3], TIMEOUT).unwrap();
+            if is_flushed {
+                let error = producer.flush(n2, TIMEOUT).unwrap_err();
+                assert!(!error.may_have_arrived(), "{error}");
+            }
+            stop.join().unwrap()
+        });
+
+        let left: &[u8] = if is_flushed { &[1, 3] } else { &[1, 2, 3] };
+        assert_eq!(marks_left_in(&consumer), left);
+        assert_eq!(report.unfinished.unhandled_messages, left.len() as u64);
+        assert_eq!(report.unfinished.interrupted_senders, u64::from(is_flushed));
+    }
+}
+
+#[test]
+fn a_confirmed_send_fails_over_without_waiting_for_a_stopping_reader() {
+    for has_handler in [true, false] {
+        let (cluster, [producer, consumer]) = pair();
+        let n2 = &id("n2");
+        let (next, turns) = bounded::<()>(0);
+        let (note, handled) = unbounded();
+        let handle = move |message: Message| {
+            note.send(message.payload[0]).unwrap();
+            let _ = turns.recv();
+        };
+        if has_handler {
+            consumer.on_message(1, handle).unwrap();
+        } else {
+            let messages = consumer.messages().clone();
+            thread::spawn(move || messages.iter().for_each(handle));
+        }
+
+        let blocker = vec![0; BLOCKER_BYTES];
+        producer.send_confirmed(n2, blocker, TIMEOUT).unwrap();
+        producer.send(n2, record(1), TIMEOUT).unwrap();
+        let confirmed = thread::spawn(move || producer.send_confirmed(&id("n2"), record(2), AMPLE));
+        eventually("both are on their way", || {
+            let connections = cluster.node("n2").connections();
+            let received: u64 = connections.iter().map(|it| it.received_bytes).sum();
+            received > BLOCKER_BYTES as u64 + 200_000
+        });
+
+        stop_cleanly(cluster.node("n2"), || {
+            next.send(()).unwrap();
+            eventually("it knows its fate", || confirmed.is_finished());
+            let error = confirmed.join().unwrap().unwrap_err();
+            assert_eq!(error.kind, SendErrorKind::NotConnected(id("n2")));
+            drop(next);
+        });
+
+        assert_eq!(Vec::from_iter(handled), [0, 1]);
+    }
+}
+
+#[test]
+fn two_stopping_handlers_do_not_wait_for_each_others_confirmation() {
+    let (cluster, apps) = pair();
+    let (open, gate) = gate();
+    for (app, [own, other]) in apps.iter().zip([["n1", "n2"], ["n2", "n1"]]) {
+        let gate = gate.clone();
+        let forward = cluster.node(own).client("work").unwrap();
+        app.on_message(1, move |message| {
+            let _ = gate.recv();
+            drop(message);
+            let _ = forward.flush(&id(other), AMPLE);
+        })
+        .unwrap();
+    }
+    for (app, other) in apps.iter().zip(["n2", "n1"]) {
+        let blocker = vec![0; BLOCKER_BYTES];
+        app.send_confirmed(&id(other), blocker, TIMEOUT).unwrap();
+        app.send(&id(other), record(1), TIMEOUT).unwrap();
+    }
+
+    thread::scope(|scope| {
+        for node in cluster.nodes() {
+            scope.spawn(|| stop_before_the_deadline(node));
+        }
+        cluster.nodes().for_each(await_stopping);
+        drop(open);
+    });
+}
+
+#[test]
+fn a_reply_that_follows_a_flush_comes_before_the_messages_are_taken() {
+    let (cluster, [store, worker]) = pair();
+    let (open, gate) = gate();
+    let rows = cluster.node("n1").client("work").unwrap();
+    store
+        .on_request(1, move |request| {
+            let _ = gate.recv();
+            rows.send(&request.from, [7], TIMEOUT).unwrap();
+            rows.flush(&request.from, TIMEOUT).unwrap();
+            Ok(Vec::new())
+        })
+        .unwrap();
+    let (hand_over, requests) = unbounded();
+    worker
+        .on_request_later(1, move |_, responder| hand_over.send(responder).unwrap())
+        .unwrap();
+    let reply = store.request_async(&id("n2"), "", TIMEOUT).unwrap();
+    let responder = requests.recv_timeout(TIMEOUT).unwrap();
+
+    stop_cleanly(cluster.node("n2"), || {
+        drop(open);
+        worker.request(&id("n1"), "", TIMEOUT).unwrap();
+        responder.reply(Ok(marks_left_in(&worker)));
+    });
+
+    assert_eq!(reply.wait().unwrap(), [7]);
 }
 
 #[test]
@@ -554,6 +735,26 @@ fn the_messages_of_a_dropped_application_are_counted_unless_somebody_can_read_th
 
     assert_eq!(clone.iter().count(), 3);
     assert_eq!(node.shutdown(AMPLE).unfinished.unhandled_messages, 3 + 2);
+}
+
+#[test]
+fn the_messages_of_a_dropped_application_are_counted_whenever_its_channel_is_dropped() {
+    let cluster = Cluster::start(1);
+    let node = cluster.node("n1");
+
+    // The node keeps the channels of fewer applications than this.
+    for round in 0..40 {
+        let app = node.register("work").unwrap();
+        let channel = app.messages().clone();
+        app.send(node.id(), "", TIMEOUT).unwrap();
+        if round % 2 == 0 {
+            drop((app, channel));
+        } else {
+            drop((channel, app));
+        }
+    }
+
+    assert_eq!(node.shutdown(AMPLE).unfinished.unhandled_messages, 40);
 }
 
 #[test]

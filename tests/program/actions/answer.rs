@@ -143,6 +143,32 @@ fn a_query_fails_with_a_node_that_is_named_or_that_strict_demands() {
 }
 
 #[test]
+fn only_a_strict_query_waits_for_a_suspect() {
+    let site = Site::new(crate::PROGRAM, "answer-suspect");
+    // With this profile, a member stays suspect for much longer than the test needs.
+    let mut ci = site.node("ci").flags(&["--profile", "wan"]);
+    ci.start();
+    let mut web = site
+        .node("web")
+        .flags(&["--profile", "wan", "--seed", &ci.quic]);
+    web.start();
+    ci.wait(2, 1, TIMEOUT);
+    let _here = answer(&ci, &[], "echo > \"$(cat)\"");
+    let _there = answer(&web, &[], "true");
+    web.signal(Signal::STOP);
+    eventually("it is suspect", || ci.status_of("web") == "suspect");
+
+    ci.text(&[&["query", "--app", "job", "lax"][..], &LONG].concat());
+    let strict = [&["query", "--app", "job", "--strict", "strict"][..], &LONG].concat();
+    let mut query = Running::start(ci.command(&strict));
+    await_file(&site, "strict");
+    for_a_while(Duration::from_millis(500));
+    web.signal(Signal::CONT);
+
+    assert_eq!(query.exit_code(), Some(0));
+}
+
+#[test]
 fn a_script_reaches_a_relative_socket_from_another_directory() {
     let site = Site::new(crate::PROGRAM, "cd");
     if SocketAddr::from_pathname(site.path("n1.sock")).is_err() {

@@ -4,6 +4,7 @@ use std::{
     fs,
     io::{self, Write as _},
     os::unix::net::UnixStream,
+    process::{self, Command},
     time::Duration,
 };
 
@@ -145,10 +146,10 @@ fn a_busy_node_fails_its_probe_and_ends_only_the_jobs_that_are_not_its_workers()
     fs::write(site.path("job"), job("mailbox")).unwrap();
     let script = format!("'{PROGRAM}' lock mailbox -- sh job");
     let _receive = Running::script(&n1, &["receive", "mail", "--timeout", "10m"], &script).ready();
-    n1.text(&["send", "--to", "n1", "--app", "mail", "hello"]);
-    await_file(&site, "mailbox");
     let _standalone = Running::script(&n1, &["lock", "backup"], &job("backup"));
     await_file(&site, "backup");
+    n1.text(&["send", "--to", "n1", "--app", "mail", "hello"]);
+    await_file(&site, "mailbox");
     assert_eq!(n1.exit_code(&["members", "--status", "stopping"]), 4);
     let too_few = n1.client(&["wait", "--members", "2", "--timeout", "100ms"]);
     assert!(!error_of(&too_few, 4).contains("stopping"));
@@ -166,6 +167,136 @@ fn a_busy_node_fails_its_probe_and_ends_only_the_jobs_that_are_not_its_workers()
     assert!(!site.path("mailbox-ended").exists());
     open_gate(&site);
     assert!(n1.ended(TIMEOUT).success());
+}
+
+/// Starts a voter that waits for its work for as long as a test does.
+fn patient_voter(site: &Site) -> Node<'_> {
+    let flags = [
+        "--leave-timeout",
+        "10m",
+        "--voter",
+        "n1",
+        "--lease-time",
+        "6s",
+    ];
+    start(site, &flags)
+}
+
+/// Gives the node work that lasts until the gate opens, and then runs `script`.
+fn keep_busy(site: &Site, node: &Node<'_>, script: &str) -> Running {
+    let script = format!("echo > busy; {GATE}; {script}");
+    let receive = Running::script(node, &["receive", "mail", "--timeout", "10m"], &script).ready();
+    node.text(&["send", "--to", "n1", "--app", "mail", "hello"]);
+    await_file(site, "busy");
+    receive
+}
+
+#[test]
+fn a_running_job_counts_as_a_workers_by_the_time_of_its_call_and_not_by_its_ancestors() {
+    let site = Site::new(crate::PROGRAM, "stopping-service");
+    let mut n1 = patient_voter(&site);
+    fs::write(site.path("job"), job("service")).unwrap();
+    // The service asks for its lock when the request that has started it is over.
+    let wait = GATE.replace("gate", "answered");
+    let script =
+        format!("({wait}; '{PROGRAM}' lock service -- sh job) </dev/null >/dev/null 2>&1 &");
+    let _answer = Running::script(&n1, &["answer", "deploy"], "setsid sh deploy").ready();
+    fs::write(site.path("deploy"), script).unwrap();
+    n1.text(&[
+        "request",
+        "--to",
+        "n1",
+        "--app",
+        "deploy",
+        "--timeout",
+        "1m",
+        "",
+    ]);
+    fs::write(site.path("answered"), "").unwrap();
+    await_file(&site, "service");
+
+    // A worker can hand its locking to a process that does not descend from it.
+    let _receive = keep_busy(&site, &n1, "true");
+    let _helper = Running::script(&n1, &["lock", "helper"], &job("helper"));
+    await_file(&site, "helper");
+
+    terminate(&n1);
+
+    await_file(&site, "service-ended");
+    for_a_while(Duration::from_millis(500));
+    assert!(!site.path("helper-ended").exists());
+    open_gate(&site);
+    assert!(n1.ended(TIMEOUT).success());
+}
+
+#[test]
+fn a_stopping_node_passes_the_checks_of_its_workers() {
+    let site = Site::new(crate::PROGRAM, "stopping-wait");
+    let mut n1 = patient_voter(&site);
+    n1.text(&["wait", "--voting", "--timeout", "1m"]);
+    let check = "wait --in-contact --joined --quorum --voting --members 1 --timeout 5s";
+    let receive = keep_busy(&site, &n1, &format!("'{PROGRAM}' {check}; echo $?"));
+
+    terminate(&n1);
+
+    assert_eq!(
+        n1.exit_code(&["wait", "--in-contact", "--timeout", "100ms"]),
+        4
+    );
+    open_gate(&site);
+    assert_eq!(receive.line(), "0");
+    assert!(n1.ended(TIMEOUT).success());
+}
+
+#[test]
+fn a_stopping_node_knows_its_workers_although_proc_hides_their_ancestors() {
+    // Without that capability, a process sees none that has it.
+    let hide = "mount -t proc -o hidepid=ptraceable proc /proc && exec setpriv --bounding-set -sys_ptrace \"$@\"";
+    let hidden = ["unshare", "--mount", "sh", "-c", hide, "sh"];
+    let probe = Command::new(hidden[0])
+        .args(&hidden[1..])
+        .args(["test", "!", "-e", &format!("/proc/{}/stat", process::id())])
+        .output();
+    if !probe.is_ok_and(|it| it.status.success()) {
+        return kit::skip("this host does not let a test hide processes");
+    }
+
+    let site = Site::new(crate::PROGRAM, "stopping-hidden");
+    let mut n1 = patient_voter(&site);
+    n1.text(&["wait", "--voting", "--timeout", "1m"]);
+    let lock = format!("unshare --mount sh -c '{hide}' sh '{PROGRAM}' lock mailbox -- true");
+    let receive = keep_busy(&site, &n1, &format!("{lock}; echo $?"));
+
+    terminate(&n1);
+
+    let mut cron = n1.command_within(&hidden, &["lock", "cron", "--", "true"]);
+    assert_eq!(cron.output().unwrap().status.code(), Some(3));
+    open_gate(&site);
+    assert_eq!(receive.line(), "0");
+    assert!(n1.ended(TIMEOUT).success());
+}
+
+#[test]
+fn accepted_work_withdraws_held_keys_and_a_job_does_not() {
+    for has_work in [true, false] {
+        let site = Site::new(crate::PROGRAM, "stopping-keys");
+        let mut n1 = patient_voter(&site);
+        let _hold = Running::start(n1.command(&["state", "hold", "web", "8080"]));
+        eventually("the key is held", || {
+            n1.exit_code(&["state", "get", "web"]) == 0
+        });
+        let script = format!("trap '' TERM; echo > scheduler; {GATE}");
+        let _scheduler = Running::script(&n1, &["lock", "scheduler"], &script);
+        await_file(&site, "scheduler");
+        let _receive = has_work.then(|| keep_busy(&site, &n1, "true"));
+
+        terminate(&n1);
+
+        let code = n1.exit_code(&["state", "get", "web"]);
+        assert_eq!(code, if has_work { 4 } else { 0 });
+        open_gate(&site);
+        assert!(n1.ended(TIMEOUT).success());
+    }
 }
 
 #[test]
