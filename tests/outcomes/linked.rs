@@ -11,7 +11,7 @@ use std::{
 
 use nodosum::{
     App, Builder, EventKind, Events, MemberInfo, MemberStatus, Node, NodeId, Profile, Ready,
-    SendErrorKind, Stream, crossbeam_channel::select, testing::Cluster,
+    SendErrorKind, Stream, crossbeam_channel::select, stats::DropReason, testing::Cluster,
 };
 use parking_lot::{Condvar, Mutex};
 
@@ -20,6 +20,7 @@ use crate::{
     calls::{self, Call, Caller, OF_PEER, Watches},
     parallel::{TURN, call_each, play_each},
     state::{Roles, State},
+    stops,
     table::{Claim, Fate, Outcome, Table},
 };
 use kit::wait::{TIMEOUT, eventually, for_a_while, retry};
@@ -33,7 +34,9 @@ const HOLD: &[u8] = b"hold";
 const INBOX_BYTES: usize = 1 << 20;
 
 pub(crate) fn play() -> Table {
-    play_each(State::all(), play_state)
+    let mut table = play_each(State::all(), play_state);
+    table.extend(stops::of_library::play());
+    table
 }
 
 fn play_state(state: State) -> Vec<Outcome> {
@@ -234,6 +237,11 @@ impl Scene {
 
         match state {
             State::Healthy => {}
+            State::InHandler
+            | State::InThread
+            | State::InMain
+            | State::InMainAfterClose
+            | State::InWorker => unreachable!("no call is made in this state"),
             State::WithoutApplication => self.await_unlisted(),
             State::FullInbox => {
                 let mut payload = HOLD.to_vec();
@@ -385,6 +393,7 @@ impl Scene {
             result: returned.result,
             claim: returned.claim,
             has_waited: began.elapsed() >= CALL_TIMEOUT * 19 / 20,
+            is_slow: began.elapsed() >= CALL_TIMEOUT / 3,
             has_run: false,
             fate: Fate::Unknown,
         }
@@ -421,7 +430,7 @@ impl Scene {
             for outcome in &mut *outcomes {
                 if self.work.has_run(&outcome.call) {
                     outcome.fate = Fate::Ran;
-                } else if events.iter().any(|it| reports_loss(it, &outcome.call)) {
+                } else if events.iter().any(|it| self.reports_loss(it, &outcome.call)) {
                     outcome.fate = Fate::ReportedLost;
                 } else if outcome.claim == Claim::Accepted && outcome.fate == Fate::Unknown {
                     result = Err(());
@@ -430,22 +439,31 @@ impl Scene {
             result
         });
     }
+
+    fn reports_loss(&self, event: &EventKind, call: &str) -> bool {
+        match event {
+            EventKind::Disconnected {
+                unacknowledged: 1..,
+                ..
+            }
+            | EventKind::Unacknowledged { .. } => is_message(call) && self.has_lost_messages(call),
+            EventKind::StreamsLost { .. } => call == "open_stream",
+            _ => false,
+        }
+    }
+
+    /// An event names no application, so it could be about the message of another call.
+    fn has_lost_messages(&self, app: &str) -> bool {
+        let stats = self.caller().stats();
+        let dropped = &stats.apps[app].dropped;
+        [DropReason::Unacknowledged, DropReason::NoApplication]
+            .iter()
+            .any(|reason| dropped.get(reason).is_some_and(|count| *count > 0))
+    }
 }
 
 fn is_message(call: &str) -> bool {
     calls::MESSAGES.iter().any(|(name, _)| *name == call)
-}
-
-fn reports_loss(event: &EventKind, call: &str) -> bool {
-    match event {
-        EventKind::Disconnected {
-            unacknowledged: 1..,
-            ..
-        }
-        | EventKind::Unacknowledged { .. } => is_message(call),
-        EventKind::StreamsLost { .. } => call == "open_stream",
-        _ => false,
-    }
 }
 
 fn hold_request(app: &App, to: &NodeId) {

@@ -17,6 +17,7 @@ mod parallel;
 mod processes;
 mod released;
 mod state;
+mod stops;
 mod stored;
 mod table;
 mod upgrade;

@@ -15,6 +15,7 @@ use crate::{
     commands::{self, Ended, Line, Shows},
     parallel::{TURN, call_each, play_each},
     state::{Roles, State},
+    stops,
     table::{Claim, Fate, Outcome, Table},
 };
 use kit::{
@@ -36,18 +37,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 pub(crate) fn play(caller: &str, others: &str) -> Table {
     // The program has no streams.
     let states = State::all().filter(|it| *it != State::StoppingWithStream);
-    play_each(states, |state| {
+    let mut table = play_each(states, |state| {
         let site = Site::new(PROGRAM, "outcomes");
         let mut scene = Scene::start(&site, state, caller, others);
         scene.enter(state);
         let mut outcomes = scene.run_all(state);
         scene.learn_fates(state, &mut outcomes);
         outcomes
-    })
+    });
+    table.extend(stops::of_workers::play(caller, others));
+    table
 }
 
 /// A command that is killed when it is dropped.
-struct Running(Child);
+pub(crate) struct Running(pub(crate) Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -203,6 +206,11 @@ impl<'a> Scene<'a> {
             State::Healthy | State::WithoutApplication => {}
             // These do not last, so they begin right before the commands.
             State::Paused | State::JustCrashed => {}
+            State::InHandler
+            | State::InThread
+            | State::InMain
+            | State::InMainAfterClose
+            | State::InWorker => unreachable!("no command runs in this state"),
             State::StoppingWithStream => unreachable!("the program has no streams"),
             State::FullInbox => {
                 self.hold("request", peer, "work");
@@ -388,10 +396,13 @@ impl<'a> Scene<'a> {
             stdout: String::from_utf8(output.stdout).unwrap(),
             stderr: String::from_utf8(output.stderr).unwrap(),
         };
+        let has_waited = args.contains(&&*timeout) && began.elapsed() >= CALL_TIMEOUT;
         Outcome {
             result: ended.result(shows, self.roles.peer),
             claim: ended.claim(line, self.roles.peer),
-            has_waited: args.contains(&&*timeout) && began.elapsed() >= CALL_TIMEOUT,
+            has_waited,
+            // The start of a process can take any time.
+            is_slow: has_waited,
             has_run: false,
             fate: Fate::Unknown,
             call,
@@ -402,6 +413,11 @@ impl<'a> Scene<'a> {
         fs::remove_file(self.site.path("held")).unwrap();
         if matches!(state, State::Paused | State::CallerNotJoined) {
             self.signal_others(Signal::CONT);
+        }
+
+        // No event says that work will not run. What was held back needs this time to begin.
+        if outcomes.iter().any(|it| it.claim == Claim::DidNotRun) {
+            for_a_while(CALL_TIMEOUT);
         }
 
         for outcome in outcomes {
@@ -432,7 +448,7 @@ impl Drop for Scene<'_> {
 }
 
 #[track_caller]
-fn poll(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn poll(what: &str, mut condition: impl FnMut() -> bool) {
     eventually(what, || {
         let holds = condition();
         if !holds {

@@ -19,7 +19,21 @@ pub(crate) enum State {
     CallerCutOff,
     CallerStopping,
     CallerLeft,
+    // How a stopping program takes its work. Only the rows of `stops/` have these.
+    InHandler,
+    InThread,
+    InMain,
+    InMainAfterClose,
+    InWorker,
 }
+
+const TAKERS: [(State, &str); 5] = [
+    (State::InHandler, "a handler"),
+    (State::InThread, "a thread"),
+    (State::InMain, "main"),
+    (State::InMainAfterClose, "main, after close"),
+    (State::InWorker, "a worker"),
+];
 
 const NAMES: [(State, &str); 17] = [
     (State::Healthy, "healthy"),
@@ -58,13 +72,20 @@ impl State {
     }
 
     pub(crate) fn named(name: &str) -> Self {
-        Self::all()
+        NAMES
+            .iter()
+            .chain(&TAKERS)
+            .map(|(state, _)| *state)
             .find(|state| state.name() == name)
             .unwrap_or_else(|| panic!("there is no state {name:?}"))
     }
 
     pub(crate) fn name(self) -> &'static str {
-        let (_, name) = NAMES.iter().find(|(state, _)| *state == self).unwrap();
+        let (_, name) = NAMES
+            .iter()
+            .chain(&TAKERS)
+            .find(|(state, _)| *state == self)
+            .unwrap();
         name
     }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, fs, path::Path};
 
 use crate::{PROGRAM, state::State};
 
-const BROKEN_RULE: &str = "BREAKS";
+pub(crate) const BROKEN_RULE: &str = "BREAKS";
 
 /// What the result of a call says about its work at the peer.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -21,7 +21,10 @@ pub(crate) struct Outcome {
     pub(crate) call: String,
     pub(crate) result: String,
     pub(crate) claim: Claim,
+    /// True if the call has used its whole timeout.
     pub(crate) has_waited: bool,
+    /// True if the call has taken longer than a refusal can, even on a busy host.
+    pub(crate) is_slow: bool,
     /// True if the work ran while the state lasted.
     pub(crate) has_run: bool,
     pub(crate) fate: Fate,
@@ -55,7 +58,7 @@ impl Outcome {
             Claim::NoWork => None,
             Claim::DidNotRun if self.fate == Fate::Ran => Some(1),
             Claim::Accepted if self.fate == Fate::Unknown => Some(2),
-            _ if self.has_waited && state.is_refusal() => Some(3),
+            _ if self.is_slow && state.is_refusal() => Some(3),
             _ => None,
         }
     }
@@ -88,7 +91,7 @@ impl Table {
         self.set(&outcome.call, state, outcome.text(state));
     }
 
-    fn set(&mut self, call: &str, state: State, text: String) {
+    pub(crate) fn set(&mut self, call: &str, state: State, text: String) {
         let cells = self.0.entry(call.to_owned()).or_default();
         let earlier = cells.insert(state, text);
         assert_eq!(earlier, None, "{call} has {state:?} twice");
@@ -118,7 +121,7 @@ impl fmt::Display for Table {
         for (call, cells) in &self.0 {
             writeln!(f, "\n{call}")?;
             for (state, text) in cells {
-                if *state == State::Healthy || *text != cells[&State::Healthy] {
+                if *state == State::Healthy || Some(text) != cells.get(&State::Healthy) {
                     writeln!(f, "    {:25}{text}", state.name())?;
                 }
             }
