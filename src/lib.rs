@@ -69,7 +69,8 @@
 //!
 //! Call [`Node::shutdown`] before `main` ends, and keep your `App`s until then, because dropping one ends its application.
 //! The node refuses new work, works on what it has accepted, and then tells the others that it leaves. It gives up work that
-//! stalls or outlasts the timeout, and counts that in its [report](ShutdownReport).
+//! stalls or outlasts the timeout, and counts that in its [report](ShutdownReport). If `main` itself reads the messages of an
+//! application, call [`App::close`] first, and read the rest of its channel.
 //!
 //! A process that just exits loses the messages that it has not sent yet, and the others need seconds to declare it dead.
 //! The library installs no signal handler, so catch SIGTERM yourself.
