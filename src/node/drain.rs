@@ -122,7 +122,9 @@ pub(super) struct Drain<'a> {
     started_at: Instant,
     deadline: Instant,
     is_aborted: &'a AtomicBool,
+    /// The last survey of the program's work, and what it has counted.
     local: Standstill<LocalWork>,
+    scope: Scope,
     /// The progress of the messages that are on their way, and until when they get in.
     arrivals: Standstill<usize>,
     arrivals_deadline: Instant,
@@ -166,6 +168,7 @@ impl<'a> Drain<'a> {
             started_at,
             deadline,
             local: Standstill::new(LocalWork::default()),
+            scope: Scope::Accepted,
             is_aborted,
             arrivals: Standstill::new(0),
             arrivals_deadline: deadline,
@@ -307,6 +310,8 @@ impl<'a> Drain<'a> {
         for connection in self.shared.snapshot.links() {
             if connection.settle_late_messages(max_standstill, self.deadline) {
                 self.interrupted_senders.insert(connection.id);
+                // The inbox has shrunk, but the program has not moved.
+                self.local.value = self.survey_local(self.scope);
             }
         }
     }
@@ -335,6 +340,7 @@ impl<'a> Drain<'a> {
     }
 
     fn awaits_local(&mut self, scope: Scope) -> bool {
+        self.scope = scope;
         let work = self.survey_local(scope);
         self.local.observe(work) < self.limits.standstill_of(&work)
     }
