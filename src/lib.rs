@@ -368,7 +368,7 @@ pub mod unversioned {
         reactor::reachability::{WrongAddress, wrong_address},
         strain::Strain,
         sys::{
-            address::{connected, is_here},
+            address::{connected, connected_from, is_here},
             group,
             open_files::raise_open_files_limit,
             text_file,

@@ -30,7 +30,7 @@ pub fn connected(peer: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// Does the same as [`connected`], from the local address `source`.
-pub(crate) fn connected_from(source: IpAddr, peer: SocketAddr) -> io::Result<UdpSocket> {
+pub fn connected_from(source: IpAddr, peer: SocketAddr) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((source, 0))?;
     socket.connect(peer)?;
     Ok(socket)

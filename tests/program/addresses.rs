@@ -170,6 +170,14 @@ fn hosts_that_admit_only_the_bound_addresses_form_a_cluster_also_with_a_token() 
     joiner.bind(&quic(102));
     joiner.start();
 
+    let host = network.namespace("n2");
+    let mut doctor = joiner.command_within(
+        &["ip", "netns", "exec", &host],
+        &["doctor", "--seed", &quic(101)],
+    );
+    let findings = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
+    assert!(findings.contains("the path carries"), "{findings}");
+
     all_work_together(&[issuer, joiner]);
 }
 

@@ -70,6 +70,11 @@ fn examine(args: &Doctor) -> Vec<Finding> {
     };
 
     let status = client::status(&admin);
+    let own_ip = match (&status, &settings) {
+        (Ok(status), _) if args.config.is_none() => status.quic_addr.map(|it| it.ip()),
+        (_, Ok(settings)) => Some(settings.run.bind.ip()),
+        (_, Err(_)) => None,
+    };
     // The environment alone does not say what a running node is, because that may have had flags.
     let checks_files = status.is_err() || args.config.is_some() || args.tls_dir.is_some();
 
@@ -103,7 +108,7 @@ fn examine(args: &Doctor) -> Vec<Finding> {
 
     findings.extend(machine::check(status.is_ok().then_some(&admin)));
     for name in seeds.iter().take(seeds::MAX_SEEDS) {
-        findings.extend(seeds::check(name, args.timeout));
+        findings.extend(seeds::check(name, own_ip, args.timeout));
     }
 
     let is_covered = status.as_ref().is_ok_and(|status| {

@@ -10,12 +10,12 @@
 //! not exist. A node answers it with a stateless reset. That tells a narrow path from a closed port.
 
 use std::{
-    io::ErrorKind,
-    net::{SocketAddr, ToSocketAddrs as _, UdpSocket},
+    io::{self, ErrorKind},
+    net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket},
     time::Duration,
 };
 
-use nodosum::unversioned::{connected, forbid_fragments};
+use nodosum::unversioned::{connected, connected_from, forbid_fragments};
 
 use super::finding::{Finding, fail, ok, warn};
 use crate::print::{Deadline, clock, duration};
@@ -48,7 +48,8 @@ pub(super) fn is_reachable(addr: SocketAddr, timeout: Duration) -> bool {
     ask(&socket, SIZES[0], timeout).is_some()
 }
 
-pub(super) fn check(name: &str, timeout: Duration) -> Vec<Finding> {
+/// `own` is the address of the node on this host, if it is known.
+pub(super) fn check(name: &str, own: Option<IpAddr>, timeout: Duration) -> Vec<Finding> {
     let subject = format!("seed {name}");
     if name.starts_with('_') {
         let hint = "'nodosum status' and the log of a node show what they resolve to";
@@ -64,11 +65,30 @@ pub(super) fn check(name: &str, timeout: Duration) -> Vec<Finding> {
             return vec![fail(&subject, format!("not found: {error}"), hint)];
         }
     };
-    addrs.map(|addr| reach(&subject, addr, timeout)).collect()
+    addrs
+        .map(|addr| reach(&subject, own, addr, timeout))
+        .collect()
 }
 
-fn reach(subject: &str, addr: SocketAddr, timeout: Duration) -> Finding {
-    let socket = match connected(addr) {
+/// Connects from the node's own address if the seed answers that, as the node does, and otherwise from the system's choice.
+fn socket_to(own: Option<IpAddr>, addr: SocketAddr, timeout: Duration) -> io::Result<UdpSocket> {
+    let usual = connected(addr);
+    let usual_source = usual.as_ref().ok().and_then(|it| it.local_addr().ok());
+    if let Some(own) = own
+        && !own.is_unspecified()
+        && !own.is_loopback()
+        && usual_source.is_none_or(|it| it.ip() != own)
+        && let Ok(socket) = connected_from(own, addr)
+        && ask(&socket, SIZES[0], timeout).is_some()
+    {
+        // A late answer to that probe must not count for the next one.
+        return connected_from(own, addr);
+    }
+    usual
+}
+
+fn reach(subject: &str, own: Option<IpAddr>, addr: SocketAddr, timeout: Duration) -> Finding {
+    let socket = match socket_to(own, addr, timeout) {
         Ok(socket) => socket,
         Err(error) => {
             let message = format!("{addr}: {error}");
