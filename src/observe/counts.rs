@@ -151,7 +151,7 @@ named! {
         Expired = "expired",
         /// This node refused a request or a query, because it had waited too long for a handler. Or a handler refused it.
         Overloaded = "overloaded",
-        /// This node refused a request, because it was stopping.
+        /// This node refused a request, or took a message back from its inbox, because it was stopping.
         Stopping = "stopping",
         /// A call that sends a message or opens a stream has failed at its timeout. After `send_confirmed`, the message
         /// may still arrive.
