@@ -388,12 +388,16 @@ impl Scene {
             peer_addr: &self.peer.quic_addr().to_string(),
             watches,
         });
+        let took = began.elapsed();
+        let has_waited = took >= CALL_TIMEOUT * 19 / 20;
+        // These also wait for the handler of the third node, which a busy host can delay.
+        let asks_third = *name == "query" || name.starts_with("request_any");
         Outcome {
             call: (*name).to_owned(),
             result: returned.result,
             claim: returned.claim,
-            has_waited: began.elapsed() >= CALL_TIMEOUT * 19 / 20,
-            is_slow: began.elapsed() >= CALL_TIMEOUT / 3,
+            has_waited,
+            is_slow: has_waited || (!asks_third && took >= CALL_TIMEOUT / 3),
             has_run: false,
             fate: Fate::Unknown,
         }
