@@ -129,7 +129,7 @@ impl Channel {
 
     /// Withdraws the recalled messages from handler threads, and returns their number. A sender's messages can only be
     /// refused from some point on, so those before a claimed one stay.
-    pub(super) fn mark_recalled(&mut self) -> u64 {
+    pub(super) fn mark_recalled(&self) -> u64 {
         let mut count = 0;
         for ticket in self.tickets.iter().rev() {
             let was_recalled = ticket.fate() == Fate::Recalled;

@@ -115,7 +115,7 @@ pub(crate) fn write_after_end() -> io::Error {
 /// part of the data for all of it. It also resets a stream that you drop with unread bytes, unless you have written to it
 /// or finished it. So the peer does not take a receiver that has failed for one that has everything.
 ///
-/// The following events change the results of reads and writes on this node. [`StreamError::of`](crate::StreamError::of)
+/// The following events change the results of reads and writes on this node. [`StreamError::of`]
 /// tells them apart.
 ///
 /// | event | reads | writes |
@@ -320,7 +320,7 @@ impl Stream {
     ///
     /// # Errors
     ///
-    /// A [`StreamError`](crate::StreamError), or [`TimedOut`](io::ErrorKind::TimedOut), after which you can call again.
+    /// A [`StreamError`], or [`TimedOut`](io::ErrorKind::TimedOut), after which you can call again.
     /// After a timeout, `Disconnected` and `Unconfirmable`, the peer may read everything all the same.
     pub fn finish_confirmed(&self, timeout: Duration) -> io::Result<()> {
         self.finish();

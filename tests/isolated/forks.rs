@@ -1,9 +1,8 @@
 //! Tests that a forked child never acts for the node of its parent, and never hangs on it.
 
 #![expect(
-    clippy::disallowed_methods,
     clippy::unwrap_used,
-    reason = "real nodes and threads run against the real clock; a test that cannot set its scene has failed"
+    reason = "a test that cannot set its scene has failed"
 )]
 
 use std::{

@@ -452,6 +452,7 @@ fn a_program_that_forgets_bind_is_told_so_only_if_others_are_on_another_host() {
     };
     let neighbour = builder("neighbour");
     let forgetful = builder("forgetful");
+    #[expect(clippy::disallowed_methods, reason = "this thread enters a namespace")]
     let start = thread::spawn(move || {
         move_into_link_name_space(host.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
         let neighbour = neighbour.bind(quic(2).parse().unwrap()).start().unwrap();
