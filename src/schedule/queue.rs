@@ -64,7 +64,7 @@ pub struct Limits {
     pub max_running: Option<usize>,
     /// The longest time that a request waits in this queue.
     pub max_queue_time: Option<Duration>,
-    /// While the running requests hold this much, and at least 64 MiB, those that would start are refused.
+    /// While the running requests beyond one for each thread hold this much, and at least 64 MiB, further ones are refused.
     pub max_running_bytes: usize,
 }
 
@@ -94,6 +94,8 @@ impl Load {
 pub struct Ticket {
     caller: NodeId,
     bytes: usize,
+    /// True if it has started although there was a running request for each thread.
+    is_extra: bool,
     timing: Timing,
     /// When the request entered the queue.
     pub arrived_at: Instant,
@@ -123,6 +125,8 @@ pub struct Queue<T> {
     spare: VecDeque<Waiting<T>>,
     waiting: Load,
     running: Load,
+    /// The bytes of the [extra](Ticket::is_extra) ones among them.
+    extra_bytes: usize,
     /// The sum of the pauses of all lanes.
     pauses: usize,
     overload: Overload,
@@ -166,6 +170,7 @@ impl<T> Default for Queue<T> {
             spare: VecDeque::new(),
             waiting: Load::default(),
             running: Load::default(),
+            extra_bytes: 0,
             pauses: 0,
             overload: Overload::default(),
             sweep_at: None,
@@ -462,7 +467,7 @@ impl<T> Queue<T> {
     }
 
     fn is_out_of_memory(&self) -> bool {
-        self.running.bytes >= HARD_LIMIT_BYTES.max(self.limits.max_running_bytes)
+        self.extra_bytes >= HARD_LIMIT_BYTES.max(self.limits.max_running_bytes)
             && self.running.requests >= self.limits.threads
     }
 
@@ -524,11 +529,16 @@ impl<T> Queue<T> {
 
         let bytes = first.bytes.max(MIN_RUNNING_BYTES);
         lane.running_bytes += bytes;
+        let is_extra = self.running.requests >= self.limits.threads;
+        if is_extra {
+            self.extra_bytes += bytes;
+        }
         self.running.add(bytes);
 
         let ticket = Ticket {
             caller,
             bytes,
+            is_extra,
             timing: first.timing,
             arrived_at: first.arrived_at,
             started_at: now,
@@ -538,6 +548,9 @@ impl<T> Queue<T> {
 
     fn release(&mut self, ticket: &Ticket) {
         self.running.remove(ticket.bytes);
+        if ticket.is_extra {
+            self.extra_bytes -= ticket.bytes;
+        }
         self.change_lane(&ticket.caller, |lane| lane.running_bytes -= ticket.bytes);
     }
 

@@ -209,6 +209,18 @@ fn large_requests_of_many_callers_run_up_to_the_limit_and_are_then_refused() {
 }
 
 #[test]
+fn a_batch_that_takes_all_threads_gets_no_other_caller_refused() {
+    let now = Instant::now();
+    let mut queue = Queue::default();
+    queue.limits.threads = 8;
+    let mut refused = Vec::new();
+    for caller in [&["batch"; 8][..], &["quiet"]].concat() {
+        queue.push(now, id(caller), waited(now, 0), 16 << 20, ());
+        assert!(queue.start(now, &mut refused).is_some());
+    }
+}
+
+#[test]
 fn a_request_that_could_start_gets_in_although_those_that_cannot_fill_the_queue() {
     let now = Instant::now();
     let mut queue = Queue::default();
