@@ -12,6 +12,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    mem,
     sync::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
@@ -46,6 +47,9 @@ pub(crate) struct Assemblies {
     budget: Arc<Budget>,
     /// What the units without a turn hold. Turns have their own part of the budget, so that slow ones hold up nobody else.
     bytes: AtomicUsize,
+    /// The part of `bytes` that is requests. Only they make memory short for requests, which unread messages would otherwise
+    /// slow down for ever.
+    bytes_of_requests: AtomicUsize,
     /// So many units at the head of each queue have their turn.
     turns: usize,
     queues: Mutex<BTreeMap<QueueName, VecDeque<Waiter>>>,
@@ -53,7 +57,7 @@ pub(crate) struct Assemblies {
     window_bytes: usize,
     /// What the requests of each application hold beyond their first windows. Counting those too would refuse requests
     /// for the mere length of a batch, and counting all applications together for the overload of another one.
-    request_bytes: Mutex<BTreeMap<String, usize>>,
+    excess_by_app: Mutex<BTreeMap<String, usize>>,
     next_id: AtomicU64,
 }
 
@@ -66,10 +70,11 @@ impl Assemblies {
         Arc::new(Self {
             budget: Arc::clone(budget),
             bytes: AtomicUsize::new(0),
+            bytes_of_requests: AtomicUsize::new(0),
             turns: buffers::turns(budget.limit(), max_unit_bytes),
             queues: Mutex::default(),
             window_bytes,
-            request_bytes: Mutex::default(),
+            excess_by_app: Mutex::default(),
             next_id: AtomicU64::new(0),
         })
     }
@@ -90,30 +95,17 @@ impl Assemblies {
             },
             waker: Arc::clone(waker),
             charge: Charge::on(&self.budget),
+            excess_bytes: 0,
             place: Place::Outside,
         }
     }
 
-    fn is_short(&self) -> bool {
-        buffers::share(self.budget.limit(), self.bytes.load(Relaxed)).is_some()
-    }
-
-    fn resize_request(&self, app: &str, old_bytes: usize, new_bytes: usize) {
-        let before = old_bytes.saturating_sub(self.window_bytes);
-        let after = new_bytes.saturating_sub(self.window_bytes);
-        if before == after {
-            return;
-        }
-
-        let mut by_app = self.request_bytes.lock();
-        let Some(bytes) = by_app.get_mut(app) else {
-            by_app.insert(app.to_owned(), after);
-            return;
+    fn is_short(&self, kind: UnitKind) -> bool {
+        let bytes = match kind {
+            UnitKind::Request => &self.bytes_of_requests,
+            UnitKind::Message | UnitKind::Reply => &self.bytes,
         };
-        *bytes = *bytes + after - before;
-        if *bytes == 0 {
-            by_app.remove(app);
-        }
+        buffers::share(self.budget.limit(), bytes.load(Relaxed)).is_some()
     }
 }
 
@@ -134,14 +126,18 @@ pub(crate) struct Assembly {
     queue: QueueName,
     waker: Arc<Waker>,
     charge: Charge,
+    /// This request's part of [`Assemblies::excess_by_app`].
+    excess_bytes: usize,
     place: Place,
 }
 
 impl Assembly {
-    pub(crate) fn set_bytes(&self, bytes: usize) {
+    pub(crate) fn set_bytes(&mut self, bytes: usize) {
         if self.queue.kind == UnitKind::Request {
-            self.all
-                .resize_request(&self.queue.app, self.charge.bytes(), bytes);
+            self.set_excess(bytes.saturating_sub(self.all.window_bytes));
+            let total = &self.all.bytes_of_requests;
+            total.fetch_add(bytes, Relaxed);
+            total.fetch_sub(self.charge.bytes(), Relaxed);
         }
         if !self.has_turn() {
             self.all.bytes.fetch_add(bytes, Relaxed);
@@ -154,16 +150,43 @@ impl Assembly {
         matches!(self.place, Place::Turn { .. })
     }
 
-    pub(crate) fn is_memory_short(&self) -> bool {
-        self.all.is_short()
+    fn set_excess(&mut self, excess_bytes: usize) {
+        let before = mem::replace(&mut self.excess_bytes, excess_bytes);
+        if before == excess_bytes {
+            return;
+        }
+
+        let mut by_app = self.all.excess_by_app.lock();
+        let Some(total) = by_app.get_mut(&self.queue.app) else {
+            by_app.insert(self.queue.app.clone(), excess_bytes);
+            return;
+        };
+        *total = *total + excess_bytes - before;
+        if *total == 0 {
+            by_app.remove(&self.queue.app);
+        }
     }
 
-    /// Returns true if the requests for this unit's application hold more than the budget.
-    pub(crate) fn exceeds_budget(&self) -> bool {
-        let by_app = self.all.request_bytes.lock();
-        by_app
-            .get(&self.queue.app)
-            .is_some_and(|bytes| *bytes > self.all.budget.limit())
+    pub(crate) fn is_memory_short(&self) -> bool {
+        self.all.is_short(self.queue.kind)
+    }
+
+    /// Returns true if the requests for this one's application exceed the budget, so that the caller must drop it. It stops
+    /// counting under the same lock, or all connections would drop theirs at once.
+    pub(crate) fn evict_if_over_budget(&mut self) -> bool {
+        let mut by_app = self.all.excess_by_app.lock();
+        let Some(total) = by_app.get_mut(&self.queue.app) else {
+            return false;
+        };
+        if *total <= self.all.budget.limit() {
+            return false;
+        }
+
+        *total -= mem::take(&mut self.excess_bytes);
+        if *total == 0 {
+            by_app.remove(&self.queue.app);
+        }
+        true
     }
 
     pub(crate) fn wake_connection(&self) {
@@ -181,7 +204,7 @@ impl Assembly {
             *has_moved = true;
             return true;
         }
-        if !self.all.is_short() {
+        if !self.is_memory_short() {
             self.leave_queue();
             return true;
         }
@@ -255,7 +278,7 @@ mod tests {
         let all = Assemblies::new(&budgets.unread, UNIT_BYTES, WINDOW_BYTES);
         let waker = Arc::new(Waker::new().unwrap());
         [(); 4].map(|()| {
-            let unit = all.begin("reports", UnitKind::Message, &waker);
+            let mut unit = all.begin("reports", UnitKind::Message, &waker);
             unit.set_bytes(UNIT_BYTES / 2);
             unit
         })
@@ -289,28 +312,28 @@ mod tests {
         let all = Assemblies::new(&budgets.unread, UNIT_BYTES, WINDOW_BYTES);
         let waker = Arc::new(Waker::new().unwrap());
         let begin = |app, kind, bytes| {
-            let unit = all.begin(app, kind, &waker);
+            let mut unit = all.begin(app, kind, &waker);
             unit.set_bytes(bytes);
             unit
         };
 
-        let others = [
-            begin("store", UnitKind::Message, UNIT_BYTES),
-            begin("store", UnitKind::Request, WINDOW_BYTES),
-            begin("search", UnitKind::Request, UNIT_BYTES),
-        ];
-        let first = begin("store", UnitKind::Request, UNIT_BYTES);
-        let second = begin("store", UnitKind::Request, 2 * WINDOW_BYTES);
-        assert!(!second.exceeds_budget());
+        let message = begin("store", UnitKind::Message, UNIT_BYTES);
+        let small = begin("store", UnitKind::Request, WINDOW_BYTES);
+        assert!(message.is_memory_short() && !small.is_memory_short());
+
+        let mut other = begin("search", UnitKind::Request, UNIT_BYTES);
+        let mut first = begin("store", UnitKind::Request, UNIT_BYTES);
+        let mut second = begin("store", UnitKind::Request, 2 * WINDOW_BYTES);
+        assert!(!second.evict_if_over_budget());
 
         second.set_bytes(2 * WINDOW_BYTES + 1);
-        assert!(second.exceeds_budget());
-        assert!(!others[2].exceeds_budget());
+        assert!(!other.evict_if_over_budget());
+        assert!(second.evict_if_over_budget());
+        assert!(!first.evict_if_over_budget(), "one is enough");
 
-        drop(first);
-        assert!(!second.exceeds_budget());
-        drop((second, others));
-        assert!(all.request_bytes.lock().is_empty());
+        drop((message, small, other, first, second));
+        assert_eq!(all.bytes_of_requests.load(Relaxed), 0);
+        assert!(all.excess_by_app.lock().is_empty());
     }
 
     #[test]

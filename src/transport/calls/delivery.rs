@@ -427,25 +427,27 @@ impl Host for NodeHost<'_> {
         app: &str,
         head: &RequestHead,
         timing: &Timing,
-        exceeds_budget: bool,
         outbox: &mut Outbox,
     ) -> Result<Admitted<()>, Refusal> {
-        let inbox = match self.admit_request(app, head.id, timing, outbox)? {
-            Admitted::Yes(destination) => destination.inbox,
-            Admitted::Later => return Ok(Admitted::Later),
-            Admitted::Refused => return Ok(Admitted::Refused),
+        Ok(match self.admit_request(app, head.id, timing, outbox)? {
+            Admitted::Yes(_) => Admitted::Yes(()),
+            Admitted::Later => Admitted::Later,
+            Admitted::Refused => Admitted::Refused,
+        })
+    }
+
+    fn refuse_as_overloaded(&mut self, app: &str, id: u64, outbox: &mut Outbox) {
+        // Only an expired request comes here without an application, and nobody waits for its answer.
+        let Some(inbox) = self.look_up(app) else {
+            return;
         };
-        if !exceeds_budget {
-            return Ok(Admitted::Yes(()));
-        }
 
         let rejection = Rejection::Overloaded;
         inbox.stats.requests_received.fetch_add(1, Relaxed);
         inbox.requests.refusals.note(self.now, rejection);
         self.warn_if_overloaded(&inbox);
         self.connection
-            .push_refusal(outbox, &inbox.name, head.id, Answer::Refused(rejection));
-        Ok(Admitted::Refused)
+            .push_refusal(outbox, &inbox.name, id, Answer::Refused(rejection));
     }
 
     fn take_request(

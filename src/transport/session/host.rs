@@ -47,16 +47,16 @@ pub(crate) trait Host {
     fn open_messages(&mut self, app: &str) -> Option<StreamOrder>;
     fn begin_assembly(&self, app: &str, kind: UnitKind) -> Assembly;
     fn take_message(&mut self, app: &str, payload: Cow<'_, [u8]>) -> Taken;
-    /// Tells whether a request that has arrived only in part could be taken now. If it could, but `exceeds_budget` is true,
-    /// it is refused as overloaded.
+    /// Tells whether a request that has arrived only in part could be taken now.
     fn admit_partial_request(
         &mut self,
         app: &str,
         head: &RequestHead,
         timing: &Timing,
-        exceeds_budget: bool,
         outbox: &mut Outbox,
     ) -> Result<Admitted<()>, Refusal>;
+    /// Answers a request for which there is no memory.
+    fn refuse_as_overloaded(&mut self, app: &str, id: u64, outbox: &mut Outbox);
     fn take_request(
         &mut self,
         app: &str,

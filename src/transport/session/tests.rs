@@ -138,11 +138,11 @@ mod of_two {
             _: &str,
             _: &RequestHead,
             _: &Timing,
-            _: bool,
             _: &mut Outbox,
         ) -> Result<Admitted<()>, Refusal> {
             Ok(Admitted::Yes(()))
         }
+        fn refuse_as_overloaded(&mut self, _: &str, _: u64, _: &mut Outbox) {}
         fn is_denied(&self, _: &[u8]) -> bool {
             false
         }

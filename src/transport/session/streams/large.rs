@@ -34,7 +34,7 @@ impl Incoming {
                 .unit_kind()
                 .map(|kind| host.begin_assembly(self.app(), kind));
         }
-        if let Some(assembly) = &self.assembly {
+        if let Some(assembly) = &mut self.assembly {
             assembly.set_bytes(bytes);
         }
     }
@@ -81,8 +81,7 @@ impl Session {
         if !assembly.is_memory_short() {
             return Ok(false);
         }
-        let exceeds_budget = assembly.exceeds_budget();
-        self.must_hold_up_request(turn, incoming, &head, exceeds_budget)
+        self.must_hold_up_request(turn, incoming, &head)
     }
 
     #[cold]
@@ -91,7 +90,6 @@ impl Session {
         turn: &mut Turn<'_>,
         incoming: &mut Incoming,
         head: &RequestHead,
-        exceeds_budget: bool,
     ) -> Result<bool, Refusal> {
         if self.inbound.early_withdrawals.take(head.id) {
             self.count(|counts| counts.requests_withdrawn += 1);
@@ -99,35 +97,44 @@ impl Session {
             return Ok(false);
         }
 
-        // A caller aborts the stream of an expired request, and that stream must reach its end.
         let timing = self.life.peer_clock.timing(turn.now, head);
-        if timing.deadline < turn.now {
+        let is_expired = timing.deadline < turn.now;
+        if is_expired {
             self.check_peer_clock(turn.now);
-            if incoming.is(StreamKind::LargeRequest) && !exceeds_budget {
-                return Ok(false);
+        }
+
+        // A caller aborts the stream of an expired request, and that stream must reach its end.
+        let is_ending = is_expired && incoming.is(StreamKind::LargeRequest);
+        if !is_ending {
+            if self.has_older_request(incoming) {
+                incoming.awaits_older_request = true;
+                return Ok(true);
+            }
+
+            let app = incoming.app();
+            match turn
+                .host
+                .admit_partial_request(app, head, &timing, &mut self.outbox)?
+            {
+                Admitted::Yes(()) => {}
+                Admitted::Later => return Ok(true),
+                Admitted::Refused => {
+                    incoming.skip_request();
+                    return Ok(false);
+                }
             }
         }
 
-        if self.has_older_request(incoming) {
-            incoming.awaits_older_request = true;
-            return Ok(true);
+        if incoming
+            .assembly
+            .as_mut()
+            .is_some_and(Assembly::evict_if_over_budget)
+        {
+            turn.host
+                .refuse_as_overloaded(incoming.app(), head.id, &mut self.outbox);
+            incoming.skip_request();
         }
-
-        let admitted = turn.host.admit_partial_request(
-            incoming.app(),
-            head,
-            &timing,
-            exceeds_budget,
-            &mut self.outbox,
-        )?;
-        match admitted {
-            Admitted::Yes(()) => Ok(false),
-            Admitted::Later => Ok(true),
-            Admitted::Refused => {
-                incoming.skip_request();
-                Ok(false)
-            }
-        }
+        Ok(false)
     }
 
     fn has_older_request(&self, incoming: &Incoming) -> bool {
