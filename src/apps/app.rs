@@ -397,7 +397,7 @@ impl App {
     ///
     /// - [`SendErrorKind::Timeout`] if the peer did not receive all messages in time.
     /// - [`SendErrorKind::NotConnected`] if there was no connection to the peer in time.
-    /// - [`SendErrorKind::NoApplication`] if the peer has no application with this name, or has stopped without taking them.
+    /// - [`SendErrorKind::NoApplication`] if the peer has no application with this name, or its handler has stopped before them.
     /// - [`SendErrorKind::Disconnected`] if messages were lost because their connection ended.
     /// - [`SendErrorKind::WouldDeadlock`] in an inline handler, if messages are still in flight.
     ///

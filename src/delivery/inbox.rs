@@ -484,6 +484,11 @@ impl Inbox {
         }
     }
 
+    /// Returns true if only handler threads take the messages.
+    pub(crate) fn is_read_by_handlers(&self) -> bool {
+        self.has_message_threads.load(Relaxed) && !self.is_channel_lent.load(Relaxed)
+    }
+
     /// Returns true if threads of the program may read the channel after the application has ended.
     pub(crate) fn may_have_readers(&self) -> bool {
         self.is_channel_lent.load(Relaxed) && !self.has_message_threads.load(Relaxed)
@@ -540,8 +545,7 @@ impl Inbox {
     pub(crate) fn withdraw_recalled(&self, is_at_rest: bool) {
         let senders = self.senders.read();
         let mut channel = self.messages.lock();
-        let count = if self.has_message_threads.load(Relaxed) && !self.is_channel_lent.load(Relaxed)
-        {
+        let count = if self.is_read_by_handlers() {
             channel.mark_recalled()
         } else {
             channel.remove_recalled(senders.as_ref().map(|it| &it.messages), is_at_rest)

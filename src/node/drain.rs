@@ -304,8 +304,8 @@ impl<'a> Drain<'a> {
         }
     }
 
-    /// Confirms the messages that have arrived during the stop and are taken. Refuses those whose senders have waited for
-    /// `max_standstill` while the program took nothing, or, with `None`, that wait at all.
+    /// Confirms the messages that have arrived during the stop and are taken, and refuses those that are recalled.
+    /// `max_standstill` is `None` at the end of the stop.
     fn settle_late_messages(&mut self, max_standstill: Option<Duration>) {
         for connection in self.shared.snapshot.links() {
             if connection.settle_late_messages(max_standstill, self.deadline) {

@@ -495,7 +495,7 @@ fn a_message_that_arrives_during_a_stop_is_confirmed_when_it_is_taken() {
 }
 
 #[test]
-fn a_message_that_a_stop_never_takes_is_refused_only_if_its_sender_waits() {
+fn a_message_that_a_stop_never_takes_stays_readable_and_is_not_confirmed() {
     for is_flushed in [true, false] {
         let (cluster, [producer, consumer]) = pair();
         let n2 = &id("n2");
@@ -511,15 +511,13 @@ fn a_message_that_a_stop_never_takes_is_refused_only_if_its_sender_waits() {
             consumer.send(n2, [3], TIMEOUT).unwrap();
             if is_flushed {
                 let error = producer.flush(n2, TIMEOUT).unwrap_err();
-                assert!(!error.may_have_arrived(), "{error}");
+                assert!(error.may_have_arrived(), "{error}");
             }
             stop.join().unwrap()
         });
 
-        let left: &[u8] = if is_flushed { &[1, 3] } else { &[1, 2, 3] };
-        assert_eq!(marks_left_in(&consumer), left);
-        assert_eq!(report.unfinished.unhandled_messages, left.len() as u64);
-        assert_eq!(report.unfinished.interrupted_senders, u64::from(is_flushed));
+        assert_eq!(marks_left_in(&consumer), [1, 2, 3]);
+        assert_eq!(report.unfinished.unhandled_messages, 3);
     }
 }
 
@@ -561,6 +559,42 @@ fn a_confirmed_send_fails_over_without_waiting_for_a_stopping_reader() {
 
         assert_eq!(Vec::from_iter(handled), [0, 1]);
     }
+}
+
+#[test]
+fn the_messages_of_a_sender_that_stops_too_stay_readable() {
+    let (cluster, [producer, consumer]) = pair();
+    let blocker = block(&producer, &consumer);
+    producer.send(&id("n2"), record(1), TIMEOUT).unwrap();
+
+    thread::scope(|scope| {
+        let sender = scope.spawn(|| stop_before_the_deadline(cluster.node("n1")));
+        scope.spawn(|| stop_before_the_deadline(cluster.node("n2")));
+        cluster.nodes().for_each(await_stopping);
+        drop(blocker);
+        assert!(sender.join().unwrap().unfinished.is_empty());
+    });
+
+    assert_eq!(marks_left_in(&consumer), [1]);
+}
+
+#[test]
+fn a_reply_that_waits_for_its_callers_flush_comes() {
+    let (cluster, [caller, service]) = pair();
+    let (hand_over, requests) = unbounded();
+    service
+        .on_request_later(1, move |_, responder| hand_over.send(responder).unwrap())
+        .unwrap();
+    let reply = caller.request_async(&id("n2"), "", TIMEOUT).unwrap();
+    let responder = requests.recv_timeout(TIMEOUT).unwrap();
+
+    stop_cleanly(cluster.node("n2"), || {
+        caller.send(&id("n2"), [7], TIMEOUT).unwrap();
+        caller.flush(&id("n2"), TIMEOUT).unwrap();
+        responder.reply(Ok(marks_left_in(&service)));
+    });
+
+    assert_eq!(reply.wait().unwrap(), [7]);
 }
 
 #[test]

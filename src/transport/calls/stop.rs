@@ -68,17 +68,12 @@ impl Connection {
             return false;
         }
 
-        let mut sent = SentWork::default();
-        state
-            .session
-            .survey_sent(|app| self.is_of_program(app), &mut sent);
         let takes_new_messages = self.context.registry.admission.get() == Admission::Messages;
         let now = clock();
         let is_interrupted = state.session.settle_late_messages(&Settlement {
             now,
             max_standstill,
-            is_peer_stopping: self.is_peer_stopping(),
-            may_block_a_reply: takes_new_messages && sent.requests > 0,
+            must_confirm_now: takes_new_messages || self.is_peer_stopping(),
         });
 
         self.send_now(state, now);

@@ -3,8 +3,9 @@
 //! A stream has one count of confirmed messages, and its refusal covers all the others. So it can be refused only when each
 //! of its late messages is taken or withdrawn. Until then, it drops what still comes.
 //!
-//! A message is recalled only if its sender waits, and so learns of the refusal. The others stay in the inbox to the end,
-//! because nobody would send them to another node.
+//! A message is taken back only if its sender has recalled it, or if a sender waits and no handler will get to it. Any other
+//! stays in the inbox, where the program can read it even after the stop. This node cannot tell for which of its streams a
+//! sender waits, and nobody would send the messages of the others to another node.
 
 use std::{
     collections::VecDeque,
@@ -34,12 +35,11 @@ pub(super) struct Unconfirmed {
 #[derive(Clone, Copy)]
 pub(crate) struct Settlement {
     pub(crate) now: Instant,
-    /// How long a sender waits for an inbox from which nothing is taken. `None` at the end of the stop.
+    /// After this time without a take, the reader of a channel counts as gone. `None` at the end of the stop.
     pub(crate) max_standstill: Option<Duration>,
-    /// A stopping peer waits for all its confirmations, although none of its threads may.
-    pub(crate) is_peer_stopping: bool,
-    /// True if the peer may give a reply only after its `flush`, and the program may read only after that reply.
-    pub(crate) may_block_a_reply: bool,
+    /// True if the program may take the messages only after the peer's `flush` has ended. That holds while a reply may depend
+    /// on them, and for a peer that stops too, because each would wait for the other.
+    pub(crate) must_confirm_now: bool,
 }
 
 impl Incoming {
@@ -95,7 +95,7 @@ impl Session {
     #[cold]
     pub(crate) fn settle_late_messages(&mut self, settlement: &Settlement) -> bool {
         let is_recalled_by_peer = self.has_peer_recalled();
-        let is_awaited = settlement.is_peer_stopping || !self.inbound.confirmations.may_delay;
+        let is_awaited = !self.inbound.confirmations.may_delay;
         let knows_stops = self.reports_flush();
         let mut is_interrupted = false;
         let mut advanced = Vec::new();
@@ -111,14 +111,16 @@ impl Session {
 
             // An older peer may go on sending until it sees the refusal, which must therefore not wait.
             let must_refuse_now = stream.refused && !knows_stops && !is_awaited;
-            if (settlement.may_block_a_reply || must_refuse_now) && !late.is_recalled {
+            if (settlement.must_confirm_now || must_refuse_now) && !late.is_recalled {
                 late.confirmed += late.tickets.len() as u64;
                 late.tickets.clear();
             }
 
             let standstill = late.inbox.late_standstill(settlement.now);
             let is_at_rest = settlement.max_standstill.is_none_or(|it| standstill >= it);
-            if !late.is_recalled && (is_recalled_by_peer || (is_awaited && is_at_rest)) {
+            let is_too_late =
+                settlement.max_standstill.is_none() && late.inbox.is_read_by_handlers();
+            if !late.is_recalled && (is_recalled_by_peer || (is_awaited && is_too_late)) {
                 late.is_recalled = true;
                 late.tickets.iter().for_each(Ticket::recall);
             }
