@@ -51,9 +51,9 @@ const MAX_ANSWER_BYTES: usize = u16::MAX as usize;
 
 const MIN_RECORD_BYTES: usize = 11;
 
-/// How many of the hosts with the best priority and weight this module looks up for one SRV name. More would not help,
-/// because a node dials at most `MAX_SEED_ADDRS` addresses in one attempt to reach a seed.
-const BEST_TARGETS: usize = 16;
+/// How many of the hosts with the best priority and weight this module always looks up for one SRV name. A node dials only
+/// `MAX_SEED_ADDRS` random addresses in one attempt to reach a seed, so more hosts would lower the chance of the best.
+const BEST_TARGETS: usize = 8;
 
 /// How many of the other hosts it adds. It draws them anew each time, so each gets its turn if all the best are dead.
 const OTHER_TARGETS: usize = 8;
@@ -364,8 +364,8 @@ fn best_targets(packet: &Packet<'_>) -> Answer {
     // Sorts by priority, the smallest number first, and then by weight, the largest first. RFC 2782 asks for a random
     // choice by weight, but a fixed order is enough, because a node also dials the other hosts later.
     records.sort_by_key(|srv| (srv.priority, std::cmp::Reverse(srv.weight)));
-    if let Some(others) = records.get_mut(BEST_TARGETS..) {
-        others.sort_by_cached_key(|_| random_bytes::<4>().unwrap_or_default());
+    if records.len() > BEST_TARGETS + OTHER_TARGETS {
+        records[BEST_TARGETS..].sort_by_cached_key(|_| random_bytes::<4>().unwrap_or_default());
     }
     Ok(records
         .iter()
@@ -545,7 +545,7 @@ mod tests {
             let found = best_targets(&packet).unwrap();
             let ports: Vec<u16> = found.into_iter().map(|(_, port)| port).collect();
             assert!(ports.len() <= BEST_TARGETS + OTHER_TARGETS);
-            assert_eq!(ports[..16], Vec::from_iter(1..=16));
+            assert_eq!(ports[..8], Vec::from_iter(1..=8));
             seen.extend(ports);
         }
         assert_eq!(seen.len(), records.len());
