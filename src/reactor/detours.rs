@@ -54,7 +54,13 @@ impl Reactor {
 
         match self.cluster.swim.member(peer) {
             Some(member) if member.status == MemberStatus::Alive => {
-                if self.is_worth_replacing(link.addr, member.record.record.quic_addr) {
+                if !self.is_worth_replacing(link.addr, member.record.record.quic_addr) {
+                    return;
+                }
+                // Messages on the new connection would wait for the whole backlog of this one, and could time out.
+                if link.may_have_backlog() {
+                    self.seed_links.add(now, connection);
+                } else {
                     self.cluster.mesh.try_replace(connection);
                 }
             }
