@@ -171,21 +171,20 @@ impl Assembly {
         self.all.is_short(self.queue.kind)
     }
 
-    /// Returns true if the requests for this one's application exceed the budget, so that the caller must drop it. It stops
-    /// counting under the same lock, or all connections would drop theirs at once.
+    /// Returns true if the other requests for this one's application exceed the budget, so that the caller must drop this one.
+    /// Its own bytes do not count, so the least advanced request goes first, and retries cannot keep all from finishing.
+    ///
+    /// It stops counting under the same lock, or all connections would drop theirs at once.
     pub(crate) fn evict_if_over_budget(&mut self) -> bool {
         let mut by_app = self.all.excess_by_app.lock();
         let Some(total) = by_app.get_mut(&self.queue.app) else {
             return false;
         };
-        if *total <= self.all.budget.limit() {
+        if *total - self.excess_bytes <= self.all.budget.limit() {
             return false;
         }
 
         *total -= mem::take(&mut self.excess_bytes);
-        if *total == 0 {
-            by_app.remove(&self.queue.app);
-        }
         true
     }
 
@@ -324,14 +323,17 @@ mod tests {
         let mut other = begin("search", UnitKind::Request, UNIT_BYTES);
         let mut first = begin("store", UnitKind::Request, UNIT_BYTES);
         let mut second = begin("store", UnitKind::Request, 2 * WINDOW_BYTES);
-        assert!(!second.evict_if_over_budget());
+        let mut third = begin("store", UnitKind::Request, 2 * WINDOW_BYTES);
+        assert!(!third.evict_if_over_budget());
 
         second.set_bytes(2 * WINDOW_BYTES + 1);
+        third.set_bytes(2 * WINDOW_BYTES + 1);
         assert!(!other.evict_if_over_budget());
-        assert!(second.evict_if_over_budget());
-        assert!(!first.evict_if_over_budget(), "one is enough");
+        assert!(!first.evict_if_over_budget(), "it is the most advanced");
+        assert!(third.evict_if_over_budget());
+        assert!(!second.evict_if_over_budget(), "one is enough");
 
-        drop((message, small, other, first, second));
+        drop((message, small, other, first, second, third));
         assert_eq!(all.bytes_of_requests.load(Relaxed), 0);
         assert!(all.excess_by_app.lock().is_empty());
     }
