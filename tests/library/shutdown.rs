@@ -598,6 +598,37 @@ fn a_reply_that_waits_for_its_callers_flush_comes() {
 }
 
 #[test]
+fn a_handler_can_ask_a_sender_that_answers_only_after_its_flush() {
+    let (cluster, [producer, consumer]) = pair();
+    let (flushed, after_the_flush) = gate();
+    producer
+        .on_request(1, move |_| {
+            let _ = after_the_flush.recv();
+            Ok(Vec::new())
+        })
+        .unwrap();
+    let blocker = block(&producer, &consumer);
+    let data = cluster.node("n2").client("work").unwrap();
+    let (note, fetched) = unbounded();
+    consumer
+        .on_message(1, move |_| {
+            note.send(data.request(&id("n1"), "", TIMEOUT)).unwrap();
+        })
+        .unwrap();
+    for mark in [1, 2] {
+        producer.send(&id("n2"), record(mark), TIMEOUT).unwrap();
+    }
+
+    stop_cleanly(cluster.node("n2"), || {
+        drop(blocker);
+        producer.flush(&id("n2"), TIMEOUT).unwrap();
+        drop(flushed);
+    });
+
+    assert_eq!(Vec::from_iter(fetched.try_iter()), [Ok(vec![]), Ok(vec![])]);
+}
+
+#[test]
 fn two_stopping_handlers_do_not_wait_for_each_others_confirmation() {
     let (cluster, apps) = pair();
     let (open, gate) = gate();

@@ -68,12 +68,17 @@ impl Connection {
             return false;
         }
 
+        let mut sent = SentWork::default();
+        state
+            .session
+            .survey_sent(|app| self.is_of_program(app), &mut sent);
+        let awaits_reply = sent.requests > 0;
         let takes_new_messages = self.context.registry.admission.get() == Admission::Messages;
         let now = clock();
         let is_interrupted = state.session.settle_late_messages(&Settlement {
             now,
             max_standstill,
-            must_confirm_now: takes_new_messages || self.is_peer_stopping(),
+            must_confirm_now: awaits_reply || takes_new_messages || self.is_peer_stopping(),
         });
 
         self.send_now(state, now);
