@@ -1,16 +1,12 @@
 # shellcheck shell=sh
 # A part of ./run: runs the suites of `./run test` side by side, and sums up their logs.
 
-# run_tests [--thorough]
+# run_tests [--thorough] [--repeat DURATION [--busy]]
 run_tests() {
-    thorough=$*
-    case $thorough in
-        '' | --thorough) ;;
-        *)
-            say "./run test takes only --thorough"
-            exit 2
-            ;;
-    esac
+    read_test_options "$@" || {
+        say "./run test takes --thorough, or --repeat with a duration such as 30m or 2h, and then --busy"
+        exit 2
+    }
     setup
     begun=$(now)
     setup_test_tools
@@ -29,11 +25,37 @@ run_tests() {
 
     suites=
     failures=
-    run_suites
-    summarise_tests
+    left_out=
+    if ! build_tests; then
+        summarise_tests
+    elif [ -n "$repeat_for" ]; then
+        repeat_suites
+    else
+        run_suites
+        summarise_tests
+    fi
 }
 
-run_suites() {
+read_test_options() {
+    thorough=
+    repeat_for=
+    busy=
+    while [ $# -gt 0 ]; do
+        case $1 in
+            --thorough) thorough=1 ;;
+            --busy) busy=1 ;;
+            --repeat)
+                repeat_for=$(seconds "${2:-}") || return 1
+                shift
+                ;;
+            *) return 1 ;;
+        esac
+        shift
+    done
+    [ -z "$busy" ] || [ -n "$repeat_for" ]
+}
+
+build_tests() {
     # The build begins with the library, which keeps only one CPU busy.
     in_background model cargo run --quiet --locked --manifest-path tests/model/Cargo.toml \
         --target-dir "${CARGO_TARGET_DIR:-target}/model"
@@ -41,11 +63,17 @@ run_suites() {
     cargo test --locked --no-run </dev/null || failures=" build"
     await_suites model
     case $failures in
-        " build"*) return ;;
+        " build"*) return 1 ;;
     esac
+    say "== built after $(($(now) - begun)) s; the suites write to $logs"
+}
+
+run_suites() {
+    report_progress &
+    reporter=$!
+    running="$running $reporter"
 
     # Suites with real nodes mostly wait, so they run at once, and the simulations get the CPU time that they leave.
-    say "== built after $(($(now) - begun)) s; the suites write to $logs"
     in_background simulation nice -n 19 cargo test --locked --test simulation
     in_background library cargo test --locked --test library -- --skip hostile:: --test-threads=3
     in_background hostile cargo test --locked --test library -- hostile:: --test-threads=1
@@ -69,12 +97,90 @@ run_suites() {
     await_suites soak
     in_background chaos cargo test --locked --test chaos
     await_suites chaos simulation
+    end_limited "$reporter"
+}
+
+report_progress() {
+    # An open pipe in `sleep` would make a reader of our output wait for it.
+    while sleep 30 >/dev/null 2>&1 && kill -0 $$ 2>/dev/null; do
+        say "   $(cat "$logs"/*.log | grep -c '^test .* ok$') tests have passed after $(($(now) - begun)) s"
+    done
+}
+
+# Finds the tests that fail only now and then. It finishes the round in which the time runs out.
+repeat_suites() {
+    # These compute, and give the same result every time.
+    left_out=" simulation project documentation "
+    rounds=$logs/repeat-$(date +%Y%m%d-%H%M%S)
+    mkdir "$rounds" || exit 1
+    : >"$rounds/failures"
+    note_failures
+
+    repeated_since=$(now)
+    round=0
+    while :; do
+        round=$((round + 1))
+        logs=$rounds/round-$round
+        mkdir "$logs" || exit 1
+        say "== round $round"
+        run_round
+        note_failures
+        [ -n "$failures" ] || rm -r "$logs"
+        [ $(($(now) - repeated_since)) -lt "$repeat_for" ] || break
+    done
+
+    say ""
+    report_skips
+    awk -F '\t' '
+        { count[$1]++; logs[$1] = logs[$1] "\n    " $2 }
+        END { for (test in count) print test ": failed in " count[test] " of " rounds " rounds" logs[test] }
+    ' rounds="$round" "$rounds/failures"
+    echo "rounds: $round in $(($(now) - repeated_since)) s${busy:+ on busy CPUs}, $(grep -c '' "$rounds/failures") failures"
+    [ ! -s "$rounds/failures" ]
+}
+
+run_round() {
+    suites=
+    failures=
+    spinners=
+    if [ -n "$busy" ]; then
+        for _ in $(seq "$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)"); do
+            start_limited sh -c 'while :; do :; done'
+            spinners="$spinners $!"
+        done
+    fi
+
+    run_suites
+    for spinner in $spinners; do
+        end_limited "$spinner"
+    done
+}
+
+# Appends a line for each test that has failed: its name, a tab, and its log.
+note_failures() {
+    for suite in $failures; do
+        # What crashes, hangs or has a harness of its own names no test.
+        awk -v suite="$suite" '
+            /^test [^ ]* .*\.\.\. FAILED$/ { named = 1; print suite " " $2 "\t" FILENAME }
+            END { if (!named) print suite "\t" FILENAME }
+        ' "$logs/$suite.log" >>"$rounds/failures"
+    done
+}
+
+is_left_out() {
+    case $left_out in
+        *" $1 "*) return 0 ;;
+    esac
+    return 1
 }
 
 # in_background NAME COMMAND...: starts a suite, for await_suites.
 in_background() {
     suite=$1
     shift
+    if is_left_out "$suite"; then
+        return
+    fi
     echo "$*" >"$logs/$suite.log"
     # A file and no pipe: a process that a failed test leaves behind would keep a pipe open for ever.
     start_limited "$@" </dev/null >>"$logs/$suite.log" 2>&1
@@ -84,6 +190,9 @@ in_background() {
 # await_suites NAME...: prints a line for each suite, and the log of those that fail.
 await_suites() {
     for suite in "$@"; do
+        if is_left_out "$suite"; then
+            continue
+        fi
         pid=${suites#*" $suite:"}
         if await_limited "${pid%% *}"; then
             say "-- $suite: ok"
@@ -117,10 +226,7 @@ summarise_tests() {
     say ""
     say "took $(($(now) - begun)) s"
     [ -n "$thorough" ] || say "The simulated worlds played a quarter of the seeds of ./run test --thorough."
-    if [ "$skipped" -gt 0 ]; then
-        say "SKIPPED (${KIT_SKIPS_FILE#"$PWD/"} names the tests):"
-        sort -u "$KIT_SKIPS_FILE" | sed 's/^[^ ]*: //' | sort | uniq -c >&2
-    fi
+    report_skips
 
     # Other skips fail no run, because no machine runs all tests: some need root, and one needs another user.
     for tool in $(sed -n 's/.*: \([^ ]*\) is not installed$/\1/p' "$KIT_SKIPS_FILE" | sort -u | tr '\n' ' '); do
@@ -135,6 +241,13 @@ summarise_tests() {
     [ -z "$failures" ] || say "FAILED:$failures"
     echo "tests: $passed passed, $failed failed, $skipped skipped"
     [ -z "$failures" ]
+}
+
+report_skips() {
+    if [ -s "$KIT_SKIPS_FILE" ]; then
+        say "SKIPPED (${KIT_SKIPS_FILE#"$PWD/"} names the tests):"
+        sort -u "$KIT_SKIPS_FILE" | sed 's/^[^ ]*: //' | sort | uniq -c >&2
+    fi
 }
 
 how_to_get() {

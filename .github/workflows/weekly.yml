@@ -1,4 +1,4 @@
-# The search for planted faults and the comparison with the last release take too long for each change, and advisories and new dependencies appear without any change.
+# The searches for planted faults and flaky tests, and the comparison with the last release, take too long for each change, and advisories and new dependencies appear without any change.
 name: weekly
 
 on:
@@ -20,6 +20,18 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/rust
       - run: ./run bench sim --planted
+
+  flaky-tests:
+    runs-on: ubuntu-latest
+    timeout-minutes: 150
+    strategy:
+      fail-fast: false
+      matrix:
+        cpus: ["", "--busy"]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
+      - run: ./run test --repeat 90m ${{ matrix.cpus }}
 
   released:
     runs-on: ubuntu-latest
