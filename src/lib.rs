@@ -151,9 +151,9 @@ mod http;
 mod names;
 mod node;
 mod observe;
-mod published;
 mod pure;
 mod reactor;
+mod snapshot;
 mod strain;
 mod sys;
 
@@ -194,7 +194,7 @@ pub use crossbeam_channel;
 pub use delivery::{inbox::Message, request::Request, stream::Stream};
 pub use names::NodeId;
 pub use node::{Builder, Node, State};
-pub use published::Ready;
+pub use snapshot::Ready;
 pub use trust::{Identity, Secret};
 
 // The documentation lists these in their groups, so that its first page stays short.

@@ -23,7 +23,7 @@ use crate::{
     error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
     names::NodeId,
     observe::counts::DropReason,
-    published::Unsent,
+    snapshot::Unsent,
     sys::{
         fork::{self, ParentOwned, ParentReceiver},
         threads::log_safely,

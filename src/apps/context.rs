@@ -8,7 +8,7 @@ use std::{
 use super::{deferred::DeferredRequests, loopback::Loopback, workers::Workers};
 use crate::{
     names::NodeId,
-    published::{Snapshot, Stage},
+    snapshot::{Snapshot, Stage},
     sys::fork,
 };
 

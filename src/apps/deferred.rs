@@ -26,8 +26,8 @@ use crate::{
     },
     error::{RegisterError, RequestError},
     names::NodeId,
-    published::{Snapshot, Unsent},
     schedule::Reservation,
+    snapshot::{Snapshot, Unsent},
     sys::waker::now,
     transport::{
         Callback, Connection, Rejected, RequestOptions, SentRequest, must_not_wait, run_inline,

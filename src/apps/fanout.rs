@@ -12,8 +12,8 @@ use super::app::App;
 use crate::{
     error::SendErrorKind,
     names::NodeId,
-    published::Unsent,
     schedule::Reservation,
+    snapshot::Unsent,
     sys::waker::{deadline_after, now},
     transport::{Unit, must_not_wait},
 };

@@ -27,8 +27,8 @@ use crate::{
     },
     error::{DatagramError, RegisterError, RequestError, SendErrorKind},
     names::NodeId,
-    published::Snapshot,
     schedule::{Rejection, Reservation, Timing},
+    snapshot::Snapshot,
     sys::{waker::now, yielding},
     transport::{Callback, RequestOptions, must_not_wait, run_inline},
 };

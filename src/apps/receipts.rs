@@ -20,7 +20,7 @@ use crate::{
     },
     error::RequestError,
     names::{BootId, NodeId},
-    published::Snapshot,
+    snapshot::Snapshot,
     sys::waker::now,
 };
 

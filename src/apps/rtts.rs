@@ -10,7 +10,7 @@ use prost::Message as _;
 use crate::{
     apps::{app::App, context::AppContext, internal},
     names::NodeId,
-    published::Snapshot,
+    snapshot::Snapshot,
     sys::waker::{deadline_after, now},
 };
 

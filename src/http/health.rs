@@ -264,7 +264,7 @@ mod tests {
             now: Instant::now() + DAY,
             wanted: "",
             wall,
-            stage: crate::published::Stage::Started,
+            stage: crate::snapshot::Stage::Started,
             problems: Vec::new(),
             status: Status {
                 node: id("n1"),

@@ -34,7 +34,7 @@ use crate::{
         problem::Problem,
         rows::{ClosedConnection, ConnectionInfo, MemberInfo, Status, by_peer},
     },
-    published::Stage,
+    snapshot::Stage,
     sys::process,
 };
 

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     lease::VoterState,
     observe::{contact::NoContact, rows::MemberStatus},
-    published::{Stage, seeds_in_words},
+    snapshot::{Stage, seeds_in_words},
     sys::waker::now,
 };
 

@@ -7,7 +7,7 @@ use crate::{
     error::NotReady,
     lease::{VoterState, error::LeaseError},
     node::Node,
-    published::Ready,
+    snapshot::Ready,
     sys::{fork, waker::now},
 };
 

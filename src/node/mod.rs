@@ -43,8 +43,8 @@ use crate::{
         problem::{Problem, ProblemKind},
         rows::{ClosedConnection, ConnectionInfo, MemberInfo, PeerInfo, Status},
     },
-    published::{Ready, Snapshot},
     reactor::shared::Shared,
+    snapshot::{Ready, Snapshot},
     sys::{
         fork::{self, Claim, ParentOwned},
         threads,

@@ -20,8 +20,8 @@ use crate::{
         sockets::{advertised, with_port},
         stop::LEAVE_TIMEOUT,
     },
-    published::Ready,
     reactor::{Reactor, shared::Shared},
+    snapshot::Ready,
     transport,
     wire::close::CloseCode,
 };

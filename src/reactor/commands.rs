@@ -18,8 +18,8 @@ use crate::{
     membership,
     names::NodeId,
     observe::rows::MemberStatus,
-    published::Stage,
     reactor::Reactor,
+    snapshot::Stage,
     sys::threads,
 };
 

@@ -10,8 +10,8 @@ use crate::{
     membership,
     names::NodeId,
     observe::rows::{ConnectionInfo, ConnectionState, MemberStatus},
-    published::add_dials,
     reactor::Reactor,
+    snapshot::add_dials,
 };
 
 /// The maximum number of connection snapshots ([`Moment`]) that this node keeps for explanations.

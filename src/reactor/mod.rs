@@ -65,7 +65,6 @@ use crate::{
     error::CommandError,
     mesh,
     names::{ConnectionId, NodeId, canonical},
-    published::Stage,
     reactor::{
         address::Advertised,
         census::Census,
@@ -83,6 +82,7 @@ use crate::{
         sync::{Incoming, SyncKey},
     },
     roster::Image,
+    snapshot::Stage,
     sys::{
         AsFd,
         resolver::{self, Resolver},
@@ -185,7 +185,7 @@ pub(crate) struct Reactor {
 }
 
 /// The name of the reactor thread.
-pub(crate) const THREAD: &str = crate::published::REACTOR_THREAD;
+pub(crate) const THREAD: &str = crate::snapshot::REACTOR_THREAD;
 
 /// Runs the reactor until the node stops. Then tells all waiting threads that the node has stopped, even after a panic.
 pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>) {

@@ -23,12 +23,12 @@ use crate::{
             MemberInfo, RefusedCounts, Status,
         },
     },
-    published::{Row, Stage},
     reactor::{
         Reactor,
         explain::Explanation,
         shared::{AdvertisedAddrs, Shared},
     },
+    snapshot::{Row, Stage},
     sys::{threads, waker::now},
     transport::{Connection, IDLE_THREADS, QUICHE_VERSION},
 };

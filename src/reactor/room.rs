@@ -3,7 +3,7 @@
 use std::{sync::atomic::Ordering::Relaxed, time::Instant};
 
 use crate::{
-    names::ConnectionId, published::ConnectionLimits, reactor::Reactor, transport::Command,
+    names::ConnectionId, reactor::Reactor, snapshot::ConnectionLimits, transport::Command,
 };
 
 impl Reactor {

@@ -25,8 +25,8 @@ use crate::{
         problem::Problem,
         rows::{DroppedCounts, RefusedCounts},
     },
-    published::Snapshot,
     reactor::{Reactor, THREAD, commands::Command, issuing::Issuing, reports::Reports},
+    snapshot::Snapshot,
     sys::{fork, waker::deadline_after},
     transport::{Context, holds_lock},
 };

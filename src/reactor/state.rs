@@ -12,11 +12,11 @@ use crate::{
     cluster::Cluster,
     names::{BootId, ConnectionId, NodeId},
     observe::contact::{Fate, Incomplete},
-    published::state::{Change, Progress},
     reactor::{
         Reactor,
         rate_limit::{Rate, RateLimiter},
     },
+    snapshot::state::{Change, Progress},
     state::{self, Members, Replica, Replicator, Signer},
     transport::Context,
     trust::Verifier,

@@ -13,8 +13,8 @@ use crate::{
     cluster, membership,
     names::{BootId, ConnectionId, Fingerprint, NodeId},
     observe::rows::{MemberStatus, Side},
-    published::Ready,
     reactor::{Reactor, commands::QUEUE_TIME, sync::member_frames},
+    snapshot::Ready,
     transport::Notice,
     trust::{Identity, Keyring, testing::Authority},
     wire::{

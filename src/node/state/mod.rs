@@ -17,8 +17,8 @@ use crate::{
     error::StateError,
     names::NodeId,
     observe::{contact::Incomplete, state::StateStats, words::Length},
-    published::{Snapshot, Stage},
     reactor::shared::Shared,
+    snapshot::{Snapshot, Stage},
     state::{Changes, Map},
     sys::{fork, waker::deadline_after},
 };

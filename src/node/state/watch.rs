@@ -17,7 +17,7 @@ use super::StateEntry;
 use crate::{
     names::NodeId,
     observe::contact::{Incomplete, NoContact},
-    published::{
+    snapshot::{
         Snapshot,
         state::{Moment, View, WatcherId},
     },
