@@ -148,13 +148,13 @@ mod delivery;
 mod error;
 #[cfg(feature = "http")]
 mod http;
+mod lag;
 mod names;
 mod node;
 mod observe;
 mod pure;
 mod reactor;
 mod snapshot;
-mod strain;
 mod sys;
 
 #[cfg(feature = "ca")]
@@ -362,11 +362,11 @@ pub mod unversioned {
         sys::process::cpu_time,
     };
     pub use crate::{
+        lag::SchedulingLag,
         names::ConnectionId,
         node::check_seed,
         pure::Rng,
         reactor::reachability::{WrongAddress, wrong_address},
-        strain::Strain,
         sys::{
             address::{connected, connected_from, is_here},
             group,
@@ -389,8 +389,8 @@ pub mod unversioned {
         },
     };
 
-    // An old path, which existing programs use.
-    pub use crate::wire::record;
+    // Old paths, which existing programs use.
+    pub use crate::{lag::SchedulingLag as Strain, wire::record};
 }
 
 /// Old paths, which existing programs use. Its successor is [`unversioned`].

@@ -473,7 +473,7 @@ impl Cluster {
         self.announce_if_due(now);
         if self.swim.poll_timeout().is_some_and(|at| at <= now) {
             self.swim.handle_timeout(now, self.contact.losses.counted());
-            self.mesh.handle_strain(self.swim.strain());
+            self.mesh.handle_lag(self.swim.lag());
             self.pass_on(now);
         }
 
@@ -485,7 +485,7 @@ impl Cluster {
             self.finish_start();
         }
 
-        if let Some((at, connection)) = self.syncs.next(self.swim.strain())
+        if let Some((at, connection)) = self.syncs.next(self.swim.lag())
             && at <= now
         {
             self.start_sync(now, connection);
@@ -657,7 +657,7 @@ impl Cluster {
             self.contact.poll_timeout(),
             self.announcer.due_at,
             self.unmet.values().min().copied(),
-            self.syncs.next(self.swim.strain()).map(|(at, _)| at),
+            self.syncs.next(self.swim.lag()).map(|(at, _)| at),
             start,
         ];
         times.into_iter().flatten().min()

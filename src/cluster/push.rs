@@ -294,7 +294,7 @@ impl Cluster {
         pushes.forget_old_joins(now);
         if pushes.recent_joins.len() == MAX_RECENT_JOINS {
             pushes.recent_joins.pop_front();
-            pushes.flood_until = now + self.swim.strain().longer(FLOOD_PAUSE);
+            pushes.flood_until = now + self.swim.lag().longer(FLOOD_PAUSE);
         }
         pushes.recent_joins.push_back((now, node.clone()));
 
@@ -325,7 +325,7 @@ impl Cluster {
 
     /// Returns the join of `node`, if this node pushes it now.
     fn join_of(&self, now: Instant, node: &NodeId) -> Option<Update> {
-        if !self.swim.is_large() || now < self.pushes.flood_until || self.swim.strain().is_high() {
+        if !self.swim.is_large() || now < self.pushes.flood_until || self.swim.lag().is_high() {
             return None;
         }
         let member = self.swim.member(node)?;

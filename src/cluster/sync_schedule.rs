@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{names::ConnectionId, strain::Strain};
+use crate::{lag::SchedulingLag, names::ConnectionId};
 
 /// How long this node waits for the complete response to a sync before it may start another sync on the same
 /// connection.
@@ -53,7 +53,7 @@ impl SyncSchedule {
     }
 
     /// Returns when and on which connection the next sync is due.
-    pub(super) fn next(&self, strain: &Strain) -> Option<(Instant, ConnectionId)> {
+    pub(super) fn next(&self, lag: &SchedulingLag) -> Option<(Instant, ConnectionId)> {
         let latest_start = self.in_flight.values().max();
 
         self.planned
@@ -61,7 +61,7 @@ impl SyncSchedule {
             .map(|(connection, planned)| {
                 let mut due = planned.since;
                 if let Some(started) = latest_start {
-                    due = due.max(*started + strain.longer(NEXT_PEER_DELAY));
+                    due = due.max(*started + lag.longer(NEXT_PEER_DELAY));
                 }
                 if let Some(started) = self.in_flight.get(connection) {
                     due = due.max(*started + SYNC_TIMEOUT);

@@ -98,7 +98,7 @@ impl Cluster {
         let is_new = known.marks.len() == 1;
         let (mut entries, is_behind) = self.swim.missing_entries(now, Some(&peer), known.marks);
         let mut omitted = Vec::new();
-        if is_new && self.swim.is_large() && self.swim.strain().is_high() {
+        if is_new && self.swim.is_large() && self.swim.lag().is_high() {
             omitted = self.abridge(&peer, &mut entries);
         }
 

@@ -89,10 +89,10 @@ use std::{
 
 use crate::{
     error::CommandError,
+    lag::SchedulingLag,
     names::NodeId,
     observe::rows::MemberStatus,
     pure::{self, Rng},
-    strain::Strain,
     wire::record::{MAX_TAG_BYTES, Record, VerifiedRecord, fitting_apps, tag_bytes},
 };
 
@@ -202,7 +202,7 @@ pub struct Swim {
     unheard: u32,
     /// Shows how slow or unreliable this node itself seems to be. 0 is healthy, and a higher score is worse.
     health_score: u32,
-    strain: Strain,
+    lag: SchedulingLag,
     news: NewsQueue,
     user_events: UserEvents,
     timers: Timers,
@@ -245,7 +245,7 @@ impl Swim {
             cases: Cases::default(),
             heard_at: None,
             unheard: 0,
-            strain: Strain::new(now),
+            lag: SchedulingLag::new(now),
             news: NewsQueue::default(),
             timers: Timers::default(),
             looked_at: now,
@@ -802,9 +802,9 @@ impl Swim {
         self.health_score
     }
 
-    /// Returns the strain, which shows whether this node's host is short of CPU time.
-    pub fn strain(&self) -> &Strain {
-        &self.strain
+    /// Returns the lag, which shows whether this node's host is short of CPU time.
+    pub fn lag(&self) -> &SchedulingLag {
+        &self.lag
     }
 
     /// Returns whether members have answered several consecutive probes only over QUIC, not by gossip
@@ -850,7 +850,7 @@ impl Swim {
             // Calculates how late the earliest timer is. Time before the previous call (`looked_at`) does not
             // count: that call may have left the timer overdue only because it had reached `MAX_TIMERS`.
             let late = now.saturating_duration_since(due.max(looked_at));
-            self.strain.note(now, late);
+            self.lag.note(now, late);
             // If this process was paused, answers to its probes may still wait unread in the socket. `on_late`
             // keeps those probes from counting as failed.
             if late > self.config.probe_timeout {

@@ -402,7 +402,7 @@ impl Swim {
     /// Returns the extra time that a ping's round trip can take on busy hosts. This is twice this
     /// node's scheduling delay, because the answering node is assumed to have the same delay.
     pub(super) fn slack(&self) -> Duration {
-        self.strain.delay() * 2
+        self.lag.delay() * 2
     }
 
     /// Adds `signs` to the health score. A higher score means worse health. `signs` is the number of new indications

@@ -408,7 +408,7 @@ impl Swim {
     /// that their seed needs.
     fn stretched(&self, pause: Duration) -> Duration {
         if self.is_large() {
-            self.strain.longer(pause)
+            self.lag.longer(pause)
         } else {
             pause
         }

@@ -2128,7 +2128,7 @@ fn a_busy_node_of_a_large_cluster_slows_down_only_the_late_repeats_of_a_verdict(
     bench.core.forget_news();
     accuse(&mut bench, Statement::Dead, "a");
     let rounds = [(); 3].map(|()| {
-        bench.core.strain.note(bench.now, Duration::from_millis(50));
+        bench.core.lag.note(bench.now, Duration::from_millis(50));
         bench.tick_until(|body| *body == Body::Gossip);
         bench.now
     });
@@ -2161,7 +2161,7 @@ fn a_node_that_has_become_busy_still_pings_a_suspect_over_the_connection() {
     accuse(&mut bench, Statement::Suspect, "a");
     while bench.core.counters().deaths == 0 {
         let late = Duration::from_millis(400);
-        bench.core.strain.note(bench.now, late);
+        bench.core.lag.note(bench.now, late);
         bench.tick();
     }
     let is_ping = |action: &Action| matches!(action, Action::PingOverConnection { .. });

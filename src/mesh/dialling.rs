@@ -367,7 +367,7 @@ impl Mesh {
 
         // A busy host gets fewer concurrent dials, but at least two. With only one, the dial of a dead peer
         // could block all other dials.
-        let max = self.strain.fewer(self.config.max_dials).max(2);
+        let max = self.lag.fewer(self.config.max_dials).max(2);
         let dead = self.dials_in_flight(DialClass::Dead);
         let left = self.dials_in_flight(DialClass::Left);
         let missed = self.dials_in_flight(DialClass::Missed);
@@ -386,7 +386,7 @@ impl Mesh {
                 // slots. The other half of the hard limit is for connections that are busy.
                 let max_asked = (self.hard_limit() / 2).min(MAX_ASKED);
                 let asked = self.dials_in_flight(DialClass::Asked);
-                asked < self.strain.fewer(max_asked).max(2) && !self.is_at_hard_limit(asked)
+                asked < self.lag.fewer(max_asked).max(2) && !self.is_at_hard_limit(asked)
             }
             DialClass::Seed => true,
         }

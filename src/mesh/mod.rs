@@ -33,10 +33,10 @@ use std::{
 };
 
 use crate::{
+    lag::SchedulingLag,
     names::{BootId, ConnectionId, NodeId},
     observe::rows::Side,
     pure::{self, Rng},
-    strain::Strain,
     wire::close::{CloseCode, CloseReason},
 };
 
@@ -308,7 +308,7 @@ pub struct Mesh {
     /// The number of dials in progress in each [`DialClass`].
     dialling: [usize; 7],
     stopped: bool,
-    strain: Strain,
+    lag: SchedulingLag,
     /// The peers whose [`PeerView`] may have changed since the caller last asked.
     changed: BTreeSet<NodeId>,
     /// The caller empties `actions` and `events` after every input, so both queues stay short.
@@ -345,7 +345,7 @@ impl Mesh {
             due: Default::default(),
             dialling: [0; 7],
             stopped: false,
-            strain: Strain::new(now),
+            lag: SchedulingLag::new(now),
             changed: BTreeSet::new(),
             actions: VecDeque::new(),
             events: VecDeque::new(),
@@ -460,8 +460,8 @@ impl Mesh {
 
     /// Handles the current scheduling lag, which tells how short of CPU time this node is. While the lag is high,
     /// this node dials fewer peers at the same time.
-    pub fn handle_strain(&mut self, strain: &Strain) {
-        self.strain = *strain;
+    pub fn handle_lag(&mut self, lag: &SchedulingLag) {
+        self.lag = *lag;
     }
 
     /// Stops all dials and all attempts to join, because this node is leaving the cluster. From now
@@ -642,7 +642,7 @@ impl Mesh {
         // `members` is capped at four times the number of connections.
         let members = u32::try_from(self.living.min(4 * self.up)).unwrap_or(u32::MAX);
         let wanted = PING_SHARE.saturating_mul(members).max(min);
-        self.strain.longer(wanted).min(max)
+        self.lag.longer(wanted).min(max)
     }
 
     fn link(&self, connection: ConnectionId) -> Option<&Link> {

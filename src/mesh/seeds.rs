@@ -389,7 +389,7 @@ impl Mesh {
         let pause = match seed.state {
             // The last dials need no deadline here, because the transport times them out.
             SeedState::Dialling if seed.untried.is_empty() => return None,
-            SeedState::Dialling => self.strain.longer(NEXT_ADDRESS_DELAY),
+            SeedState::Dialling => self.lag.longer(NEXT_ADDRESS_DELAY),
             SeedState::Resolving => RESOLVE_TIMEOUT,
             SeedState::Waiting if self.up == 0 && !self.has_prospects() => {
                 let pause = backoff(&mut rng, seed.failures.saturating_sub(1));

@@ -92,7 +92,7 @@ impl Reactor {
 
         self.publish_dial(connection);
         if has_second_source {
-            let second = Second::DueAt(now + self.cluster.swim.strain().longer(FALLBACK_AFTER));
+            let second = Second::DueAt(now + self.cluster.swim.lag().longer(FALLBACK_AFTER));
             let fallback = Fallback { node, addr, second };
             self.fallbacks.0.insert(connection, fallback);
         }

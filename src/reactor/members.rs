@@ -183,7 +183,7 @@ impl Reactor {
 
     /// Adapts pings and handshakes to the load. On a busy host, this node chooses a longer ping interval and accepts
     /// fewer handshakes at the same time. The interval is also longer if the cluster has many live members.
-    pub(super) fn pass_on_strain(&mut self) {
+    pub(super) fn pass_on_lag(&mut self) {
         let context = &self.shared.context;
         // Pings keep an idle connection open. So the time between two pings must be shorter than the idle timeout.
         let most = context.config.idle_timeout / 3;
@@ -192,6 +192,6 @@ impl Reactor {
         context
             .ping_interval_ms
             .store(millis(interval).max(1), Relaxed);
-        self.endpoint.handle_strain(self.cluster.swim.strain());
+        self.endpoint.handle_lag(self.cluster.swim.lag());
     }
 }

@@ -400,7 +400,7 @@ impl Reactor {
         self.fetch_certificates(now);
         self.advance_census(now);
         self.cluster.handle_timeout(now);
-        self.pass_on_strain();
+        self.pass_on_lag();
         self.rekey_if_due(now);
         self.execute_all(now);
         self.answer_leave(now);

@@ -51,7 +51,7 @@ impl Reactor {
         let swim = &self.cluster.swim;
         let mut counts = self.shared.counts.lock();
         counts.health_score = swim.health_score();
-        counts.strain = swim.strain().delay();
+        counts.lag = swim.lag().delay();
         counts.lost.waiting_records = self.verifier.waiting_dropped();
         counts.lost.remembered = self.cluster.roster.dropped();
         counts.membership = *swim.counters();
@@ -191,7 +191,7 @@ impl Shared {
             },
             seeds: snapshot.seeds(),
             health_score: counts.health_score,
-            strain: counts.strain,
+            strain: counts.lag,
             gossip_blocked: counts.gossip_blocked,
             threads: self.threads().values().sum(),
             roster_saves: saves.saved,

@@ -36,7 +36,7 @@ use crate::{
 pub(crate) struct Counts {
     pub(crate) health_score: u32,
     /// The longest recent delay of a timer. A long delay means that the host is short of CPU time.
-    pub(crate) strain: Duration,
+    pub(crate) lag: Duration,
     /// True if other members answer over QUIC connections, but not by gossip datagrams.
     pub(super) gossip_blocked: bool,
     /// True if the process exists only to run this node, so that all its threads count as the node's.

@@ -15,7 +15,7 @@ use crate::import_graph::ImportGraph;
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("names", &[]),
     ("pure", &[]),
-    ("strain", &[]),
+    ("lag", &[]),
     ("sys", &["names"]),
     ("observe", &["names", "sys"]),
     ("wire", &["names", "observe"]),
@@ -37,9 +37,9 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     (
         "membership",
-        &["names", "observe", "pure", "strain", "wire", "error"],
+        &["names", "observe", "pure", "lag", "wire", "error"],
     ),
-    ("mesh", &["names", "observe", "pure", "strain", "wire"]),
+    ("mesh", &["names", "observe", "pure", "lag", "wire"]),
     ("lease", &["names", "pure"]),
     (
         "state",
@@ -52,7 +52,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "names",
             "observe",
             "pure",
-            "strain",
+            "lag",
             "wire",
             "error",
             "membership",
@@ -63,7 +63,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "transport",
         &[
-            "names", "observe", "strain", "wire", "error", "schedule", "delivery", "sys", "trust",
+            "names", "observe", "lag", "wire", "error", "schedule", "delivery", "sys", "trust",
         ],
     ),
     (
@@ -530,7 +530,7 @@ fn the_pure_cores_know_no_socket_clock_thread_or_lock() {
                 | "credentials"
                 | "cluster"
                 | "pure"
-                | "strain"
+                | "lag"
                 | "wire"
         );
         let is_session = file.starts_with(src().join("transport/session"));

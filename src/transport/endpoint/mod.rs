@@ -49,9 +49,9 @@ use super::{
     threads::{timer, workers::Workers},
 };
 use crate::{
+    lag::SchedulingLag,
     names::{ConnectionId, Fingerprint, NodeId, full_name},
     observe::rows::Side,
-    strain::Strain,
     sys::{
         address, random_bytes, threads,
         udp::{self, BoundSocket, Listener},
@@ -183,7 +183,7 @@ pub(crate) struct Endpoint {
     /// The earliest time at which this node may log "cannot accept a connection" again.
     refusal_line_at: Option<Instant>,
     is_accepting: bool,
-    strain: Strain,
+    lag: SchedulingLag,
     /// Keeps the timer's thread running until this field is dropped.
     _timer: Arc<timer::Running>,
 }
@@ -215,7 +215,7 @@ impl Endpoint {
             closes: PerSecond::default(),
             resets: PerSecond::default(),
             is_accepting: true,
-            strain: Strain::new(started_at),
+            lag: SchedulingLag::new(started_at),
         })
     }
 
@@ -235,11 +235,11 @@ impl Endpoint {
         self.links.len()
     }
 
-    /// Stores the current [`Strain`], which tells how busy the host is. On a busy host, the node
+    /// Stores the current [`SchedulingLag`], which tells how busy the host is. On a busy host, the node
     /// accepts fewer handshakes at the same time. Otherwise, all handshakes would take too long,
     /// and the dialling nodes would give up.
-    pub(crate) fn handle_strain(&mut self, strain: &Strain) {
-        self.strain = *strain;
+    pub(crate) fn handle_lag(&mut self, lag: &SchedulingLag) {
+        self.lag = *lag;
     }
 
     /// Makes the listener refuse all new connections after this call.
@@ -497,14 +497,14 @@ impl Endpoint {
         let half_open = self.links.values().filter_map(|link| link.half_open);
         let total = Handshakes::count(half_open.clone());
         let from_source = Handshakes::count(half_open.filter(|it| it.source == source));
-        if total.all >= self.strain.fewer(MAX_HALF_OPEN)
-            || from_source.all >= self.strain.fewer(MAX_HALF_OPEN_PER_SOURCE)
+        if total.all >= self.lag.fewer(MAX_HALF_OPEN)
+            || from_source.all >= self.lag.fewer(MAX_HALF_OPEN_PER_SOURCE)
         {
             return None;
         }
 
         let is_crowded = total.unproven >= MAX_UNPROVEN
-            || from_source.unproven >= self.strain.fewer(MAX_UNPROVEN_PER_SOURCE);
+            || from_source.unproven >= self.lag.fewer(MAX_UNPROVEN_PER_SOURCE);
         if odcid.is_none() && is_crowded {
             return self.answer_by_retry(now, &datagram, header, age);
         }

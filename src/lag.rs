@@ -4,15 +4,15 @@
 //! is more work, which makes the host even busier. To break this cycle, a busy node starts fewer
 //! dials and handshakes at once, pings less often, and waits longer for answers.
 //!
-//! The measure is the scheduling lag, here called *strain*: the longest delay with which a timer has fired recently. Every
+//! The measure is the *scheduling lag*: the longest delay with which a timer has fired recently. Every
 //! node has timers, so the measurement costs nothing.
 
 use std::time::{Duration, Instant};
 
-/// Timer delays are measured in periods of this length. The strain is the longest delay of a timer in the current
+/// Timer delays are measured in periods of this length. The lag is the longest delay of a timer in the current
 /// period and the previous one.
 ///
-/// `PERIOD` is also the maximum strain. If a timer is even later, the process was probably paused. A pause tells little
+/// `PERIOD` is also the maximum lag. If a timer is even later, the process was probably paused. A pause tells little
 /// about the next seconds, so its exact length does not matter.
 const PERIOD: Duration = Duration::from_secs(1);
 
@@ -25,7 +25,7 @@ const MAX_SLOWDOWN: u32 = 8;
 
 /// Measures how overloaded this node's host is, by how late this node's timers fire.
 #[derive(Debug, Clone, Copy)]
-pub struct Strain {
+pub struct SchedulingLag {
     /// The longest delay of a timer in the current period.
     current: Duration,
     /// The longest delay of a timer in the previous period.
@@ -33,7 +33,7 @@ pub struct Strain {
     period_began: Instant,
 }
 
-impl Strain {
+impl SchedulingLag {
     /// Starts a measurement in which no timer has been late yet.
     pub fn new(now: Instant) -> Self {
         Self {
@@ -98,19 +98,19 @@ mod tests {
     fn a_late_timer_slows_the_node_down_for_one_to_two_seconds() {
         let now = Instant::now();
         let at = |millis| now + Duration::from_millis(millis);
-        let mut strain = Strain::new(now);
-        let both = |strain: &Strain| (strain.fewer(8), strain.longer(PERIOD).as_millis());
-        assert_eq!(both(&strain), (8, 1_000));
-        strain.note(at(500), HIGH_LAG);
-        strain.note(at(600), Duration::ZERO);
-        assert_eq!(both(&strain), (4, 2_000));
-        strain.note(at(1_100), Duration::ZERO);
-        assert_eq!(both(&strain), (4, 2_000), "the previous period counts");
-        strain.note(at(2_200), Duration::ZERO);
-        assert_eq!(both(&strain), (8, 1_000));
-        strain.note(at(2_300), Duration::from_secs(600));
-        assert_eq!((both(&strain), strain.delay()), ((1, 8_000), PERIOD));
-        strain.note(at(9_000), Duration::ZERO);
-        assert_eq!(both(&strain), (8, 1_000), "a long silence forgets both");
+        let mut lag = SchedulingLag::new(now);
+        let both = |lag: &SchedulingLag| (lag.fewer(8), lag.longer(PERIOD).as_millis());
+        assert_eq!(both(&lag), (8, 1_000));
+        lag.note(at(500), HIGH_LAG);
+        lag.note(at(600), Duration::ZERO);
+        assert_eq!(both(&lag), (4, 2_000));
+        lag.note(at(1_100), Duration::ZERO);
+        assert_eq!(both(&lag), (4, 2_000), "the previous period counts");
+        lag.note(at(2_200), Duration::ZERO);
+        assert_eq!(both(&lag), (8, 1_000));
+        lag.note(at(2_300), Duration::from_secs(600));
+        assert_eq!((both(&lag), lag.delay()), ((1, 8_000), PERIOD));
+        lag.note(at(9_000), Duration::ZERO);
+        assert_eq!(both(&lag), (8, 1_000), "a long silence forgets both");
     }
 }
