@@ -152,8 +152,9 @@ mod lag;
 mod names;
 mod node;
 mod observe;
-mod pure;
+mod output_queue;
 mod reactor;
+mod rng;
 mod snapshot;
 mod sys;
 
@@ -365,8 +366,8 @@ pub mod unversioned {
         lag::SchedulingLag,
         names::ConnectionId,
         node::check_seed,
-        pure::Rng,
         reactor::reachability::{WrongAddress, wrong_address},
+        rng::Rng,
         sys::{
             address::{connected, connected_from, is_here},
             group,

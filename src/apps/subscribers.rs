@@ -280,7 +280,7 @@ mod tests {
     fn a_subscriber_that_has_read_everything_has_missed_nothing_since_the_last_lagged() {
         let subscribers = Subscribers::new();
         let events = subscribers.subscribe();
-        let mut rng = crate::pure::Rng::new(1);
+        let mut rng = crate::rng::Rng::new(1);
         let (mut published, mut known, mut is_lagged) = (0_u64, 0, false);
         for _ in 0..1_000 {
             for _ in 0..rng.below(2_000) {

@@ -65,7 +65,7 @@ use crate::{
     mesh::{self, Mesh},
     names::{BootId, ConnectionId, NodeId},
     observe::rows::{MemberStatus, Side},
-    pure,
+    output_queue,
     roster::{self, Image, Retention, Roster},
     wire::{
         close::{CloseCode, CloseReason},
@@ -623,12 +623,12 @@ impl Cluster {
 
     /// Returns the next action to carry out.
     pub fn poll_action(&mut self) -> Option<Action> {
-        pure::pop(&mut self.actions)
+        output_queue::pop(&mut self.actions)
     }
 
     /// Returns the next event.
     pub fn poll_event(&mut self) -> Option<Event> {
-        pure::pop(&mut self.events)
+        output_queue::pop(&mut self.events)
     }
 
     /// Returns the next node whose state has changed. Call this function until it returns `None`,

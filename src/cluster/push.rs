@@ -34,7 +34,7 @@ use std::{
 use crate::{
     membership::{self, MAX_OWN_PENDING, RESERVED_SEQ, SignedEvent, VerifiedEvent},
     names::{ConnectionId, NodeId},
-    pure,
+    output_queue,
     wire::{
         control::{Control, Join},
         record::{Record, VerifiedRecord},
@@ -136,7 +136,7 @@ impl PushQueue {
     fn take_frames(&mut self, is_flushing: bool) -> Vec<Control> {
         let mut frames = Vec::new();
         while self.unconfirmed() < WINDOW
-            && let Some(update) = pure::pop(&mut self.waiting)
+            && let Some(update) = output_queue::pop(&mut self.waiting)
         {
             frames.push(update.frame());
             self.unprobed += 1;

@@ -174,7 +174,7 @@ fn decoded(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pure::Rng;
+    use crate::rng::Rng;
 
     fn parsed(text: &str) -> Result<Option<(Head, usize)>, Refusal> {
         let hosts = ["node.example.".to_owned()];

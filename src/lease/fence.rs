@@ -74,7 +74,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::pure::Rng;
+    use crate::rng::Rng;
 
     #[test]
     fn no_fence_is_taken_twice() {

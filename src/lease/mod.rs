@@ -81,7 +81,7 @@ use self::{
     roll_call::RollCall,
     voter::Voter,
 };
-use crate::{names::NodeId, pure};
+use crate::{names::NodeId, output_queue};
 
 /// The part of a node that decides about leases. It has no socket, clock, thread or lock.
 #[derive(Debug)]
@@ -323,13 +323,13 @@ impl Core {
 
     /// Returns the next message to send, and the node to which it goes. That can be this node itself.
     pub fn poll_transmit(&mut self) -> Option<(NodeId, Vec<u8>)> {
-        let (to, message) = pure::pop(&mut self.out.messages)?;
+        let (to, message) = output_queue::pop(&mut self.out.messages)?;
         Some((to, wire::encode(message)))
     }
 
     /// Returns the next event.
     pub fn poll_event(&mut self) -> Option<Event> {
-        pure::pop(&mut self.out.events)
+        output_queue::pop(&mut self.out.events)
     }
 
     fn handle_answer(&mut self, now: Now, from: &NodeId, answer: Answer) {

@@ -607,7 +607,7 @@ fn both_ends_of_a_comparison_warn_until_the_lists_agree() {
 #[test]
 fn damaged_messages_cause_no_panic() {
     let mut cluster = Cluster::new();
-    let mut rng = pure::Rng::new(1);
+    let mut rng = crate::rng::Rng::new(1);
     let numbers: BTreeMap<NodeId, usize> = (0..6).map(|number| (node(number), number)).collect();
     for round in 0..300 {
         let number = rng.index(6);

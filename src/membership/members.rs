@@ -19,7 +19,7 @@ use std::{
 
 use hashbrown::HashTable;
 
-use crate::{names::NodeId, observe::rows::MemberStatus, pure::Rng, wire::record::VerifiedRecord};
+use crate::{names::NodeId, observe::rows::MemberStatus, rng::Rng, wire::record::VerifiedRecord};
 
 use super::{
     member::{Belief, Member},

@@ -423,7 +423,7 @@ impl StatementWire {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{membership::MAX_SIGNED_EVENT_BYTES, pure::Rng, wire::record::MAX_RECORD_BYTES};
+    use crate::{membership::MAX_SIGNED_EVENT_BYTES, rng::Rng, wire::record::MAX_RECORD_BYTES};
 
     fn id(name: &str) -> NodeId {
         name.parse().unwrap()

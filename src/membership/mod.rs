@@ -92,7 +92,8 @@ use crate::{
     lag::SchedulingLag,
     names::NodeId,
     observe::rows::MemberStatus,
-    pure::{self, Rng},
+    output_queue,
+    rng::Rng,
     wire::record::{MAX_TAG_BYTES, Record, VerifiedRecord, fitting_apps, tag_bytes},
 };
 
@@ -733,17 +734,17 @@ impl Swim {
 
     /// Returns the next datagram to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
-        pure::pop(&mut self.transmits)
+        output_queue::pop(&mut self.transmits)
     }
 
     /// Returns the next event for the caller.
     pub fn poll_event(&mut self) -> Option<Event> {
-        pure::pop(&mut self.events)
+        output_queue::pop(&mut self.events)
     }
 
     /// Returns the next action for the caller.
     pub fn poll_action(&mut self) -> Option<Action> {
-        pure::pop(&mut self.actions)
+        output_queue::pop(&mut self.actions)
     }
 
     /// Returns the next member that has changed or that this node has removed.

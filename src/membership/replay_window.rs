@@ -81,7 +81,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::pure::Rng;
+    use crate::rng::Rng;
 
     #[test]
     fn a_window_agrees_with_a_set_of_all_numbers() {

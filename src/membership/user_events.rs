@@ -699,7 +699,7 @@ mod tests {
             MAX_SIGNED_EVENT_BYTES, Message, QueryFilter, SyncEntry,
         },
         observe::rows::MemberStatus,
-        pure::Rng,
+        rng::Rng,
         wire::{
             DecodeError,
             framing::MAX_NAME_BYTES,

@@ -48,7 +48,7 @@ use super::{
 use crate::{
     names::{ConnectionId, NodeId},
     observe::rows::ITSELF,
-    pure::Rng,
+    rng::Rng,
     wire::close::{CloseCode, CloseReason},
 };
 

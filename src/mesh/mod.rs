@@ -36,7 +36,8 @@ use crate::{
     lag::SchedulingLag,
     names::{BootId, ConnectionId, NodeId},
     observe::rows::Side,
-    pure::{self, Rng},
+    output_queue,
+    rng::Rng,
     wire::close::{CloseCode, CloseReason},
 };
 
@@ -476,12 +477,12 @@ impl Mesh {
 
     /// Returns the next action to execute.
     pub fn poll_action(&mut self) -> Option<Action> {
-        pure::pop(&mut self.actions)
+        output_queue::pop(&mut self.actions)
     }
 
     /// Returns the next event.
     pub fn poll_event(&mut self) -> Option<Event> {
-        pure::pop(&mut self.events)
+        output_queue::pop(&mut self.events)
     }
 
     /// Returns the next peer whose state may have changed. Call [`peer`](Self::peer) to get the new

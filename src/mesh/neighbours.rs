@@ -8,7 +8,7 @@
 //! The other rings shorten the paths between members, and keep the cluster connected when several
 //! members fail together.
 
-use crate::{names::NodeId, pure::Rng};
+use crate::{names::NodeId, rng::Rng};
 
 /// The maximum number of rings. With four rings, a node has at most 8 neighbours. If half of all
 /// members fail at the same moment, only one node in 256 loses all its neighbours. That node soon

@@ -32,7 +32,7 @@ use super::{
 use crate::{
     names::{ConnectionId, NodeId},
     observe::rows::{ITSELF, SeedInfo},
-    pure::Rng,
+    rng::Rng,
     wire::close::CloseReason,
 };
 

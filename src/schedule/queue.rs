@@ -18,7 +18,7 @@ use super::{
     overload::{self, Overload, RunEnd},
     timing::Timing,
 };
-use crate::{names::NodeId, pure::pop};
+use crate::{names::NodeId, output_queue::pop};
 
 /// The budget for waiting requests. It only has to keep the handlers busy, because further requests wait at their
 /// callers.

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{names::NodeId, pure::Rng};
+use crate::{names::NodeId, rng::Rng};
 
 /// At this many replicas, the half that was not asked for the longest time is forgotten.
 const MAX_REPLICAS: usize = 4_096;

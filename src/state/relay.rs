@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::Link;
-use crate::{names::ConnectionId, pure::Rng};
+use crate::{names::ConnectionId, rng::Rng};
 
 /// The time between two peers that get the trickle. All other members trickle too, so a member that cannot reach the
 /// owner hears of a version after about this time.

@@ -435,7 +435,7 @@ fn a_joiner_waits_for_the_owner_of_an_offered_map_to_become_a_member_but_not_for
 
 #[test]
 fn a_change_after_much_churn_has_a_small_delta_also_from_a_relay() {
-    let mut rng = crate::pure::Rng::new(1);
+    let mut rng = crate::rng::Rng::new(1);
     let mut map = Map::default();
     let mut replace_one = |map: &mut Map| {
         write(

@@ -414,7 +414,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        pure::Rng,
+        rng::Rng,
         trust::testing::{Authority, mutate, node, now},
     };
 

@@ -538,7 +538,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        pure::Rng,
+        rng::Rng,
         trust::testing::{mutate, node},
     };
 

@@ -509,7 +509,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        pure::Rng,
+        rng::Rng,
         trust::testing::{Authority, mutate},
     };
 

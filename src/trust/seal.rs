@@ -362,7 +362,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        pure::Rng,
+        rng::Rng,
         trust::testing::{cluster, mutate, node},
     };
 

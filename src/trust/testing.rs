@@ -14,7 +14,7 @@ use super::Identity;
 use crate::{
     error::IdentityError,
     names::{BootId, ClusterName, NodeId},
-    pure::Rng,
+    rng::Rng,
     wire::record::Record,
 };
 

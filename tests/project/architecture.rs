@@ -14,20 +14,21 @@ use crate::import_graph::ImportGraph;
 /// directly under `src/`.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("names", &[]),
-    ("pure", &[]),
+    ("rng", &[]),
+    ("output_queue", &[]),
     ("lag", &[]),
     ("sys", &["names"]),
     ("observe", &["names", "sys"]),
     ("wire", &["names", "observe"]),
     ("error", &["names", "observe", "wire", "sys"]),
-    ("schedule", &["names", "pure"]),
+    ("schedule", &["names", "rng", "output_queue"]),
     (
         "delivery",
         &["names", "observe", "wire", "error", "schedule", "sys"],
     ),
     (
         "trust",
-        &["names", "pure", "observe", "wire", "error", "sys"],
+        &["names", "rng", "observe", "wire", "error", "sys"],
     ),
     ("ca", &["names", "observe", "wire", "trust"]),
     // Only its tests use `ca`.
@@ -37,13 +38,24 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     (
         "membership",
-        &["names", "observe", "pure", "lag", "wire", "error"],
+        &[
+            "names",
+            "observe",
+            "rng",
+            "output_queue",
+            "lag",
+            "wire",
+            "error",
+        ],
     ),
-    ("mesh", &["names", "observe", "pure", "lag", "wire"]),
-    ("lease", &["names", "pure"]),
+    (
+        "mesh",
+        &["names", "observe", "rng", "output_queue", "lag", "wire"],
+    ),
+    ("lease", &["names", "rng", "output_queue"]),
     (
         "state",
-        &["names", "observe", "pure", "wire", "error", "trust"],
+        &["names", "observe", "rng", "wire", "error", "trust"],
     ),
     ("roster", &["names", "observe", "wire", "error", "sys"]),
     (
@@ -51,7 +63,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &[
             "names",
             "observe",
-            "pure",
+            "output_queue",
             "lag",
             "wire",
             "error",
@@ -529,7 +541,8 @@ fn the_pure_cores_know_no_socket_clock_thread_or_lock() {
                 | "state"
                 | "credentials"
                 | "cluster"
-                | "pure"
+                | "rng"
+                | "output_queue"
                 | "lag"
                 | "wire"
         );

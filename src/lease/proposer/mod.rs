@@ -13,7 +13,7 @@ use super::{
     message::{Ballot, ClaimRequest, RequestBody, Standing, Verdict},
     output::Output,
 };
-use crate::{names::NodeId, pure::Rng};
+use crate::{names::NodeId, rng::Rng};
 
 /// A random number up to this one is added to each fence. Otherwise, nodes that are told the same floor would choose
 /// the same fence again and again.
