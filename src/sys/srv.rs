@@ -551,11 +551,21 @@ mod tests {
         assert_eq!(seen.len(), records.len());
     }
 
+    /// Binds both protocols to one port. The system chooses a free TCP port, whose UDP twin may belong to another test.
+    fn bind_tcp_and_udp() -> (TcpListener, UdpSocket) {
+        for _ in 0..100 {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            if let Ok(socket) = UdpSocket::bind(listener.local_addr().unwrap()) {
+                return (listener, socket);
+            }
+        }
+        panic!("no port is free for both protocols");
+    }
+
     #[test]
     fn an_answer_that_is_cut_off_is_asked_for_again_over_tcp() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (listener, socket) = bind_tcp_and_udp();
         let addr = listener.local_addr().unwrap();
-        let socket = UdpSocket::bind(addr).unwrap();
         let thread = crate::sys::threads::spawn("nd-test-dns", move || {
             let mut buffer = [0; 2_048];
             let (length, from) = socket.recv_from(&mut buffer).unwrap();
