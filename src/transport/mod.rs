@@ -41,6 +41,7 @@
 //! address to dial. The transport tells the reactor which node has answered.
 
 mod calls;
+mod commands;
 mod config;
 pub(crate) mod connection;
 pub(crate) mod endpoint;
@@ -64,6 +65,7 @@ use parking_lot::Mutex;
 pub(crate) use calls::Rejected;
 pub(crate) use calls::history::History;
 pub(crate) use calls::requests::{Callback, RequestOptions, SentRequest};
+pub(crate) use commands::Command;
 pub(crate) use config::MAX_WAIT_MS;
 use config::MIN_DATAGRAM_BYTES;
 pub use config::{Config, MAX_WORKERS};
@@ -92,7 +94,7 @@ use crate::{
     sys::waker::Waker,
     trust::DenyList,
     wire::{
-        close::{CloseCode, CloseReason},
+        close::CloseReason,
         control::{Control, Pong, SyncFrame},
     },
 };
@@ -289,51 +291,4 @@ pub(crate) enum Notice {
     /// The reactor can now forget the ended connection. The timer thread (`nd-time`) has finished
     /// retransmitting CONNECTION_CLOSE, and has dropped its reference to the connection.
     Gone,
-}
-
-/// A command to a connection. Most commands come from the reactor.
-#[derive(Debug)]
-pub(crate) enum Command {
-    /// Handle this datagram, which arrived at the listener's socket.
-    Inject(Datagram),
-    /// Send these control frames in this order.
-    Controls(Vec<Control>),
-    /// Approve the identity of the peer that this node has dialled, and send it the frame READY.
-    Accept,
-    /// Allow applications to send data on this connection, and send the frame USE to the peer.
-    Use,
-    /// This connection is replaced or evicted. Finish all open requests, messages and streams. Then close it.
-    Drain,
-    /// A call waits for this new connection. Do not agree to an eviction before the call has used it.
-    Reserve,
-    /// Find out whether both ends are idle, and report that with [`Notice::Eviction`].
-    Evict,
-    /// Tells the connection whether the cluster considers the peer dead (`true`) or alive again
-    /// (`false`). While the peer is considered dead, the connection closes sooner if it is silent.
-    Doubt(bool),
-    /// Send a health ping now.
-    Ping,
-    /// Close the connection with this code.
-    Close(CloseCode),
-    /// Start a sync by sending these frames.
-    StartSync(Vec<Vec<u8>>),
-    /// The peer has started a sync on this stream. Answer with these frames.
-    AnswerSync { stream: u64, frames: Vec<Vec<u8>> },
-    /// Apply this change to the session. A thread sends this command if it cannot make the change
-    /// itself: it holds a connection's lock already, and must not take a second one.
-    Change(Change),
-    /// End the connection without informing the peer, like a killed process.
-    Abandon,
-    #[cfg(test)]
-    Panic,
-}
-
-type Act = dyn FnOnce(&mut session::Session, Instant) + Send;
-
-pub(crate) struct Change(Box<Act>);
-
-impl std::fmt::Debug for Change {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Change")
-    }
 }

@@ -39,8 +39,9 @@ use crate::{
         yielding::try_yield,
     },
     transport::{
-        Change, Command, Connection, Notice,
+        Command, Connection, Notice,
         calls::delivery::NodeHost,
+        commands::Change,
         connection::{Guard, State, clock},
         session::{LITTLE_BYTES, MAX_KEPT_NOTICES, Session, Turn},
         socket::{buffers, sender::Sender},
@@ -537,7 +538,7 @@ impl Connection {
                 || state.calls.expects_bursts(now)
                 || state.reading.is_offered(RECEIVE_TIMEOUT, now)
                 || state.session.is_stalled()
-                || !self.commands.lock().is_empty()
+                || !self.commands.is_empty()
         });
         self.state.lock().is_attended = false;
         self.waiting.fetch_sub(1, SeqCst);
@@ -775,7 +776,7 @@ impl Connection {
         }
 
         let commands = if woken.by_waker {
-            std::mem::take(&mut *self.commands.lock())
+            self.commands.take()
         } else {
             Vec::new()
         };
