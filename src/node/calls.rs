@@ -21,7 +21,7 @@ use crate::{
         checks::{check_seed, check_seed_count},
     },
     observe::rows::Keys,
-    reactor::{Reactor, explain::Explanation},
+    reactor::{Reactor, commands::Command, explain::Explanation},
     sys::{fork, waker::deadline_after},
     transport::must_not_wait,
     trust::KeyId,
@@ -129,9 +129,7 @@ impl Node {
         check_seed_count(seeds.iter())?;
 
         let shared = &self.handle.shared;
-        let answered = shared.await_reply(timeout, |reactor, now, reply| {
-            reactor.join(now, seeds, reply)
-        })??;
+        let answered = shared.await_reply(timeout, |reply| Command::Join { seeds, reply })??;
         if answered == 0 {
             return Ok(JoinOutcome::NobodyToDial);
         }
@@ -204,9 +202,9 @@ impl Node {
     ///
     /// [`CommandError::Stopped`] or [`CommandError::Timeout`].
     pub fn keys(&self) -> Result<Keys, CommandError> {
-        self.handle
-            .shared
-            .await_reply(CALL_TIMEOUT, Reactor::report_keys)
+        self.handle.shared.await_reply(CALL_TIMEOUT, |reply| {
+            Command::call(|reactor, now| reactor.report_keys(now, reply))
+        })
     }
 
     /// Makes a new gossip key, sends the key to the other nodes, and returns the id of the key. A node encrypts gossip

@@ -22,7 +22,7 @@ use std::{
 use crate::{
     delivery::work::{Admission, Arrivals, LocalWork, Scope, SentWork, Unfinished},
     names::ConnectionId,
-    reactor::shared::Shared,
+    reactor::{commands::Command, shared::Shared},
     sys::waker::deadline_after,
     transport::must_not_wait,
 };
@@ -181,7 +181,7 @@ impl<'a> Drain<'a> {
         shared.apps.advertise_apps();
 
         // If the reactor has ended, the leave reports that.
-        let _ = shared.send_command(deadline, |reactor, _| reactor.begin_drain());
+        let _ = shared.send_command(deadline, Command::call(|reactor, _| reactor.begin_drain()));
         drain
     }
 

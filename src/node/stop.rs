@@ -13,7 +13,7 @@ use crate::{
         Handle, Node,
         drain::{Drain, LEAVE_RESERVE, Limits},
     },
-    reactor::commands::LeaveReport,
+    reactor::commands::{Command, LeaveReport, LeaveWaiter},
     sys::{fork, threads, waker::deadline_after},
 };
 
@@ -99,7 +99,10 @@ impl Node {
 
         // Closes the connections. Otherwise, they would stay open, because the reactor keeps running after `leave`.
         let deadline = deadline.max(Instant::now() + DROP_TIMEOUT);
-        shared.send_command(deadline, |reactor, _| reactor.close_all(false))?;
+        shared.send_command(
+            deadline,
+            Command::call(|reactor, _| reactor.close_all(false)),
+        )?;
 
         // The node can still ask itself.
         shared.snapshot.registry.stop_requests_by(None);
@@ -175,8 +178,9 @@ impl Node {
             let _ = self
                 .handle
                 .shared
-                .await_reply(DROP_TIMEOUT, |reactor, now, reply| {
-                    reactor.shut_down(now, true, reply)
+                .await_reply(DROP_TIMEOUT, |reply| Command::Shutdown {
+                    silently: true,
+                    reply,
                 });
         }
         self.handle.shutdown(DROP_TIMEOUT, StopMode::Abort);
@@ -201,11 +205,9 @@ impl Handle {
         // If a peer does not confirm the leave, the reactor replies only at `deadline`. So this function
         // must wait a little longer than that.
         let reply_timeout = time_until(deadline).saturating_add(DROP_TIMEOUT / 2);
-        let report = self
-            .shared
-            .await_reply(reply_timeout, move |reactor, now, reply| {
-                reactor.leave(now, deadline, reply)
-            })?;
+        let report = self.shared.await_reply(reply_timeout, |reply| {
+            Command::Leave(LeaveWaiter { deadline, reply })
+        })?;
         self.has_left.store(true, Relaxed);
         Ok(report)
     }
@@ -297,9 +299,7 @@ impl Handle {
         let silently = self.is_aborted.load(Relaxed);
         let connection_threads = self
             .shared
-            .await_reply(timeout, move |reactor, now, reply| {
-                reactor.shut_down(now, silently, reply)
-            })
+            .await_reply(timeout, |reply| Command::Shutdown { silently, reply })
             .unwrap_or_default();
 
         let mut stuck = Vec::new();

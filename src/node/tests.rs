@@ -20,7 +20,7 @@ use crate::{
         sockets::{advertised, with_port},
         stop::LEAVE_TIMEOUT,
     },
-    reactor::{Reactor, shared::Shared},
+    reactor::{Reactor, commands::Command, shared::Shared},
     snapshot::Ready,
     transport,
     wire::close::CloseCode,
@@ -307,7 +307,9 @@ fn whoever_subscribes_before_the_start_hears_that_the_node_is_ready() {
 fn panic_reactor(node: &Node) {
     let deadline = Instant::now() + TIMEOUT;
     let panic = |_: &mut Reactor, _| panic!("asked to panic");
-    node.shared().send_command(deadline, panic).unwrap();
+    node.shared()
+        .send_command(deadline, Command::call(panic))
+        .unwrap();
 }
 
 #[test]

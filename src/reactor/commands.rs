@@ -30,8 +30,28 @@ pub(super) const QUEUE_TIME: Duration = Duration::from_millis(5);
 /// The maximum time that a shutdown waits for all connections to end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A call from another thread. The reactor runs all calls in the order in which they arrive.
-pub(crate) type Command = Box<dyn FnOnce(&mut Reactor, Instant) + Send>;
+/// What other threads send to the reactor, over a crossbeam channel. It runs them in the order in which they arrive.
+pub(crate) enum Command {
+    Join {
+        seeds: Vec<String>,
+        reply: Sender<Result<usize, CommandError>>,
+    },
+    Leave(LeaveWaiter),
+    Shutdown {
+        silently: bool,
+        reply: Sender<Vec<threads::Handle>>,
+    },
+    /// Any other call, such as a change of tags.
+    Call(Box<Call>),
+}
+
+type Call = dyn FnOnce(&mut Reactor, Instant) + Send;
+
+impl Command {
+    pub(crate) fn call(call: impl FnOnce(&mut Reactor, Instant) + Send + 'static) -> Self {
+        Self::Call(Box::new(call))
+    }
+}
 
 /// The result of [`Node::leave`](crate::Node::leave).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,9 +66,9 @@ pub struct LeaveReport {
 }
 
 /// A thread that waits until this node has left the cluster.
-pub(super) struct LeaveWaiter {
-    pub(super) deadline: Instant,
-    reply: Sender<LeaveReport>,
+pub(crate) struct LeaveWaiter {
+    pub(crate) deadline: Instant,
+    pub(crate) reply: Sender<LeaveReport>,
 }
 
 /// A shutdown in progress.
@@ -64,7 +84,12 @@ impl Reactor {
     pub(super) fn take_commands(&mut self, now: Instant) -> bool {
         let deadline = Instant::now() + QUEUE_TIME;
         while let Ok(command) = self.commands.try_recv() {
-            command(self, now);
+            match command {
+                Command::Join { seeds, reply } => self.join(now, seeds, reply),
+                Command::Leave(waiter) => self.leave(now, waiter),
+                Command::Shutdown { silently, reply } => self.shut_down(now, silently, reply),
+                Command::Call(call) => call(self, now),
+            }
             self.execute_all(now);
             if Instant::now() >= deadline {
                 return true;
@@ -101,7 +126,7 @@ impl Reactor {
         }
     }
 
-    pub(crate) fn join(
+    fn join(
         &mut self,
         now: Instant,
         seeds: Vec<String>,
@@ -217,8 +242,9 @@ impl Reactor {
     }
 
     /// Starts to leave the cluster. The caller gets the reply when every peer has confirmed, or at the deadline.
-    pub(crate) fn leave(&mut self, now: Instant, deadline: Instant, reply: Sender<LeaveReport>) {
-        self.leave_waiters.push(LeaveWaiter { deadline, reply });
+    fn leave(&mut self, now: Instant, waiter: LeaveWaiter) {
+        let deadline = waiter.deadline;
+        self.leave_waiters.push(waiter);
         if self.cluster.leaving().is_some() || self.shutdown.is_some() {
             return;
         }
@@ -250,12 +276,7 @@ impl Reactor {
     /// Closes every connection and then ends the reactor thread. The reply contains the connection threads that
     /// may still run. If `silently` is true, this node tells its peers nothing, like a process that was
     /// killed.
-    pub(crate) fn shut_down(
-        &mut self,
-        now: Instant,
-        silently: bool,
-        reply: Sender<Vec<threads::Handle>>,
-    ) {
+    fn shut_down(&mut self, now: Instant, silently: bool, reply: Sender<Vec<threads::Handle>>) {
         log::debug!(target: "node", node:% = self.shared.node; "closing connections");
         self.endpoint.stop_accepting();
         self.cluster.mesh.stop();

@@ -97,14 +97,14 @@ impl Shared {
     pub(crate) fn send_command(
         &self,
         deadline: Instant,
-        command: impl FnOnce(&mut Reactor, Instant) + Send + 'static,
+        command: Command,
     ) -> Result<(), CommandError> {
         if fork::refuses() {
             return Err(CommandError::Stopped);
         }
         let started = Instant::now();
         self.commands
-            .send_deadline(Box::new(command), deadline)
+            .send_deadline(command, deadline)
             .map_err(|error| match error {
                 SendTimeoutError::Timeout(_) => CommandError::Timeout(started.elapsed()),
                 SendTimeoutError::Disconnected(_) => CommandError::Stopped,
@@ -119,17 +119,18 @@ impl Shared {
         timeout: Duration,
         command: impl FnOnce(&mut Reactor, Instant) -> T + Send + 'static,
     ) -> Result<T, CommandError> {
-        self.await_reply(timeout, |reactor, now, reply| {
-            let _ = reply.try_send(command(reactor, now));
+        self.await_reply(timeout, |reply| {
+            Command::call(move |reactor, now| {
+                let _ = reply.try_send(command(reactor, now));
+            })
         })
     }
 
-    /// Runs `command` on the reactor thread and waits for a reply. `command` can send the reply immediately or later,
-    /// on the channel that it gets.
+    /// Sends the reactor the command that `command` makes of a channel, and waits for a reply on that channel.
     pub(crate) fn await_reply<T: Send + 'static>(
         &self,
         timeout: Duration,
-        command: impl FnOnce(&mut Reactor, Instant, Sender<T>) + Send + 'static,
+        command: impl FnOnce(Sender<T>) -> Command,
     ) -> Result<T, CommandError> {
         // The application's logger may call this function from inside the library. In two cases, waiting
         // for the reactor could then deadlock, so the timeout is zero:
@@ -140,7 +141,7 @@ impl Shared {
         let timeout = if is_here { Duration::ZERO } else { timeout };
         let deadline = deadline_after(Instant::now(), timeout);
         let (reply, answer) = crossbeam_channel::bounded(1);
-        self.send_command(deadline, |reactor, now| command(reactor, now, reply))?;
+        self.send_command(deadline, command(reply))?;
         if is_here && answer.is_empty() {
             // The channel would yield the CPU before it looks at the deadline, which takes long on a busy host.
             return Err(CommandError::Timeout(timeout));

@@ -13,7 +13,11 @@ use crate::{
     cluster, membership,
     names::{BootId, ConnectionId, Fingerprint, NodeId},
     observe::rows::{MemberStatus, Side},
-    reactor::{Reactor, commands::QUEUE_TIME, sync::member_frames},
+    reactor::{
+        Reactor,
+        commands::{Command, QUEUE_TIME},
+        sync::member_frames,
+    },
     snapshot::Ready,
     transport::Notice,
     trust::{Identity, Keyring, testing::Authority},
@@ -188,7 +192,7 @@ fn commands_without_end_leave_the_others_their_turn() {
                 let begun = Instant::now();
                 while begun.elapsed() < QUEUE_TIME {}
             };
-            commands.send(Box::new(slow)).unwrap();
+            commands.send(Command::call(slow)).unwrap();
         }
         let is_more = reactor.take_commands(Instant::now());
         (is_more, reactor.commands.len())
