@@ -42,7 +42,7 @@ pub(super) use self::{
         closing::{Refusal, classify, protocol, refusal},
         phase::Phase,
     },
-    path::{acks::LITTLE_BYTES, pace::MIN_ROOM_BYTES, probe::Probe},
+    path::{acks::LITTLE_BYTES, packets::MIN_ROOM_BYTES, probe::Probe},
     streams::{late::Settlement, raw_read::RawRead},
 };
 use super::{Config, Counters, Notice, endpoint::quic::Quic};

@@ -42,7 +42,7 @@ pub(crate) use self::{
 };
 use super::{
     flow::{send_buffer::SendBuffer, window_frames::FirstWindows},
-    path::pace::MIN_ROOM_BYTES,
+    path::packets::MIN_ROOM_BYTES,
     streams::raw_table::RawTable,
 };
 use crate::{

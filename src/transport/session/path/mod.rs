@@ -5,6 +5,7 @@ pub(super) mod batch;
 pub(super) mod bbr;
 mod black_hole;
 pub(super) mod pace;
+pub(super) mod packets;
 pub(super) mod probe;
 mod receive;
 
