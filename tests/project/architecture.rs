@@ -229,7 +229,7 @@ const IMPURE_FOR_CORES: &[&str] = &[
 const LOGGING: &[&str] = &["log::"];
 
 /// Further files whose code runs under locks, so it must not log either.
-const UNDER_LOCKS: &[&str] = &["socket/buffers.rs", "calls/delivery.rs", "socket/sender.rs"];
+const UNDER_LOCKS: &[&str] = &["socket/buffers.rs", "calls/dispatch.rs", "socket/sender.rs"];
 
 /// Files that `Cargo.toml` or an attribute names, and no `mod` line.
 const NAMED_BY_PATH: &[&str] = &[

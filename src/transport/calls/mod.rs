@@ -4,7 +4,7 @@
 //! Each of these calls puts its data into the outbox. If the outbox is full, most calls wait for room. Then the calling
 //! thread sends the data itself, unless another thread is sending ([`drive`](super::threads::drive)).
 
-pub(super) mod delivery;
+pub(super) mod dispatch;
 pub(super) mod history;
 pub(super) mod raw;
 mod replies;

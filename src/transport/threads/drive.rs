@@ -40,7 +40,7 @@ use crate::{
     },
     transport::{
         Command, Connection, Notice,
-        calls::delivery::NodeHost,
+        calls::dispatch::NodeHost,
         commands::Change,
         connection::{Guard, State, clock},
         session::{LITTLE_BYTES, MAX_KEPT_NOTICES, Session, Turn},
@@ -106,7 +106,7 @@ impl State {
     /// Returns true if the peer has sent no message, request or application datagram for
     /// [`QUIET_AFTER`], and this node expects no reply from it.
     fn is_quiet(&self, now: Instant) -> bool {
-        !self.delivery.is_asked(QUIET_AFTER, now) && self.session.outbox.requests.is_empty()
+        !self.dispatch.is_asked(QUIET_AFTER, now) && self.session.outbox.requests.is_empty()
     }
 }
 
@@ -125,7 +125,7 @@ impl Connection {
 
         // When it panicked, this thread may have been delivering data, or may have taken the `Sender` out
         // of `state`. Without these two resets, no other thread could ever deliver or send again.
-        state.delivery.is_running = false;
+        state.dispatch.is_running = false;
         state.sender.get_or_insert_default();
         drop(state);
         self.waker.wake();
@@ -177,7 +177,7 @@ impl Connection {
     }
 
     fn is_worker_free(&self, state: &State) -> bool {
-        !state.delivery.is_running && !state.is_attended && self.context.config.workers == 0
+        !state.dispatch.is_running && !state.is_attended && self.context.config.workers == 0
     }
 
     /// Sends the data that the caller has just written to a stream. `bytes` is its length.
@@ -246,7 +246,7 @@ impl Connection {
         let session = &mut state.session;
         let phase = std::mem::discriminant(&session.phase);
         let mut turn = Turn {
-            host: &mut NodeHost::new(self, &mut state.delivery, now),
+            host: &mut NodeHost::new(self, &mut state.dispatch, now),
             piece: buffer,
             now,
         };
@@ -377,7 +377,7 @@ impl Connection {
 
         // Wakes the worker to end the connection or to run application code. The current thread may be the timer, which
         // must not do such work.
-        if session.is_over() || state.delivery.has_work() {
+        if session.is_over() || state.dispatch.has_work() {
             self.waker.wake();
         }
         if self.wants_info.load(Relaxed) {
@@ -533,7 +533,7 @@ impl Connection {
         let mut state = self.state.lock();
         state.is_attended = true;
         self.send_and_read(state, is_alone, Effects::Run, never, |state, now| {
-            let is_asked = state.delivery.is_asked(RECEIVE_TIMEOUT, now);
+            let is_asked = state.dispatch.is_asked(RECEIVE_TIMEOUT, now);
             !is_asked
                 || state.calls.expects_bursts(now)
                 || state.reading.is_offered(RECEIVE_TIMEOUT, now)
@@ -583,7 +583,7 @@ impl Connection {
             let mut reads =
                 is_alone && !is_done(&mut state, now) && self.may_block(&state, now, deadline);
             if reads {
-                let is_quiet = !state.delivery.is_asked(QUIET_AFTER, now);
+                let is_quiet = !state.dispatch.is_asked(QUIET_AFTER, now);
                 state.reading.take(now, is_quiet);
                 // This thread now reads the socket, so `watch` stops the worker from polling it. Do this before
                 // `finish_turn` sends anything. Otherwise, the peer's answer would also wake the worker.
@@ -684,7 +684,7 @@ impl Connection {
                 Ok(it) => {
                     count += 1;
                     bytes += it.bytes;
-                    let mut host = NodeHost::new(self, &mut state.delivery, now);
+                    let mut host = NodeHost::new(self, &mut state.dispatch, now);
                     let datagrams = &mut buffer[..it.bytes];
                     state
                         .session
@@ -768,7 +768,7 @@ impl Connection {
             return AfterTurn::Ended;
         }
 
-        let was_asked = state.delivery.is_asked(RECEIVE_TIMEOUT, now);
+        let was_asked = state.dispatch.is_asked(RECEIVE_TIMEOUT, now);
         let buffer = &mut buffers::take().0;
         if woken.by_socket && !matches!(state.reading.by, Reader::Caller { .. }) {
             state.reading.by = Reader::Worker;
@@ -793,7 +793,7 @@ impl Connection {
         // `on_idle_thread` is true if a shared `nd-idle` thread runs this turn. That thread must not run
         // application code, so a connection that an application has used needs its own thread. Even a
         // closed connection needs one, because `end` runs the callbacks of unanswered requests.
-        let needs_thread = on_idle_thread && (state.delivery.is_used() || state.session.is_used());
+        let needs_thread = on_idle_thread && (state.dispatch.is_used() || state.session.is_used());
         if needs_thread {
             return AfterTurn::NeedsThread;
         }
@@ -807,7 +807,7 @@ impl Connection {
             return AfterTurn::Ended;
         }
 
-        if was_asked && state.delivery.asked_at == Some(now) && !state.calls.expects_bursts(now) {
+        if was_asked && state.dispatch.asked_at == Some(now) && !state.calls.expects_bursts(now) {
             return AfterTurn::ExpectsRequests;
         }
         AfterTurn::Sleeps

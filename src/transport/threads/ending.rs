@@ -47,7 +47,7 @@ impl Connection {
                 session.end(turn, &reason);
             });
 
-            state.delivery.recent = None;
+            state.dispatch.recent = None;
             let mut notices = std::mem::take(&mut state.session.notices);
             notices.push_back(Notice::Down {
                 reason,

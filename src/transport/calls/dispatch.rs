@@ -1,4 +1,4 @@
-//! Delivers received data to applications.
+//! Dispatches received data to applications.
 //!
 //! Most data goes directly into the inbox of its application. But some applications have an
 //! *inline* handler. This is a function that runs on the thread that has received the data.
@@ -79,7 +79,7 @@ pub(in crate::transport) enum Effect {
 /// The state that one connection needs to deliver received data to applications. `effects` queues
 /// work that must wait until the connection is unlocked, such as calls of inline handlers.
 #[derive(Default)]
-pub(in crate::transport) struct Delivery {
+pub(in crate::transport) struct Dispatch {
     pub(in crate::transport) effects: VecDeque<Effect>,
     /// True while a thread does the work in `effects`. The same thread must also do the work that
     /// is added during this time. Otherwise, the work could be done in the wrong order.
@@ -91,7 +91,7 @@ pub(in crate::transport) struct Delivery {
     pub(in crate::transport) asked_at: Option<Instant>,
 }
 
-impl Delivery {
+impl Dispatch {
     /// Returns whether `effects` contains work, such as calls of inline handlers, and no thread is doing that work.
     pub(in crate::transport) fn has_work(&self) -> bool {
         !self.effects.is_empty() && !self.is_running
@@ -118,14 +118,14 @@ impl Connection {
         buffer: &mut [u8],
         now: Instant,
     ) -> Guard<'a> {
-        if !state.delivery.has_work() {
+        if !state.dispatch.has_work() {
             return state;
         }
 
-        state.delivery.is_running = true;
+        state.dispatch.is_running = true;
         let is_measured = self.context.registry.is_measured();
         let mut done = 0;
-        while let Some(effect) = state.delivery.effects.pop_front() {
+        while let Some(effect) = state.dispatch.effects.pop_front() {
             // Sends now if data is waiting (`has_more`), because the next handler may be slow. Also sends
             // after every `EFFECTS_AT_ONCE` effects, so that the first replies do not wait for the last.
             if state.has_more || (done > 0 && done % EFFECTS_AT_ONCE == 0) {
@@ -141,8 +141,8 @@ impl Connection {
             };
         }
 
-        state.delivery.is_running = false;
-        state.delivery.effects.shrink_to(MAX_SPARE_EFFECTS);
+        state.dispatch.is_running = false;
+        state.dispatch.effects.shrink_to(MAX_SPARE_EFFECTS);
         if state.session.is_stalled() {
             // The session may have stopped reading the peer's requests because too many were waiting for inline
             // handlers. Those are answered now, so the worker can continue to read.
@@ -189,34 +189,34 @@ impl Effect {
 /// applications.
 pub(in crate::transport) struct NodeHost<'a> {
     connection: &'a Connection,
-    delivery: &'a mut Delivery,
+    dispatch: &'a mut Dispatch,
     now: Instant,
 }
 
 impl<'a> NodeHost<'a> {
     pub(in crate::transport) fn new(
         connection: &'a Connection,
-        delivery: &'a mut Delivery,
+        dispatch: &'a mut Dispatch,
         now: Instant,
     ) -> Self {
         Self {
             connection,
-            delivery,
+            dispatch,
             now,
         }
     }
 
     fn note_asked(&mut self) {
-        self.delivery.asked_at = Some(self.now);
+        self.dispatch.asked_at = Some(self.now);
         self.connection.note_use();
     }
 
     fn look_up(&mut self, app: &str) -> Option<Arc<Inbox>> {
-        let recent = self.delivery.recent.as_ref();
+        let recent = self.dispatch.recent.as_ref();
         if recent.is_none_or(|inbox| *inbox.name != *app || inbox.is_gone()) {
-            self.delivery.recent = self.connection.context.registry.get(app);
+            self.dispatch.recent = self.connection.context.registry.get(app);
         }
-        self.delivery.recent.clone()
+        self.dispatch.recent.clone()
     }
 
     /// Returns the inbox of an application. If this node has no such application, counts the data
@@ -320,7 +320,7 @@ impl<'a> NodeHost<'a> {
     fn warn_if_overloaded(&mut self, inbox: &Arc<Inbox>) {
         if inbox.requests.refusals.is_warning_due() {
             let effect = Effect::Warning(Arc::clone(inbox));
-            self.delivery.effects.push_back(effect);
+            self.dispatch.effects.push_back(effect);
         }
     }
 }
@@ -410,7 +410,7 @@ impl Host for NodeHost<'_> {
         if let Some(handler) = inbox.inline_messages() {
             inbox.stats.received.fetch_add(1, Relaxed);
             let effect = Effect::Message { handler, message };
-            self.delivery.effects.push_back(effect);
+            self.dispatch.effects.push_back(effect);
         } else if self.refuses(&inbox) {
             return match inbox.deliver_late(message) {
                 Some(ticket) => Taken::Late(inbox, ticket),
@@ -473,7 +473,7 @@ impl Host for NodeHost<'_> {
         let request = Request::inline(from, head.payload_of(unit), timing.deadline);
         if let Some(handler) = inline_handler {
             outbox.answering += 1;
-            self.delivery.effects.push_back(Effect::Request {
+            self.dispatch.effects.push_back(Effect::Request {
                 handler,
                 inbox,
                 id,
@@ -496,7 +496,7 @@ impl Host for NodeHost<'_> {
             Waiter::Slot(slot) => slot.fill(outcome),
             Waiter::Callback(then) => {
                 let effect = Effect::Reply { then, outcome };
-                self.delivery.effects.push_back(effect);
+                self.dispatch.effects.push_back(effect);
             }
         }
     }
@@ -528,7 +528,7 @@ impl Host for NodeHost<'_> {
 
         let stream = Stream::new(Arc::new(RawPipe::new(self.connection, id)));
         let effect = Effect::Stream { inbox, stream };
-        self.delivery.effects.push_back(effect);
+        self.dispatch.effects.push_back(effect);
         self.connection.note_use();
         Ok(())
     }
