@@ -96,7 +96,7 @@ impl Assemblies {
             waker: Arc::clone(waker),
             charge: Charge::on(&self.budget),
             excess_bytes: 0,
-            place: Place::Outside,
+            position: Position::Outside,
         }
     }
 
@@ -110,7 +110,7 @@ impl Assemblies {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Position {
     Outside,
     Waiting,
     /// `has_moved` is true if the unit has grown since the last [`Assembly::yield_if_silent`].
@@ -128,7 +128,7 @@ pub(crate) struct Assembly {
     charge: Charge,
     /// This request's part of [`Assemblies::excess_by_app`].
     excess_bytes: usize,
-    place: Place,
+    position: Position,
 }
 
 impl Assembly {
@@ -147,7 +147,7 @@ impl Assembly {
     }
 
     fn has_turn(&self) -> bool {
-        matches!(self.place, Place::Turn { .. })
+        matches!(self.position, Position::Turn { .. })
     }
 
     fn set_excess(&mut self, excess_bytes: usize) {
@@ -193,13 +193,13 @@ impl Assembly {
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
-        self.place == Place::Waiting
+        self.position == Position::Waiting
     }
 
     /// Returns true if the caller may add the bytes that have arrived. Otherwise, the message or reply waits for its turn.
     pub(crate) fn may_grow(&mut self) -> bool {
         debug_assert_ne!(self.queue.kind, UnitKind::Request);
-        if let Place::Turn { has_moved } = &mut self.place {
+        if let Position::Turn { has_moved } = &mut self.position {
             *has_moved = true;
             return true;
         }
@@ -209,8 +209,8 @@ impl Assembly {
         }
 
         let mut queues = self.all.queues.lock();
-        if self.place == Place::Outside {
-            self.place = Place::Waiting;
+        if self.position == Position::Outside {
+            self.position = Position::Waiting;
             let queue = queues.entry(self.queue.clone()).or_default();
             queue.push_back(Waiter {
                 id: self.id,
@@ -221,7 +221,7 @@ impl Assembly {
         let mut head = queues[&self.queue].iter().take(self.all.turns);
         let has_turn = head.any(|it| it.id == self.id);
         if has_turn {
-            self.place = Place::Turn { has_moved: true };
+            self.position = Position::Turn { has_moved: true };
             self.all.bytes.fetch_sub(self.charge.bytes(), Relaxed);
         }
         has_turn
@@ -229,21 +229,23 @@ impl Assembly {
 
     /// Gives up the turn if nothing has arrived since the last call, so that a frozen sender does not hold up the others.
     pub(crate) fn yield_if_silent(&mut self) {
-        match self.place {
-            Place::Turn { has_moved: true } => self.place = Place::Turn { has_moved: false },
-            Place::Turn { has_moved: false } => self.leave_queue(),
-            Place::Outside | Place::Waiting => {}
+        match self.position {
+            Position::Turn { has_moved: true } => {
+                self.position = Position::Turn { has_moved: false }
+            }
+            Position::Turn { has_moved: false } => self.leave_queue(),
+            Position::Outside | Position::Waiting => {}
         }
     }
 
     pub(crate) fn leave_queue(&mut self) {
-        if self.place == Place::Outside {
+        if self.position == Position::Outside {
             return;
         }
         if self.has_turn() {
             self.all.bytes.fetch_add(self.charge.bytes(), Relaxed);
         }
-        self.place = Place::Outside;
+        self.position = Position::Outside;
 
         let mut queues = self.all.queues.lock();
         let queue = queues.get_mut(&self.queue).expect("this unit is in it");

@@ -20,7 +20,7 @@ const MAX_WAITING_BYTES: usize = 256 << 20;
 const MAX_IN_FLIGHT_BYTES: usize = 128 << 20;
 
 /// How often a call that waits for room looks again, where room can come without waking it.
-pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const BUDGET_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The budgets of a process. Clones share them, and the default is those of this process.
 #[derive(Debug, Clone)]

@@ -13,7 +13,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
     delivery::{
-        memory::{Budgets, Charge, RECHECK_INTERVAL},
+        memory::{BUDGET_RECHECK_INTERVAL, Budgets, Charge},
         stream::{DROPPED_UNREAD, Given, MAX_STREAMS, Pipe, Stream, write_after_end},
         work::LocalWork,
     },
@@ -42,7 +42,7 @@ pub(crate) struct OwnStreams {
 }
 
 /// The place of one stream. Dropping it frees the place.
-pub(crate) struct Place {
+pub(crate) struct StreamPlace {
     streams: Arc<OwnStreams>,
 }
 
@@ -60,7 +60,7 @@ impl OwnStreams {
         self: &Arc<Self>,
         reservation: &Reservation,
         deadline: Instant,
-    ) -> Option<Place> {
+    ) -> Option<StreamPlace> {
         let mut places = self.places.lock();
         while places.take(&(), MAX_STREAMS, reservation).is_err() {
             if self.freed.wait_until(&mut places, deadline).timed_out() {
@@ -68,7 +68,7 @@ impl OwnStreams {
             }
         }
 
-        Some(Place {
+        Some(StreamPlace {
             streams: Arc::clone(self),
         })
     }
@@ -84,7 +84,7 @@ impl OwnStreams {
     }
 }
 
-impl Drop for Place {
+impl Drop for StreamPlace {
     fn drop(&mut self) {
         self.streams.places.lock().give_back(&());
         self.streams.freed.notify_all();
@@ -158,7 +158,7 @@ impl Flow {
 pub(crate) struct Flows {
     directions: [Flow; 2],
     app: Arc<str>,
-    place: Place,
+    place: StreamPlace,
     /// Reports that no application has taken the stream.
     on_refusal: Box<dyn Fn() + Send + Sync>,
 }
@@ -200,7 +200,7 @@ impl Flows {
 pub(crate) fn pair(
     node: &NodeId,
     app: &Arc<str>,
-    place: Place,
+    place: StreamPlace,
     on_refusal: impl Fn() + Send + Sync + 'static,
 ) -> (Arc<Flows>, [Stream; 2]) {
     let flows = Arc::new(Flows {
@@ -336,7 +336,7 @@ impl Pipe for Half {
             }
 
             // The window grows when other streams are read, and those do not wake this writer.
-            let recheck_at = now() + RECHECK_INTERVAL;
+            let recheck_at = now() + BUDGET_RECHECK_INTERVAL;
             if window < MAX_UNREAD_BYTES && recheck_at < deadline {
                 flow.changed.wait_until(&mut state, recheck_at);
             } else {
@@ -464,7 +464,7 @@ mod tests {
                 thread::yield_now();
             }
             // No event shows the second wait. If this pause is too short, the test proves less, but does not fail.
-            thread::sleep(RECHECK_INTERVAL / 10);
+            thread::sleep(BUDGET_RECHECK_INTERVAL / 10);
             drop(backlog);
             writing.join().unwrap().unwrap();
         });

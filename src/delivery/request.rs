@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::{
-    delivery::request_queue::Place,
+    delivery::request_queue::RequestPlace,
     error::RequestError,
     names::NodeId,
     observe::words::Length,
@@ -270,7 +270,7 @@ impl PendingRequest {
 
     /// Returns the request for a handler, and the responder for its reply. Returns `None` if the requester has withdrawn
     /// the request.
-    pub(super) fn begin(self, place: Place) -> Option<(Request, Responder)> {
+    pub(super) fn begin(self, place: RequestPlace) -> Option<(Request, Responder)> {
         if !self.reply_path.replier.is_awaited(self.reply_path.id) {
             place.skip();
             return None;
@@ -297,7 +297,7 @@ impl PendingRequest {
 pub struct Responder {
     reply_path: Arc<ParentOwned<ReplyPath>>,
     /// The place of the request among the running ones. `None` after the reply.
-    place: Option<Place>,
+    place: Option<RequestPlace>,
 }
 
 impl fmt::Debug for Responder {

@@ -129,10 +129,10 @@ pub(crate) fn write_after_end() -> io::Error {
 #[must_use = "the stream ends when its last `Stream` is dropped"]
 #[derive(Clone)]
 pub struct Stream {
-    shared: Arc<ParentOwned<Shared>>,
+    shared: Arc<ParentOwned<StreamCore>>,
 }
 
-struct Shared {
+struct StreamCore {
     pipe: Arc<dyn Pipe>,
     read_timeout: Mutex<Option<Duration>>,
     write_timeout: Mutex<Option<Duration>>,
@@ -141,7 +141,7 @@ struct Shared {
     is_nonblocking: AtomicBool,
 }
 
-impl Drop for Shared {
+impl Drop for StreamCore {
     fn drop(&mut self) {
         if std::thread::panicking() && !self.is_finished.load(Relaxed) {
             self.pipe.release(Some(PANICKED));
@@ -151,7 +151,7 @@ impl Drop for Shared {
     }
 }
 
-impl Shared {
+impl StreamCore {
     /// Returns the pipe, unless the process is a forked child.
     fn pipe(&self) -> io::Result<&dyn Pipe> {
         if fork::refuses() {
@@ -199,7 +199,7 @@ fn deadline(timeout: &Mutex<Option<Duration>>) -> Instant {
 impl Stream {
     pub(crate) fn new(pipe: Arc<dyn Pipe>) -> Self {
         Self {
-            shared: Arc::new(ParentOwned::new(Shared {
+            shared: Arc::new(ParentOwned::new(StreamCore {
                 pipe,
                 read_timeout: Mutex::default(),
                 write_timeout: Mutex::default(),

@@ -28,7 +28,7 @@ use std::time::Instant;
 
 use super::{
     Action, DIAL_GRACE, Event, Link, Mesh, Phase, STABLE_AFTER,
-    dialling::{DialClass, Pace},
+    dialling::{DialClass, Redial},
     peers::{LastUse, Peer, PeerKind},
     seeds::STOPPING,
 };
@@ -145,7 +145,7 @@ impl Mesh {
             peer.needs_redial = true;
             // Resets the backoff. The peer is connected, so earlier failed dials must not delay the new dial.
             peer.failures = 0;
-            self.schedule(now, &node, Pace::Soon);
+            self.schedule(now, &node, Redial::Soon);
         }
 
         if self.is_full() && self.peers[&node].due.is_some() {
@@ -266,7 +266,7 @@ impl Mesh {
         contact.is_full = false;
         contact.links.push(connection);
 
-        self.schedule(now, &node, Pace::Backoff);
+        self.schedule(now, &node, Redial::Backoff);
         self.make_room();
         if self.me < node {
             self.choose(now, &node, connection);
@@ -409,7 +409,7 @@ impl Mesh {
             let node = node.clone();
             self.events.push_back(Event::Disconnected { node, reason });
         }
-        self.schedule(now, node, Pace::Backoff);
+        self.schedule(now, node, Redial::Backoff);
         self.drop_if_unneeded(node);
     }
 
@@ -476,14 +476,14 @@ impl Mesh {
         }
         self.seeds_lost(now, &node, lasted, reason);
 
-        let pace = match reason {
+        let redial = match reason {
             // One of the two nodes has denied the other's certificate. That certificate may soon be replaced,
-            // so this node redials with the normal backoff. `Pace::after` would choose `Pace::Slow`.
+            // so this node redials with the normal backoff. `Redial::after` would choose `Redial::Slow`.
             CloseReason::Local(CloseCode::Denied) | CloseReason::Peer(CloseCode::Denied) => {
-                Pace::Backoff
+                Redial::Backoff
             }
-            _ => Pace::after(reason),
+            _ => Redial::after(reason),
         };
-        self.count_failure(now, &node, pace);
+        self.count_failure(now, &node, redial);
     }
 }

@@ -126,14 +126,14 @@ impl DialClass {
 
 /// How soon this node dials a peer again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pace {
+pub(super) enum Redial {
     /// Dial within [`SOON`], and do not wait for a dial from the peer.
     Soon,
     Backoff,
     Slow,
 }
 
-impl Pace {
+impl Redial {
     /// Returns how soon to dial again after a dial or connection has ended for this reason.
     pub(super) fn after(reason: &CloseReason) -> Self {
         match reason {
@@ -173,7 +173,7 @@ impl Peer {
     }
 
     /// Draws the pause before the next dial.
-    fn dial_delay(&self, now: Instant, pace: Pace, rng: &mut Rng) -> Duration {
+    fn dial_delay(&self, now: Instant, redial: Redial, rng: &mut Rng) -> Duration {
         if self.kind == PeerKind::Gone {
             // The pause is random. Otherwise, all nodes would dial at the same moment when a network
             // partition ends.
@@ -181,18 +181,18 @@ impl Peer {
             return rng.between(pause / 2, pause);
         }
 
-        match pace {
+        match redial {
             // Uses the short pause only for a peer without failures. Otherwise, this node would
             // constantly dial a peer that closes every connection.
-            Pace::Soon if self.failures == 0 => rng.between(Duration::ZERO, SOON),
+            Redial::Soon if self.failures == 0 => rng.between(Duration::ZERO, SOON),
             // An application is waiting for this connection, so the backoff stays short.
-            Pace::Soon | Pace::Backoff if self.is_asked_for(now) => {
+            Redial::Soon | Redial::Backoff if self.is_asked_for(now) => {
                 backoff(rng, self.failures.min(FAILURES_WHILE_ASKED))
             }
-            Pace::Soon | Pace::Backoff => backoff(rng, self.failures),
+            Redial::Soon | Redial::Backoff => backoff(rng, self.failures),
             // The pause is random. Otherwise, nodes that started together would always dial at the
             // same time.
-            Pace::Slow => rng.between(BACKOFF_MAX, BACKOFF_MAX + BACKOFF_MAX / 4),
+            Redial::Slow => rng.between(BACKOFF_MAX, BACKOFF_MAX + BACKOFF_MAX / 4),
         }
     }
 
@@ -273,7 +273,7 @@ impl Mesh {
 
     /// Plans the next dial of the peer. If this node must not dial the peer, cancels the planned
     /// dial.
-    pub(super) fn schedule(&mut self, now: Instant, node: &NodeId, pace: Pace) {
+    pub(super) fn schedule(&mut self, now: Instant, node: &NodeId, redial: Redial) {
         let Some(peer) = self.peers.get(node) else {
             return;
         };
@@ -286,11 +286,11 @@ impl Mesh {
         if peer.contact().asked_until.is_some_and(|until| until <= now) {
             peer.contact_mut().asked_until = None;
         }
-        if pace == Pace::Soon {
+        if redial == Redial::Soon {
             peer.grace_until = None;
         }
 
-        let mut due = now + peer.dial_delay(now, pace, &mut self.rng);
+        let mut due = now + peer.dial_delay(now, redial, &mut self.rng);
         // Until `grace_until`, this node normally lets the peer dial first. But a peer that has died or
         // left may not know this node when it comes back, so this node does not wait for it.
         if let Some(grace_until) = peer.grace_until
@@ -458,7 +458,7 @@ impl Mesh {
             // For example, the peer is no longer a neighbour, or the application has stopped waiting.
             self.drop_if_unneeded(node);
         } else if self.is_addr_taken(node) {
-            self.schedule(now, node, Pace::Slow);
+            self.schedule(now, node, Redial::Slow);
             self.drop_if_unneeded(node);
         } else {
             self.dial_in_class(node, class);
@@ -619,11 +619,11 @@ impl Mesh {
         contact.taken_by = taken_by;
         contact.is_full = *reason == CloseReason::Peer(CloseCode::FULL);
         contact.last_error = Some(reason.to_string());
-        self.count_failure(now, node, Pace::after(reason));
+        self.count_failure(now, node, Redial::after(reason));
     }
 
-    pub(super) fn count_failure(&mut self, now: Instant, node: &NodeId, pace: Pace) {
-        self.schedule(now, node, pace);
+    pub(super) fn count_failure(&mut self, now: Instant, node: &NodeId, redial: Redial) {
+        self.schedule(now, node, redial);
         let peer = self.peer_mut(node);
         peer.failures = peer.failures.saturating_add(1);
         self.drop_if_unneeded(node);

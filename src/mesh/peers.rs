@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Mesh, dialling::Pace};
+use super::{Mesh, dialling::Redial};
 use crate::{
     names::{BootId, ConnectionId, NodeId},
     wire::close::CloseCode,
@@ -242,8 +242,8 @@ impl Mesh {
         }
 
         if has_changed || self.peers[node].due.is_none() {
-            let pace = if moved { Pace::Soon } else { Pace::Backoff };
-            self.schedule(now, node, pace);
+            let redial = if moved { Redial::Soon } else { Redial::Backoff };
+            self.schedule(now, node, redial);
         }
         self.start_dials(now);
     }
@@ -270,7 +270,7 @@ impl Mesh {
             }
             self.remove_living(now, node);
         }
-        self.schedule(now, node, Pace::Backoff);
+        self.schedule(now, node, Redial::Backoff);
     }
 
     /// Counts a member that has come alive, and updates the neighbours.
@@ -306,7 +306,7 @@ impl Mesh {
             affected = self.peers.keys().cloned().collect();
         }
         for node in affected {
-            self.schedule(now, &node, Pace::Backoff);
+            self.schedule(now, &node, Redial::Backoff);
         }
 
         // A neighbour (always connected) may have become an on-demand one. If there are too
@@ -381,7 +381,7 @@ impl Mesh {
         // newer and stays.
         peer.addr.get_or_insert(addr);
         peer.gone_at = now.checked_sub(gone_for);
-        self.schedule(now, node, Pace::Backoff);
+        self.schedule(now, node, Redial::Backoff);
     }
 
     /// Adds the address of a node that this node has heard about, but cannot verify yet. This node
@@ -410,7 +410,7 @@ impl Mesh {
         let peer = self.peer_mut(node);
         if peer.kind == PeerKind::Hint && peer.addr != Some(addr) {
             peer.addr = Some(addr);
-            self.schedule(now, node, Pace::Backoff);
+            self.schedule(now, node, Redial::Backoff);
             self.start_dials(now);
         }
     }

@@ -57,7 +57,7 @@ pub(crate) struct Server {
     /// Counts the running threads of the server. The thread `nd-admin` and each client's thread hold one `Arc` of the
     /// node, so the strong count is the number of these threads.
     users: Weak<Node>,
-    shared: Arc<Shared>,
+    shared: Arc<Common>,
     /// Dropping this socket stops the thread `nd-admin`, which polls the other end of the socket pair.
     running: UnixStream,
     accepting: JoinHandle<()>,
@@ -65,7 +65,7 @@ pub(crate) struct Server {
 
 /// What the clients have in common.
 #[derive(Default)]
-struct Shared {
+struct Common {
     held: HeldKeys,
     jobs: Jobs,
 }
@@ -77,7 +77,7 @@ impl Server {
         let (running, stopped) = UnixStream::pair().map_err(&failed)?;
         let node = Arc::new(node);
         let users = Arc::downgrade(&node);
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(Common::default());
         let accepting = spawn_for_app("nd-admin", {
             let shared = Arc::clone(&shared);
             move || accept(&node, &shared, bound, &stopped)
@@ -92,7 +92,7 @@ impl Server {
 
     /// Shuts the node down, and ends the jobs of `nodosum lock` before it leaves.
     pub(crate) fn shut_down(&self, node: &Node, leave_timeout: Duration) -> ShutdownReport {
-        let Shared { held, jobs } = &*self.shared;
+        let Common { held, jobs } = &*self.shared;
         jobs.spare_none();
         stop::with_clients(node, held, jobs, leave_timeout, |timeout, has_jobs| {
             node.shutdown_with_jobs(timeout, has_jobs)
@@ -113,7 +113,7 @@ impl Server {
 }
 
 /// Runs in the thread `nd-admin` and accepts clients until the server stops.
-fn accept(node: &Arc<Node>, shared: &Arc<Shared>, mut bound: Bound, stopped: &UnixStream) {
+fn accept(node: &Arc<Node>, shared: &Arc<Common>, mut bound: Bound, stopped: &UnixStream) {
     let interval = Timespec::try_from(PLACE_INTERVAL).ok();
     let seats = Arc::new(Seats::default());
     loop {
@@ -156,7 +156,7 @@ fn accept(node: &Arc<Node>, shared: &Arc<Shared>, mut bound: Bound, stopped: &Un
 fn admit(
     node: &Arc<Node>,
     seats: &Arc<Seats>,
-    shared: &Arc<Shared>,
+    shared: &Arc<Common>,
     stream: UnixStream,
 ) -> io::Result<()> {
     stream.set_nonblocking(false)?;
@@ -181,7 +181,7 @@ fn admit(
 }
 
 /// Runs in the thread of one client. Reads the request and writes the answer.
-fn serve(node: &Node, shared: &Shared, stream: &UnixStream, seat: Seat) {
+fn serve(node: &Node, shared: &Common, stream: &UnixStream, seat: Seat) {
     let written = match answer(node, shared, stream, seat) {
         Ok(written) => written,
         Err(failure) => write_reply(stream, &Reply::Error(failure)),
@@ -193,7 +193,7 @@ fn serve(node: &Node, shared: &Shared, stream: &UnixStream, seat: Seat) {
 
 fn answer(
     node: &Node,
-    shared: &Shared,
+    shared: &Common,
     stream: &UnixStream,
     seat: Seat,
 ) -> Result<io::Result<()>, Failure> {

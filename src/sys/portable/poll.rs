@@ -114,10 +114,10 @@ lend_socket!(Waker, receiver);
 
 /// All descriptors that can wake one thread. Each descriptor has a key, which identifies its connection.
 #[derive(Debug, Clone)]
-pub(crate) struct PollSet(Arc<Shared>);
+pub(crate) struct PollSet(Arc<SharedTable>);
 
 #[derive(Debug)]
-struct Shared {
+struct SharedTable {
     table: Mutex<Table>,
     /// Tells the sleeping thread that its copy of the table is out of date.
     changed: Waker,
@@ -140,7 +140,7 @@ struct Entry {
 
 impl PollSet {
     pub(crate) fn new() -> io::Result<Self> {
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(SharedTable {
             table: Mutex::default(),
             changed: Waker::new()?,
         })))

@@ -32,7 +32,7 @@ use super::{
     threads::{role::must_not_wait, slot::Slot},
 };
 use crate::{
-    delivery::{memory::RECHECK_INTERVAL, work::Admission},
+    delivery::{memory::BUDGET_RECHECK_INTERVAL, work::Admission},
     error::{DatagramError, RequestError, SendErrorKind},
     names::NodeId,
     schedule::Reservation,
@@ -427,7 +427,7 @@ impl Connection {
                 state,
                 &slot,
                 // The call that was woken for a place may just have given up.
-                deadline.min(clock() + RECHECK_INTERVAL),
+                deadline.min(clock() + BUDGET_RECHECK_INTERVAL),
                 |_| (),
             );
         }

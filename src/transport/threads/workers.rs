@@ -41,10 +41,10 @@ pub(crate) const IDLE_THREADS: usize = 2;
 static STARTED: AtomicUsize = AtomicUsize::new(0);
 
 /// A node's shared worker threads. Each of them serves several connections.
-pub(in crate::transport) struct Workers(Vec<Arc<Shared>>);
+pub(in crate::transport) struct Workers(Vec<Arc<SharedWorker>>);
 
 /// A worker that serves several connections. It has a thread only while it has connections.
-pub(in crate::transport) struct Shared {
+pub(in crate::transport) struct SharedWorker {
     /// The poll set of this worker's connections. The key of each entry is the connection's id.
     pub(in crate::transport) set: PollSet,
     served: Mutex<Served>,
@@ -67,7 +67,7 @@ impl Workers {
 
         let mut workers = Vec::new();
         for _ in 0..count {
-            workers.push(Arc::new(Shared {
+            workers.push(Arc::new(SharedWorker {
                 set: PollSet::new()?,
                 served: Mutex::default(),
                 is_for_idle,
@@ -77,7 +77,7 @@ impl Workers {
     }
 
     /// Returns the worker that has the fewest connections.
-    pub(in crate::transport) fn least_busy(&self) -> &Arc<Shared> {
+    pub(in crate::transport) fn least_busy(&self) -> &Arc<SharedWorker> {
         self.0
             .iter()
             .min_by_key(|worker| worker.served.lock().connections.len())
@@ -92,7 +92,7 @@ impl Workers {
     }
 }
 
-impl Shared {
+impl SharedWorker {
     /// Gives a connection to this worker. A worker without connections has no thread, so this function
     /// starts one in that case.
     pub(in crate::transport) fn give(

@@ -26,11 +26,11 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const STACK_BYTES: usize = 256 << 10;
 
 pub(super) struct Callers {
-    shared: Arc<Shared>,
+    shared: Arc<Measurement>,
     threads: Vec<JoinHandle<Result<Tally, String>>>,
 }
 
-struct Shared {
+struct Measurement {
     window: Window,
     /// Set when all threads exist, and each waits for that. Otherwise the first ones would take the
     /// CPU from the thread that starts the others.
@@ -42,7 +42,7 @@ struct Shared {
 impl Callers {
     /// Starts a thread for each route. They wait for [`release`](Self::release).
     pub(super) fn spawn(routes: Vec<Route>, load: Load) -> Result<Self, String> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(Measurement {
             window: Window::new(routes.len(), warm_replies(load)),
             begun_at: OnceLock::new(),
             may_exit: OnceLock::new(),
@@ -125,7 +125,7 @@ struct Schedule {
 struct Caller {
     route: Route,
     payload: Vec<u8>,
-    shared: Arc<Shared>,
+    shared: Arc<Measurement>,
     schedule: Option<Schedule>,
 }
 
