@@ -43,6 +43,15 @@ impl Session {
         }
     }
 
+    /// Looks for the changes of incoming streams that no packet announces. This needs no timer of its own, because it
+    /// runs with each regular health ping.
+    #[cold]
+    pub(super) fn recheck_streams(&mut self) {
+        self.find_missed_ends();
+        self.end_silent_turns();
+        self.refresh_unread();
+    }
+
     #[cold]
     fn expire_requests(&mut self, turn: &mut Turn<'_>) {
         for (awaited, withdrawal) in self.outbox.expire(turn.now) {

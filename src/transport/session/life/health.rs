@@ -243,15 +243,17 @@ impl Session {
 
         self.life.health.ping_at = self.next_ping_at(stretched);
         if self.life.health.ping_at.is_some_and(|at| now >= at) {
-            self.send_health_ping(now);
+            self.count_missed_ping(now);
+            self.recheck_streams();
+            self.ping_now(now);
             self.life.health.ping_at = self.next_ping_at(stretched);
         }
     }
 
-    /// Sends a regular health ping. Counts a miss if an earlier health ping is still unanswered.
+    /// Counts a miss if an earlier health ping is still unanswered.
     /// Unanswered pings of applications, which have a `waiter`, do not count.
     #[cold]
-    fn send_health_ping(&mut self, now: Instant) {
+    fn count_missed_ping(&mut self, now: Instant) {
         if self
             .life
             .health
@@ -269,10 +271,6 @@ impl Session {
                 self.doubt(Doubt::Unanswered);
             }
         }
-        self.find_missed_ends();
-        self.end_silent_turns();
-        self.refresh_unread();
-        self.ping_now(now);
     }
 
     /// Sends a health ping, and restarts the interval until the next regular ping.
