@@ -74,8 +74,8 @@ pub(crate) struct SendStream {
     pub(crate) queued_bytes: usize,
     /// The budget of the process, against which `queued_bytes` count.
     budget: Arc<Budget>,
-    /// For a raw stream, the sum of `queued_bytes` over the raw streams of its application.
-    app_queued_bytes: Option<Arc<AtomicUsize>>,
+    /// Only a raw stream has one.
+    app_queue: Option<Arc<AppQueue>>,
     /// The number of bytes of the preamble that QUIC has not taken yet.
     pub(super) preamble_left: usize,
     /// The number of bytes that QUIC has taken.
@@ -130,7 +130,7 @@ impl SendStream {
             last_tail_bytes: 0,
             queued_bytes: 0,
             budget: Arc::clone(&budgets.queued),
-            app_queued_bytes: None,
+            app_queue: None,
             preamble_left: 0,
             offset: 0,
             flushed_end: 0,
@@ -243,13 +243,13 @@ impl SendStream {
         }
 
         let share = self.budget.share().unwrap_or_else(|| self.budget.free());
-        let limit = match &self.app_queued_bytes {
+        let limit = match &self.app_queue {
             Some(of_app) => {
-                // Each open stream of the application holds this counter.
-                let open_streams = Arc::strong_count(of_app);
+                // Leaves a part for the stream that opens next.
+                let open_streams = of_app.streams.load(Relaxed) + 1;
                 queue_limit(
                     share,
-                    of_app.load(Relaxed) - self.queued_bytes,
+                    of_app.bytes.load(Relaxed) - self.queued_bytes,
                     open_streams,
                     MAX_STREAMS,
                 )
@@ -299,24 +299,25 @@ impl SendStream {
         std::mem::take(&mut self.tail).into()
     }
 
-    /// Makes the queued bytes count towards those of the application, from now on.
-    pub(super) fn count_in(&mut self, of_app: Arc<AtomicUsize>) {
-        of_app.fetch_add(self.queued_bytes, Relaxed);
-        self.app_queued_bytes = Some(of_app);
+    /// Makes this stream and its queued bytes count towards those of the application, from now on.
+    pub(super) fn count_in(&mut self, of_app: Arc<AppQueue>) {
+        of_app.streams.fetch_add(1, Relaxed);
+        of_app.bytes.fetch_add(self.queued_bytes, Relaxed);
+        self.app_queue = Some(of_app);
     }
 
     fn count(&mut self, bytes: usize) {
         self.queued_bytes += bytes;
-        if let Some(of_app) = &self.app_queued_bytes {
-            of_app.fetch_add(bytes, Relaxed);
+        if let Some(of_app) = &self.app_queue {
+            of_app.bytes.fetch_add(bytes, Relaxed);
         }
         self.budget.add(bytes);
     }
 
     pub(crate) fn taken(&mut self, bytes: usize) {
         self.queued_bytes -= bytes;
-        if let Some(of_app) = &self.app_queued_bytes {
-            of_app.fetch_sub(bytes, Relaxed);
+        if let Some(of_app) = &self.app_queue {
+            of_app.bytes.fetch_sub(bytes, Relaxed);
         }
         self.budget.release(bytes);
         if self.queued_bytes <= MAX_QUEUED_BYTES {
@@ -400,7 +401,17 @@ impl Drop for SendStream {
     fn drop(&mut self) {
         self.clear();
         self.confirm(u64::MAX, Confirmation::Lost);
+        if let Some(of_app) = &self.app_queue {
+            of_app.streams.fetch_sub(1, Relaxed);
+        }
     }
+}
+
+/// The raw streams of one application on a connection, and the sum of their `queued_bytes`.
+#[derive(Debug, Default)]
+pub(crate) struct AppQueue {
+    streams: AtomicUsize,
+    bytes: AtomicUsize,
 }
 
 /// Returns the flow of a stream. An application has one for each kind of stream.

@@ -11,10 +11,7 @@
 //! A peer that is older than protocol version 5 sends no such frame. All applications then share
 //! [`MAX_STREAMS_OF_OLD_PEER`] places, and a place is free as soon as this node drops the stream.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::AtomicUsize},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     delivery::{
@@ -23,6 +20,7 @@ use crate::{
     },
     error::StreamError,
     schedule::{Places, Reservation},
+    transport::session::outbox::send_stream::AppQueue,
     transport::threads::slot::Slot,
     wire::control::{Done, StreamRefusal},
 };
@@ -108,7 +106,7 @@ struct AppStreams {
     /// Those that the peer has opened.
     theirs: usize,
     /// The bytes that wait in the outbox on all of them.
-    queued_bytes: Arc<AtomicUsize>,
+    queue: Arc<AppQueue>,
 }
 
 #[derive(Debug, Default)]
@@ -185,8 +183,8 @@ impl RawTable {
         open.count() < max
     }
 
-    /// Adds a stream. Returns the counter of the bytes that its application has queued.
-    pub(crate) fn add(&mut self, id: u64, app: &Arc<str>, opener: Opener) -> Arc<AtomicUsize> {
+    /// Adds a stream. Returns the counts of what its application has queued.
+    pub(crate) fn add(&mut self, id: u64, app: &Arc<str>, opener: Opener) -> Arc<AppQueue> {
         let stream = RawStream {
             app: Arc::clone(app),
             opener,
@@ -209,7 +207,7 @@ impl RawTable {
         if opener == Opener::Peer {
             of_app.theirs += 1;
         }
-        Arc::clone(&of_app.queued_bytes)
+        Arc::clone(&of_app.queue)
     }
 
     /// Notes that the application has dropped a stream.
