@@ -11,6 +11,7 @@
 
 mod condvar;
 mod futex;
+pub(crate) mod polling;
 #[cfg(test)]
 mod tests;
 mod wake_ups;

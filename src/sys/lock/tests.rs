@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Condvar, Mutex, MutexGuard, wake_ups};
+use super::{Condvar, Mutex, MutexGuard, polling::lock_without_queuing, wake_ups};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MOMENT: Duration = Duration::from_millis(5);
@@ -98,4 +98,31 @@ fn a_wake_up_waits_until_the_notifier_has_released_its_last_mutex() {
         drop(guard);
         assert_eq!(wake_ups::deferred(), 0);
     });
+}
+
+#[test]
+fn threads_that_poll_get_the_lock_one_by_one_even_after_its_holder_has_panicked() {
+    const THREADS: usize = 64;
+    let counter = std::sync::Mutex::new(0);
+    let started = Counter::default();
+
+    thread::scope(|scope| {
+        let holder = scope.spawn(|| {
+            let value = lock_without_queuing(&counter);
+            started.raise(&mut started.value.lock());
+            drop(started.await_value(1 + THREADS));
+            std::panic::panic_any(*value);
+        });
+
+        drop(started.await_value(1));
+        for _ in 0..THREADS {
+            scope.spawn(|| {
+                started.raise(&mut started.value.lock());
+                *lock_without_queuing(&counter) += 1;
+            });
+        }
+        let seen_by_holder = holder.join().unwrap_err();
+        assert_eq!(seen_by_holder.downcast_ref(), Some(&0_usize));
+    });
+    assert_eq!(*lock_without_queuing(&counter), THREADS);
 }

@@ -19,15 +19,14 @@
 
 use std::{
     collections::BTreeMap,
-    hint, io,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError, Weak},
-    thread,
+    io,
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak},
     time::{Duration, Instant},
 };
 
 use super::due::Time;
 use crate::{
-    sys::{fork::Claim, threads},
+    sys::{fork::Claim, lock::polling::lock_without_queuing, threads},
     transport::connection::Connection,
 };
 
@@ -112,13 +111,6 @@ impl Precision {
 /// How long the thread sleeps if no check is planned. A longer time could overflow the system's clock.
 const MAX_SLEEP: Duration = Duration::from_secs(365 * 86_400);
 
-/// A holder of the lock that has a CPU is done within so many attempts.
-const LOCK_SPINS: usize = 100;
-
-/// The pauses of a thread that waits for the lock double between these two. The longest is a few time slices of the system.
-const MIN_LOCK_PAUSE: Duration = Duration::from_micros(20);
-const MAX_LOCK_PAUSE: Duration = Duration::from_millis(10);
-
 /// The connections whose deadlines the timer will check, sorted by the time of the check. Several
 /// checks can have the same time, so the key also contains the connection's serial number.
 type Looks = BTreeMap<(Time, u64), Arc<Connection>>;
@@ -152,23 +144,6 @@ impl Timer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the lock for a connection's thread. If the holder loses its CPU, hundreds of these can come to wait. In the
-    /// mutex's own queue, each would wake the next only after it has got a CPU itself, which adds up to seconds.
-    fn lock_without_queuing(&self) -> MutexGuard<'_, State> {
-        let mut pause = MIN_LOCK_PAUSE;
-        loop {
-            for _ in 0..LOCK_SPINS {
-                match self.state.try_lock() {
-                    Ok(state) => return state,
-                    Err(TryLockError::Poisoned(error)) => return error.into_inner(),
-                    Err(TryLockError::WouldBlock) => hint::spin_loop(),
-                }
-            }
-            thread::sleep(pause);
-            pause = MAX_LOCK_PAUSE.min(2 * pause);
-        }
-    }
-
     /// Makes the timer's thread watch the deadlines of `connection` from now on.
     pub(in crate::transport) fn add(&self, connection: &Arc<Connection>) {
         self.plan_and_wake(self.lock(), Arc::clone(connection));
@@ -180,7 +155,7 @@ impl Timer {
         if !connection.due.set((self.time_of(at) / tick + 1) * tick) {
             return;
         }
-        let mut state = self.lock_without_queuing();
+        let mut state = lock_without_queuing(&self.state);
         let key = (connection.due.look_at(), connection.serial);
         if let Some(connection) = state.looks.remove(&key) {
             self.plan_and_wake(state, connection);
