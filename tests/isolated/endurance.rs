@@ -567,7 +567,6 @@ struct Ended {
 
 #[test]
 fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
-    kit::crowd::avoid();
     kit::alone_within(time_limit(), || {
         let held = Held::now();
         let lab = kit::processes::Site::new(crate::PROGRAM, "endurance-kill");

@@ -193,7 +193,6 @@ fn ten_nodes_that_start_at_once_form_a_full_mesh_and_leave_nothing_behind() {
 
 #[test]
 fn twenty_five_nodes_that_start_at_once_form_a_full_mesh_and_leave_nothing_behind() {
-    kit::crowd::avoid();
     // 25 nodes need about 1,300.
     if !has_many_descriptors() {
         return;

@@ -146,7 +146,6 @@ fn live(lab: &Lab, nodes: &[Node]) {
 
 #[test]
 fn a_logger_can_call_the_node_from_every_line_that_writes_a_record() {
-    kit::crowd::avoid();
     kit::alone(|| {
         log::set_logger(&FORWARDER).unwrap();
         log::set_max_level(LevelFilter::Trace);

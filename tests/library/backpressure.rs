@@ -224,7 +224,6 @@ fn a_node_reports_the_streams_to_itself_that_nobody_has_taken() {
 
 #[test]
 fn a_shutdown_ends_in_time_beside_a_reader_that_never_reads_and_counts_what_it_cuts_off() {
-    kit::crowd::avoid();
     let cluster = two_nodes();
     let [sender, receiver] = register(&cluster, "files");
     upload(&sender, &id("n2"), 7, TIMEOUT).unwrap();
@@ -246,7 +245,6 @@ fn a_shutdown_ends_in_time_beside_a_reader_that_never_reads_and_counts_what_it_c
 
 #[test]
 fn a_large_message_and_a_large_broadcast_get_their_turn_among_small_messages() {
-    kit::crowd::avoid();
     let cluster = two_nodes();
     let [sender, receiver] = register(&cluster, "log");
     let to = id("n2");
@@ -292,7 +290,6 @@ fn messages_that_the_peer_refuses_are_counted_by_their_sender() {
 
 #[test]
 fn an_overloaded_query_handler_keeps_answering_and_says_so_until_the_load_is_gone() {
-    kit::crowd::avoid();
     const HANDLER_TIME: Duration = Duration::from_millis(100);
     let cluster = two_nodes();
     let [asker, server] = ["n1", "n2"].map(|name| cluster.node(name));

@@ -269,7 +269,6 @@ fn a_cluster_moves_to_another_authority_and_renews_every_certificate_under_load(
 
 #[test]
 fn a_certificate_that_ends_keeps_its_connections_and_gets_no_new_ones() {
-    kit::crowd::avoid();
     let lab = Lab::new("ending");
     let n1 = lab.builder("n1").start().unwrap();
     let seed = n1.quic_addr().to_string();

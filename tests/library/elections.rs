@@ -259,7 +259,6 @@ fn a_watch_beyond_the_limit_is_refused() {
 #[test]
 #[cfg(unix)]
 fn a_call_that_does_not_wait_for_a_lease_still_waits_for_the_dial_of_a_distant_voter() {
-    kit::crowd::avoid();
     let lab = Lab::new("distant-voter");
     let addr = free_addr();
     let path = Path::to(addr);

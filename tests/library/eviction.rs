@@ -180,7 +180,6 @@ fn beyond_the_hard_limit_the_caller_learns_the_limit() {
     if !has_many_descriptors() {
         return;
     }
-    kit::crowd::avoid();
     // So many nodes would hold up the timer thread, which all tests of a process share.
     kit::alone(|| {
         let members = start("hard-limit", 68, 6);

@@ -323,7 +323,6 @@ fn an_application_that_never_reads_stops_only_its_own_senders_and_loses_nothing(
 
 #[test]
 fn nodes_whose_messages_nobody_reads_shut_down_in_time() {
-    kit::crowd::avoid();
     let lab = Lab::new("fullend");
     let nodes = lab.start(6);
     let apps: Vec<_> = nodes
@@ -356,7 +355,6 @@ fn nodes_whose_messages_nobody_reads_shut_down_in_time() {
 
 #[test]
 fn handlers_may_call_whatever_they_like_even_the_end_of_their_own_node() {
-    kit::crowd::avoid();
     let lab = Lab::new("calls");
     let nodes = lab.start(3);
     let other = echo(&nodes);

@@ -249,7 +249,6 @@ fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
     if !kit::nodes::has_many_descriptors() {
         return;
     }
-    kit::crowd::avoid();
     // So many nodes would hold up the timer thread, which all tests of a process share.
     kit::alone(|| {
         let lab = Lab::new("thousands");

@@ -253,7 +253,6 @@ fn an_idempotent_request_that_may_have_run_says_so_whoever_is_asked_last() {
 
 #[test]
 fn a_batch_keeps_its_order_and_its_deadlines_wherever_it_waits() {
-    kit::crowd::avoid();
     let cluster = cluster(2);
     let desk = Desk::one_at_a_time(cluster.program("n1"));
 

@@ -31,7 +31,6 @@ struct Pair {
 
 impl Pair {
     fn new(cluster: &str) -> Self {
-        kit::crowd::avoid();
         let lab = Lab::new(cluster);
         let config = Config {
             max_datagram_bytes: PACKET_BYTES,

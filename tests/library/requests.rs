@@ -475,7 +475,6 @@ fn held_up(app: &App) -> (Gate, std::sync::mpsc::Receiver<Vec<u8>>) {
 
 #[test]
 fn requests_that_are_given_up_are_not_sent_or_not_handled() {
-    kit::crowd::avoid();
     kit::alone(|| {
         let (nodes, here, there) = pair("given-up");
         let (gate, asked) = held_up(&there);

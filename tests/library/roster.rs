@@ -260,7 +260,6 @@ fn read(path: &Path) -> Vec<u8> {
 /// Until a child process executes its program, it has a copy of the node's sockets and of the lock on its directory.
 #[test]
 fn a_node_starts_again_at_once_in_a_program_that_spawns_processes() {
-    kit::crowd::avoid();
     kit::alone(|| {
         let lab = Lab::new("spawning");
         let states = States::new("spawning");

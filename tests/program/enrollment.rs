@@ -501,7 +501,6 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
 
 #[test]
 fn certificates_renew_themselves_under_requests_and_restarts() {
-    kit::crowd::avoid();
     let site = Site::new(crate::PROGRAM, "renewing");
     let (size, lifetime, length) = if is_full() {
         (10, "1m", Duration::from_secs(600))
@@ -1106,7 +1105,6 @@ fn nodes_that_start_at_once_with_one_token_get_their_own_names_and_keep_them() {
 
 #[test]
 fn a_token_works_over_a_bad_path_and_beyond_max_connections() {
-    kit::crowd::avoid();
     let ca = new_authority(1_000 * HOUR);
     let first = issuer(&ca).certificate_lifetime(Duration::from_secs(12));
     let mut nodes = vec![first.max_connections(3).start().unwrap()];

@@ -501,7 +501,6 @@ fn one_if_cut(node: &str, peer: &str) -> usize {
 
 #[test]
 fn a_partition_of_ten_seconds_heals() {
-    kit::crowd::avoid();
     let Some(network) = Network::new("short", 3) else {
         return;
     };
@@ -564,7 +563,6 @@ fn a_partition_of_a_minute_heals() {
 
 #[test]
 fn a_restarted_node_finds_the_others_although_no_seed_is_left() {
-    kit::crowd::avoid();
     let Some(network) = Network::new("roster", 3) else {
         return;
     };
@@ -652,7 +650,6 @@ fn await_punctual_dial(node: &Node<'_>, first_line: usize, seed: &str) {
 
 #[test]
 fn a_seed_that_swallows_everything_delays_nobody_and_is_tried_again() {
-    kit::crowd::avoid();
     let Some(network) = Network::new("hole", 3) else {
         return;
     };
@@ -714,7 +711,6 @@ fn a_seed_that_swallows_everything_delays_nobody_and_is_tried_again() {
 
 #[test]
 fn the_only_seed_being_a_hole_makes_a_node_ready_after_one_dial() {
-    kit::crowd::avoid();
     let Some(network) = Network::new("alone", 2) else {
         return;
     };
@@ -781,7 +777,6 @@ fn the_only_seed_being_a_hole_makes_a_node_ready_after_one_dial() {
 
 #[test]
 fn a_killed_node_comes_back_with_the_same_and_with_another_address() {
-    kit::crowd::avoid();
     let Some(network) = Network::new("rejoin", 3) else {
         return;
     };

@@ -315,7 +315,6 @@ fn doctor_and_status_describe_the_process_of_the_node() {
 
 #[test]
 fn the_end_of_a_certificate_is_told_before_and_when_it_comes() {
-    kit::crowd::avoid();
     let site = Site::new(crate::PROGRAM, "expiry");
     site.certify("n1");
     renew(&site, "n1", "15s");

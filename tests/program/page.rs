@@ -362,7 +362,6 @@ fn the_page_of_a_large_cluster_has_everybody() {
     if !kit::nodes::has_many_descriptors() {
         return;
     }
-    kit::crowd::avoid();
     let lab = Lab::new("fifty");
     let (nodes, http) = cluster(&lab, 50, ROLE);
     let mut page = get(http, "/debug/quic").body;

@@ -64,7 +64,6 @@ fn all_ask_all(nodes: &[Node<'_>]) {
 
 #[test]
 fn three_processes_are_one_cluster_within_five_seconds_and_answer_each_other() {
-    kit::crowd::avoid();
     let site = Site::new(crate::PROGRAM, "formation");
     let mut nodes = ["n1", "n2", "n3"].map(|name| site.node(name));
     let started = Instant::now();
@@ -500,7 +499,6 @@ fn ask_until_it_fails(app: &App, to: &NodeId, begun: &AtomicUsize) -> (usize, Re
 
 #[test]
 fn a_node_that_is_ended_under_load_leaves_in_time_and_every_request_has_an_outcome() {
-    kit::crowd::avoid();
     const ASKING: usize = 16;
     let site = Site::new(crate::PROGRAM, "load");
     let [n1, mut n2, n3] = site.three("lan");
@@ -635,7 +633,6 @@ fn a_node_that_cannot_serve_refuses_to_start_and_says_why() {
 
 #[test]
 fn a_signal_leaves_gracefully_and_a_second_one_ends_at_once() {
-    kit::crowd::avoid();
     let site = Site::new(crate::PROGRAM, "signals");
     let [n1, mut n2, mut n3] = site.three("lan");
     for (node, signal) in [(&mut n3, Signal::TERM), (&mut n2, Signal::INT)] {
@@ -726,7 +723,6 @@ fn explains_a_death(node: &Node<'_>, dead: &str) {
 
 #[test]
 fn a_killed_node_is_dead_within_the_bound_and_comes_back_on_other_ports() {
-    kit::crowd::avoid();
     let site = Site::new(crate::PROGRAM, "death");
     let mut nodes = site.three("local");
     nodes[2].kill();
@@ -769,7 +765,6 @@ fn logged_one_death(node: &Node<'_>, dead: &str) {
 
 #[test]
 fn twenty_kills_and_restarts_in_a_row_leave_one_connection_per_pair_and_a_quiet_log() {
-    kit::crowd::avoid();
     const ROUNDS: usize = 20;
     let site = Site::new(crate::PROGRAM, "restarts");
     let mut nodes = site.three("lan");

@@ -164,7 +164,6 @@ fn await_repair(members: &[Member]) {
 
 #[test]
 fn the_guarantees_hold_under_loss_eviction_aborts_timeouts_and_slow_readers() {
-    kit::crowd::avoid();
     let duration = Duration::from_secs(setting("NODOSUM_SOAK_SECONDS", 0));
     kit::alone_within(duration + 10 * TIMEOUT, || {
         let seed = setting("NODOSUM_SEED", 1);

@@ -41,7 +41,6 @@ pub fn alone_within(timeout: Duration, test: impl FnOnce()) {
         return;
     }
 
-    crate::crowd::join();
     let deadline = Instant::now() + timeout;
     let (mut child, output) = spawn(name);
     let lines = read_lines(output);

@@ -43,8 +43,6 @@ mod alone;
 pub mod certificates;
 #[cfg(all(feature = "clusters", target_os = "linux"))]
 pub mod chaos;
-#[cfg(feature = "clusters")]
-pub mod crowd;
 #[cfg(all(feature = "clusters", unix))]
 pub mod deploys;
 #[cfg(feature = "clusters")]

@@ -323,7 +323,6 @@ fn intermediate_cas_that_could_not_be_saved_are_a_problem_until_they_are() {
 
 #[test]
 fn a_running_node_whose_certificate_has_expired_asks_a_seed_that_has_become_an_issuer() {
-    kit::crowd::avoid();
     let site = Site::new(crate::PROGRAM, "expired-member");
     for name in ["n1", "n2"] {
         let line = format!("tls cert create --ca ca --node {name} --out {name} --valid-for 12s");
@@ -420,7 +419,6 @@ fn an_issuer_whose_ca_has_expired_runs_as_a_member_and_says_so() {
 
 #[test]
 fn a_node_whose_certificate_has_expired_becomes_an_issuer_at_a_reload() {
-    kit::crowd::avoid();
     let site = Site::new(crate::PROGRAM, "late-issuer");
     write(&site, "n1.toml", "");
     done(

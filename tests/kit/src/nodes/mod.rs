@@ -27,7 +27,6 @@ pub struct Lab {
 
 impl Lab {
     pub fn new(cluster: &str) -> Self {
-        crate::crowd::join();
         let _ = env_logger::builder().is_test(true).try_init();
         // Parallel tests need more than the usual 1,024.
         raise_open_files_limit().unwrap();

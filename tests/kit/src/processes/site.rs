@@ -30,8 +30,6 @@ pub struct Site {
 
 impl Site {
     pub fn new(program: Program, cluster: &str) -> Self {
-        crate::crowd::join();
-
         // Two tests of one process may choose the same name.
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let number = COUNT.fetch_add(1, Relaxed);
