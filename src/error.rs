@@ -1,5 +1,8 @@
 //! The errors of the library, with one type for each operation. Each variant says what went wrong
 //! and, if possible, what you can do.
+//!
+//! Its text includes the cause. So `Error::source` does not return that, or a report of the chain would show it twice.
+//! For this reason, such a field is written `r#source`, and has no `#[from]`.
 
 use std::{fmt, io, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -31,7 +34,7 @@ pub enum StartError {
         /// The address from the configuration.
         addr: SocketAddr,
         /// The error from the operating system.
-        source: io::Error,
+        r#source: io::Error,
     },
     /// A setting is invalid, or contradicts another setting.
     #[error("configuration: {0}")]
@@ -50,13 +53,25 @@ pub enum StartError {
     },
     /// The node needs a new certificate to start, and has got none from the issuers.
     #[error("cannot renew the certificate: {0}")]
-    Enroll(#[from] EnrollError),
+    Enroll(EnrollError),
     /// The operating system refused a resource, such as a thread or a file descriptor.
     #[error("cannot start: {0}")]
-    System(#[from] io::Error),
+    System(io::Error),
     /// This process is a [forked child](crate#the-host-program) of one that had a node. Fork first, or call `exec`.
     #[error("cannot start: {}", fork::EXPLANATION)]
     Forked,
+}
+
+impl From<EnrollError> for StartError {
+    fn from(error: EnrollError) -> Self {
+        Self::Enroll(error)
+    }
+}
+
+impl From<io::Error> for StartError {
+    fn from(error: io::Error) -> Self {
+        Self::System(error)
+    }
 }
 
 /// The reason why a node cannot use a certificate, a key or a certificate authority.
@@ -69,7 +84,7 @@ pub enum IdentityError {
         /// The path of the file.
         path: String,
         /// The error from the operating system.
-        source: io::Error,
+        r#source: io::Error,
     },
     /// Other users can read the key file. Run `chmod 600` on the file.
     #[error("key {path} can be read by others (mode {mode:04o}); run: chmod 600 {path}")]
@@ -215,7 +230,7 @@ pub enum EnrollError {
         /// The directory.
         path: PathBuf,
         /// The error from the operating system.
-        source: io::Error,
+        r#source: io::Error,
     },
 }
 
@@ -880,6 +895,33 @@ pub enum EventError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cause_is_in_the_text_and_not_again_in_the_chain() {
+        let cause = || io::Error::other("the cause");
+        let save = || EnrollError::Save {
+            path: PathBuf::new(),
+            source: cause(),
+        };
+        let errors: [Box<dyn std::error::Error>; 5] = [
+            Box::new(StartError::Bind {
+                purpose: "QUIC",
+                addr: ([127, 0, 0, 1], 1).into(),
+                source: cause(),
+            }),
+            Box::new(StartError::from(cause())),
+            Box::new(StartError::from(save())),
+            Box::new(IdentityError::Read {
+                path: String::new(),
+                source: cause(),
+            }),
+            Box::new(save()),
+        ];
+        for error in errors {
+            assert!(error.to_string().ends_with(": the cause"), "{error}");
+            assert!(error.source().is_none(), "{error}");
+        }
+    }
 
     #[test]
     fn a_request_that_was_not_taken_over_is_not_said_to_have_run_perhaps() {
