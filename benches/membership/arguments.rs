@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use kit::experiments::{Context, EXPERIMENTS, Experiment};
 
-use crate::turns::E15;
+use crate::cycles::E15;
 
 pub(crate) const USAGE: &str = "\
 usage: ./run bench membership [OPTIONS]

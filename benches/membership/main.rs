@@ -10,7 +10,7 @@
 )]
 
 mod arguments;
-mod turns;
+mod cycles;
 
 use std::{env, fs, io, path::Path, process::ExitCode};
 

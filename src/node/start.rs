@@ -216,7 +216,7 @@ impl Builder {
             notices,
             reactor: Arc::new(Waker::new()?),
             started_at,
-            reactor_turned_ms: AtomicU64::new(0),
+            reactor_cycle_ms: AtomicU64::new(0),
             keyring_digest: Mutex::new(trust::Keyring::new().digest().to_vec()),
             denied: Mutex::new(Arc::new(self.denied.clone())),
             admitted: Mutex::default(),

@@ -179,7 +179,7 @@ fn a_receiver_reports_the_messages_that_it_drops_to_keep_the_order() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the turn takes real time")]
+#[expect(clippy::disallowed_methods, reason = "the cycle takes real time")]
 fn the_figures_of_a_busy_connection_are_fresh() {
     let nodes = connected(2);
     let apps = [0, 1].map(|i| nodes[i].register("orders").unwrap());
@@ -190,10 +190,10 @@ fn the_figures_of_a_busy_connection_are_fresh() {
         .unwrap();
 
     let info = std::thread::scope(|scope| {
-        let turn = link.hold();
+        let cycle = link.hold();
         let reader = scope.spawn(|| link.fresh_info(Instant::now() + TIMEOUT));
         std::thread::sleep(Duration::from_millis(20));
-        drop(turn);
+        drop(cycle);
         reader.join().unwrap()
     });
 

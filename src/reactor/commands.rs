@@ -23,7 +23,7 @@ use crate::{
     sys::threads,
 };
 
-/// The maximum time that one turn of the reactor's loop spends on each of its two queues: calls from other threads, and
+/// The maximum time that one cycle of the reactor's loop spends on each of its two queues: calls from other threads, and
 /// reports from connections. Without this limit, a long queue could delay gossip.
 pub(super) const QUEUE_TIME: Duration = Duration::from_millis(5);
 

@@ -18,15 +18,15 @@ use crate::{
     wire::record::{Signed, SignedRecord, VerifiedRecord},
 };
 
-/// The maximum number of gossip datagrams that the reactor reads in one turn of its loop.
+/// The maximum number of gossip datagrams that the reactor reads in one cycle of its loop.
 const GOSSIP_BUDGET: usize = 256;
-/// The maximum number of datagrams that the reactor reads from the QUIC listener in one turn of its loop.
+/// The maximum number of datagrams that the reactor reads from the QUIC listener in one cycle of its loop.
 const LISTENER_BUDGET: usize = 64;
 
 /// The maximum size of a gossip datagram that this node can read. Nodes of this version send at most 1,200 bytes.
 const MAX_GOSSIP_BYTES: usize = 2_048;
 
-/// The maximum time for gossip in one turn of the reactor's loop. Verifying a signature is slow. So without this limit,
+/// The maximum time for gossip in one cycle of the reactor's loop. Verifying a signature is slow. So without this limit,
 /// a member could block the reactor by sending many signed records or events.
 const GOSSIP_TIME: Duration = Duration::from_millis(10);
 

@@ -39,7 +39,7 @@ pub(super) const RING_ANSWERS: Rate = Rate {
 /// The maximum number of names in [`KeyInfo::missing`].
 const MAX_MISSING_NAMED: usize = 32;
 
-/// The maximum number of members with denied certificates that the reactor removes in one turn of its loop. Removing
+/// The maximum number of members with denied certificates that the reactor removes in one cycle of its loop. Removing
 /// 256 members takes a few milliseconds.
 const MAX_EXPELLED: usize = 256;
 

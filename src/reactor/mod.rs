@@ -4,7 +4,7 @@
 //! which members are alive and to which nodes this node connects. But the `Cluster` has no socket, key or clock. So the
 //! reactor passes every input to the `Cluster`, and carries out the actions that the `Cluster` requests.
 //!
-//! The reactor works in a loop. In each turn, it first reads gossip datagrams, so that other work cannot delay the
+//! The reactor works in a loop. In each cycle, it first reads gossip datagrams, so that other work cannot delay the
 //! failure detector. Then it handles reports from connections, calls from other threads, and datagrams from the QUIC
 //! listener. If there is no more work, it sleeps until a socket, another thread or a deadline wakes it.
 //!
@@ -305,8 +305,8 @@ impl Reactor {
         loop {
             self.shared.context.gate.wait_while_paused();
             let now = Instant::now();
-            self.shared.context.reactor_turned(now);
-            self.shared.snapshot.pulse.begin_turn();
+            self.shared.context.note_reactor_cycle(now);
+            self.shared.snapshot.pulse.begin_cycle();
 
             // Every step gets its share of the iteration, and reports whether it has more work.
             let has_more = [
@@ -324,7 +324,7 @@ impl Reactor {
             self.report_refused_own_streams(now);
             self.publish();
             self.log_problems(now);
-            self.shared.snapshot.pulse.end_turn();
+            self.shared.snapshot.pulse.end_cycle();
 
             if self.is_over(now) {
                 break;
@@ -332,7 +332,7 @@ impl Reactor {
             if !has_more.contains(&true)
                 && let Err(error) = self.sleep(now)
             {
-                self.shared.snapshot.pulse.begin_turn();
+                self.shared.snapshot.pulse.begin_cycle();
                 log::error!(target: "reactor", error:%; "poll failed; the node stops");
                 break;
             }

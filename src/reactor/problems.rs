@@ -22,7 +22,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// The node looks this many times as often at a problem that may yet pass.
 const UNDECIDED_LOOKS: u32 = 10;
 
-/// The time from a change to the look. Contact can change in every turn of a mass start.
+/// The time from a change to the look. Contact can change in every cycle of a mass start.
 const CHANGE_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) struct ProblemLog {
@@ -31,7 +31,7 @@ pub(super) struct ProblemLog {
     pub(super) due_at: Instant,
 }
 
-/// What is cheap enough to compare in each turn.
+/// What is cheap enough to compare in each cycle.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Signs {
     is_cut_off: bool,

@@ -33,10 +33,10 @@ use crate::{
     transport::{Connection, IDLE_THREADS, QUICHE_VERSION},
 };
 
-/// How long a caller waits for fresh figures of all connections. A turn takes less, unless its thread has lost the CPU.
+/// How long a caller waits for fresh figures of all connections. A cycle takes less, unless its thread has lost the CPU.
 const INFO_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How many missing members the status names. The list is made in each turn, and thousands can be missing.
+/// How many missing members the status names. The list is made in each cycle, and thousands can be missing.
 const MAX_MISSING_SHOWN: usize = 64;
 
 impl Reactor {

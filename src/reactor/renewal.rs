@@ -33,7 +33,7 @@ const STALE_GRACE: Duration = Duration::from_secs(10);
 /// a young connection to its replacement.
 const REPLACE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The maximum number of certificates that the reactor checks again in one turn of its loop. They take a few
+/// The maximum number of certificates that the reactor checks again in one cycle of its loop. They take a few
 /// milliseconds.
 const RECHECK_BUDGET: usize = 16;
 
@@ -157,7 +157,7 @@ impl Reactor {
         self.trust.removed_before = Some(self.cluster.mesh.allocate());
         self.queue_recheck();
 
-        // The connections cannot wait for later turns, because the next command may rotate the gossip key.
+        // The connections cannot wait for later cycles, because the next command may rotate the gossip key.
         let mut stale = Vec::new();
         for (connection, chain) in &self.trust.presented {
             if !self.trust.is_stale(*connection)

@@ -16,7 +16,7 @@ use crate::{
     wire::record::Record,
 };
 
-/// The maximum number of members from the roster file whose signatures the reactor verifies in one turn of its loop.
+/// The maximum number of members from the roster file whose signatures the reactor verifies in one cycle of its loop.
 /// Verifying 16 members takes a few milliseconds.
 const SAVED_BUDGET: usize = 16;
 

@@ -200,7 +200,7 @@ impl Reactor {
         }
     }
 
-    /// Takes the step of shared state in a turn of the reactor.
+    /// Takes the step of shared state in a cycle of the reactor.
     pub(super) fn replicate(&mut self, now: Instant) {
         self.publish_own_state(now);
 

@@ -102,7 +102,7 @@ pub(crate) struct Snapshot {
     totals: Mutex<Totals>,
     closed: Mutex<ClosedLog>,
     /// The streams to this node itself that no application has taken, by application. The reactor reports them in its next
-    /// turn. Nobody wakes it for that, so that many refusals make few events.
+    /// cycle. Nobody wakes it for that, so that many refusals make few events.
     pub(crate) refused_own_streams: Mutex<BTreeMap<Arc<str>, u64>>,
     /// The members that applications have asked to connect to, each with the time until which the
     /// connection is wanted. The reactor takes the entries and dials the members.

@@ -1,7 +1,7 @@
 //! Tells other threads that the reactor hangs, for example in a logger whose pipe nobody reads.
 //!
-//! The time since the reactor's last turn would not do: after a pause of the whole process, another thread can run first. So
-//! only the time counts in which other threads keep looking, and find the reactor in the same turn. The HTTP server and the timer
+//! The time since the reactor's last cycle would not do: after a pause of the whole process, another thread can run first. So
+//! only the time counts in which other threads keep looking, and find the reactor in the same cycle. The HTTP server and the timer
 //! of the leases look whenever they wake.
 
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ enum Activity {
     Waiting,
     #[default]
     Working,
-    /// Another thread has found the reactor in its present turn.
+    /// Another thread has found the reactor in its present cycle.
     Watched {
         looked_at: Instant,
         lasted: Duration,
@@ -30,11 +30,11 @@ enum Activity {
 }
 
 impl Pulse {
-    pub(crate) fn begin_turn(&self) {
+    pub(crate) fn begin_cycle(&self) {
         *self.0.lock() = Activity::Working;
     }
 
-    pub(crate) fn end_turn(&self) {
+    pub(crate) fn end_cycle(&self) {
         *self.0.lock() = Activity::Waiting;
     }
 
@@ -70,21 +70,21 @@ mod tests {
     }
 
     #[test]
-    fn a_reactor_hangs_in_one_long_turn_but_not_in_many_slow_ones_or_while_it_waits() {
+    fn a_reactor_hangs_in_one_long_cycle_but_not_in_many_slow_ones_or_while_it_waits() {
         let pulse = Pulse::default();
         assert_eq!(hangs_at(&pulse, 0..100), Some(20));
 
         for _ in 0..3 {
-            pulse.begin_turn();
+            pulse.begin_cycle();
             assert_eq!(hangs_at(&pulse, 0..15), None);
         }
 
-        pulse.end_turn();
+        pulse.end_cycle();
         assert_eq!(hangs_at(&pulse, 0..100), None);
     }
 
     #[test]
-    fn a_pause_of_the_whole_process_in_the_middle_of_a_turn_is_no_hang() {
+    fn a_pause_of_the_whole_process_in_the_middle_of_a_cycle_is_no_hang() {
         assert_eq!(hangs_at(&Pulse::default(), [0, 3_600, 3_601, 7_200]), None);
     }
 }

@@ -152,7 +152,7 @@ pub(crate) struct Context {
     pub(crate) reactor: Arc<Waker>,
     pub(crate) started_at: Instant,
     /// When the reactor last ran, in milliseconds after `started_at`.
-    pub(crate) reactor_turned_ms: AtomicU64,
+    pub(crate) reactor_cycle_ms: AtomicU64,
     /// A hash of the keys that encrypt gossip. Each new connection sends the hash to its peer, so
     /// that two nodes notice if their keys differ.
     pub(crate) keyring_digest: Mutex<Vec<u8>>,
@@ -177,9 +177,9 @@ impl Context {
 
     /// Returns how long ago the reactor last ran.
     fn reactor_age(&self, now: Instant) -> Duration {
-        let turned_after = Duration::from_millis(self.reactor_turned_ms.load(Relaxed));
+        let cycle_after = Duration::from_millis(self.reactor_cycle_ms.load(Relaxed));
         let age = now.saturating_duration_since(self.started_at);
-        age.saturating_sub(turned_after)
+        age.saturating_sub(cycle_after)
     }
 
     fn ping_interval(&self) -> Duration {
@@ -187,9 +187,9 @@ impl Context {
     }
 
     /// Stores `now` as the time when the reactor last ran.
-    pub(crate) fn reactor_turned(&self, now: Instant) {
+    pub(crate) fn note_reactor_cycle(&self, now: Instant) {
         let age = millis(now.saturating_duration_since(self.started_at));
-        self.reactor_turned_ms.store(age, Relaxed);
+        self.reactor_cycle_ms.store(age, Relaxed);
     }
 }
 

@@ -85,7 +85,7 @@ impl Relayed {
     }
 
     /// Waits until the node's main thread has read the datagrams that came before this call.
-    fn turn(&self) {
+    fn cycle(&self) {
         let nobody = NodeId::new("nobody").unwrap();
         assert_eq!(
             self.node.force_leave(&nobody),
@@ -168,7 +168,7 @@ struct Watch {
 impl Watch {
     fn begin(all: &[Relayed]) -> Self {
         // Waits until the nodes have reported the events that led to the current state.
-        all.iter().for_each(Relayed::turn);
+        all.iter().for_each(Relayed::cycle);
         logs::clear();
         Self {
             states: all.iter().map(|relayed| State::of(&relayed.node)).collect(),
@@ -402,8 +402,8 @@ fn a_hundred_thousand_datagrams_of_garbage_change_nothing() {
                 while stranger.recv(&mut [0; 2_048]).is_ok() {}
             }
             for relayed in &all {
-                relayed.turn();
-                relayed.turn();
+                relayed.cycle();
+                relayed.cycle();
             }
             all[0].request(&all[1].node);
             all[1].request(&all[0].node);
@@ -457,8 +457,8 @@ fn recorded_gossip_that_is_sent_again_changes_nothing_and_revives_nobody() {
                     }
                 }
                 for relayed in all {
-                    relayed.turn();
-                    relayed.turn();
+                    relayed.cycle();
+                    relayed.cycle();
                 }
             }
         };

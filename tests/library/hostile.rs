@@ -105,7 +105,7 @@ impl<'a> Watch<'a> {
         for node in nodes {
             node.wait_ready(Ready::Started, TIMEOUT).unwrap();
         }
-        nodes.iter().for_each(turn);
+        nodes.iter().for_each(cycle);
         let honest: Vec<NodeId> = nodes.iter().map(|node| node.id().clone()).collect();
         Self {
             nodes,
@@ -123,7 +123,7 @@ impl<'a> Watch<'a> {
             let same = |(node, before): (&Node, &Vec<Row>)| rows(node, &self.honest) == *before;
             self.nodes.iter().zip(&self.before).all(same)
         });
-        self.nodes.iter().for_each(turn);
+        self.nodes.iter().for_each(cycle);
         for (node, events) in self.nodes.iter().zip(&self.events) {
             let strangers = node.members().into_iter().map(|m| m.node);
             let strangers: Vec<_> = strangers.filter(|n| !self.honest.contains(n)).collect();
@@ -178,7 +178,7 @@ fn minus(mut now: RefusedCounts, before: RefusedCounts) -> RefusedCounts {
 
 /// Waits until the node has read all gossip that arrived before this call. A node reads gossip before it answers
 /// commands.
-fn turn(node: &Node) {
+fn cycle(node: &Node) {
     let nobody = id("nobody");
     let unknown = CommandError::UnknownMember("nobody".to_owned());
     for _ in 0..2 {
@@ -192,7 +192,7 @@ fn pour(socket: &UdpSocket, node: &Node, datagrams: &[Vec<u8>]) {
         for datagram in burst {
             socket.send_to(datagram, node.gossip_addr()).unwrap();
         }
-        turn(node);
+        cycle(node);
     }
 }
 
@@ -301,7 +301,7 @@ impl Insider {
 
     fn tell(&mut self, frame: Control) {
         self.raw.push(CONTROL, control(frame));
-        self.raw.turn();
+        self.raw.cycle();
     }
 
     /// Opens a stream for exchanging member lists and sends these frames. Ends the stream if `fin` is set.
@@ -317,7 +317,7 @@ impl Insider {
         } else {
             self.raw.push(stream, bytes);
         }
-        self.raw.turn();
+        self.raw.cycle();
         stream
     }
 
@@ -1051,7 +1051,7 @@ fn an_insider_lies_about_others_in_vain() {
     insider.ask();
 
     watch.until("every lie was counted", |refused| {
-        insider.raw.turn();
+        insider.raw.cycle();
         let refused = refused[0];
         refused.records >= forged
             && refused.implausible >= 3
@@ -1076,8 +1076,8 @@ fn an_insider_lies_about_others_in_vain() {
         raw.push(CONTROL, control(record.clone()));
     }
     eventually("everybody knows the insider", || {
-        insider.raw.turn();
-        others.iter_mut().for_each(Raw::turn);
+        insider.raw.cycle();
+        others.iter_mut().for_each(Raw::cycle);
         nodes
             .iter()
             .all(|node| node.members().iter().any(|m| m.node == insider.name))
@@ -1112,7 +1112,7 @@ fn an_insider_lies_about_others_in_vain() {
                 pour(&insider.gossip, node, &[datagram]);
             }
         }
-        insider.raw.turn();
+        insider.raw.cycle();
     }
     watch.end(Some(&insider.name));
     for (node, before) in nodes.iter().zip(before) {
@@ -1132,7 +1132,7 @@ fn an_insider_lies_about_others_in_vain() {
             nodes[0].members(),
             nodes[0].status().refused
         );
-        insider.raw.turn();
+        insider.raw.cycle();
         let is_out = |kind: &EventKind| match kind {
             EventKind::MemberLeft { node, reason } if *node == dead => {
                 assert_eq!(*reason, by_insider);
@@ -1169,7 +1169,7 @@ fn an_insider_that_rotates_without_end_is_slowed_down() {
     }
     insider.ask();
     watch.until("most of them were refused", |refused| {
-        insider.raw.turn();
+        insider.raw.cycle();
         refused[0].keyrings >= u64::from(offers) / 2
     });
     for node in &nodes {
@@ -1213,7 +1213,7 @@ fn syncs_without_end_or_without_a_reader_are_cut_off() {
         if deaf.raw.quic.peer_streams_left_bidi() > 0 {
             deaf.sync(Vec::new(), true);
         }
-        deaf.raw.turn();
+        deaf.raw.cycle();
     }
     assert_eq!(deaf.raw.end(), End::Code(OVERLOADED));
 
@@ -1317,7 +1317,7 @@ fn an_insider_that_stays_within_its_limits_gets_no_more_than_them() {
             let _ = insider.raw.quic.stream_shutdown(stream, write, 7);
             stream += 4;
         }
-        insider.raw.turn();
+        insider.raw.cycle();
         assert_eq!(insider.raw.quic.peer_error(), None);
     }
     let of_insider = || {
@@ -1326,7 +1326,7 @@ fn an_insider_that_stays_within_its_limits_gets_no_more_than_them() {
         connections.find(|c| c.peer == Some(id("n9")) && c.state != ConnectionState::Down)
     };
     eventually("no given up stream is kept", || {
-        insider.raw.turn();
+        insider.raw.cycle();
         of_insider().is_some_and(|connection| connection.streams < 16)
     });
 
@@ -1337,11 +1337,11 @@ fn an_insider_that_stays_within_its_limits_gets_no_more_than_them() {
     let requests = preamble(StreamKind::Requests, "talk");
     insider.raw.push(stream, [requests, asks].concat());
     let mut taken = 0;
-    let mut turns = 0;
-    while turns < 20 {
-        insider.raw.turn();
+    let mut cycles = 0;
+    while cycles < 20 {
+        insider.raw.cycle();
         let now = of_insider().map_or(0, |connection| connection.received_bytes);
-        turns = if now > taken + 4_096 { 0 } else { turns + 1 };
+        cycles = if now > taken + 4_096 { 0 } else { cycles + 1 };
         taken = taken.max(now);
     }
     assert_eq!(insider.raw.quic.peer_error(), None);
@@ -1390,7 +1390,7 @@ fn handshakes_that_are_begun_and_left_take_no_more_than_their_share() {
     };
     for _ in 0..8 {
         flood(&mut sockets, &mut sent, &mut datagram);
-        turn(&nodes[0]);
+        cycle(&nodes[0]);
         most = most.max(handshakes(&nodes[0]));
     }
     // During the flood, new clients must first prove their address. A real node does this and gets in.

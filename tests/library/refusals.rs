@@ -376,7 +376,7 @@ fn an_acceptor_without_a_certificate_is_no_node() {
         let join = scope.spawn(move || other.join_cluster(&[seed], TIMEOUT));
         let mut raw = server.accept();
         while !join.is_finished() {
-            raw.turn();
+            raw.cycle();
         }
         assert!(raw.received.is_empty(), "{:?}", raw.received);
         join.join().unwrap()
@@ -589,7 +589,7 @@ fn another_protocol_is_refused() {
             let mut raw = server.accept();
             pour_application_data(&mut raw);
             while !join.is_finished() {
-                raw.turn();
+                raw.cycle();
             }
             assert!(raw.received.is_empty(), "{alpn:?}: {:?}", raw.received);
             join.join().unwrap()
@@ -805,7 +805,7 @@ fn nothing_of_an_application_is_read_before_hello_and_use() {
     raw.until("the handshake", |raw| raw.quic.is_established());
     // Sends the application data together with the end of the handshake. The test sends its HELLO
     // only later.
-    raw.turn();
+    raw.cycle();
 
     let mut opening = preamble(StreamKind::Control, "");
     opening.extend(control(Control::Hello(hello("a0", lab.cluster()).into())));

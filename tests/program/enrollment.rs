@@ -748,7 +748,7 @@ fn ask(address: SocketAddr, own: &Certificate, request: &[u8]) -> Reply {
             reply = Some(decode_reply(&bytes).unwrap());
         }
         let _ = raw.quic.close(true, 0, b"");
-        raw.turn();
+        raw.cycle();
         reply.is_some()
     });
     reply.unwrap()

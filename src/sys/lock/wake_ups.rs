@@ -11,7 +11,7 @@ thread_local! {
     static HELD_MUTEXES: Cell<u32> = const { Cell::new(0) };
     /// True if `DEFERRED` is not empty. Each unlock asks, and a variable without a destructor is cheaper to read.
     static HAS_DEFERRED: Cell<bool> = const { Cell::new(false) };
-    /// The work that a thread does under one lock bounds this list, such as the replies of one turn.
+    /// The work that a thread does under one lock bounds this list, such as the replies of one cycle.
     static DEFERRED: RefCell<Vec<WakeUp>> = const { RefCell::new(Vec::new()) };
 }
 

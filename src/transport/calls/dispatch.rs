@@ -129,7 +129,7 @@ impl Connection {
             // Sends now if data is waiting (`has_more`), because the next handler may be slow. Also sends
             // after every `EFFECTS_AT_ONCE` effects, so that the first replies do not wait for the last.
             if state.has_more || (done > 0 && done % EFFECTS_AT_ONCE == 0) {
-                self.finish_turn(&mut state, buffer, now);
+                self.finish_cycle(&mut state, buffer, now);
             }
 
             done += 1;

@@ -258,7 +258,7 @@ impl<'a> Client<'a> {
     /// Returns the encoded reply.
     fn ask(&mut self, request: &Request) -> Result<Vec<u8>, Failure> {
         while !self.quic.is_established() {
-            self.turn()?;
+            self.cycle()?;
         }
         certified_names(self.quic.peer_cert().unwrap_or_default())
             .map_err(|why| Failure::Other(format!("its certificate {why}")))?;
@@ -275,7 +275,7 @@ impl<'a> Client<'a> {
         while !unsent.is_empty() {
             match self.quic.stream_send(CONTROL, unsent, false) {
                 Ok(length) => unsent = &unsent[length..],
-                Err(quiche::Error::Done) => self.turn()?,
+                Err(quiche::Error::Done) => self.cycle()?,
                 Err(error) => return Err(self.closed().unwrap_or_else(|| error.into())),
             }
         }
@@ -287,7 +287,7 @@ impl<'a> Client<'a> {
         let mut decoder = Decoder::new(MAX_CONTROL_BYTES);
         let mut piece = [0; 2_048];
         loop {
-            self.turn()?;
+            self.cycle()?;
             while let Ok((length, _)) = self.quic.stream_recv(CONTROL, &mut piece) {
                 let mut input = &piece[..length];
                 let Some(unit) = decoder.unit(&mut input).map_err(|_| malformed())? else {
@@ -302,7 +302,7 @@ impl<'a> Client<'a> {
     }
 
     /// Sends what is due, and waits for one datagram or timer.
-    fn turn(&mut self) -> Result<(), Failure> {
+    fn cycle(&mut self) -> Result<(), Failure> {
         if let Some(failure) = self.closed() {
             return Err(failure);
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
 
-use super::{Phase, Session, Turn};
+use super::{Cycle, Phase, Session};
 use crate::{
     transport::{Command, Notice},
     wire::{
@@ -22,7 +22,7 @@ const MAX_SYNCS: usize = 4;
 impl Session {
     /// Carries out a command from the reactor.
     #[cold]
-    pub(crate) fn handle_command(&mut self, turn: &Turn<'_>, command: Command) {
+    pub(crate) fn handle_command(&mut self, cycle: &Cycle<'_>, command: Command) {
         match command {
             Command::Controls(frames) => {
                 for frame in frames {
@@ -33,8 +33,8 @@ impl Session {
                     self.outbox.push_control(frame);
                 }
             }
-            Command::Change(change) => (change.0)(self, turn.now),
-            Command::Accept => self.accept(turn.now),
+            Command::Change(change) => (change.0)(self, cycle.now),
+            Command::Accept => self.accept(cycle.now),
             Command::Use if matches!(self.phase, Phase::Up) => {
                 self.outbox.push_control(Control::Use(true));
                 self.enter(Phase::InUse);
@@ -46,13 +46,13 @@ impl Session {
                 self.close(CloseCode::Duplicate)
             }
             Command::Drain if matches!(self.phase, Phase::Up | Phase::InUse) => {
-                self.begin_drain(turn);
+                self.begin_drain(cycle);
             }
             Command::Use | Command::Drain => {}
-            Command::Reserve => self.reserve(turn.now),
-            Command::Evict => self.propose_eviction(turn.now),
+            Command::Reserve => self.reserve(cycle.now),
+            Command::Evict => self.propose_eviction(cycle.now),
             Command::Doubt(is_doubtful) => self.life.health.is_doubtful = is_doubtful,
-            Command::Ping => self.ping_now(turn.now),
+            Command::Ping => self.ping_now(cycle.now),
             Command::Close(code) => self.close(code),
             Command::StartSync(frames) => {
                 if self.syncs() < MAX_SYNCS {
@@ -77,7 +77,7 @@ impl Session {
             Command::Inject(mut datagram) => {
                 self.path.pace.must_send = true;
                 let is_ours = self.is_ours(&datagram.bytes);
-                self.take_in(&mut datagram.bytes, is_ours, turn.now);
+                self.take_in(&mut datagram.bytes, is_ours, cycle.now);
             }
             // The worker carries out this command itself.
             Command::Abandon => {}

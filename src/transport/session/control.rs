@@ -1,6 +1,6 @@
 //! Passes each control frame of the peer to the part of the session that it concerns.
 
-use super::{Phase, Refusal, Session, Turn, protocol};
+use super::{Cycle, Phase, Refusal, Session, protocol};
 use crate::{
     transport::Notice,
     wire::{
@@ -14,11 +14,11 @@ impl Session {
     #[cold]
     pub(super) fn take_control(
         &mut self,
-        turn: &mut Turn<'_>,
+        cycle: &mut Cycle<'_>,
         frame: Option<Control>,
     ) -> Result<(), Refusal> {
         if !self.phase.is_established() {
-            return self.take_handshake_frame(turn, frame);
+            return self.take_handshake_frame(cycle, frame);
         }
         // A newer peer may send frames that this node does not know.
         let Some(frame) = frame else {
@@ -28,7 +28,7 @@ impl Session {
         match frame {
             Control::Hello(_) | Control::Ready(_) => return Err(protocol(FramingError::Preamble)),
             Control::Use(_) => {
-                if self.peer.as_ref() > Some(&turn.host.hello().node) {
+                if self.peer.as_ref() > Some(&cycle.host.hello().node) {
                     return Err(protocol(FramingError::Preamble));
                 }
                 if matches!(self.phase, Phase::Up) {
@@ -36,11 +36,11 @@ impl Session {
                     self.notices.push_back(Notice::Used);
                 }
             }
-            Control::Ping(ping) => self.on_ping(turn, ping.id),
-            Control::Pong(pong) => self.on_pong(turn.now, &pong),
-            Control::MessageAck(ack) => self.on_confirmation(&ack, turn.now),
+            Control::Ping(ping) => self.on_ping(cycle, ping.id),
+            Control::Pong(pong) => self.on_pong(cycle.now, &pong),
+            Control::MessageAck(ack) => self.on_confirmation(&ack, cycle.now),
             Control::DelayAcks(may_delay) => self.inbound.confirmations.may_delay = may_delay,
-            Control::Refused(stream) => self.on_refused(turn.host, stream),
+            Control::Refused(stream) => self.on_refused(cycle.host, stream),
             Control::Done(done) => self.on_done(done),
             Control::Aborted(aborted) => self.on_aborted(&aborted)?,
             Control::Withdrawn(request) => self.on_withdrawn(request),
@@ -49,22 +49,22 @@ impl Session {
                 self.outbox.has_changed = true;
             }
             Control::Stopping(refuses_messages) => {
-                if self.on_peer_stopping(turn.host, refuses_messages) {
+                if self.on_peer_stopping(cycle.host, refuses_messages) {
                     self.notices.push_back(Notice::Control(frame));
                 }
             }
             Control::Recall(_) => self.on_peer_recall(),
             Control::Flushed(_) => self.on_peer_flushed(),
-            Control::Apps(apps) => turn.host.take_apps(apps.names),
+            Control::Apps(apps) => cycle.host.take_apps(apps.names),
             Control::Throttle(is_on) => self.on_throttle(is_on),
             Control::Narrow(narrow) => self.on_narrow(&narrow),
             Control::Window(window) => self.outbox.set_window(&window),
             frame @ Control::Drained(_) => {
-                self.on_peer_drained(turn.now);
+                self.on_peer_drained(cycle.now);
                 self.notices.push_back(Notice::Control(frame));
             }
-            Control::Parked(_) => self.park(turn, CloseReason::Peer(CloseCode::SILENT)),
-            Control::Evict(_) => self.on_evict(turn.now),
+            Control::Parked(_) => self.park(cycle, CloseReason::Peer(CloseCode::SILENT)),
+            Control::Evict(_) => self.on_evict(cycle.now),
             Control::EvictReply(agrees) => self.on_evict_reply(agrees),
             frame @ Control::GivesWay(_) => {
                 self.life.eviction.is_agreed = true;

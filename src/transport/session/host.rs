@@ -104,8 +104,8 @@ pub(crate) enum Admitted<T> {
     Refused,
 }
 
-/// What most functions of [`Session`](super::Session) need during a turn.
-pub(crate) struct Turn<'a> {
+/// What most functions of [`Session`](super::Session) need during a cycle.
+pub(crate) struct Cycle<'a> {
     pub(crate) host: &'a mut dyn Host,
     /// A buffer for the bytes that the session reads from a stream.
     pub(crate) piece: &'a mut [u8],

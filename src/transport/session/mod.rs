@@ -37,7 +37,7 @@ use std::{
 
 use self::{flow::windows::Windows, life::Life, outbox::Outbox, path::Path, streams::Inbound};
 pub(super) use self::{
-    host::{Admitted, Host, Taken, Turn},
+    host::{Admitted, Cycle, Host, Taken},
     life::{
         closing::{Refusal, classify, protocol, refusal},
         phase::Phase,
@@ -119,33 +119,33 @@ impl Session {
 
     /// Processes the data that has arrived. Does not run application handlers: the caller runs them
     /// afterwards.
-    pub(super) fn proceed(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn proceed(&mut self, cycle: &mut Cycle<'_>) {
         let stats = self.quic.stats();
         self.watch_keys(&stats);
-        self.watch_path(&stats, turn.now);
+        self.watch_path(&stats, cycle.now);
         self.watch_resets(&stats);
         if let Phase::Handshaking {
             deadline,
             refusal: None,
         } = self.phase
         {
-            self.advance(turn, deadline);
+            self.advance(cycle, deadline);
         }
 
-        self.announce_stop_if_due(turn.host);
-        self.read_streams(turn);
-        self.read_datagrams(turn.host);
+        self.announce_stop_if_due(cycle.host);
+        self.read_streams(cycle);
+        self.read_datagrams(cycle.host);
         self.watch_unread(stats.recv_bytes);
         self.limit_enrollment(stats.recv_bytes);
-        self.advertise_apps(turn.host);
+        self.advertise_apps(cycle.host);
         if self.outbox.peer_refuses_messages {
-            self.report_flush_if_due(turn.host);
+            self.report_flush_if_due(cycle.host);
         }
 
         if self.outbox.is_flooded() {
             self.close(CloseCode::Overloaded);
         }
-        self.on_time(turn);
+        self.on_time(cycle);
     }
 
     /// Returns whether the connection has a raw stream, on which applications exchange plain bytes. A stream counts

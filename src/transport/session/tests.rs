@@ -226,13 +226,13 @@ mod of_two {
     }
 
     impl End {
-        fn turn(&mut self, now: Instant, act: impl FnOnce(&mut Session, &mut Turn<'_>)) {
-            let mut turn = Turn {
+        fn cycle(&mut self, now: Instant, act: impl FnOnce(&mut Session, &mut Cycle<'_>)) {
+            let mut cycle = Cycle {
                 host: &mut self.node,
                 piece: &mut vec![0; 65_536],
                 now,
             };
-            act(&mut self.session, &mut turn);
+            act(&mut self.session, &mut cycle);
         }
 
         /// Moves outgoing data to QUIC. Pretends that an acknowledgement is owed, as after a received datagram.
@@ -243,7 +243,7 @@ mod of_two {
 
         fn on_time(&mut self, now: Instant) {
             self.session.on_quic_time(now);
-            self.turn(now, |session, turn| session.on_time(turn));
+            self.cycle(now, |session, cycle| session.on_time(cycle));
         }
 
         /// Returns the next datagrams that this end has to send, in one buffer, and their segment size.
@@ -269,7 +269,7 @@ mod of_two {
                     }
                 }
             }
-            other.turn(now, |session, turn| session.proceed(turn));
+            other.cycle(now, |session, cycle| session.proceed(cycle));
             has_said
         }
     }
@@ -289,8 +289,8 @@ mod of_two {
     /// from the reactor, and they exchange datagrams again.
     fn settle(ends: &mut [End; 2], now: Instant) {
         exchange(ends, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Accept)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Accept)
         });
         exchange(ends, now);
     }
@@ -365,7 +365,7 @@ mod of_two {
         exchange(&mut ends, now);
         assert_eq!(ends[0].session.notices.len(), 1, "it knows who answered");
         let close = Command::Close(CloseCode::Duplicate);
-        ends[0].turn(now, |session, turn| session.handle_command(turn, close));
+        ends[0].cycle(now, |session, cycle| session.handle_command(cycle, close));
         exchange(&mut ends, now);
         assert!(ends[1].session.quic.peer_error().is_some());
         assert!(ends[1].session.notices.is_empty());
@@ -443,14 +443,14 @@ mod of_two {
         let mut ends = pair(now);
         exchange(&mut ends, now);
         // The ping comes before `Command::Accept`, which `settle` gives to the first end.
-        ends[0].turn(now, |session, turn| session.ping(turn.now, None));
+        ends[0].cycle(now, |session, cycle| session.ping(cycle.now, None));
         settle(&mut ends, now);
         assert!(
             ends.iter()
                 .all(|end| matches!(end.session.phase, Phase::Up))
         );
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Use)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Use)
         });
         settle(&mut ends, now);
         assert!(ends.iter().all(|end| end.session.phase.is_in_use()));
@@ -469,7 +469,7 @@ mod of_two {
         settle(&mut ends, now);
         assert_eq!(ends[0].session.outbox.messages_of(&app), (0, 2));
         ends[1].node.has_room = true;
-        ends[1].turn(now, |session, turn| session.proceed(turn));
+        ends[1].cycle(now, |session, cycle| session.proceed(cycle));
         settle(&mut ends, now);
         assert_eq!(ends[1].node.messages, [&b"first"[..], b"second"]);
         assert_eq!(ends[0].session.outbox.messages_of(&app), (2, 2));
@@ -503,8 +503,8 @@ mod of_two {
 
             match fate {
                 Fate::Chosen => ends[1].node.has_chosen = true,
-                Fate::Drained => ends[1].turn(now, |session, turn| {
-                    session.handle_command(turn, Command::Drain);
+                Fate::Drained => ends[1].cycle(now, |session, cycle| {
+                    session.handle_command(cycle, Command::Drain);
                 }),
                 Fate::ClosedByPeer => {
                     ends[0].session.close(CloseCode::Shutdown);
@@ -512,7 +512,7 @@ mod of_two {
                 }
             }
 
-            ends[1].turn(now, |session, turn| session.proceed(turn));
+            ends[1].cycle(now, |session, cycle| session.proceed(cycle));
             assert_eq!(ends[1].node.messages, [b"sold"], "{fate:?}");
             assert_eq!(ends[1].node.accepted, [stream], "{fate:?}");
         }
@@ -591,8 +591,8 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair(now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Use)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Use)
         });
         settle(&mut ends, now);
         let [first, second] = &mut ends;
@@ -624,7 +624,7 @@ mod of_two {
         assert!(is_open(second), "quiche reports this end by itself now");
         assert!(second.session.quic.stream_finished(id), "it has arrived");
         second.session.find_missed_ends();
-        second.turn(now, |session, turn| session.proceed(turn));
+        second.cycle(now, |session, cycle| session.proceed(cycle));
         assert!(!is_open(second));
     }
 
@@ -634,8 +634,8 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair(now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Use)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Use)
         });
         settle(&mut ends, now);
         let [first, second] = &mut ends;
@@ -671,8 +671,8 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair(now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Use)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Use)
         });
         settle(&mut ends, now);
         let [first, second] = &mut ends;
@@ -716,8 +716,8 @@ mod of_two {
         };
         let mut ends = pair_with(config, 7, now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Use)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Use)
         });
         let id = ends[0]
             .session
@@ -749,7 +749,7 @@ mod of_two {
                 .session
                 .receive(&mut forged, 1_200, from, &mut first.node, now);
         }
-        first.turn(now, |session, turn| session.proceed(turn));
+        first.cycle(now, |session, cycle| session.proceed(cycle));
         first.carry(second, now);
         assert!(!asks_for_new_keys(first) && !first.session.is_over());
     }
@@ -787,8 +787,8 @@ mod of_two {
         let now = Instant::now();
         let (mut ends, id) = with_a_stream(now);
         for end in &mut ends {
-            end.turn(now, |session, turn| {
-                session.handle_command(turn, Command::Drain)
+            end.cycle(now, |session, cycle| {
+                session.handle_command(cycle, Command::Drain)
             });
         }
         settle(&mut ends, now);
@@ -828,8 +828,8 @@ mod of_two {
         let now = Instant::now();
         let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
         let drain = |end: &mut End| {
-            end.turn(now, |session, turn| {
-                session.handle_command(turn, Command::Drain)
+            end.cycle(now, |session, cycle| {
+                session.handle_command(cycle, Command::Drain)
             });
         };
         drain(&mut ends[1]);
@@ -866,8 +866,8 @@ mod of_two {
         let is_over = [0, 1].map(|end| {
             let mut ends = pair(now);
             settle(&mut ends, now);
-            ends[end].turn(now, |session, turn| {
-                session.handle_command(turn, Command::Drain)
+            ends[end].cycle(now, |session, cycle| {
+                session.handle_command(cycle, Command::Drain)
             });
             [0, 999, 1_000, 10_000].map(|millis| {
                 let later = now + Duration::from_millis(millis);
@@ -892,12 +892,14 @@ mod of_two {
         settle(&mut ends, now);
         let frames = || vec![SyncFrame::Keyring(Vec::new()).encode()];
         for end in &mut ends {
-            end.turn(now, |session, turn| {
-                session.handle_command(turn, Command::Drain)
+            end.cycle(now, |session, cycle| {
+                session.handle_command(cycle, Command::Drain)
             });
         }
         let question = Command::StartSync(frames());
-        ends[0].turn(now, |session, turn| session.handle_command(turn, question));
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, question)
+        });
         let ended = |end: &mut End| {
             let notices = end.session.notices.drain(..);
             let mut ends = notices.filter_map(|notice| match notice {
@@ -914,7 +916,7 @@ mod of_two {
         assert!(!is_over(&ends));
         let frames = frames();
         let answer = Command::AnswerSync { stream, frames };
-        ends[1].turn(now, |session, turn| session.handle_command(turn, answer));
+        ends[1].cycle(now, |session, cycle| session.handle_command(cycle, answer));
         settle(&mut ends, now);
         assert_eq!(ended(&mut ends[0]), Some((stream, true)));
         for end in &mut ends {
@@ -956,8 +958,8 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair(now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Use)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Use)
         });
         settle(&mut ends, now);
         let [first, second] = &mut ends;
@@ -1013,8 +1015,8 @@ mod of_two {
             end.node.hello.protocol = (1, version);
         }
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Use)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Use)
         });
         settle(&mut ends, now);
         ends
@@ -1024,8 +1026,8 @@ mod of_two {
     fn far_apart(now: Instant) -> [End; 2] {
         let mut ends = pair_at(["192.0.2.1:1", "192.0.2.2:1"], Config::default(), 7, now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Use)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Use)
         });
         settle(&mut ends, now);
         ends
@@ -1057,7 +1059,7 @@ mod of_two {
                     .session
                     .receive(&mut bytes, segment, from, &mut receiver.node, now);
             }
-            receiver.turn(now, |session, turn| session.proceed(turn));
+            receiver.cycle(now, |session, cycle| session.proceed(cycle));
             ends.swap(0, 1);
         }
 
@@ -1205,7 +1207,7 @@ mod of_two {
         packets_of(&mut ends[0], now)
     }
 
-    /// Ends a turn, and returns the packets that it sends.
+    /// Ends a cycle, and returns the packets that it sends.
     fn packets_of(end: &mut End, now: Instant) -> Vec<Vec<u8>> {
         end.session.write(now);
         let mut packets = Vec::new();
@@ -1217,14 +1219,14 @@ mod of_two {
         packets
     }
 
-    /// Lets an end receive packets in one turn, and returns what it answers at once.
+    /// Lets an end receive packets in one cycle, and returns what it answers at once.
     fn answers_to(end: &mut End, packets: Vec<Vec<u8>>, now: Instant) -> Vec<Vec<u8>> {
         for mut packet in packets {
             let End { session, node } = &mut *end;
             let length = packet.len();
             session.receive(&mut packet, length, session.path.addr, node, now);
         }
-        end.turn(now, |session, turn| session.proceed(turn));
+        end.cycle(now, |session, cycle| session.proceed(cycle));
         packets_of(end, now)
     }
 
@@ -1371,7 +1373,7 @@ mod of_two {
         assert!(after - before < 50, "{} packets", after - before);
 
         ends[1].node.has_room = true;
-        ends[1].turn(now, |session, turn| session.proceed(turn));
+        ends[1].cycle(now, |session, cycle| session.proceed(cycle));
         settle(&mut ends, now);
         assert_eq!(ends[1].node.messages.len(), 3_100);
     }
@@ -1432,7 +1434,7 @@ mod of_two {
         for _ in 0..4 {
             deliver(second, first.next_batch(false, now).unwrap().0);
         }
-        second.turn(now, |session, turn| session.proceed(turn));
+        second.cycle(now, |session, cycle| session.proceed(cycle));
 
         abort(&mut first.session.outbox);
         first.write(now);
@@ -1443,7 +1445,7 @@ mod of_two {
             }
             number += 1;
         }
-        second.turn(now, |session, turn| session.proceed(turn));
+        second.cycle(now, |session, cycle| session.proceed(cycle));
     }
 
     /// Reads until the stream blocks. Returns how it has ended, if it has.
@@ -1649,7 +1651,7 @@ mod of_two {
     fn a_connection_that_was_chosen_while_the_peer_drained_it_ends_without_a_gap() {
         let now = Instant::now();
         let command = |ends: &mut [End; 2], end: usize, command: Command| {
-            ends[end].turn(now, |session, turn| session.handle_command(turn, command));
+            ends[end].cycle(now, |session, cycle| session.handle_command(cycle, command));
             ends[end].on_time(now);
             exchange(ends, now);
         };
@@ -1681,7 +1683,7 @@ mod of_two {
         assert!(ends[0].session.may_have_missed_messages(&own, &reason));
 
         for command in [Command::Evict, Command::Drain] {
-            ends[0].turn(now, |session, turn| session.handle_command(turn, command));
+            ends[0].cycle(now, |session, cycle| session.handle_command(cycle, command));
             exchange(&mut ends, now);
         }
         ends[0].on_time(now + Config::default().drain_timeout);
@@ -1696,8 +1698,8 @@ mod of_two {
     fn a_peer_that_was_silent_learns_that_this_was_the_reason() {
         let now = Instant::now();
         let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Doubt(true))
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Doubt(true))
         });
         for seconds in 1..=5 {
             ends[0].on_time(now + Duration::from_secs(seconds));
@@ -1724,7 +1726,7 @@ mod of_two {
         exchange(&mut ends, now);
         assert!(ends[1].node.accepted.is_empty());
 
-        ends[1].turn(now, |session, turn| session.end(turn, &CloseReason::Idle));
+        ends[1].cycle(now, |session, cycle| session.end(cycle, &CloseReason::Idle));
         assert_eq!(ends[1].node.accepted, [id]);
         assert!(matches!(read_on(&mut ends[1], id), Some(Ok(()))));
     }
@@ -1771,8 +1773,8 @@ mod of_two {
         };
         let mut ends = pair_with(config, 7, now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Use)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Use)
         });
         ends[1].node.has_room = false;
 
@@ -1790,7 +1792,7 @@ mod of_two {
         assert!(!ends[1].session.is_over());
 
         ends[1].node.has_room = true;
-        ends[1].turn(now, |session, turn| session.proceed(turn));
+        ends[1].cycle(now, |session, cycle| session.proceed(cycle));
         assert_eq!(ends[1].node.messages.len(), 8);
     }
 
@@ -1805,8 +1807,8 @@ mod of_two {
         };
         let mut ends = pair_with(config, 7, now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Use)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Use)
         });
         settle(&mut ends, now);
 
@@ -1847,14 +1849,14 @@ mod of_two {
     fn a_connection_that_only_the_peer_drains_is_reported_once_and_before_the_peer_closes_it() {
         let now = Instant::now();
         let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Drain);
-            session.on_time(turn);
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Drain);
+            session.on_time(cycle);
         });
         exchange(&mut ends, now);
 
         let reports = [4, 5, 6].map(|seconds| {
-            ends[1].turn(now + Duration::from_secs(seconds), Session::on_time);
+            ends[1].cycle(now + Duration::from_secs(seconds), Session::on_time);
             ends[1]
                 .session
                 .notices
@@ -1901,8 +1903,8 @@ mod of_two {
         let now = Instant::now();
         let mut ends = in_use(3, now);
         let id = open_stream(&mut ends[1]);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Evict)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Evict)
         });
         assert!(ends[0].session.is_paused(), "it cannot see the stream yet");
         exchange(&mut ends, now);
@@ -1914,8 +1916,8 @@ mod of_two {
             end.session.stop_raw(id, None);
         }
         repair(&mut ends);
-        ends[0].turn(now, |session, turn| {
-            session.handle_command(turn, Command::Evict)
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Evict)
         });
         exchange(&mut ends, now);
         assert_eq!(eviction_outcome(&mut ends[0]), Some(true));
@@ -1932,8 +1934,8 @@ mod of_two {
         let outbox = &mut ends[0].session.outbox;
         assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None));
         for end in &mut ends {
-            end.turn(now, |session, turn| {
-                session.handle_command(turn, Command::Drain)
+            end.cycle(now, |session, cycle| {
+                session.handle_command(cycle, Command::Drain)
             });
         }
         exchange(&mut ends, now);
@@ -1947,7 +1949,7 @@ mod of_two {
         }
 
         ends[1].node.has_room = true;
-        ends[1].turn(later, |session, turn| session.proceed(turn));
+        ends[1].cycle(later, |session, cycle| session.proceed(cycle));
         exchange(&mut ends, later);
         assert_eq!(ends[1].node.messages, [b"patient"]);
         assert!(ends.iter().all(|end| end.session.is_over()));
@@ -2053,7 +2055,11 @@ mod of_two {
 
     impl Wire {
         #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
-        fn turn(&mut self, ends: &mut [End; 2], mut act: impl FnMut(usize, &mut Session, Instant)) {
+        fn cycle(
+            &mut self,
+            ends: &mut [End; 2],
+            mut act: impl FnMut(usize, &mut Session, Instant),
+        ) {
             let now = Instant::now();
             while self.in_flight.front().is_some_and(|it| it.0 <= now)
                 && let Some((_, to, mut bytes)) = self.in_flight.pop_front()
@@ -2064,8 +2070,8 @@ mod of_two {
             }
             for (index, end) in ends.iter_mut().enumerate() {
                 end.on_time(now);
-                end.turn(now, |session, turn| {
-                    session.proceed(turn);
+                end.cycle(now, |session, cycle| {
+                    session.proceed(cycle);
                     act(index, session, now);
                 });
                 end.write(now);
@@ -2090,8 +2096,8 @@ mod of_two {
             let now = Instant::now();
             let mut ends = pair(now);
             settle(&mut ends, now);
-            ends[0].turn(now, |session, turn| {
-                session.handle_command(turn, Command::Use)
+            ends[0].cycle(now, |session, cycle| {
+                session.handle_command(cycle, Command::Use)
             });
             settle(&mut ends, now);
             let mut scripts: BTreeMap<u64, [Script; 2]> = BTreeMap::new();
@@ -2118,7 +2124,7 @@ mod of_two {
                 for script in &mut script {
                     script.reads_end = script.finish == Finish::InAnswer || chance.below(2) == 0;
                 }
-                ends[opener].turn(now, |session, _| {
+                ends[opener].cycle(now, |session, _| {
                     let id = session
                         .outbox
                         .open_raw(&"orders".into(), &Reservation::default())
@@ -2139,7 +2145,7 @@ mod of_two {
             let mut is_over = false;
             while !is_over {
                 let late = now.elapsed() > Duration::from_secs(30);
-                wire.turn(&mut ends, |side, session, now| {
+                wire.cycle(&mut ends, |side, session, now| {
                     let (arrived, sent) = session.outbox.messages_of(&app);
                     if messages_left > 0 && arrived == sent {
                         // Other data fills the congestion window.

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Session, Turn, life::last_probe::LastProbe, outbox::withdrawal::Withdrawal};
+use super::{Cycle, Session, life::last_probe::LastProbe, outbox::withdrawal::Withdrawal};
 use crate::{
     error::RequestError,
     wire::close::{CloseCode, CloseReason},
@@ -10,8 +10,8 @@ use crate::{
 
 impl Session {
     /// Does the work of all timers that have expired, except QUIC's.
-    pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now;
+    pub(crate) fn on_time(&mut self, cycle: &mut Cycle<'_>) {
+        let now = cycle.now;
         self.drop_quic_events();
         if self.path.acks.expire(now) {
             self.path.pace.must_send = true;
@@ -21,15 +21,15 @@ impl Session {
             self.close_for(CloseCode::Overloaded, CloseReason::HandshakeTimeout(after));
         }
 
-        self.look_after_peer(turn.host.ping_interval(), turn.now);
+        self.look_after_peer(cycle.host.ping_interval(), cycle.now);
         if self.is_watched() || self.config.keep_streams_for.is_some() {
-            self.check_silence(turn);
+            self.check_silence(cycle);
         }
         if self.outbox.requests.next_expiry.is_some_and(|at| now >= at) {
-            self.expire_requests(turn);
+            self.expire_requests(cycle);
         }
         if !self.outbox.congested.is_empty() {
-            self.shed_requests(turn);
+            self.shed_requests(cycle);
         }
         if !self.outbox.raws.refused.is_empty() {
             self.report_refusals_if_due(now);
@@ -53,25 +53,27 @@ impl Session {
     }
 
     #[cold]
-    fn expire_requests(&mut self, turn: &mut Turn<'_>) {
-        for (awaited, withdrawal) in self.outbox.expire(turn.now) {
+    fn expire_requests(&mut self, cycle: &mut Cycle<'_>) {
+        for (awaited, withdrawal) in self.outbox.expire(cycle.now) {
             self.counters.note_given_up(withdrawal);
             if let Some(peer) = &self.peer {
                 let outcome = Err(RequestError::Timeout {
                     peer: peer.clone(),
                     timeout: awaited.timeout,
                 });
-                turn.host.take_reply(awaited, outcome);
+                cycle.host.take_reply(awaited, outcome);
             }
         }
     }
 
     #[cold]
-    fn shed_requests(&mut self, turn: &mut Turn<'_>) {
-        for awaited in self.outbox.shed(turn.now) {
+    fn shed_requests(&mut self, cycle: &mut Cycle<'_>) {
+        for awaited in self.outbox.shed(cycle.now) {
             self.counters.note_given_up(Withdrawal::Unsent);
             if let Some(peer) = self.peer.clone() {
-                turn.host.take_reply(awaited, Err(RequestError::Busy(peer)));
+                cycle
+                    .host
+                    .take_reply(awaited, Err(RequestError::Busy(peer)));
             }
         }
     }

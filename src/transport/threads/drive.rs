@@ -1,4 +1,4 @@
-//! How threads send and receive on a connection. One round of this work is a *turn*, and any thread can take one.
+//! How threads send and receive on a connection. One round of this work is a *cycle*, and any thread can run one.
 //!
 //! **Sending.** A thread puts its data into the outbox, and makes packets of the data. It takes the `Sender` out of the
 //! state, so that it can release the connection's lock during the system call. A second thread that finds no `Sender`
@@ -12,7 +12,7 @@
 //! **Receiving.** The socket is read by the worker, by a thread that waits for the peer, or by a thread that writes much
 //! data to a stream. The module [`reader`](super::reader) chooses the thread.
 //!
-//! **Time.** The end of each turn tells the [`timer`](super::timer) when the connection needs its next turn.
+//! **Time.** The end of each cycle tells the [`timer`](super::timer) when the connection needs its next cycle.
 
 use std::{
     io,
@@ -43,30 +43,30 @@ use crate::{
         calls::dispatch::NodeHost,
         commands::Change,
         connection::{Guard, State, clock},
-        session::{LITTLE_BYTES, MAX_KEPT_NOTICES, Session, Turn},
+        session::{Cycle, LITTLE_BYTES, MAX_KEPT_NOTICES, Session},
         socket::{buffers, sender::Sender},
     },
     wire::close::{CloseCode, CloseReason},
 };
 
-/// A turn makes at most this many receive calls, and reads at most this many bytes. Without the limits, a peer that
+/// A cycle makes at most this many receive calls, and reads at most this many bytes. Without the limits, a peer that
 /// never stops sending could keep the thread reading forever.
 const MAX_RECEIVES: usize = 64;
 const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
 
-/// A turn stops reading after this many bytes, so that the peer gets its first replies early.
+/// A cycle stops reading after this many bytes, so that the peer gets its first replies early.
 ///
 /// The limit does not apply if the peer is quiet and this node expects no reply (`is_quiet`). Each
-/// turn sends an ACK, so more turns would slow down bulk transfers.
+/// cycle sends an ACK, so more cycles would slow down bulk transfers.
 const MAX_URGENT_BYTES: usize = 32 * 1_024;
 
-/// A turn makes at most this many send calls, and leaves the rest to the worker. Without the limit,
+/// A cycle makes at most this many send calls, and leaves the rest to the worker. Without the limit,
 /// data from other threads could keep a caller sending beyond its deadline, or keep the timer
 /// thread from serving other connections.
 const MAX_SENDS: usize = 64;
 
-/// To save a system call, a turn stops after a small read and assumes that the socket is empty.
-/// After `LOOK_FOR_MORE` turns, one turn tests this assumption with another read.
+/// To save a system call, a cycle stops after a small read and assumes that the socket is empty.
+/// After `LOOK_FOR_MORE` cycles, one cycle tests this assumption with another read.
 const LOOK_FOR_MORE: u32 = 16;
 
 /// A peer counts as quiet if it has sent no message, request or application datagram for this long.
@@ -82,9 +82,9 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// for a notice.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(3);
 
-/// What a connection needs from its worker after a turn.
+/// What a connection needs from its worker after a cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AfterTurn {
+pub(super) enum AfterCycle {
     /// Nothing, until its socket or its waker has news.
     Sleeps,
     /// Applications now use the connection, so it must leave the `nd-idle` thread.
@@ -131,7 +131,7 @@ impl Connection {
         self.waker.wake();
         log_safely(|| {
             log::error!(target: "transport", addr:% = self.addr, panic:% = why;
-                "a turn of a connection panicked; the connection is closed");
+                "a cycle of a connection panicked; the connection is closed");
         });
         None
     }
@@ -195,27 +195,27 @@ impl Connection {
             let buffer = &mut buffers::take().0;
             self.receive(&mut state, None, buffer, now);
             self.react(&mut state, buffer, now, Vec::new());
-            self.finish_turn(&mut state, buffer, now);
+            self.finish_cycle(&mut state, buffer, now);
         });
     }
 
     /// Sends the data in the outbox on the calling thread, instead of waking the worker to send it.
     pub(in crate::transport) fn send_now(&self, mut state: Guard<'_>, now: Instant) {
-        self.contain(move || self.finish_turn(&mut state, &mut buffers::take().0, now));
+        self.contain(move || self.finish_cycle(&mut state, &mut buffers::take().0, now));
     }
 
     /// Calls `act` with the session, and then sends what `act` has added. Returns `None` if the connection has ended,
-    /// if the turn panics, or if this thread already holds the lock of a connection ([`State::enter`]).
+    /// if the cycle panics, or if this thread already holds the lock of a connection ([`State::enter`]).
     pub(in crate::transport) fn with_session<T>(
         &self,
-        act: impl FnOnce(&mut Session, &mut Turn<'_>) -> T,
+        act: impl FnOnce(&mut Session, &mut Cycle<'_>) -> T,
     ) -> Option<T> {
         let mut state = State::enter(&self.state).filter(|state| !state.is_over())?;
         self.contain(move || {
             let buffer = &mut buffers::take().0;
             let now = clock();
-            let value = self.begin_turn(&mut state, buffer, now, act);
-            self.finish_turn(&mut state, buffer, now);
+            let value = self.begin_cycle(&mut state, buffer, now, act);
+            self.finish_cycle(&mut state, buffer, now);
             value
         })
     }
@@ -230,28 +230,28 @@ impl Connection {
         if holds_lock() {
             self.command(Command::Change(Change(Box::new(act))));
         } else {
-            self.with_session(|session, turn| act(session, turn.now));
+            self.with_session(|session, cycle| act(session, cycle.now));
         }
     }
 
     /// Calls `act` with the session. If the session's phase has changed, publishes new statistics. Then wakes the
     /// threads that wait for the outbox. `buffer` is scratch space, into which the session reads stream data.
-    pub(super) fn begin_turn<T>(
+    pub(super) fn begin_cycle<T>(
         &self,
         state: &mut State,
         buffer: &mut [u8],
         now: Instant,
-        act: impl FnOnce(&mut Session, &mut Turn<'_>) -> T,
+        act: impl FnOnce(&mut Session, &mut Cycle<'_>) -> T,
     ) -> T {
         let session = &mut state.session;
         let phase = std::mem::discriminant(&session.phase);
-        let mut turn = Turn {
+        let mut cycle = Cycle {
             host: &mut NodeHost::new(self, &mut state.dispatch, now),
             piece: buffer,
             now,
         };
 
-        let value = act(session, &mut turn);
+        let value = act(session, &mut cycle);
         if phase != std::mem::discriminant(&session.phase) {
             if let Some(peer) = &session.peer {
                 self.peer.get_or_init(|| peer.clone());
@@ -266,8 +266,8 @@ impl Connection {
         value
     }
 
-    /// Sends the waiting data, and plans the next turn. If another thread is sending, leaves both to that thread.
-    pub(in crate::transport) fn finish_turn(
+    /// Sends the waiting data, and plans the next cycle. If another thread is sending, leaves both to that thread.
+    pub(in crate::transport) fn finish_cycle(
         &self,
         state: &mut Guard<'_>,
         buffer: &mut [u8],
@@ -308,7 +308,7 @@ impl Connection {
         }
         state.sender = Some(sender);
         if !state.is_over() {
-            self.plan_next_turn(state, now);
+            self.plan_next_cycle(state, now);
         }
     }
 
@@ -362,8 +362,8 @@ impl Connection {
     }
 
     /// Sends pending notices to the reactor, makes sure that some thread reads the socket, and tells
-    /// the timer when the connection needs its next turn.
-    fn plan_next_turn(&self, state: &mut State, now: Instant) {
+    /// the timer when the connection needs its next cycle.
+    fn plan_next_cycle(&self, state: &mut State, now: Instant) {
         let has_unsent_notices = self.send_notices(&mut state.session);
         let is_awaited = !state.session.outbox.requests.is_empty();
         state.reading.look(now, is_awaited);
@@ -395,7 +395,7 @@ impl Connection {
 
         let latest = urgent.unwrap_or(now + IDLE_CHECK_INTERVAL);
         let due = match state.reading.by {
-            // The timer must soon check who reads the socket, so `latest` is less than a millisecond away. The turn at
+            // The timer must soon check who reads the socket, so `latest` is less than a millisecond away. The cycle at
             // that time also checks the session's deadlines, so the timer can ignore them.
             Reader::Vacant(_) | Reader::Caller { in_loop: true }
                 if precision != Precision::Paced =>
@@ -525,7 +525,7 @@ impl Connection {
     /// saves one system call per request, because the worker does not wait for a socket event first.
     ///
     /// No thread can wake the worker from a receive call, so other work may wait for up to [`RECEIVE_TIMEOUT`]. Each
-    /// receive is followed by a turn, which does that work. For a command or a paused stream, this function returns.
+    /// receive is followed by a cycle, which does that work. For a command or a paused stream, this function returns.
     /// It also returns if a handler thread wants to read the requests itself, or if applications send bursts.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
@@ -586,11 +586,11 @@ impl Connection {
                 let is_quiet = !state.dispatch.is_asked(QUIET_AFTER, now);
                 state.reading.take(now, is_quiet);
                 // This thread now reads the socket, so `watch` stops the worker from polling it. Do this before
-                // `finish_turn` sends anything. Otherwise, the peer's answer would also wake the worker.
+                // `finish_cycle` sends anything. Otherwise, the peer's answer would also wake the worker.
                 self.watch(&mut state);
             }
 
-            self.finish_turn(&mut state, buffer, now);
+            self.finish_cycle(&mut state, buffer, now);
             drop(state);
             while reads && let Some(socket) = self.path.own() {
                 reads = self.read_once(socket, effects, deadline, &mut is_done, buffer);
@@ -645,7 +645,7 @@ impl Connection {
         }
 
         let reads = matches!(state.reading.by, Reader::Caller { .. });
-        self.finish_turn(&mut state, buffer, now);
+        self.finish_cycle(&mut state, buffer, now);
         reads
     }
 
@@ -673,7 +673,7 @@ impl Connection {
             return false;
         };
 
-        let must_verify = state.reading.trusted_turns == 0;
+        let must_verify = state.reading.trusted_cycles == 0;
         let mut bytes = 0;
         let mut count = 0;
         while count < MAX_RECEIVES && !state.is_over() {
@@ -711,10 +711,10 @@ impl Connection {
             }
         }
 
-        // Most turns assume that a small read has emptied the socket. A turn with `must_verify` reads again
-        // to check. If it found more data, the next turn checks too.
-        state.reading.trusted_turns = if !must_verify {
-            state.reading.trusted_turns - 1
+        // Most cycles assume that a small read has emptied the socket. A cycle with `must_verify` reads again
+        // to check. If it found more data, the next cycle checks too.
+        state.reading.trusted_cycles = if !must_verify {
+            state.reading.trusted_cycles - 1
         } else if count > 1 {
             0
         } else {
@@ -723,30 +723,30 @@ impl Connection {
         count > 0
     }
 
-    /// Begins a turn: the session carries out `commands`, and then handles the received data and the deadlines that
+    /// Begins a cycle: the session carries out `commands`, and then handles the received data and the deadlines that
     /// have passed.
     fn react(&self, state: &mut State, buffer: &mut [u8], now: Instant, commands: Vec<Command>) {
         if state.is_over() {
             return;
         }
         state.session.on_quic_time(now);
-        self.begin_turn(state, buffer, now, |session, turn| {
+        self.begin_cycle(state, buffer, now, |session, cycle| {
             for command in commands {
-                session.handle_command(turn, command);
+                session.handle_command(cycle, command);
             }
-            session.proceed(turn);
+            session.proceed(cycle);
         });
     }
 
     // ---- the worker
 
-    /// Runs one turn on the worker thread. `woken` says what woke the thread. `on_idle_thread` is true on an
+    /// Runs one cycle on the worker thread. `woken` says what woke the thread. `on_idle_thread` is true on an
     /// `nd-idle` thread, which must not run application code.
-    pub(super) fn serve(&self, woken: Woken, on_idle_thread: bool) -> AfterTurn {
+    pub(super) fn serve(&self, woken: Woken, on_idle_thread: bool) -> AfterCycle {
         let next = self
             .contain(|| self.work(woken, on_idle_thread))
-            .unwrap_or(AfterTurn::Ended);
-        if next == AfterTurn::Ended {
+            .unwrap_or(AfterCycle::Ended);
+        if next == AfterCycle::Ended {
             // Usually `work` has already ended the connection. But after a panic or the command `Abandon`, the
             // connection is still open.
             self.end(CloseReason::Local(CloseCode::Internal));
@@ -754,7 +754,7 @@ impl Connection {
         next
     }
 
-    fn work(&self, woken: Woken, on_idle_thread: bool) -> AfterTurn {
+    fn work(&self, woken: Woken, on_idle_thread: bool) -> AfterCycle {
         // Without an idle CPU, the kernel lets the worker preempt the threads that make a burst, and it would find only
         // one call each time. So it lets them finish. With an idle CPU, this returns at once.
         if woken.by_waker && self.burst_calls.load(Relaxed) > 0 {
@@ -765,7 +765,7 @@ impl Connection {
         let now = clock();
         let mut state = self.state.lock();
         if state.is_over() {
-            return AfterTurn::Ended;
+            return AfterCycle::Ended;
         }
 
         let was_asked = state.dispatch.is_asked(RECEIVE_TIMEOUT, now);
@@ -781,7 +781,7 @@ impl Connection {
             Vec::new()
         };
         if commands.iter().any(|it| matches!(it, Command::Abandon)) {
-            return AfterTurn::Ended;
+            return AfterCycle::Ended;
         }
 
         self.react(&mut state, buffer, now, commands);
@@ -789,28 +789,28 @@ impl Connection {
             state = self.run_effects(state, buffer, now);
         }
 
-        self.finish_turn(&mut state, buffer, now);
-        // `on_idle_thread` is true if a shared `nd-idle` thread runs this turn. That thread must not run
+        self.finish_cycle(&mut state, buffer, now);
+        // `on_idle_thread` is true if a shared `nd-idle` thread runs this cycle. That thread must not run
         // application code, so a connection that an application has used needs its own thread. Even a
         // closed connection needs one, because `end` runs the callbacks of unanswered requests.
         let needs_thread = on_idle_thread && (state.dispatch.is_used() || state.session.is_used());
         if needs_thread {
-            return AfterTurn::NeedsThread;
+            return AfterCycle::NeedsThread;
         }
 
         // The connection must not end while another thread is sending (`state.sender` is `None`). That
-        // thread sends the closing datagram, and then wakes this worker for another turn.
+        // thread sends the closing datagram, and then wakes this worker for another cycle.
         if state.session.is_over() && state.sender.is_some() {
             let reason = state.session.close_reason(&self.context.node);
             drop(state);
             self.end(reason);
-            return AfterTurn::Ended;
+            return AfterCycle::Ended;
         }
 
         if was_asked && state.dispatch.asked_at == Some(now) && !state.calls.expects_bursts(now) {
-            return AfterTurn::ExpectsRequests;
+            return AfterCycle::ExpectsRequests;
         }
-        AfterTurn::Sleeps
+        AfterCycle::Sleeps
     }
 
     /// Moves the connection's socket and waker to the epoll set `set`, which reports them under the number `key`.
@@ -826,7 +826,7 @@ impl Connection {
 
     // ---- the timer
 
-    /// Runs one turn of the connection on the timer thread. Returns `false` if the connection has ended
+    /// Runs one cycle of the connection on the timer thread. Returns `false` if the connection has ended
     /// and no longer needs the timer.
     #[cold]
     pub(in crate::transport) fn look(&self, now: Instant) -> bool {
@@ -849,8 +849,8 @@ impl Connection {
         self.contain(move || {
             let buffer = &mut buffers::take().0;
             state.session.on_quic_time(now);
-            self.begin_turn(&mut state, buffer, now, Session::on_time);
-            self.finish_turn(&mut state, buffer, now);
+            self.begin_cycle(&mut state, buffer, now, Session::on_time);
+            self.finish_cycle(&mut state, buffer, now);
         });
         true
     }

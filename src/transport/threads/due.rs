@@ -33,7 +33,7 @@ pub(crate) struct Due {
 
 impl Due {
     /// Returns a `Due` without a deadline, for a new connection. The timer has nothing to do yet,
-    /// because the worker runs the connection's first turn.
+    /// because the worker runs the connection's first cycle.
     pub(crate) fn never() -> Self {
         Self {
             at: AtomicU64::new(Time::MAX),

@@ -43,8 +43,8 @@ impl Connection {
             let unacknowledged = self.count_losses(&state.session.outbox);
             let own = &self.context.node;
             let may_have_missed = state.session.may_have_missed_messages(own, &reason);
-            self.begin_turn(&mut state, &mut [], now, |session, turn| {
-                session.end(turn, &reason);
+            self.begin_cycle(&mut state, &mut [], now, |session, cycle| {
+                session.end(cycle, &reason);
             });
 
             state.dispatch.recent = None;

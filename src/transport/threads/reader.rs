@@ -58,9 +58,9 @@ pub(crate) struct Reading {
     /// Counts large stream writes in a row. A pause between two writes only halves the count, because
     /// the pause may be a brief stall of the host and not the end of the transfer.
     writes: u32,
-    /// The number of remaining turns that stop reading the socket after a small read, because the
-    /// socket is then probably empty. This saves a system call. At 0, the next turn does read again.
-    pub(super) trusted_turns: u32,
+    /// The number of remaining cycles that stop reading the socket after a small read, because the
+    /// socket is then probably empty. This saves a system call. At 0, the next cycle does read again.
+    pub(super) trusted_cycles: u32,
     /// When a handler thread last offered to read the socket.
     pub(super) offered_at: Option<Instant>,
 }
@@ -92,7 +92,7 @@ impl Reading {
 
         self.writes = (self.writes + 1).min(4 * BULK_WRITES);
         self.left_at = Some(now);
-        self.trusted_turns = 0;
+        self.trusted_cycles = 0;
 
         let is_vacant = match self.by {
             Reader::Vacant(_) => true,

@@ -2,7 +2,7 @@
 //!
 //! A worker sleeps until the socket of a connection has data, or until another thread wakes the
 //! worker. The worker then receives and sends for this connection. One round of this work is called
-//! a *turn* ([`drive`](super::drive)).
+//! a *cycle* ([`drive`](super::drive)).
 //!
 //! Each connection begins on a thread that serves many connections. When an application of either node first uses the
 //! connection, the thread stays with that connection, and a new thread takes over the others. So an unused connection
@@ -23,7 +23,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::drive::AfterTurn;
+use super::drive::AfterCycle;
 use crate::{
     sys::{
         threads,
@@ -152,7 +152,7 @@ impl SharedWorker {
                     connection.waker.clear();
                 }
                 let mut outcome = connection.serve(woken, self.is_for_idle);
-                if outcome == AfterTurn::NeedsThread {
+                if outcome == AfterCycle::NeedsThread {
                     if let Ok(set) = self.stay_with(&connection) {
                         return Some((connection, set));
                     }
@@ -164,7 +164,7 @@ impl SharedWorker {
                     }
                     outcome = connection.serve(Woken::BY_ALL, false);
                 }
-                if outcome == AfterTurn::Ended {
+                if outcome == AfterCycle::Ended {
                     let connections = &mut self.served.lock().connections;
                     connections.remove(&key);
                     if connections.is_empty() {
@@ -203,9 +203,9 @@ fn run_alone(connection: &Connection, set: &PollSet) {
     let mut woken = Woken::BY_ALL;
     loop {
         match connection.serve(woken, false) {
-            AfterTurn::Ended => return,
-            AfterTurn::ExpectsRequests => connection.attend(),
-            AfterTurn::Sleeps | AfterTurn::NeedsThread => {}
+            AfterCycle::Ended => return,
+            AfterCycle::ExpectsRequests => connection.attend(),
+            AfterCycle::Sleeps | AfterCycle::NeedsThread => {}
         }
         woken = match set.sleep_for(&connection.waker) {
             Ok(woken) => woken,

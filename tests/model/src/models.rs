@@ -82,7 +82,7 @@ struct Socket {
 }
 
 impl Wire {
-    fn finish_turn(&self, reading: &mut Reading, now: Instant) {
+    fn finish_cycle(&self, reading: &mut Reading, now: Instant) {
         reading.look(now, false);
         self.watch(reading);
     }
@@ -111,7 +111,7 @@ impl Wire {
         // A thread unlocks while it sends.
         drop(reading);
         self.peer.send(id).expect("the peer is there");
-        self.finish_turn(&mut self.reading.lock(), now);
+        self.finish_cycle(&mut self.reading.lock(), now);
         while reads {
             let mut socket = self.socket.lock();
             while socket.replies.is_empty() {
@@ -126,7 +126,7 @@ impl Wire {
                 reading.leave(now, is_alone);
             }
             reads = matches!(reading.by, Reader::Caller { .. });
-            self.finish_turn(&mut reading, now);
+            self.finish_cycle(&mut reading, now);
         }
         slot.wait(far());
         *self.waiting.lock() -= 1;
@@ -148,7 +148,7 @@ impl Wire {
                 let replies = std::mem::take(&mut self.socket.lock().replies);
                 replies.iter().for_each(|reply| self.slots[*reply].fill(()));
             }
-            self.finish_turn(&mut reading, now);
+            self.finish_cycle(&mut reading, now);
         }
     }
 
@@ -164,7 +164,7 @@ impl Wire {
             }
             drop(socket);
             let later = now + Duration::from_secs(10);
-            self.finish_turn(&mut self.reading.lock(), later);
+            self.finish_cycle(&mut self.reading.lock(), later);
         }
     }
 }

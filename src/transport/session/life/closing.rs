@@ -3,7 +3,7 @@
 use crate::{
     error::RequestError,
     names::NodeId,
-    transport::session::{Phase, Session, Turn},
+    transport::session::{Cycle, Phase, Session},
     wire::{
         close::{CloseCode, CloseReason, UNACKNOWLEDGED},
         framing::{FramingError, StreamKind},
@@ -68,9 +68,9 @@ impl Session {
     /// Tells all waiting callers that the connection has ended. Keeps the raw streams (plain byte
     /// streams), because applications can still read what has arrived on them.
     #[cold]
-    pub(crate) fn end(&mut self, turn: &mut Turn<'_>, reason: &CloseReason) {
-        self.open_waiting_raws(turn);
-        let host = &mut *turn.host;
+    pub(crate) fn end(&mut self, cycle: &mut Cycle<'_>, reason: &CloseReason) {
+        self.open_waiting_raws(cycle);
+        let host = &mut *cycle.host;
         self.enter(Phase::Ended(reason.clone()));
         self.end_raws(host, reason);
 

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use crate::{
     transport::{
         Notice,
-        session::{Phase, Session, Turn},
+        session::{Cycle, Phase, Session},
     },
     wire::{
         close::{CloseCode, CloseReason},
@@ -89,9 +89,9 @@ impl Session {
     }
 
     #[cold]
-    pub(crate) fn begin_drain(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn begin_drain(&mut self, cycle: &Cycle<'_>) {
         // Only the node with the lower name can be sure that the connection is unused, because it sends USE.
-        let is_lower = Some(&turn.host.hello().node) < self.peer.as_ref();
+        let is_lower = Some(&cycle.host.hello().node) < self.peer.as_ref();
         let timeout = if matches!(self.phase, Phase::Up) && is_lower {
             self.config.drain_timeout.min(UNUSED_TIMEOUT)
         } else {
@@ -104,9 +104,9 @@ impl Session {
 
         // Restarts the health pings, which are more frequent while draining. New messages to the peer are
         // held back until this connection is drained or closed, so a dead peer must be detected quickly.
-        self.life.health.begin_anew(turn.now);
+        self.life.health.begin_anew(cycle.now);
         if self.outbox.unacknowledged() > 0 {
-            self.ping_now(turn.now);
+            self.ping_now(cycle.now);
         }
     }
 

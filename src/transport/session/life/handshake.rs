@@ -17,7 +17,7 @@ use crate::{
     transport::{
         Notice,
         endpoint::tls,
-        session::{Host, Phase, Refusal, Session, Turn, outbox::CONTROL, protocol, refusal},
+        session::{Cycle, Host, Phase, Refusal, Session, outbox::CONTROL, protocol, refusal},
     },
     trust,
     wire::{
@@ -31,12 +31,12 @@ impl Session {
     /// Checks the peer's certificate as soon as the TLS handshake has ended. If this node opened the
     /// connection, it then sends its own name in the frame HELLO.
     #[cold]
-    pub(crate) fn advance(&mut self, turn: &Turn<'_>, deadline: Instant) {
+    pub(crate) fn advance(&mut self, cycle: &Cycle<'_>, deadline: Instant) {
         if self.life.closing.is_some() || !self.quic.is_established() {
             return;
         }
 
-        self.phase = match self.greet(turn.host, deadline) {
+        self.phase = match self.greet(cycle.host, deadline) {
             Ok(phase) => phase,
             Err(refusal) => Phase::Handshaking {
                 deadline,
@@ -114,21 +114,21 @@ impl Session {
     #[cold]
     pub(crate) fn take_handshake_frame(
         &mut self,
-        turn: &Turn<'_>,
+        cycle: &Cycle<'_>,
         frame: Option<Control>,
     ) -> Result<(), Refusal> {
         match (&mut self.phase, frame) {
             (&mut Phase::Hello { deadline }, Some(Control::Hello(hello))) => {
                 if hello.refuses_messages {
-                    self.on_peer_stopping(turn.host, true);
+                    self.on_peer_stopping(cycle.host, true);
                 }
                 let hello =
                     Hello::from_wire(hello).map_err(|_| protocol(FramingError::Preamble))?;
-                self.take_hello(turn, hello, deadline)?;
+                self.take_hello(cycle, hello, deadline)?;
             }
             (Phase::Ready { hello, .. }, Some(Control::Ready(_))) => {
                 let hello = Hello::clone(hello);
-                self.come_up(turn.now);
+                self.come_up(cycle.now);
                 self.report_up(hello);
             }
             (Phase::Enrolling { has_asked, .. }, Some(Control::Enroll(request))) if !*has_asked => {
@@ -145,13 +145,13 @@ impl Session {
     #[cold]
     fn take_hello(
         &mut self,
-        turn: &Turn<'_>,
+        cycle: &Cycle<'_>,
         hello: Hello,
         deadline: Instant,
     ) -> Result<(), Refusal> {
-        self.check_hello(&turn.host.hello(), &hello)?;
+        self.check_hello(&cycle.host.hello(), &hello)?;
         if self.side == Side::Accepted {
-            check_room(turn.host, &hello)?;
+            check_room(cycle.host, &hello)?;
         }
 
         self.life.peer_boot = Some(hello.boot);
@@ -164,15 +164,15 @@ impl Session {
         self.outbox.aborts_replies = hello.takes_aborted_replies();
         self.outbox.raws.peer_sends_done = hello.shares_streams();
         if hello.knows_deadlines() {
-            self.life.clock_started_at = Some(turn.now);
+            self.life.clock_started_at = Some(cycle.now);
         }
 
         if self.side == Side::Dialed {
             self.phase = Phase::Approving { deadline };
             self.report_up(hello);
         } else {
-            let mut own = HelloWire::from(turn.host.hello());
-            own.refuses_messages = turn.host.admission() > Admission::Messages;
+            let mut own = HelloWire::from(cycle.host.hello());
+            own.refuses_messages = cycle.host.admission() > Admission::Messages;
             self.outbox.push_control(Control::Hello(own));
             let hello = Box::new(hello);
             self.phase = Phase::Ready { deadline, hello };

@@ -21,7 +21,7 @@ use crate::{
     observe::rows::{ConnectionInfo, Doubt, Side},
     transport::{
         Notice, millis,
-        session::{MAX_KEPT_NOTICES, Session, Turn},
+        session::{Cycle, MAX_KEPT_NOTICES, Session},
     },
     wire::{
         close::{CloseCode, CloseReason},
@@ -322,11 +322,11 @@ impl Session {
     }
 
     #[cold]
-    pub(crate) fn on_ping(&mut self, turn: &Turn<'_>, id: u64) {
-        self.check_distance(turn.now);
+    pub(crate) fn on_ping(&mut self, cycle: &Cycle<'_>, id: u64) {
+        self.check_distance(cycle.now);
 
-        let age = turn.host.reactor_age();
-        let interval = turn.host.ping_interval();
+        let age = cycle.host.reactor_age();
+        let interval = cycle.host.ping_interval();
         let mut pong = Pong {
             id,
             reactor_age_ms: 0,
@@ -334,7 +334,7 @@ impl Session {
             clock_ms: self
                 .life
                 .clock_started_at
-                .map(|start| millis(turn.now - start)),
+                .map(|start| millis(cycle.now - start)),
         };
         if age <= REACTOR_FRESH.max(interval / 10) {
             pong.reactor_age_ms = millis(age);

@@ -14,7 +14,7 @@ use crate::{
     error::RequestError,
     transport::{
         Notice,
-        session::{Phase, Session, Turn, outbox::withdrawal::Withdrawal},
+        session::{Cycle, Phase, Session, outbox::withdrawal::Withdrawal},
     },
     wire::{
         close::{CloseCode, CloseReason},
@@ -25,15 +25,16 @@ use crate::{
 impl Session {
     /// Closes or parks the connection if the peer has been silent for too long.
     #[cold]
-    pub(crate) fn check_silence(&mut self, turn: &mut Turn<'_>) {
-        if self.life.up_at.is_none() || self.life.closing.is_some() || !self.is_given_up(turn.now) {
+    pub(crate) fn check_silence(&mut self, cycle: &mut Cycle<'_>) {
+        if self.life.up_at.is_none() || self.life.closing.is_some() || !self.is_given_up(cycle.now)
+        {
             return;
         }
 
         if self.life.eviction.is_agreed {
             self.close_drained();
-        } else if self.keeps_streams(turn.now) {
-            self.park(turn, CloseReason::Idle);
+        } else if self.keeps_streams(cycle.now) {
+            self.park(cycle, CloseReason::Idle);
         } else {
             self.close_for(CloseCode::SILENT, CloseReason::Idle);
         }
@@ -67,7 +68,7 @@ impl Session {
 
     /// Ends all on this connection except its raw streams.
     #[cold]
-    pub(crate) fn park(&mut self, turn: &mut Turn<'_>, reason: CloseReason) {
+    pub(crate) fn park(&mut self, cycle: &mut Cycle<'_>, reason: CloseReason) {
         let (Some(peer), Some(boot)) = (self.peer.clone(), self.life.peer_boot) else {
             return;
         };
@@ -77,9 +78,9 @@ impl Session {
 
         self.outbox.push_control(Control::Parked(true));
         let may_have_missed =
-            self.may_have_missed_messages(&turn.host.hello().node, &CloseReason::Idle);
+            self.may_have_missed_messages(&cycle.host.hello().node, &CloseReason::Idle);
         if !self.phase.is_draining() {
-            self.begin_drain(turn);
+            self.begin_drain(cycle);
         }
         if let Phase::Draining(drain) = &mut self.phase {
             drain.parked_for = Some(reason.clone());
@@ -91,7 +92,7 @@ impl Session {
             .pings
             .retain(|_, ping| ping.waiter.is_none());
 
-        let unacknowledged = turn.host.lose_messages(&self.outbox);
+        let unacknowledged = cycle.host.lose_messages(&self.outbox);
         for id in self.outbox.drop_messages() {
             // QUIC must not repeat them, or the peer could take them for newer than those of the next connection.
             let _ = self.quic.stream_shutdown(id, quiche::Shutdown::Write, 0);
@@ -100,7 +101,7 @@ impl Session {
 
         let requests: Vec<u64> = self.outbox.requests.iter().map(|it| it.id).collect();
         for id in requests {
-            let Some((awaited, withdrawal)) = self.outbox.withdraw(id, turn.now) else {
+            let Some((awaited, withdrawal)) = self.outbox.withdraw(id, cycle.now) else {
                 continue;
             };
             // The rest of a request that has begun to leave may still follow.
@@ -112,7 +113,7 @@ impl Session {
                     reason: reason.to_string(),
                 }
             };
-            turn.host.take_reply(awaited, Err(error));
+            cycle.host.take_reply(awaited, Err(error));
         }
 
         self.outbox.has_changed = true;

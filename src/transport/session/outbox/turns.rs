@@ -1,4 +1,4 @@
-//! Keeps track of the raw and sync streams that have something to send, so that a turn need not look at the others.
+//! Keeps track of the raw and sync streams that have something to send, so that a cycle need not look at the others.
 //!
 //! A connection can have thousands of these *bidirectional* streams, most of them idle or stalled. The streams of one flow
 //! take turns. One that has just got a few bytes goes before those that send much.

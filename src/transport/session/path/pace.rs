@@ -19,12 +19,12 @@ use crate::transport::{
 /// is also the longest burst, which the queue of the bottleneck must hold.
 pub(crate) const SEND_AHEAD: Duration = Duration::from_millis(1);
 
-/// After a loss, QUIC may hold its retransmissions back until acknowledgements arrive. So for this long, every turn
+/// After a loss, QUIC may hold its retransmissions back until acknowledgements arrive. So for this long, every cycle
 /// asks QUIC for packets to send.
 const REPAIR_TIME: Duration = Duration::from_millis(100);
 
-/// How many streams with nothing to send a turn skips when there was no loss lately. To try once for each of a thousand
-/// open streams would cost more than the rest of the turn. If more are left, the next turn goes on.
+/// How many streams with nothing to send a cycle skips when there was no loss lately. To try once for each of a thousand
+/// open streams would cost more than the rest of the cycle. If more are left, the next cycle goes on.
 const LATE_IDLE_STREAMS: usize = 32;
 
 /// An upper bound for the size of an ACK frame, unless many packets were lost.
@@ -68,7 +68,7 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// Notes that QUIC may need several turns to retransmit what was lost.
+    /// Notes that QUIC may need several cycles to retransmit what was lost.
     pub(crate) fn expect_repairs(&mut self, now: Instant) {
         self.repairing_since = Some(now);
     }

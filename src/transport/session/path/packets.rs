@@ -62,7 +62,7 @@ impl Session {
         let sizes = self.packet_sizes();
         let is_searching = sizes.probe > sizes.full;
         // QUIC probes only in a packet without an acknowledgement, and a probe must begin its batch. So the first packet
-        // of a turn leaves alone.
+        // of a cycle leaves alone.
         let is_first = std::mem::take(&mut self.path.pace.is_first_batch);
         let together = together && !(is_searching && is_first);
         let is_paced = self.quic.gcongestion_enabled() == Some(true)

@@ -18,7 +18,7 @@ use crate::{
         Notice,
         endpoint::quic::{DATAGRAM_QUEUE, Quic},
         session::{
-            Host, MAX_KEPT_NOTICES, Phase, Refusal, Session, Taken, Turn,
+            Cycle, Host, MAX_KEPT_NOTICES, Phase, Refusal, Session, Taken,
             flow::windows::Progress,
             life::drain::Drain,
             outbox::{self, CONTROL},
@@ -44,7 +44,7 @@ const MAX_SYNC_FRAMES: usize = 20_000;
 const MAX_PARTIAL_UNITS: usize = 6;
 
 /// quiche lists a raw stream as readable for as long as its application leaves bytes unread. If it lists more streams than
-/// this, the session clears the list, so that each turn need not visit them all again.
+/// this, the session clears the list, so that each cycle need not visit them all again.
 const MAX_UNREAD_LISTED: usize = 16;
 
 /// One stream on which the peer sends data.
@@ -259,7 +259,7 @@ impl Session {
         self.inbound.streams.insert(id, Some(Box::new(incoming)));
     }
 
-    pub(crate) fn read_streams(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn read_streams(&mut self, cycle: &mut Cycle<'_>) {
         if matches!(self.phase, Phase::Handshaking { .. }) {
             return;
         }
@@ -268,7 +268,7 @@ impl Session {
         if readable.len() > 0 {
             self.path.acks.note_data();
         }
-        if readable.len() > MAX_UNREAD_LISTED && self.may_deliver(turn.host) {
+        if readable.len() > MAX_UNREAD_LISTED && self.may_deliver(cycle.host) {
             // quiche lists a stream again when it was read empty and gets new bytes.
             while self.quic.stream_readable_next().is_some() {}
         }
@@ -279,10 +279,10 @@ impl Session {
         }
 
         let news = readable.filter(|id| !stalled.contains(id));
-        // Takes the buffer out of `turn`, because decoded units borrow the buffer while other functions change `turn`.
-        let piece = std::mem::take(&mut turn.piece);
+        // Takes the buffer out of `cycle`, because decoded units borrow the buffer while other functions change `cycle`.
+        let piece = std::mem::take(&mut cycle.piece);
         for id in news.chain(stalled.iter().copied()) {
-            if let Err(Refusal { code, reason }) = self.visit(turn, piece, id) {
+            if let Err(Refusal { code, reason }) = self.visit(cycle, piece, id) {
                 self.close_for(code, reason);
                 return;
             }
@@ -324,7 +324,7 @@ impl Session {
     }
 
     /// Reads a stream. Does nothing if it is too early to read this stream, for example during the handshake.
-    fn visit(&mut self, turn: &mut Turn<'_>, piece: &mut [u8], id: u64) -> Result<(), Refusal> {
+    fn visit(&mut self, cycle: &mut Cycle<'_>, piece: &mut [u8], id: u64) -> Result<(), Refusal> {
         let may_read = match self.phase {
             Phase::Handshaking { .. } | Phase::Ended(_) => false,
             // Until this node knows the peer, it reads only the control stream, on which the peer sends its
@@ -336,7 +336,7 @@ impl Session {
             // This node reads the control stream and the sync streams, which are bidirectional. Raw
             // streams are bidirectional too, but `Session::open` holds them back.
             Phase::Up | Phase::InUse | Phase::Draining(_) => {
-                is_bidirectional(id) || self.may_deliver(turn.host)
+                is_bidirectional(id) || self.may_deliver(cycle.host)
             }
         };
 
@@ -370,17 +370,17 @@ impl Session {
         }
 
         let mut incoming = incoming.unwrap_or_else(Incoming::unopened);
-        match self.read(turn, piece, id, &mut incoming)? {
+        match self.read(cycle, piece, id, &mut incoming)? {
             Reading::Waiting => {
                 // The reader of a raw stream is its application.
                 if !incoming.is(StreamKind::Raw) {
                     incoming.progress.note_caught_up();
                 }
-                self.put_back(turn.host, id, incoming)
+                self.put_back(cycle.host, id, incoming)
             }
             Reading::Stalled => {
                 self.inbound.stalled.insert(id);
-                self.put_back(turn.host, id, incoming)
+                self.put_back(cycle.host, id, incoming)
             }
             end @ (Reading::Finished | Reading::Reset) => self.end_incoming(id, &incoming, end),
         }
@@ -455,19 +455,19 @@ impl Session {
 
     fn read(
         &mut self,
-        turn: &mut Turn<'_>,
+        cycle: &mut Cycle<'_>,
         piece: &mut [u8],
         id: u64,
         incoming: &mut Incoming,
     ) -> Result<Reading, Refusal> {
         if let Some(unit) = incoming.blocked.take()
-            && self.deliver(turn, id, incoming, Cow::Owned(unit))?
+            && self.deliver(cycle, id, incoming, Cow::Owned(unit))?
         {
             return Ok(Reading::Stalled);
         }
 
         let leftover = std::mem::take(&mut incoming.leftover);
-        if self.decode(turn, id, incoming, &leftover)? {
+        if self.decode(cycle, id, incoming, &leftover)? {
             return Ok(Reading::Stalled);
         }
 
@@ -482,7 +482,7 @@ impl Session {
                 return incoming.judge_end(id);
             }
 
-            if self.is_crowded(id) || self.must_hold_up(turn, id, incoming)? {
+            if self.is_crowded(id) || self.must_hold_up(cycle, id, incoming)? {
                 return Ok(Reading::Stalled);
             }
 
@@ -497,7 +497,7 @@ impl Session {
                 Err(_) => return Ok(Reading::Reset),
             };
 
-            if self.decode(turn, id, incoming, &piece[..length])? {
+            if self.decode(cycle, id, incoming, &piece[..length])? {
                 return Ok(Reading::Stalled);
             }
 
@@ -512,7 +512,7 @@ impl Session {
     /// must stop reading the stream for now.
     fn decode(
         &mut self,
-        turn: &mut Turn<'_>,
+        cycle: &mut Cycle<'_>,
         id: u64,
         incoming: &mut Incoming,
         mut input: &[u8],
@@ -530,7 +530,7 @@ impl Session {
                 return Ok(false);
             };
 
-            incoming.is_waiting = !self.open(turn, id, incoming, &preamble)?;
+            incoming.is_waiting = !self.open(cycle, id, incoming, &preamble)?;
             if incoming.is_waiting || preamble.kind == StreamKind::Raw {
                 incoming.leftover = input.to_vec();
                 if incoming.fin && self.outbox.marks_ends && !incoming.is_waiting {
@@ -553,7 +553,7 @@ impl Session {
                 return Err(protocol(FramingError::TooLarge));
             }
 
-            if self.deliver(turn, id, incoming, unit)? {
+            if self.deliver(cycle, id, incoming, unit)? {
                 incoming.leftover = input.to_vec();
                 return Ok(true);
             }
@@ -564,7 +564,7 @@ impl Session {
     /// Gives applications the raw streams that wait for the choice of this connection, because it is about to end. QUIC has
     /// acknowledged their bytes, so the peer may take them for delivered.
     #[cold]
-    pub(crate) fn open_waiting_raws(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn open_waiting_raws(&mut self, cycle: &mut Cycle<'_>) {
         let waiting: Vec<u64> = self
             .incoming()
             .filter(|(_, it)| {
@@ -581,7 +581,7 @@ impl Session {
             self.phase = Phase::Draining(Drain::default());
             if let Some(mut incoming) = self.inbound.streams.remove(&id).flatten() {
                 let leftover = std::mem::take(&mut incoming.leftover);
-                if self.decode(turn, id, &mut incoming, &leftover).is_ok() {
+                if self.decode(cycle, id, &mut incoming, &leftover).is_ok() {
                     self.inbound.streams.insert(id, Some(incoming));
                 }
             }
@@ -593,12 +593,12 @@ impl Session {
     /// no application wants it.
     fn deliver(
         &mut self,
-        turn: &mut Turn<'_>,
+        cycle: &mut Cycle<'_>,
         id: u64,
         incoming: &mut Incoming,
         unit: Cow<'_, [u8]>,
     ) -> Result<bool, Refusal> {
-        match self.hand_over(turn, id, incoming, unit)? {
+        match self.hand_over(cycle, id, incoming, unit)? {
             Taken::Yes => incoming.assembly = None,
             Taken::Late(inbox, ticket) => {
                 incoming.assembly = None;
@@ -662,7 +662,7 @@ impl Session {
     #[cold]
     fn open(
         &mut self,
-        turn: &mut Turn<'_>,
+        cycle: &mut Cycle<'_>,
         id: u64,
         incoming: &mut Incoming,
         preamble: &Preamble,
@@ -690,10 +690,10 @@ impl Session {
 
         incoming.decoder.set_max_unit_bytes(max_unit);
         if kind == StreamKind::Raw {
-            if !self.may_deliver(turn.host) {
+            if !self.may_deliver(cycle.host) {
                 return Ok(false);
             }
-            self.open_raw_of_peer(turn, id, incoming, &preamble.app);
+            self.open_raw_of_peer(cycle, id, incoming, &preamble.app);
         } else if kind.is_single() {
             // If the peer already has too many streams for large requests or replies, the new stream waits.
             // This is no protocol error: the peer may have ended an older stream, whose last packet is still
@@ -704,7 +704,7 @@ impl Session {
         } else if kind == StreamKind::Messages && self.phase.is_parked() {
             incoming.drop_rest();
         } else if kind == StreamKind::Messages {
-            incoming.order = turn.host.open_messages(&preamble.app);
+            incoming.order = cycle.host.open_messages(&preamble.app);
             if incoming.order.is_none() {
                 incoming.refuse(id, &mut self.outbox);
             }
@@ -757,7 +757,7 @@ impl Session {
 
     fn hand_over(
         &mut self,
-        turn: &mut Turn<'_>,
+        cycle: &mut Cycle<'_>,
         id: u64,
         incoming: &mut Incoming,
         unit: Cow<'_, [u8]>,
@@ -769,7 +769,7 @@ impl Session {
 
         match preamble.kind {
             StreamKind::Control => {
-                self.take_control(turn, Control::decode(&unit).map_err(malformed)?)?;
+                self.take_control(cycle, Control::decode(&unit).map_err(malformed)?)?;
                 incoming.decoder.set_max_unit_bytes(MAX_CONTROL_BYTES);
             }
             StreamKind::Sync if incoming.frames > MAX_SYNC_FRAMES => {
@@ -788,13 +788,13 @@ impl Session {
                     self.notices.push_back(Notice::Overtaken);
                     return Ok(Taken::Unwanted);
                 }
-                if self.has_peer_recalled() && turn.host.is_of_program(&preamble.app) {
+                if self.has_peer_recalled() && cycle.host.is_of_program(&preamble.app) {
                     return Ok(Taken::Unwanted);
                 }
-                let taken = turn.host.take_message(&preamble.app, unit);
+                let taken = cycle.host.take_message(&preamble.app, unit);
                 if let Taken::Yes = taken {
                     incoming.delivered += 1;
-                    self.note_delivered(id, turn.now);
+                    self.note_delivered(id, cycle.now);
                 }
                 return Ok(taken);
             }
@@ -805,17 +805,17 @@ impl Session {
                     return Ok(Taken::Yes);
                 }
 
-                let timing = self.life.peer_clock.timing(turn.now, &head);
-                if timing.deadline < turn.now {
-                    self.check_peer_clock(turn.now);
+                let timing = self.life.peer_clock.timing(cycle.now, &head);
+                if timing.deadline < cycle.now {
+                    self.check_peer_clock(cycle.now);
                 }
                 let outbox = &mut self.outbox;
-                return turn
+                return cycle
                     .host
                     .take_request(&preamble.app, &head, &timing, unit, outbox);
             }
             StreamKind::Replies | StreamKind::LargeReply => {
-                self.take_reply(turn, incoming.app(), unit)?;
+                self.take_reply(cycle, incoming.app(), unit)?;
             }
             StreamKind::Raw => return Err(protocol(FramingError::Preamble)),
         }
@@ -825,7 +825,7 @@ impl Session {
     /// Passes a reply to the caller that waits for it.
     fn take_reply(
         &mut self,
-        turn: &mut Turn<'_>,
+        cycle: &mut Cycle<'_>,
         app: &str,
         unit: Cow<'_, [u8]>,
     ) -> Result<(), Refusal> {
@@ -840,7 +840,7 @@ impl Session {
         };
 
         let outcome = Answer::from_wire(status, payload).into_outcome(peer, app);
-        turn.host.take_reply(awaited, outcome);
+        cycle.host.take_reply(awaited, outcome);
         Ok(())
     }
 

@@ -7,7 +7,7 @@
 use super::incoming::Incoming;
 use crate::{
     delivery::assembly::{Assembly, UnitKind},
-    transport::session::{Admitted, Host, Refusal, Session, Turn},
+    transport::session::{Admitted, Cycle, Host, Refusal, Session},
     wire::framing::{MAX_FRAME_BYTES, RequestHead, StreamKind},
 };
 
@@ -49,7 +49,7 @@ impl Session {
     /// Returns true if the rest of a partial unit must stay unread for now.
     pub(super) fn must_hold_up(
         &mut self,
-        turn: &mut Turn<'_>,
+        cycle: &mut Cycle<'_>,
         id: u64,
         incoming: &mut Incoming,
     ) -> Result<bool, Refusal> {
@@ -63,7 +63,7 @@ impl Session {
             return Ok(false);
         }
 
-        incoming.charge_unit(turn.host);
+        incoming.charge_unit(cycle.host);
         let request = incoming.next_request();
         let Some(assembly) = &mut incoming.assembly else {
             return Ok(false);
@@ -81,13 +81,13 @@ impl Session {
         if !assembly.is_memory_short() {
             return Ok(false);
         }
-        self.must_hold_up_request(turn, incoming, &head)
+        self.must_hold_up_request(cycle, incoming, &head)
     }
 
     #[cold]
     fn must_hold_up_request(
         &mut self,
-        turn: &mut Turn<'_>,
+        cycle: &mut Cycle<'_>,
         incoming: &mut Incoming,
         head: &RequestHead,
     ) -> Result<bool, Refusal> {
@@ -97,10 +97,10 @@ impl Session {
             return Ok(false);
         }
 
-        let timing = self.life.peer_clock.timing(turn.now, head);
-        let is_expired = timing.deadline < turn.now;
+        let timing = self.life.peer_clock.timing(cycle.now, head);
+        let is_expired = timing.deadline < cycle.now;
         if is_expired {
-            self.check_peer_clock(turn.now);
+            self.check_peer_clock(cycle.now);
         }
 
         // A caller aborts the stream of an expired request, and that stream must reach its end.
@@ -112,7 +112,7 @@ impl Session {
             }
 
             let app = incoming.app();
-            match turn
+            match cycle
                 .host
                 .admit_partial_request(app, head, &timing, &mut self.outbox)?
             {
@@ -130,7 +130,8 @@ impl Session {
             .as_mut()
             .is_some_and(Assembly::evict_if_over_budget)
         {
-            turn.host
+            cycle
+                .host
                 .refuse_as_overloaded(incoming.app(), head.id, &mut self.outbox);
             incoming.skip_request();
         }
@@ -146,7 +147,7 @@ impl Session {
         })
     }
 
-    /// Asks for another turn if a request has become its caller's oldest since its stream was visited.
+    /// Asks for another cycle if a request has become its caller's oldest since its stream was visited.
     #[cold]
     pub(super) fn wake_for_oldest_request(&self) {
         for id in &self.inbound.stalled {

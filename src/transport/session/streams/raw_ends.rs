@@ -13,7 +13,7 @@ use crate::{
     observe::counts::DropReason,
     transport::{
         Notice,
-        session::{Host, Refusal, Session, Turn, refusal},
+        session::{Cycle, Host, Refusal, Session, refusal},
     },
     wire::{
         close::{CloseCode, CloseReason},
@@ -35,15 +35,15 @@ impl Session {
     #[cold]
     pub(super) fn open_raw_of_peer(
         &mut self,
-        turn: &mut Turn<'_>,
+        cycle: &mut Cycle<'_>,
         id: u64,
         incoming: &mut Incoming,
         app: &str,
     ) {
         let taken = if self.peer_may_open_raw(app) {
-            turn.host.take_stream(app, id)
+            cycle.host.take_stream(app, id)
         } else {
-            turn.host.count_dropped(app, DropReason::InboxFull, 1);
+            cycle.host.count_dropped(app, DropReason::InboxFull, 1);
             Err(StreamRefusal::Overloaded)
         };
 

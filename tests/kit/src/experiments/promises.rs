@@ -62,7 +62,7 @@ const PROMISES: &[Promise] = &[
     promise("E6", "change_gossip_", 1_000, Published("memberlist_published")),
     promise("E8", "gossip_both_ways_", 10, Published("chitchat_limit")),
     promise("E14", "known_within_1_s", 3_600, AtLeast(100.0)),
-    promise("E15", "longest_turn_", 10_000, AtMost(50.0)),
+    promise("E15", "longest_cycle_", 10_000, AtMost(50.0)),
     promise("E16", "joined_after", 1_000, AtMost(60.0)),
     promise("E16", "crash_mistakes", 1_000, AtMost(0.0)),
     promise("E16", "healed_after", 1_000, AtMost(60.0)),

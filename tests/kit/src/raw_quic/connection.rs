@@ -13,7 +13,7 @@ use quiche::{ConnectionId, RecvInfo};
 use super::CONTROL;
 use crate::wait::TIMEOUT;
 
-/// How long a turn waits for its first datagram.
+/// How long a cycle waits for its first datagram.
 const MIN_WAIT: Duration = Duration::from_millis(1);
 const MAX_WAIT: Duration = Duration::from_millis(20);
 
@@ -45,7 +45,7 @@ struct Unsent {
     fin: bool,
 }
 
-/// One end of a connection. It makes progress only during [`Raw::turn`].
+/// One end of a connection. It makes progress only during [`Raw::cycle`].
 pub struct Raw {
     pub quic: quiche::Connection,
     socket: UdpSocket,
@@ -59,7 +59,7 @@ pub struct Raw {
 }
 
 impl Raw {
-    /// Begins to dial. The first call of [`Raw::turn`] sends the first packet.
+    /// Begins to dial. The first call of [`Raw::cycle`] sends the first packet.
     pub fn dial(addr: SocketAddr, server_name: Option<&str>, config: &mut quiche::Config) -> Self {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let local = socket.local_addr().unwrap();
@@ -105,7 +105,7 @@ impl Raw {
     }
 
     /// Sends what is ready, waits briefly for an answer, and reads it.
-    pub fn turn(&mut self) {
+    pub fn cycle(&mut self) {
         self.write();
         self.send();
 
@@ -207,7 +207,7 @@ impl Raw {
                 self.received,
                 self.quic.peer_error()
             );
-            self.turn();
+            self.cycle();
         }
     }
 

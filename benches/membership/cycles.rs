@@ -1,5 +1,5 @@
-//! Measures the longest turn of a real node's reactor. The *reactor* is the thread that makes a node's decisions. A
-//! *turn* is a time in which the reactor computes without a pause. Turns must stay short, even when thousands of
+//! Measures the longest cycle of a real node's reactor. The *reactor* is the thread that makes a node's decisions. A
+//! *cycle* is a time in which the reactor computes without a pause. Cycles must stay short, even when thousands of
 //! members come or go at once.
 //!
 //! One peer tells the node about all these members, as a seed does for a node that joins. Their certificates are real.
@@ -7,7 +7,7 @@
 //! the node is told to reject all their certificates.
 //!
 //! Meanwhile another thread asks the node a cheap question again and again, and measures how much CPU time the reactor
-//! uses before each answer. The largest value is the longest turn. CPU time leaves out what else the machine does.
+//! uses before each answer. The largest value is the longest cycle. CPU time leaves out what else the machine does.
 
 use std::{
     collections::BTreeMap,
@@ -47,7 +47,7 @@ const SYNC_STREAM: u64 = CONTROL + 4;
 
 pub(crate) const E15: Experiment = Experiment {
     name: "E15",
-    title: "a crowd comes and is given up: the longest turn of a real reactor",
+    title: "a crowd comes and is given up: the longest cycle of a real reactor",
     run,
 };
 
@@ -74,7 +74,7 @@ impl Crowd {
 
 fn run(context: &Context) -> Findings {
     let members = context.size(10_000, 100);
-    let cluster = "turns".parse().expect("a label");
+    let cluster = "cycles".parse().expect("a label");
     let authority = CertificateAuthority::new(&cluster, DAY).expect("an authority");
     let node = Node::builder(identity(&authority, "a"))
         .start()
@@ -83,26 +83,26 @@ fn run(context: &Context) -> Findings {
         .expect("it is alone");
     let Crowd { fingerprints, sync } = Crowd::new(&authority, members);
 
-    let idle = longest_turn(&node, || thread::sleep(IDLE_TIME));
+    let idle = longest_cycle(&node, || thread::sleep(IDLE_TIME));
     let mut peer = connect(&authority, &node);
-    let joining = longest_turn(&node, || {
+    let joining = longest_cycle(&node, || {
         peer.push_fin(SYNC_STREAM, sync);
         peer.until("all are members", |_| member_count(&node) >= members);
     });
-    let denying_one = longest_turn(&node, || {
+    let denying_one = longest_cycle(&node, || {
         node.set_denied([fingerprints[0]]).expect("the node runs");
     });
-    let forgetting = longest_turn(&node, || {
+    let forgetting = longest_cycle(&node, || {
         node.set_denied(fingerprints).expect("the node runs");
         peer.until("all are forgotten", |_| member_count(&node) <= 2);
     });
 
     let mut findings = Findings::default();
     for (metric, time) in [
-        ("longest_turn_idle", idle),
-        ("longest_turn_joining", joining),
-        ("longest_turn_denying_one", denying_one),
-        ("longest_turn_forgetting", forgetting),
+        ("longest_cycle_idle", idle),
+        ("longest_cycle_joining", joining),
+        ("longest_cycle_denying_one", denying_one),
+        ("longest_cycle_forgetting", forgetting),
     ] {
         findings.add(metric, members, time.as_secs_f64() * 1_000.0, "ms");
     }
@@ -116,8 +116,8 @@ fn member_count(node: &Node) -> usize {
         .count()
 }
 
-/// Runs `action`, and returns the reactor's longest turn during that time.
-fn longest_turn(node: &Node, action: impl FnOnce()) -> Duration {
+/// Runs `action`, and returns the reactor's longest cycle during that time.
+fn longest_cycle(node: &Node, action: impl FnOnce()) -> Duration {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let prober = scope.spawn(|| probe_until(node, &is_over));
