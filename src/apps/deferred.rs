@@ -67,6 +67,8 @@ struct Backlog {
     /// The requests that the sending thread has not taken yet.
     new: Vec<Waiting>,
     requests: usize,
+    /// The part of `requests` that the library itself has made, such as the answers to queries.
+    requests_of_library: usize,
     /// The bytes of memory that all waiting requests use. The sending thread runs while this number is not 0.
     bytes: usize,
     /// The part of `bytes` that each lane uses. It has no entries of 0.
@@ -76,6 +78,9 @@ struct Backlog {
 impl Backlog {
     fn add(&mut self, request: Waiting) {
         self.requests += 1;
+        if request.inbox.owner == Owner::Library {
+            self.requests_of_library += 1;
+        }
         self.bytes += request.bytes();
         *self.lanes.entry(request.lane()).or_default() += request.bytes();
         self.new.push(request);
@@ -83,6 +88,9 @@ impl Backlog {
 
     fn free(&mut self, request: &Waiting) {
         self.requests -= 1;
+        if request.inbox.owner == Owner::Library {
+            self.requests_of_library -= 1;
+        }
         self.bytes -= request.bytes();
 
         let lane = request.lane();
@@ -336,6 +344,12 @@ impl DeferredRequests {
     /// Returns the number of requests that have neither been sent nor failed.
     pub(crate) fn count(&self) -> usize {
         self.backlog.lock().requests
+    }
+
+    /// Like [`count`](Self::count), but without the library's own requests.
+    pub(crate) fn count_of_program(&self) -> usize {
+        let backlog = self.backlog.lock();
+        backlog.requests - backlog.requests_of_library
     }
 
     /// The main function of the thread that sends each waiting request once its peer is connected.

@@ -249,7 +249,8 @@ impl<'a> Drain<'a> {
         self.deadline = Instant::now();
         let registry = &self.shared.snapshot.registry;
         let local = self.survey_local(Scope::All);
-        let sent = self.survey_sent();
+        // The node refuses queries until its end. Such a refusal is no work of the program, even if it waits for a connection.
+        let sent = self.survey_connections(self.shared.apps.deferred.count_of_program());
         let lost = registry.lost_messages.load(Relaxed) - self.lost_before;
 
         Unfinished {
@@ -386,8 +387,12 @@ impl<'a> Drain<'a> {
     }
 
     fn survey_sent(&self) -> SentWork {
+        self.survey_connections(self.shared.apps.deferred.count())
+    }
+
+    fn survey_connections(&self, deferred_requests: usize) -> SentWork {
         let mut work = SentWork {
-            requests: self.shared.apps.deferred.count(),
+            requests: deferred_requests,
             ..SentWork::default()
         };
         for connection in self.shared.snapshot.links() {

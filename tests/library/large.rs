@@ -17,7 +17,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nodosum::{App, Builder, MemberStatus, Node, NodeId, Profile, Ready, RequestError};
+use nodosum::{
+    App, Builder, MemberStatus, Node, NodeId, Profile, QueryFilter, Ready, RequestError,
+    testing::Cluster, unversioned::transport,
+};
 
 use kit::{
     nodes::{Lab, id},
@@ -324,4 +327,54 @@ fn a_call_that_got_no_connection_in_time_ends_then_and_never_arrives() {
     assert!(!refused.is_empty());
     assert!(refused.iter().all(|payload| !arrived.contains(payload)));
     assert!(answered.iter().all(|payload| arrived.contains(payload)));
+}
+
+#[test]
+fn a_stop_reports_the_waiting_requests_of_the_program_but_not_its_own_answer_to_a_query() {
+    let cluster = Cluster::start_with(MEMBERS, |_, builder| {
+        // The dial of the asker, and the requests that wait for it, must outlast the stop.
+        let config = transport::Config {
+            dial_timeout: TIMEOUT,
+            ..transport::Config::default()
+        };
+        builder
+            .profile(Profile::Wan)
+            .transport(config)
+            .max_connections(4)
+    });
+    let asker = cluster.node("n1");
+    eventually("connections make room", || asker.peers().len() <= 4);
+
+    let (sender, questions) = crossbeam_channel::bounded(MEMBERS);
+    let mut handlers = Vec::new();
+    for node in cluster.nodes().filter(|it| it.id() != asker.id()) {
+        let (sender, name) = (sender.clone(), node.id().clone());
+        let hold = move |_, responder| sender.send((name.clone(), responder)).unwrap();
+        handlers.push(node.on_query_later("load", hold).unwrap());
+    }
+    let _answers = asker
+        .query("load", "", QueryFilter::all(), TIMEOUT)
+        .unwrap();
+    let mut held = Vec::from_iter((1..MEMBERS).map(|_| questions.recv_timeout(TIMEOUT).unwrap()));
+
+    cluster.partition(&["n1"]);
+    held.retain(|(name, _)| {
+        let peers = cluster.node(name.as_str()).peers();
+        peers.iter().all(|it| it.node != *asker.id())
+    });
+    let (name, responder) = held.pop().unwrap();
+    let node = cluster.node(name.as_str());
+    responder.reply(Ok(Vec::new()));
+
+    // The leave fails both requests. This callback holds up the thread that does so, as a busy host can.
+    let (release, released) = crossbeam_channel::bounded::<()>(0);
+    let hold = move |_| {
+        let _ = released.recv_timeout(TIMEOUT);
+    };
+    let app = node.client("echo").unwrap();
+    app.request_then(asker.id(), "", TIMEOUT, hold).unwrap();
+
+    let report = node.shutdown(Duration::from_secs(2));
+    drop(release);
+    assert_eq!(report.unfinished.unanswered_requests, 1);
 }
