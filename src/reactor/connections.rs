@@ -230,7 +230,10 @@ impl Reactor {
             // node forgets which keys the peer had. The peer reports its keys on every new connection.
             self.keyring.forget(peer);
         }
-        self.tell(connection, vec![self.keys_held()]);
+
+        let mut frames = self.missed_announcements(connection);
+        frames.push(self.keys_held());
+        self.tell(connection, frames);
     }
 
     /// Tells each connection to `node` whether `node` is considered dead. A connection to such a node

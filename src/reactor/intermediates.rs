@@ -24,6 +24,15 @@ impl Reactor {
         }
     }
 
+    /// Returns a frame for each CA that this node shows in a handshake. They have the order of the table, because the
+    /// peer verifies them one by one.
+    pub(super) fn own_intermediates(&self) -> Vec<Control> {
+        let presented = self.identity.presented_der();
+        let mut own = self.verifier.certificates.intermediates();
+        own.retain(|der| presented.contains(der));
+        own.into_iter().map(Control::Intermediate).collect()
+    }
+
     pub(super) fn on_intermediates_changed(&self) {
         self.publish_anchors();
 

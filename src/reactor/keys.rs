@@ -171,14 +171,7 @@ impl Reactor {
     /// The exchange ends when all nodes have the same keys.
     pub(super) fn on_keyring_changed(&mut self, now: Instant) {
         *self.shared.context.keyring_digest.lock() = self.keyring.digest().to_vec();
-        let frames = vec![Control::Keyring(self.keyring.encode()), self.keys_held()];
-        let mesh = &self.cluster.mesh;
-        for connection in mesh.connected().flat_map(|(node, _)| mesh.links(node)) {
-            if !self.trust.is_stale(*connection) {
-                self.tell(*connection, frames.clone());
-            }
-        }
-
+        self.announce(&[Control::Keyring(self.keyring.encode()), self.keys_held()]);
         self.rekey.handle_changed(now, &self.keyring);
     }
 

@@ -19,6 +19,7 @@
 )]
 
 pub(crate) mod address;
+mod announcements;
 mod census;
 pub(crate) mod commands;
 mod connections;
@@ -142,6 +143,8 @@ pub(crate) struct Reactor {
     resolver: Resolver,
     verifier: Verifier,
     trust: Trust,
+    /// Connections below this id began their handshake before the last [announcement](announcements).
+    announced_before: Option<ConnectionId>,
     fetches: Fetches,
     saved: Saved,
     census: Census,
@@ -246,6 +249,7 @@ impl Reactor {
             resolver: Resolver::new(Arc::clone(&context.reactor)),
             verifier,
             trust: Trust::default(),
+            announced_before: None,
             fetches: Fetches::default(),
             saved: Saved::default(),
             census: Census::default(),

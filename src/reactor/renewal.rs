@@ -1,7 +1,8 @@
 //! Applies a new identity: a renewed certificate, other CAs, or both.
 //!
-//! **A new certificate**, or a new chain above it, goes to every connected peer in a sync. A member that misses it
-//! fetches it; see `fetching`.
+//! **A new certificate** goes to every connected peer in a sync. A member that misses it sees a record that it cannot
+//! verify, and fetches it; see `fetching`. Nothing shows a member that it has missed **a new chain** above the same
+//! certificate, so the chain goes to every connection; see `announcements`.
 //!
 //! **A removed CA** invalidates what this node has accepted under it. So this node checks all known certificates again,
 //! and treats those of the removed CA like denied ones: it removes their members and rotates the gossip key.
@@ -96,6 +97,12 @@ impl Reactor {
         }
         if !self.identity.is_trusted_by(&before) {
             self.on_foreign_certificate();
+        }
+
+        // An unchanged chain is sent too, because a peer has dropped it if it did not trust the root yet.
+        let intermediates = self.own_intermediates();
+        if !intermediates.is_empty() {
+            self.announce(&intermediates);
         }
         if self.identity.is_news_after(&before) {
             self.announce_certificate(now, &before);

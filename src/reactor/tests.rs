@@ -19,11 +19,11 @@ use crate::{
         sync::member_frames,
     },
     snapshot::Ready,
-    transport::Notice,
+    transport::{Command as WorkerCommand, Notice},
     trust::{Identity, Keyring, testing::Authority},
     wire::{
-        close::CloseReason,
-        control::{Known, SyncFrame},
+        close::{CloseCode, CloseReason},
+        control::{Control, Known, SyncFrame},
         record::{Record, VerifiedRecord},
     },
 };
@@ -34,7 +34,10 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// Starts `count` nodes with the names `n1`, `n2` and so on. Waits until each node is connected to all others.
 fn nodes(count: usize) -> Vec<Node> {
-    let authority = Authority::new();
+    nodes_of(&Authority::new(), count)
+}
+
+fn nodes_of(authority: &Authority, count: usize) -> Vec<Node> {
     let mut nodes: Vec<Node> = Vec::new();
     for i in 1..=count {
         let builder = Node::builder(authority.identity(&format!("n{i}")));
@@ -617,21 +620,27 @@ fn strangers(authority: &Authority) -> [Node; 2] {
     })
 }
 
-/// Dials `addr`, and handles the notices before the `wanted` one. Returns the connection.
+/// Dials `addr`, and handles the notices before the `wanted` one. Returns that one, with its connection.
 fn dial_until(
     reactor: &mut Reactor,
     addr: SocketAddr,
     wanted: fn(&Notice) -> bool,
-) -> ConnectionId {
+) -> (ConnectionId, Notice) {
     let now = Instant::now();
     let mesh = &mut reactor.cluster.mesh;
     mesh.join(now, vec![addr.to_string()]);
     mesh.handle_resolved(now, &addr.to_string(), Ok(vec![addr]));
+    handle_until(reactor, wanted)
+}
+
+/// Handles the notices before the `wanted` one, and returns that one. No timer runs meanwhile, so no sync starts.
+fn handle_until(reactor: &mut Reactor, wanted: fn(&Notice) -> bool) -> (ConnectionId, Notice) {
+    let now = Instant::now();
     loop {
         reactor.execute_all(now);
         let (connection, notice) = *reactor.notices.recv_timeout(TIMEOUT).unwrap();
         if wanted(&notice) {
-            return connection;
+            return (connection, notice);
         }
         reactor.handle_notice(now, connection, notice);
     }
@@ -648,7 +657,8 @@ fn callers_get_a_connection_exactly_when_the_reactor_has_chosen_it() {
         let earlier = record(&authority.identity("n1"), false);
 
         on_reactor(&second, move |reactor, now| {
-            let connection = dial_until(reactor, addr, |notice| matches!(notice, Notice::Used));
+            let (connection, _) =
+                dial_until(reactor, addr, |notice| matches!(notice, Notice::Used));
             let link = Arc::clone(reactor.endpoint.connection(connection).unwrap());
             link.fresh_info(now + TIMEOUT);
             assert!(reactor.shared.snapshot.connection(&peer).is_err());
@@ -674,11 +684,98 @@ fn a_dialler_that_falls_silent_when_it_could_send_causes_a_gap() {
     let addr = second.quic_addr();
 
     on_reactor(&first, move |reactor, _| {
-        let connection = dial_until(reactor, addr, |notice| matches!(notice, Notice::Up { .. }));
+        let (connection, _) =
+            dial_until(reactor, addr, |notice| matches!(notice, Notice::Up { .. }));
         let _standstill = reactor.endpoint.connection(connection).unwrap().hold();
         eventually("the acceptor reports a gap", || {
             let mut events = events.receiver().try_iter();
             events.any(|it| matches!(it.kind, EventKind::MessagesMissed { node, .. } if node.as_str() == "n1"))
         });
     });
+}
+
+#[test]
+fn a_certificate_that_is_denied_at_the_end_of_its_handshake_is_refused() {
+    let [first, second] = strangers(&Authority::new());
+    let addr = second.quic_addr();
+    let denied = BTreeSet::from([second.identity().certificate_fingerprint()]);
+
+    on_reactor(&first, move |reactor, now| {
+        let (connection, up) = dial_until(reactor, addr, |it| matches!(it, Notice::Up { .. }));
+        reactor.deny(now, Arc::new(denied));
+        reactor.handle_notice(now, connection, up);
+        assert_eq!(reactor.cluster.peer_of(connection), None);
+    });
+}
+
+/// Lets `n1` lose its connection to `n2` and dial again. `change` gets `n2` between its HELLO and the READY of `n1`.
+/// Returns the CAs and keyrings that `n2` then sends. Neither node has a reason for a sync.
+fn announced_after_handshake(
+    authority: &Authority,
+    change: impl FnOnce(&Node) + Send + 'static,
+) -> Vec<Control> {
+    let nodes = nodes_of(authority, 2);
+    let dialler = &nodes[0];
+    let acceptor = &nodes[1];
+    let addr = acceptor.quic_addr();
+    let digest = |node| on_reactor(node, |reactor, _| reactor.keyring.digest());
+    eventually("both have the same keys", || {
+        digest(dialler) == digest(acceptor)
+    });
+
+    let peer = acceptor.clone();
+    on_reactor(dialler, move |reactor, now| {
+        let old = reactor.cluster.mesh.connection_to(peer.id()).unwrap();
+        let close = WorkerCommand::Close(CloseCode::Duplicate);
+        reactor.endpoint.command(old, close);
+        let (_, down) = handle_until(reactor, |it| matches!(it, Notice::Down { .. }));
+        reactor.handle_notice(now, old, down);
+
+        let (new, up) = dial_until(reactor, addr, |it| matches!(it, Notice::Up { .. }));
+        // A reactor's thread must not call a node.
+        std::thread::spawn(move || change(&peer)).join().unwrap();
+        reactor.handle_notice(now, new, up);
+
+        let mut frames = Vec::new();
+        loop {
+            match handle_until(reactor, |it| matches!(it, Notice::Control(_))).1 {
+                Notice::Control(Control::KeysHeld(_)) => return frames,
+                Notice::Control(frame @ (Control::Intermediate(_) | Control::Keyring(_))) => {
+                    frames.push(frame);
+                }
+                _ => {}
+            }
+        }
+    })
+}
+
+/// The dialler compares the digests of the keyrings, and finds them equal.
+#[test]
+fn a_key_that_the_acceptor_makes_during_the_handshake_follows_it() {
+    let (keys, rotated) = crossbeam_channel::bounded(1);
+    let frames = announced_after_handshake(&Authority::new(), move |node| {
+        keys.send(node.rotate_key().unwrap()).unwrap();
+    });
+
+    let [Control::Keyring(bytes)] = frames.as_slice() else {
+        panic!("{frames:?}");
+    };
+    let ids = Keyring::decode(bytes).unwrap().ids();
+    assert!(ids.contains(&rotated.recv().unwrap()));
+}
+
+#[test]
+fn a_ca_that_the_acceptor_gets_during_the_handshake_follows_it() {
+    let authority = Authority::new();
+    let renewed = authority.identity_below_intermediate("n2");
+    let ca = renewed.presented_der().remove(1);
+
+    let frames =
+        announced_after_handshake(&authority, |node| node.renew_identity(renewed).unwrap());
+    assert!(frames.contains(&Control::Intermediate(ca)), "{frames:?}");
+}
+
+#[test]
+fn nothing_follows_a_handshake_during_which_nothing_has_changed() {
+    assert_eq!(announced_after_handshake(&Authority::new(), |_| ()), []);
 }

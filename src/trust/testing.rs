@@ -138,6 +138,14 @@ impl Authority {
             .unwrap()
     }
 
+    /// Does the same as [`Self::identity`] through a new intermediate CA.
+    pub(crate) fn identity_below_intermediate(&self, node: &str) -> Identity {
+        let intermediate = self.intermediate();
+        let mut issued = intermediate.issue(&[&format!("{node}.test.nodosum")]);
+        issued.certificate += &intermediate.pem();
+        issued.identity(&self.pem()).unwrap()
+    }
+
     pub(super) fn identity_of(&self, issued: &Issued) -> Result<Identity, IdentityError> {
         issued.identity(&self.pem())
     }

@@ -5,6 +5,7 @@
     reason = "a test that cannot set its scene has failed"
 )]
 
+mod announcements;
 #[path = "../../../benches/sim/interpose.rs"]
 mod interpose;
 mod large_messages;

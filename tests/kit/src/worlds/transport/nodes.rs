@@ -8,7 +8,8 @@ use std::{
 };
 
 use nodosum::{
-    App, Builder, Node, NodeId, Ready, ca::CertificateAuthority, unversioned::transport::Config,
+    App, Builder, Identity, Node, NodeId, Ready, ca::CertificateAuthority,
+    unversioned::transport::Config,
 };
 
 use super::kernel::{
@@ -32,8 +33,14 @@ pub(super) fn name_of(host: Host) -> NodeId {
 
 /// Prepares a node that joins the one on `seed`. The current thread moves to `host`, and must start the node.
 pub fn builder(ca: &CertificateAuthority, host: Host, seed: Host, config: Config) -> Builder {
+    let identity = ca.identity(&name_of(host), CERTIFICATE_LIFETIME).unwrap();
+    builder_of(identity, host, seed, config)
+}
+
+/// Does the same as [`builder`] for a node that has its identity.
+pub fn builder_of(identity: Identity, host: Host, seed: Host, config: Config) -> Builder {
     threads::move_to(host);
-    let builder = Node::builder(ca.identity(&name_of(host), CERTIFICATE_LIFETIME).unwrap())
+    let builder = Node::builder(identity)
         .bind(SocketAddr::from((address_of(host), PORT)))
         .transport(config);
     if host == seed {
