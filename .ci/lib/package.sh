@@ -34,7 +34,7 @@ archive() {
     files=$scratch/files/$name
     mkdir -p "$files/completions" "$files/docs" \
         && cp "$2" README.md LICENSE-* docs/deployment/NOTICE docs/deployment/*.service "$files" \
-        && cp -R docs/*.md docs/img docs/plots "$files/docs" \
+        && cp -R docs/*.md docs/internals docs/img docs/plots "$files/docs" \
         && cp -R target/package/man "$files" \
         && cp target/package/nodosum.bash target/package/nodosum.fish target/package/_nodosum "$files/completions" \
         && tar -czf "$dist/$name.tar.gz" --owner=0 --group=0 --sort=name -C "$scratch/files" "$name"

@@ -19,8 +19,11 @@ fn root() -> &'static Path {
 }
 
 fn documents() -> Vec<PathBuf> {
-    let docs = fs::read_dir(root().join("docs")).unwrap();
-    let mut paths: Vec<PathBuf> = docs.map(|entry| entry.unwrap().path()).collect();
+    let mut paths: Vec<PathBuf> = ["docs", "docs/internals"]
+        .iter()
+        .flat_map(|dir| fs::read_dir(root().join(dir)).unwrap())
+        .map(|entry| entry.unwrap().path())
+        .collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     paths.extend(["README.md", "docs/deployment/statefulset.yaml"].map(|name| root().join(name)));
     paths.sort();
@@ -112,8 +115,11 @@ fn the_index_lists_every_page_under_its_title() {
     let docs = root().join("docs");
     let index = fs::read_to_string(docs.join("README.md")).unwrap();
     for path in documents() {
-        let name = path.file_name().unwrap().to_str().unwrap();
-        if name == "README.md" || path != docs.join(name) {
+        let Ok(name) = path.strip_prefix(&docs) else {
+            continue;
+        };
+        let name = name.to_str().unwrap();
+        if name == "README.md" || !name.ends_with(".md") {
             continue;
         }
         let text = fs::read_to_string(&path).unwrap();

@@ -1,4 +1,4 @@
-//! Checks the source code against the rules in docs/ARCHITECTURE.md. For example, a module may import only certain
+//! Checks the source code against the rules in docs/internals/ARCHITECTURE.md. For example, a module may import only certain
 //! other modules, and some modules may not use sockets, clocks, threads or locks. Also checks that the document lists
 //! every module, and that the tests which the documents name exist.
 
@@ -628,7 +628,8 @@ fn only_sys_names_an_operating_system() {
 #[test]
 fn the_map_names_every_layer_and_command_folder() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let map = fs::read_to_string(root.join("docs/ARCHITECTURE.md")).expect("docs/ARCHITECTURE.md");
+    let map = fs::read_to_string(root.join("docs/internals/ARCHITECTURE.md"))
+        .expect("docs/internals/ARCHITECTURE.md");
     let mut missing = Vec::new();
     for folder in ["src", "bin/nodosum"] {
         for entry in fs::read_dir(root.join(folder)).expect("the source is here") {
@@ -650,7 +651,7 @@ fn the_map_names_every_layer_and_command_folder() {
     }
     assert!(
         missing.is_empty(),
-        "docs/ARCHITECTURE.md does not name {missing:#?}"
+        "docs/internals/ARCHITECTURE.md does not name {missing:#?}"
     );
 }
 

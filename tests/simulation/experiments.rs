@@ -1,4 +1,4 @@
-//! Plays tiny versions of the experiments in docs/GOSSIP-BENCHMARKS.md. They must tend the same way as the full ones.
+//! Plays tiny versions of the experiments in docs/internals/GOSSIP-BENCHMARKS.md. They must tend the same way as the full ones.
 
 use kit::experiments::{Context, EXPERIMENTS, Findings, Row, promises};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Compares nodosum with other ways to send data between processes, the *candidates*. docs/BENCHMARKS.md describes the
+//! Compares nodosum with other ways to send data between processes, the *candidates*. docs/internals/BENCHMARKS.md describes the
 //! workloads and the settings of each candidate.
 //!
 //! - [`loopback`] is `./run bench peers`, and [`cost`] counts the instructions and system calls of its requests.

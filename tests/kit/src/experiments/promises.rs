@@ -1,4 +1,4 @@
-//! The limits that docs/GOSSIP-BENCHMARKS.md promises for the figures of the experiments.
+//! The limits that docs/internals/GOSSIP-BENCHMARKS.md promises for the figures of the experiments.
 //!
 //! Each limit holds from a certain cluster size on, until one for larger clusters replaces it.
 //! Smaller clusters and the tiny runs of `--quick` are not checked.

@@ -1,4 +1,4 @@
-//! Splits a healthy cluster in two, and checks that it heals as soon as docs/RELIABILITY.md promises.
+//! Splits a healthy cluster in two, and checks that it heals as soon as docs/internals/RELIABILITY.md promises.
 
 use std::time::Duration;
 
