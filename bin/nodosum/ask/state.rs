@@ -1,6 +1,11 @@
 //! `nodosum state` sets, deletes and shows entries of the shared state.
 
-use std::{collections::BTreeMap, io, mem, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io::{self, IsTerminal as _},
+    mem,
+    time::Duration,
+};
 
 use nodosum::{NodeId, unversioned::json::SCHEMA};
 use serde::Serialize;
@@ -129,8 +134,21 @@ pub(crate) fn get(key: &str, args: &Reading) -> Result<Exit, Failure> {
             print(&render(layout, &COLUMNS, &listing.entries, &listing))?;
         }
         if !args.watch {
-            return Ok(listing.found());
+            let exit = listing.found();
+            // Scripts have the exit code, and their logs should not fill up while they poll for a key.
+            if exit == Exit::Unmet && io::stderr().is_terminal() {
+                note_missing(key, args.node.as_ref());
+            }
+            return Ok(exit);
         }
+    }
+}
+
+fn note_missing(key: &str, node: Option<&NodeId>) {
+    let key = clean(key);
+    match node {
+        Some(node) => note(&format!("{node} does not have the key '{key}'")),
+        None => note(&format!("no member has the key '{key}'")),
     }
 }
 

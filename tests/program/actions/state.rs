@@ -1,6 +1,6 @@
 //! `nodosum state`.
 
-use std::fs;
+use std::{fs, process::Command};
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -231,6 +231,41 @@ fn a_view_says_while_entries_are_missing_for_lack_of_room() {
 
     n1.text(&["state", "delete", "large"]);
     assert_eq!(watch.await_json(|view| view["incomplete"].is_null()), whole);
+}
+
+#[test]
+fn get_names_a_missing_key_only_on_a_terminal() {
+    let site = Site::new(crate::PROGRAM, "state-missing");
+    let [n1] = cluster(&site, ["n1"]);
+    n1.text(&["state", "set", "colour", "red"]);
+
+    let in_script = n1.client(&["state", "get", "size"]);
+    assert_eq!(in_script.status.code(), Some(4));
+    assert_eq!((in_script.stdout, in_script.stderr), (vec![], vec![]));
+
+    let cases = [
+        ("size", 4, "no member has the key 'size'\r\n"),
+        ("size >out", 4, "no member has the key 'size'\r\n"),
+        ("size --node n1", 4, "n1 does not have the key 'size'\r\n"),
+        ("size 2>err", 4, ""),
+        ("colour", 0, "red\r\n"),
+    ];
+    for (words, code, shown) in cases {
+        let line = format!("\"$NODOSUM\" state get --admin n1.sock {words}");
+        let terminal = Command::new("script")
+            .args(["-qec", &line, "/dev/null"])
+            .env("NODOSUM", env!("CARGO_BIN_EXE_nodosum"))
+            .current_dir(site.path("."))
+            .output();
+        let Ok(terminal) = terminal else {
+            kit::skip("there is no script(1) to make a terminal");
+            return;
+        };
+        assert_eq!(String::from_utf8_lossy(&terminal.stdout), shown, "{words}");
+        assert_eq!(terminal.status.code(), Some(code), "{words}");
+    }
+    assert_eq!(fs::read(site.path("out")).unwrap(), b"");
+    assert_eq!(fs::read(site.path("err")).unwrap(), b"");
 }
 
 #[test]
