@@ -2,19 +2,29 @@
 //! that can answer.
 
 #![expect(
+    clippy::print_stderr,
     clippy::print_stdout,
     clippy::disallowed_methods,
     reason = "it talks to a person, and starts its own thread"
 )]
 
-use std::{env, error::Error, io, thread, time::Duration};
+use std::{env, error::Error, io, process::ExitCode, thread, time::Duration};
 
 use nodosum::{EventKind, Events, Identity, Node, Secret};
 
 const TIMEOUT: Duration = Duration::from_secs(6);
 
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> ExitCode {
     env_logger::init();
+    // If `main` returned the error, Rust would print it with `Debug`, without its message.
+    if let Err(error) = run() {
+        eprintln!("error: {error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+fn run() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
     if args == ["secret"] {
         let cluster = "tutorial".parse()?;
