@@ -33,6 +33,7 @@ mod refusals;
 mod requests;
 #[cfg(unix)]
 mod roster;
+mod shards;
 mod shutdown;
 mod slow_threads;
 #[cfg(target_os = "linux")]
