@@ -807,6 +807,7 @@ impl Connection {
             return AfterCycle::Ended;
         }
 
+        // A burst is left to the worker, and nobody can wake a worker that blocks in a receive call.
         if was_asked && state.dispatch.asked_at == Some(now) && !state.calls.expects_bursts(now) {
             return AfterCycle::ExpectsRequests;
         }
