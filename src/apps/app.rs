@@ -432,6 +432,16 @@ impl App {
     /// Waits for the reply. This call also waits for a connection; see [`App`]. But it never sends the request twice:
     /// if the connection ends before the reply, it returns [`RequestError::Disconnected`].
     ///
+    /// # On an overloaded network
+    ///
+    /// On a full connection, leases go first. The messages, requests, replies and streams of each application get equal
+    /// shares.
+    ///
+    /// If requests time out in the caller's send queue, the calling node begins to fail those that have waited there
+    /// for a quarter of their timeout, with [`RequestError::Busy`]. That ends when the network keeps up, and at the
+    /// latest after 16 timeouts. Replies have no such protection: if they are too large for the network, limit the
+    /// requests that you have in flight.
+    ///
     /// # Errors
     ///
     /// [`RequestError`], for example [`RequestError::NotConnected`] if there was no connection in time. After some

@@ -79,9 +79,6 @@ impl App {
     ///
     /// A handler gets at least one thread, and at most 256. The node warns if you ask for more.
     ///
-    /// Callers take turns. If more requests come than the threads can answer, the node refuses those that have waited
-    /// the longest, with [`RequestError::Overloaded`].
-    ///
     /// Two or more threads answer faster than one, even for a single caller. While one of them is idle, another may read
     /// the next request from the connection itself, and replies may share a datagram.
     ///
@@ -91,6 +88,36 @@ impl App {
     ///
     /// If the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
     /// [`close`](Self::close) when you no longer need the application.
+    ///
+    /// # When a node refuses
+    ///
+    /// If more requests come than the threads can answer, the node refuses those that have waited the longest, with
+    /// [`RequestError::Overloaded`].
+    ///
+    /// A long queue alone is no reason to refuse: a batch that fits its timeouts is served whole. Refusals begin when a
+    /// request expires in the queue, or when eight requests in a row are wasted after they have waited. A request is
+    /// wasted if its reply is late, if its caller has withdrawn it, or if its handler fails in the second half of the
+    /// timeout.
+    ///
+    /// From then on, requests with a similar timeout may wait for only a part of that timeout, and the node refuses
+    /// older ones in favour of newer ones. If the lost requests have come from fewer than eight nodes, only those nodes
+    /// are refused, so one greedy caller does not harm the others.
+    ///
+    /// Refusals end as soon as the service is idle. A service that is never idle stops refusing when no request has
+    /// been lost, or nearly late, for 16 times the timeout. With a timeout of 250 ms, that takes at most 4 s.
+    ///
+    /// A node also refuses large requests if those of many callers exceed its memory together; see "Bytes that wait" in
+    /// `docs/SECURITY.md`. [`limit_queue_time`](Self::limit_queue_time) makes it refuse early enough for the caller to
+    /// ask another replica.
+    ///
+    /// # What callers and handlers can rely on
+    ///
+    /// - All waiting counts against the timeout, so [`Request::deadline`] is the caller's own deadline. A handler that
+    ///   calls another service should pass on what is left of it, less a margin.
+    /// - Calling nodes take turns, and the requests of each node start in their order. Only requests above 64 KiB can
+    ///   be overtaken on their way.
+    /// - A quick request waits behind the slow ones from the same caller, so give the two kinds different applications.
+    ///   A request that expires behind slow ones, or while all handlers hang, gets [`RequestError::Timeout`].
     ///
     /// # Errors
     ///
@@ -244,6 +271,8 @@ impl App {
     /// The handler can also run on a thread of your application. While such a thread waits for a reply or uses a
     /// [`Stream`], it also reads other data from the peer. If this data contains a request, the same thread calls the
     /// handler. So the handler must not take a lock that your thread holds at that time.
+    ///
+    /// Inline handlers have no queue, so they shed no load, and only skip requests that have expired.
     ///
     /// # Errors
     ///

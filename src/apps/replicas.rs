@@ -39,9 +39,14 @@ impl App {
     ///
     /// The order follows the latency of this application's requests to each node, and how many are in flight. Nodes that
     /// have just refused or failed come after the others, then those that are suspect or silent, and the dead and the stopping come last.
-    /// A node that was not asked lately is taken to need as long as the others, plus its round trip. One without a
-    /// connection comes first only if the connected ones are busy or slow. The application measures its requests from the
-    /// first call on.
+    /// The application measures its requests from the first call on.
+    ///
+    /// - A node that was not asked lately is taken to need as long as the others, plus its round trip. So a new or
+    ///   repaired replica soon gets its share of the requests, but is not flooded.
+    /// - A node without a connection comes first only if the connected ones are busy or slow.
+    /// - Each error of a handler makes its replica look twice as slow, which fades within seconds.
+    /// - One quick reply, such as a cache hit, attracts no batch, because a replica with requests in flight is judged
+    ///   by about its last eight replies.
     ///
     /// ```
     /// # use std::time::Duration;

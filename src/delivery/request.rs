@@ -131,6 +131,9 @@ impl Request {
     /// The node counts the refusal, but reports no overload, so it also suits "not my shard". A handler of
     /// [`on_request_later`](crate::App::on_request_later) returns nothing, and calls [`Responder::refuse`] instead.
     ///
+    /// Any other error of a handler arrives as [`RequestError::Remote`], which may have run. That includes an
+    /// `Overloaded` that the handler has got from another service and passes on.
+    ///
     /// # Errors
     ///
     /// Always. The error is a refusal only for this request, and only as the return value of its handler.

@@ -126,6 +126,35 @@ pub(crate) fn write_after_end() -> io::Error {
 /// | the peer refused the stream | `ConnectionReset` | `BrokenPipe` |
 /// | this node called `finish` or `reset` | continue | `BrokenPipe` |
 /// | the connection ended | the bytes that have arrived, then `ConnectionAborted` | `ConnectionAborted` |
+///
+/// # Porting from `TcpStream`
+///
+/// `read`, `write`, `flush`, [`peek`](Self::peek) (up to 64 KiB), [`shutdown`](Self::shutdown),
+/// [`set_nonblocking`](Self::set_nonblocking) and the timeouts work as on a socket, also through `&Stream`. A test plays
+/// random calls on both, with the sockets of Linux as the judge. These things differ:
+///
+/// | `TcpStream` | `Stream` |
+/// |---|---|
+/// | `connect` waits for the peer, and fails if nobody listens | `open_stream` waits for no answer; later calls fail with `NoApplication` |
+/// | `TcpListener::accept` | `app.on_stream(…)` or `app.streams().recv()`; streams that are opened together can arrive in any order |
+/// | `try_clone` and the setters return a `Result` | `clone` and the setters cannot fail |
+/// | a timeout is `WouldBlock` on Unix | a timeout is always `TimedOut` |
+/// | `peer_addr` | `peer()` gives the node's name, which its certificate proves |
+/// | `set_nodelay`, keepalive | small writes leave at once, and the node pings its peers |
+/// | `shutdown(Read)` is invisible to the peer | the peer's writes fail with `BrokenPipe` |
+/// | bytes can still be read after `shutdown(Read)` | they are dropped, and reads return 0; those that arrive after the call cause no reset when the end is dropped |
+/// | the first write after the peer has closed succeeds, and resets the connection | it fails with `BrokenPipe` as soon as the node knows of the close |
+/// | closing with unread bytes always resets | an end that has written or finished ends cleanly, so that its reply arrives; `finish_confirmed` tells whether all was read |
+/// | one call reports a reset, and later reads return 0 | every read fails with `ConnectionReset`, and every write with `BrokenPipe` |
+/// | `shutdown` fails once the connection has ended | it never fails |
+/// | `flush` never fails | it fails if the stream was refused, or its connection has ended |
+/// | carries any number of bytes | fails once its connection has carried 549 GB in one direction, because the key is used up. New streams get a new connection at half of that, so open another one and go on. |
+/// | the kernel sends the rest after the process has exited | call `node.shutdown` first |
+/// | a crashed writer can look like a clean end | the reader gets an error |
+/// | the buffers shrink when the kernel is short of memory | they shrink when many streams of the application stall, so two ends that both write before they read can block each other sooner; see "What a program meets" in `docs/SECURITY.md` |
+/// | survives minutes of silence | only with [`keep_streams_for`](crate::Builder::keep_streams_for) |
+/// | has a file descriptor for `poll` | has none, so give each stream a thread |
+/// | each has its own congestion window | all streams to a peer share one, and a lost packet delays only the streams in it |
 #[must_use = "the stream ends when its last `Stream` is dropped"]
 #[derive(Clone)]
 pub struct Stream {

@@ -236,6 +236,11 @@ impl Builder {
     /// Choose a few minutes if new names come and go all day. A partition still heals if it lasts longer, because a node
     /// without a majority forgets nobody whom it misses; see [`give_up_after`](Self::give_up_after). The time while this node is
     /// stopped does not count. A member is remembered for at least five probe intervals. Default: a week.
+    ///
+    /// A member that has died is dialled every 15 to 30 s, and one that has left with a backoff of up to an hour. If too
+    /// many members are gone to dial them all, the node prefers those that it misses, and then those that have gone most
+    /// recently. If the table of members is full, a member that is gone makes room for a living one. The node also keeps a
+    /// hash of the last 4,096 processes that it has forgotten, so that stale gossip does not revive them.
     pub fn remember_for(mut self, duration: Duration) -> Self {
         self.mesh.remember_for = duration;
         self
@@ -463,10 +468,10 @@ impl Builder {
     /// Sets the number of threads that all connections share, up to 256. With 0, each connection that applications use
     /// has its own thread, and all other connections share two threads. Default: 0.
     ///
-    /// The default is best for up to about eight busy peers. For dozens of busy peers, shared threads are faster and
-    /// need less memory. In that case, set `workers` to 1 or to the number of CPUs. The drawback is that a
-    /// handler from [`App::on_inline_request`](crate::App::on_inline_request) then delays all connections that share
-    /// its thread.
+    /// Keep the default for up to about eight busy peers. With dozens of busy peers, set `workers` to 1 or to the number
+    /// of CPUs, which saves memory and context switches. It does not reliably raise the rate, and can raise the tail
+    /// latency, so measure both with `nodosum bench`. A handler from
+    /// [`App::on_inline_request`](crate::App::on_inline_request) then also delays all connections that share its thread.
     pub fn workers(mut self, workers: usize) -> Self {
         self.transport.workers = workers;
         self

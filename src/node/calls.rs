@@ -312,7 +312,8 @@ impl Node {
     /// answer, the asking node gets a refusal. A node that has no handler for the name also sends a refusal.
     ///
     /// Queries wait for the handler as requests do. If more arrive than it can answer in time, the node refuses the excess
-    /// with the reason `overloaded`, and reports a [problem](Self::problems).
+    /// with the reason `overloaded`, and reports a [problem](Self::problems). The asking node finds that reason in
+    /// [`QueryReport::refused`](crate::QueryReport::refused).
     ///
     /// # Errors
     ///

@@ -137,7 +137,7 @@ impl MemberInfo {
         self.status.is_here() && !self.stopping
     }
 
-    /// Returns true if the member itself has said that it takes no work. One that only seems dead may still answer.
+    /// Returns true if the member is stopping, has left, or was forced out. One that only seems dead may still answer.
     pub(crate) fn has_withdrawn(&self) -> bool {
         !self.can_take_work() && self.status != MemberStatus::Dead
     }

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use nodosum::{App, NodeId, RegisterError};
+use nodosum::{App, NodeId, RegisterError, RequestError};
 use serde::{Deserialize, Serialize};
 
 use kit::{nodes::Lab, wait::TIMEOUT};
@@ -16,10 +16,14 @@ struct Order {
 
 fn serve(orders: &App) -> Result<(), RegisterError> {
     orders.on_request(4, |request| {
-        let order: Order = serde_json::from_slice(&request.payload).map_err(|it| it.to_string())?;
-        let receipt = format!("{} of {}", order.count, order.item);
-        serde_json::to_vec(&receipt).map_err(|it| it.to_string())
+        take_order(&request.payload).map_err(|error| error.to_string())
     })
+}
+
+fn take_order(payload: &[u8]) -> Result<Vec<u8>, Box<dyn Error>> {
+    let order: Order = serde_json::from_slice(payload)?;
+    let receipt = format!("{} of {}", order.count, order.item);
+    Ok(serde_json::to_vec(&receipt)?)
 }
 
 fn place(orders: &App, shop: &NodeId, order: &Order) -> Result<String, Box<dyn Error>> {
@@ -42,4 +46,10 @@ fn the_typed_request_of_the_manual_is_answered() {
         count: 2,
     };
     assert_eq!(place(&orders, node.id(), &order).unwrap(), "2 of tea");
+
+    let error = orders.request(node.id(), "{}", TIMEOUT).unwrap_err();
+    let RequestError::Remote { message, .. } = error else {
+        panic!("{error:?}");
+    };
+    assert!(message.contains("missing field `item`"), "{message}");
 }

@@ -1,5 +1,5 @@
 //! Lets the kernel judge streams. The same random calls go to both ends of a `TcpStream`, of a stream to a peer, and of a
-//! stream to the own node. An outcome may differ only as a row of the manual's porting table says.
+//! stream to the own node. An outcome may differ only as the porting table in the documentation of `Stream` says.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -268,7 +268,7 @@ fn connect(listener: &TcpListener) -> [TcpStream; 2] {
 
 /// `NODOSUM_SOCKET_SEEDS` plays more sequences.
 #[test]
-fn streams_differ_from_sockets_only_as_the_manual_says() {
+fn streams_differ_from_sockets_only_as_their_documentation_says() {
     let bench = Bench::start();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let seeds = env::var("NODOSUM_SOCKET_SEEDS").map_or(SEEDS, |it| it.parse().unwrap());
@@ -278,9 +278,9 @@ fn streams_differ_from_sockets_only_as_the_manual_says() {
         .collect();
 
     assert_eq!(rows.len(), 6, "each difference occurs: {rows:?}");
-    let manual = include_str!("../../docs/PROGRAMS.md");
+    let documentation = include_str!("../../src/delivery/stream.rs");
     for row in rows {
-        assert!(manual.contains(&format!("| {row} |")), "{row}");
+        assert!(documentation.contains(&format!("| {row} |")), "{row}");
     }
 }
 
