@@ -32,9 +32,9 @@ archive() {
     fi
     name=nodosum-$version-$1-linux
     files=$scratch/files/$name
-    mkdir -p "$files/completions" "$files/docs" \
-        && cp "$2" README.md LICENSE-* docs/deployment/NOTICE docs/deployment/*.service "$files" \
-        && cp -R docs/*.md docs/internals docs/img docs/plots "$files/docs" \
+    mkdir -p "$files/completions" \
+        && cp "$2" LICENSE-* docs/deployment/NOTICE docs/deployment/*.service "$files" \
+        && docs/deployment/copy-manual "$files" \
         && cp -R target/package/man "$files" \
         && cp target/package/nodosum.bash target/package/nodosum.fish target/package/_nodosum "$files/completions" \
         && tar -czf "$dist/$name.tar.gz" --owner=0 --group=0 --sort=name -C "$scratch/files" "$name"
