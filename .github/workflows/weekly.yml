@@ -53,6 +53,19 @@ jobs:
       - run: cargo update
       - run: ./run check
 
+  # A program may also have the lowest versions that Cargo.toml allows. Stable cargo has this option only behind the variable.
+  oldest-dependencies:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
+      - run: RUSTC_BOOTSTRAP=1 cargo update -Zdirect-minimal-versions
+      # serde works only with the macros of its own version, but accepts later ones.
+      - run: cargo update serde_derive --precise "$(cargo pkgid serde | sed 's/.*@//')"
+      - run: ./run setup
+      - run: cargo build --locked --workspace --all-targets
+
   # This uses the runner's compiler, because the newest cargo-deny may not build with the pinned one.
   advisories:
     runs-on: ubuntu-latest

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use jiff::Timestamp;
 use nodosum::unversioned::{
     credentials::{Plan, Step},
     json,
@@ -12,7 +11,7 @@ use serde::Serialize;
 use crate::{
     args::{Config, ConfigFormat, ConfigShow, Run},
     local::tls,
-    print::{Exit, Failure, clean, join, note, print},
+    print::{Exit, Failure, clean, join, note, print, wall_clock},
     serve::{
         access, config_file, configure,
         credentials::{self, Concern},
@@ -79,7 +78,7 @@ fn describe_identity(run: &Run) -> Result<String, Failure> {
     // Nothing says that the cluster has an issuer, so the start will probably fail.
     if let Plan::Start(own, Step::TryRenewal) = &decision.plan {
         own.identity()
-            .check(Timestamp::now().into())
+            .check(wall_clock())
             .map_err(|error| hints::start_failure(error.into()))?;
     }
     Ok(credentials::describe(&decision.plan))

@@ -18,6 +18,10 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
+pub(crate) fn wall_clock() -> SystemTime {
+    SystemTime::now()
+}
+
 pub(crate) fn uptime() -> Uptime {
     Uptime(nodosum::unversioned::uptime())
 }

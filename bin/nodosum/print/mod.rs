@@ -10,7 +10,7 @@ pub(crate) mod terminal;
 pub(crate) use nodosum::unversioned::{bytes, clean, duration, plural};
 
 pub(crate) use self::{
-    clock::{Deadline, until},
+    clock::{Deadline, until, wall_clock},
     exit::{Exit, Failure, cannot},
     output::{clean_lines, is_output_closed, is_terminal, note, print, watch, write},
     paint::{Paint, set_colour},

@@ -29,7 +29,7 @@ use crate::{
     args::Run,
     local::authority::load_issuer,
     pipes,
-    print::{Failure, until},
+    print::{Failure, until, wall_clock},
     serve::{
         hints::{NEW_CERTIFICATE, identity_hint, start_failure},
         lists::deny_list_of,
@@ -79,7 +79,7 @@ pub(crate) fn read(run: &Run, running: Option<&Node>) -> Result<Inputs, Failure>
 
 /// Decides what a node with these inputs does now.
 pub(crate) fn decide(run: &Run, inputs: &Inputs) -> Result<Decision, Failure> {
-    credentials::decide(inputs, Timestamp::now().into()).map_err(|conflict| explain(conflict, run))
+    credentials::decide(inputs, wall_clock()).map_err(|conflict| explain(conflict, run))
 }
 
 /// Says what the node is, or how it becomes one.

@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
-use jiff::Timestamp;
 use nodosum::{
     Builder, EnrollError, Enrollment, Identity, JoinToken, NodeId, StartError, StateLock,
     TokenScope,
@@ -16,7 +15,7 @@ use nodosum::{
 use crate::{
     admin::waiting::Waiting,
     args::Run,
-    print::{Deadline, Failure},
+    print::{Deadline, Failure, wall_clock},
     serve::{
         configure::{check_combination, configure},
         credentials::{self, dir_for_new, enroll_failure},
@@ -226,7 +225,7 @@ impl Start {
             Err(StartError::Enroll(error @ EnrollError::Unavailable { .. })) => {
                 self.lock = run.state_dir.clone().zip(builder.into_state_lock());
                 Ok(Progress::Waiting(
-                    match own.identity().check(Timestamp::now().into()) {
+                    match own.identity().check(wall_clock()) {
                         Err(why) => format!("{why}, and {error}"),
                         Ok(()) => error.to_string(),
                     },

@@ -15,7 +15,6 @@ mod versions;
 
 use std::path::Path;
 
-use jiff::Timestamp;
 use nodosum::{
     CertificateSource, Identity, IdentityError,
     unversioned::{
@@ -30,7 +29,7 @@ use self::finding::{
 use crate::{
     admin::client,
     args::{Admin, Doctor, Run, TextOrJson},
-    print::{Exit, Failure, Paint, print, until},
+    print::{Exit, Failure, Paint, print, until, wall_clock},
     serve::{
         access, configure::check_settings, credentials, hints::identity_hint, lists::read_seeds,
         settings,
@@ -206,8 +205,7 @@ fn configured_identity(run: &Run) -> Vec<Finding> {
 }
 
 fn certificate(loaded: Result<Identity, IdentityError>) -> Finding {
-    let checked =
-        loaded.and_then(|identity| identity.check(Timestamp::now().into()).map(|()| identity));
+    let checked = loaded.and_then(|identity| identity.check(wall_clock()).map(|()| identity));
     match checked {
         Ok(identity) if identity.source() == CertificateSource::Secret => {
             from_secret(&identity.certificate_name())

@@ -35,7 +35,7 @@ pub fn first_line(child: &mut Child) -> String {
 /// Reads the time in a line of the log or in an event.
 pub fn time(field: &Value) -> SystemTime {
     let stamp: jiff::Timestamp = field.as_str().unwrap().parse().unwrap();
-    stamp.into()
+    stamp.try_into().unwrap()
 }
 
 /// Returns the time from `start` to the time in `field`.
