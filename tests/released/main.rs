@@ -16,6 +16,7 @@ mod v0_1_2;
 mod v0_1_3;
 mod v0_1_4;
 mod v0_1_5;
+mod v0_1_6;
 
 use std::{
     borrow::Borrow,

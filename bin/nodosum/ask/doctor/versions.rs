@@ -22,6 +22,7 @@ enum OldRelease {
     Version012,
     Version013,
     Version014,
+    Version015,
 }
 
 impl OldRelease {
@@ -34,6 +35,7 @@ impl OldRelease {
             4 => Some(Self::Version012),
             5 if version == "0.1.3" => Some(Self::Version013),
             5 => Some(Self::Version014),
+            6 if version == "0.1.5" => Some(Self::Version015),
             _ => None,
         }
     }
@@ -63,6 +65,9 @@ impl OldRelease {
             }
             Self::Version014 => {
                 "0.1.4 refuses messages that are on their way when it stops, and its broadcasts wait for a stopping member"
+            }
+            Self::Version015 => {
+                "0.1.5 can confirm messages that it never handles when it stops, and makes the large requests of callers wait for each other"
             }
         }
     }
@@ -120,19 +125,21 @@ mod tests {
             json!({"node": "n6", "protocol": 4}),
             json!({"node": "n7", "protocol": 5, "version": "0.1.3"}),
             json!({"node": "n8", "protocol": 6, "version": env!("CARGO_PKG_VERSION")}),
+            json!({"node": "n9", "protocol": 6, "version": "0.1.5"}),
             json!({"node": "n2", "protocol": 3}),
             json!({"node": "n3", "protocol": 2}),
             json!({"node": "n4", "protocol": 2}),
             json!({"node": "n5", "protocol": 1, "status": "left"}),
         ]);
 
-        assert_eq!(found.len(), 5);
+        assert_eq!(found.len(), 6);
         for (finding, start) in found.iter().zip([
             "n3, n4: protocol 2 ",
             "n2: 0.1.0 ",
             "n1: 0.1.1 ",
             "n6: 0.1.2 ",
             "n7: 0.1.3 ",
+            "n9: 0.1.5 ",
         ]) {
             assert_eq!(finding["level"], "warn");
             assert!(
