@@ -44,6 +44,7 @@ pub(crate) struct Watches {
 pub(crate) struct Returned {
     pub(crate) result: String,
     pub(crate) claim: Claim,
+    pub(crate) error: String,
 }
 
 pub(crate) type Call = (&'static str, fn(&Caller<'_>) -> Returned);
@@ -214,7 +215,7 @@ fn flush(it: &Caller<'_>) -> Returned {
     }
     match it.app.flush(it.peer, CALL_TIMEOUT) {
         Ok(()) => returned("Ok", Claim::Accepted),
-        Err(error) => returned(kind(error), Claim::Unsure),
+        Err(error) => failed(error, Claim::Unsure),
     }
 }
 
@@ -275,7 +276,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 fn open_stream(it: &Caller<'_>) -> Returned {
     let mut stream = match it.app.open_stream(it.peer, CALL_TIMEOUT) {
         Ok(stream) => stream,
-        Err(error) => return returned(kind(error), Claim::DidNotRun),
+        Err(error) => return failed(error, Claim::DidNotRun),
     };
     match stream.write_all(it.name.as_bytes()) {
         Ok(()) => returned("Ok", Claim::Accepted),
@@ -286,7 +287,7 @@ fn open_stream(it: &Caller<'_>) -> Returned {
 fn finish_confirmed(it: &Caller<'_>) -> Returned {
     let mut stream = match it.app.open_stream(it.peer, CALL_TIMEOUT) {
         Ok(stream) => stream,
-        Err(error) => return returned(kind(error), Claim::DidNotRun),
+        Err(error) => return failed(error, Claim::DidNotRun),
     };
     let written = stream.write_all(it.name.as_bytes());
     let Err(error) = written.and_then(|()| stream.finish_confirmed(CALL_TIMEOUT)) else {
@@ -302,7 +303,7 @@ fn finish_confirmed(it: &Caller<'_>) -> Returned {
 fn query(it: &Caller<'_>, filter: QueryFilter) -> Returned {
     let mut answers = match it.node.query("work", it.name, filter, CALL_TIMEOUT) {
         Ok(answers) => answers,
-        Err(error) => return returned(kind(error), Claim::DidNotRun),
+        Err(error) => return failed(error, Claim::DidNotRun),
     };
     answers.by_ref().for_each(drop);
 
@@ -330,7 +331,7 @@ fn wait_replicated(it: &Caller<'_>) -> Returned {
 fn lease_state(it: &Caller<'_>) -> Returned {
     match it.node.lease_state(it.name, CALL_TIMEOUT) {
         Ok(state) => holder(&state),
-        Err(error) => said(kind(error)),
+        Err(error) => failed(error, Claim::NoWork),
     }
 }
 
@@ -342,7 +343,7 @@ fn list_leases(it: &Caller<'_>) -> Returned {
     match it.node.list_leases(CALL_TIMEOUT) {
         Ok(list) if list.has_quorum => said("quorum"),
         Ok(_) => said("no quorum"),
-        Err(error) => said(kind(error)),
+        Err(error) => failed(error, Claim::NoWork),
     }
 }
 
@@ -372,7 +373,7 @@ fn leave(it: &Caller<'_>) -> Returned {
     match it.node.leave(CALL_TIMEOUT / 2) {
         Ok(report) if report.unconfirmed.contains(it.peer) => said("unconfirmed"),
         Ok(_) => said("Ok"),
-        Err(error) => said(kind(error)),
+        Err(error) => failed(error, Claim::NoWork),
     }
 }
 
@@ -391,7 +392,7 @@ impl Caller<'_> {
 
     fn delivered(&self, delivery: &Delivery) -> Returned {
         let mut outcome = match delivery.failed.iter().find(|(node, _)| node == self.peer) {
-            Some((_, error)) => returned(kind(error), Claim::DidNotRun),
+            Some((_, error)) => failed(error, Claim::DidNotRun),
             None if delivery.ok.contains(self.peer) => returned("Ok", Claim::Accepted),
             None => returned("absent", Claim::DidNotRun),
         };
@@ -412,30 +413,30 @@ impl Caller<'_> {
 fn sent(result: Result<(), SendErrorKind>) -> Returned {
     match result {
         Ok(()) => returned("Ok", Claim::Accepted),
-        Err(error) if error.may_have_arrived() => returned(kind(error), Claim::Unsure),
-        Err(error) => returned(kind(error), Claim::DidNotRun),
+        Err(error) if error.may_have_arrived() => failed(error, Claim::Unsure),
+        Err(error) => failed(error, Claim::DidNotRun),
     }
 }
 
 fn replied<T>(result: Result<T, RequestError>) -> Returned {
     match result {
         Ok(_) => returned("Ok", Claim::Accepted),
-        Err(error) if error.may_have_run() => returned(kind(error), Claim::Unsure),
-        Err(error) => returned(kind(error), Claim::DidNotRun),
+        Err(error) if error.may_have_run() => failed(error, Claim::Unsure),
+        Err(error) => failed(error, Claim::DidNotRun),
     }
 }
 
 fn best_effort(result: Result<(), impl Debug>) -> Returned {
     match result {
         Ok(()) => returned("Ok", Claim::Unsure),
-        Err(error) => returned(kind(error), Claim::DidNotRun),
+        Err(error) => failed(error, Claim::DidNotRun),
     }
 }
 
 fn plain<T>(result: Result<T, impl Debug>) -> Returned {
     match result {
         Ok(_) => said("Ok"),
-        Err(error) => said(kind(error)),
+        Err(error) => failed(error, Claim::NoWork),
     }
 }
 
@@ -451,8 +452,19 @@ fn said(result: impl Into<String>) -> Returned {
 }
 
 fn returned(result: impl Into<String>, claim: Claim) -> Returned {
-    let result = result.into();
-    Returned { result, claim }
+    Returned {
+        result: result.into(),
+        claim,
+        error: String::new(),
+    }
+}
+
+fn failed(error: impl Debug, claim: Claim) -> Returned {
+    Returned {
+        result: kind(&error),
+        claim,
+        error: format!("{error:?}"),
+    }
 }
 
 /// Returns the name of a variant without its fields.

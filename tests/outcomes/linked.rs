@@ -396,6 +396,7 @@ impl Scene {
             call: (*name).to_owned(),
             result: returned.result,
             claim: returned.claim,
+            detail: format!("after {took:.1?} {}", returned.error),
             has_waited,
             is_slow: has_waited || (!asks_third && took >= CALL_TIMEOUT / 3),
             has_run: false,

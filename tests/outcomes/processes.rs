@@ -400,6 +400,7 @@ impl<'a> Scene<'a> {
         Outcome {
             result: ended.result(shows, self.roles.peer),
             claim: ended.claim(line, self.roles.peer),
+            detail: format!("after {:.1?} {}", began.elapsed(), ended.stderr.trim()),
             has_waited,
             // The start of a process can take any time.
             is_slow: has_waited,

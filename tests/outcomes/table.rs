@@ -21,6 +21,8 @@ pub(crate) struct Outcome {
     pub(crate) call: String,
     pub(crate) result: String,
     pub(crate) claim: Claim,
+    /// The time and the whole error, which only the report of an unexpected cell shows.
+    pub(crate) detail: String,
     /// True if the call has used its whole timeout.
     pub(crate) has_waited: bool,
     /// True if the call has taken longer than a refusal can, even on a busy host.
@@ -64,9 +66,12 @@ impl Outcome {
     }
 }
 
-/// The text of each cell, by call and state.
 #[derive(Default)]
-pub(crate) struct Table(BTreeMap<String, BTreeMap<State, String>>);
+pub(crate) struct Table {
+    /// The text of each cell, by call and state.
+    texts: BTreeMap<String, BTreeMap<State, String>>,
+    details: BTreeMap<(String, State), String>,
+}
 
 impl Table {
     pub(crate) fn parse(text: &str) -> Self {
@@ -89,26 +94,29 @@ impl Table {
 
     pub(crate) fn insert(&mut self, state: State, outcome: &Outcome) {
         self.set(&outcome.call, state, outcome.text(state));
+        self.details
+            .insert((outcome.call.clone(), state), outcome.detail.clone());
     }
 
     pub(crate) fn set(&mut self, call: &str, state: State, text: String) {
-        let cells = self.0.entry(call.to_owned()).or_default();
+        let cells = self.texts.entry(call.to_owned()).or_default();
         let earlier = cells.insert(state, text);
         assert_eq!(earlier, None, "{call} has {state:?} twice");
     }
 
     pub(crate) fn extend(&mut self, other: Self) {
-        self.0.extend(other.0);
+        self.texts.extend(other.texts);
+        self.details.extend(other.details);
     }
 
     pub(crate) fn get(&self, call: &str, state: State) -> Option<&str> {
-        let cells = self.0.get(call)?;
+        let cells = self.texts.get(call)?;
         let cell = cells.get(&state).or_else(|| cells.get(&State::Healthy))?;
         Some(cell)
     }
 
     pub(crate) fn cells(&self) -> impl Iterator<Item = (&str, State, &str)> {
-        self.0.iter().flat_map(|(call, cells)| {
+        self.texts.iter().flat_map(|(call, cells)| {
             cells
                 .iter()
                 .map(|(state, text)| (call.as_str(), *state, text.as_str()))
@@ -118,7 +126,7 @@ impl Table {
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (call, cells) in &self.0 {
+        for (call, cells) in &self.texts {
             writeln!(f, "\n{call}")?;
             for (state, text) in cells {
                 if *state == State::Healthy || Some(text) != cells.get(&State::Healthy) {
@@ -157,13 +165,20 @@ impl Expected {
             let place = format!("{call}; {}", state.name());
             if !self.lists(call, state, text) {
                 println!("{place}\n    expected  {cell}\n    seen      {text}");
+                if let Some(detail) = seen.details.get(&(call.to_owned(), state)) {
+                    println!("              {detail}");
+                }
                 surprises += 1;
             } else if cell.contains("WRONG") {
                 kit::skip_case(place, "the table of outcomes marks the cell as wrong");
             }
         }
         for (call, state, _) in self.0.cells() {
-            if !seen.0.get(call).is_some_and(|it| it.contains_key(&state)) {
+            if !seen
+                .texts
+                .get(call)
+                .is_some_and(|it| it.contains_key(&state))
+            {
                 println!("{call}; {}\n    is not played", state.name());
                 surprises += 1;
             }
