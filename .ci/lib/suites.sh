@@ -144,9 +144,11 @@ run_round() {
     failures=
     spinners=
     if [ -n "$busy" ]; then
-        for _ in $(seq "$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)"); do
+        idle_cpus=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+        while [ "$idle_cpus" -gt 0 ]; do
             start_limited sh -c 'while :; do :; done'
             spinners="$spinners $!"
+            idle_cpus=$((idle_cpus - 1))
         done
     fi
 

@@ -266,6 +266,73 @@ fn a_failing_suite_is_named_at_the_end_and_the_others_still_run() {
 }
 
 #[test]
+fn a_repeated_run_counts_the_failures_of_each_test_and_keeps_only_their_logs() {
+    let machine = Machine::complete("repeat");
+    // Each round takes one second of this clock.
+    machine.script("date", "grep -c '' \"$ROOT/rounds\" || true");
+    fs::write(machine.root.join("rounds"), "").unwrap();
+    machine.suites(
+        "*'--test program'*) [ $(date) = 1 ] || { echo 'test lock::flaky ... FAILED'; exit 101; } ;;
+         *soak::) [ $(date) != 2 ] || exit 101 ;;
+         *'--test simulation') exit 101 ;;
+         *'--test chaos') echo >>\"$ROOT/rounds\" ;;",
+    );
+
+    let run = machine.run(&["test", "--repeat", "3s"]);
+    assert_eq!(run.code, 1, "{}", run.said);
+    let logs = "target/test-logs/repeat-0";
+    for part in [
+        format!(
+            "program lock::flaky: failed in 2 of 3 rounds\n    {logs}/round-1/program.log\n    {logs}/round-3/program.log\n"
+        ),
+        format!("soak: failed in 1 of 3 rounds\n    {logs}/round-3/soak.log\n"),
+        "rounds: 3 in 3 s, 3 failures\n".to_owned(),
+    ] {
+        assert!(run.stdout.contains(&part), "{}", run.stdout);
+    }
+
+    let logs = machine.root.join("checkout").join(logs);
+    assert!(logs.join("round-1/program.log").exists() && !logs.join("round-2").exists());
+}
+
+#[test]
+fn a_busy_run_has_a_spinning_process_for_each_cpu_and_ends_them() {
+    let machine = Machine::complete("busy");
+    machine.script("nproc", "echo 3");
+    let sleep = real("sleep");
+    machine.script(
+        "sh",
+        &format!(
+            "case $2 in 'while :'*) echo $$ >>\"$ROOT/spinners\"; exec {} 60 ;; esac; exec {} \"$@\"",
+            sleep.display(),
+            real("sh").display()
+        ),
+    );
+    fs::write(machine.root.join("spinners"), "").unwrap();
+    machine.suites(&format!(
+        "*'--test chaos') for _ in 1 2 3 4 5 6 7 8 9 10; do [ $(grep -c '' \"$ROOT/spinners\") = 3 ] || {} 1; done ;;",
+        sleep.display()
+    ));
+
+    let run = machine.run(&["test", "--repeat", "0s", "--busy"]);
+    assert_eq!(run.code, 0, "{}", run.said);
+    assert!(
+        run.stdout.ends_with("on busy CPUs, 0 failures\n"),
+        "{}",
+        run.stdout
+    );
+
+    let spinners = fs::read_to_string(machine.root.join("spinners")).unwrap();
+    assert_eq!(spinners.lines().count(), 3);
+    for pid in spinners.lines() {
+        let probe = Command::new(real("sh"))
+            .args(["-c", "kill -0 $0", pid])
+            .output();
+        assert!(!probe.unwrap().status.success(), "{pid} still runs");
+    }
+}
+
+#[test]
 fn the_compiler_of_tests_optimises_only_libraries_and_calls_the_wrapper_of_the_user() {
     let compile = |package: &str, kind: &str| {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci/lib/rustc-for-tests");
@@ -442,6 +509,9 @@ fn anything_else_is_a_usage_error() {
         &[],
         &["setup", "extra"],
         &["test", "extra"],
+        &["test", "--busy"],
+        &["test", "--repeat"],
+        &["test", "--repeat", "soon"],
     ] {
         assert_eq!(machine.run(arguments).code, 2, "{arguments:?}");
     }
@@ -545,6 +615,10 @@ impl Machine {
 
     fn script(&self, name: &str, body: &str) {
         let path = self.root.join("bin").join(name);
+        // A write must not follow the link to a real program.
+        if path.is_symlink() {
+            self.remove(name);
+        }
         fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     }
