@@ -53,6 +53,16 @@ fn start_with(lab: &Lab, members: usize, change: impl Fn(Builder) -> Builder) ->
     nodes
 }
 
+/// A failed dial fails the requests that wait for it. Where dozens of nodes share a busy CPU, a handshake can take longer
+/// than the default allows, and frequent probes would use up what CPU time is left.
+fn with_slow_timers(builder: Builder) -> Builder {
+    let config = transport::Config {
+        dial_timeout: TIMEOUT,
+        ..transport::Config::default()
+    };
+    builder.transport(config).profile(Profile::Wan)
+}
+
 fn others(node: &Node) -> Vec<NodeId> {
     let all = (1..=MEMBERS).map(|i| id(&format!("n{i}")));
     all.filter(|other| other != node.id()).collect()
@@ -256,8 +266,9 @@ fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
     kit::alone(|| {
         let lab = Lab::new("thousands");
         // There are many more members than connections, so each connection soon gives way to the next ones.
-        let lan = |builder: Builder| builder.profile(Profile::Lan).workers(1);
-        let nodes = start_with(&lab, 80, |builder| lan(builder).max_connections(12));
+        let nodes = start_with(&lab, 80, |builder| {
+            with_slow_timers(builder).workers(1).max_connections(12)
+        });
         let (node, app) = &nodes[9];
         let all: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id().clone()).collect();
         let (sender, replies) = crossbeam_channel::unbounded();
@@ -331,16 +342,9 @@ fn a_call_that_got_no_connection_in_time_ends_then_and_never_arrives() {
 
 #[test]
 fn a_stop_reports_the_waiting_requests_of_the_program_but_not_its_own_answer_to_a_query() {
+    // The dial of the asker, and the requests that wait for it, must outlast the stop.
     let cluster = Cluster::start_with(MEMBERS, |_, builder| {
-        // The dial of the asker, and the requests that wait for it, must outlast the stop.
-        let config = transport::Config {
-            dial_timeout: TIMEOUT,
-            ..transport::Config::default()
-        };
-        builder
-            .profile(Profile::Wan)
-            .transport(config)
-            .max_connections(4)
+        with_slow_timers(builder).max_connections(4)
     });
     let asker = cluster.node("n1");
     eventually("connections make room", || asker.peers().len() <= 4);
