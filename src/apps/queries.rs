@@ -515,6 +515,15 @@ impl Queries {
         }
     }
 
+    /// Returns the members whose answers the open queries of this node lack.
+    pub(crate) fn awaited_members(&self) -> BTreeSet<NodeId> {
+        let mut members = BTreeSet::new();
+        for slot in self.asked.lock().values().filter_map(Weak::upgrade) {
+            members.extend(slot.state.lock().waiting.iter().cloned());
+        }
+        members
+    }
+
     /// Returns true if this node can start another query.
     pub(crate) fn has_room(&self) -> bool {
         let mut asked = self.asked.lock();

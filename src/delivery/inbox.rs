@@ -447,6 +447,12 @@ impl Inbox {
         }
     }
 
+    /// Returns true if the program has taken a message, and is not done with it.
+    pub(crate) fn has_message_in_hand(&self) -> bool {
+        self.running_handlers.load(Relaxed) > 0
+            || self.message_budget.items(Scope::All) > self.unread_messages()
+    }
+
     /// Adds what this application has yet to do. Connections and the loopback count its awaited requests and open streams.
     fn survey(&self, scope: Scope, work: &mut LocalWork) {
         work.busy_handlers += self.running_stream_handlers.load(Relaxed);

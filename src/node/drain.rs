@@ -21,7 +21,7 @@ use std::{
 
 use crate::{
     delivery::work::{Admission, Arrivals, LocalWork, Scope, SentWork, Unfinished},
-    names::ConnectionId,
+    names::{ConnectionId, NodeId},
     reactor::{commands::Command, shared::Shared},
     sys::waker::deadline_after,
     transport::must_not_wait,
@@ -308,13 +308,29 @@ impl<'a> Drain<'a> {
     /// Confirms the messages that have arrived during the stop and are taken, and refuses those that are recalled.
     /// `max_standstill` is `None` at the end of the stop.
     fn settle_late_messages(&mut self, max_standstill: Option<Duration>) {
+        let awaited = self.awaited_members();
         for connection in self.shared.snapshot.links() {
-            if connection.settle_late_messages(max_standstill, self.deadline) {
+            let is_peer_awaited = connection.peer().is_some_and(|it| awaited.contains(it));
+            if connection.settle_late_messages(max_standstill, is_peer_awaited, self.deadline) {
                 self.interrupted_senders.insert(connection.id);
                 // The inbox has shrunk, but the program has not moved.
                 self.local.value = self.survey_local(self.scope);
             }
         }
+    }
+
+    /// Returns the members whose answer or lease the program waits for. Without a message in its hands, it only stands by.
+    fn awaited_members(&self) -> BTreeSet<NodeId> {
+        let inboxes = self.shared.snapshot.registry.of_program();
+        if !inboxes.iter().any(|it| it.has_message_in_hand()) {
+            return BTreeSet::new();
+        }
+
+        let mut members = self.shared.queries.awaited_members();
+        if let Some(leases) = &self.shared.leases {
+            members.extend(leases.awaited_holders());
+        }
+        members
     }
 
     /// A sender that falls silent is frozen, or too old to say that it has no more.

@@ -628,6 +628,102 @@ fn a_handler_can_ask_a_sender_that_answers_only_after_its_flush() {
     assert_eq!(Vec::from_iter(fetched.try_iter()), [Ok(vec![]), Ok(vec![])]);
 }
 
+/// Stops `n2` with two messages in flight, for each of which `fetch` must succeed. `n1` calls `unlock` after its flush.
+fn flush_under_a_lock(
+    (cluster, [producer, consumer]): &(Cluster, [App; 2]),
+    fetch: impl Fn() -> bool + Send + Sync + 'static,
+    unlock: impl FnOnce(),
+) {
+    let blocker = block(producer, consumer);
+    let (note, fetched) = unbounded();
+    consumer
+        .on_message(1, move |_| note.send(fetch()).unwrap())
+        .unwrap();
+    for mark in [1, 2] {
+        producer.send(&id("n2"), record(mark), TIMEOUT).unwrap();
+    }
+
+    stop_cleanly(cluster.node("n2"), || {
+        drop(blocker);
+        producer.flush(&id("n2"), TIMEOUT / 2).unwrap();
+        unlock();
+    });
+    assert_eq!(Vec::from_iter(fetched.try_iter()), [true, true]);
+}
+
+#[test]
+fn a_handler_can_take_the_lease_under_which_its_sender_flushes() {
+    let pair = pair();
+    let lease = pair.0.node("n1").lease("table", TIMEOUT).unwrap();
+    let node = pair.0.node("n2").clone();
+    flush_under_a_lock(
+        &pair,
+        move || node.lease("table", TIMEOUT).is_ok(),
+        || drop(lease),
+    );
+}
+
+#[test]
+fn a_handler_can_query_a_sender_that_answers_only_after_its_flush() {
+    let pair = pair();
+    let (flushed, after_the_flush) = gate();
+    let answer = move |_: &_| {
+        let _ = after_the_flush.recv();
+        Some(Vec::new())
+    };
+    pair.0.node("n1").on_query("data", answer).unwrap();
+
+    let node = pair.0.node("n2").clone();
+    let fetch = move || {
+        let filter = QueryFilter::all().node(id("n1"));
+        let answers = node.query("data", "", filter, TIMEOUT).unwrap();
+        answers.recv_timeout(TIMEOUT).is_ok()
+    };
+    flush_under_a_lock(&pair, fetch, || drop(flushed));
+}
+
+#[test]
+fn a_handler_can_read_a_stream_of_a_sender_that_writes_only_after_its_flush() {
+    let pair = pair();
+    let (flushed, after_the_flush) = gate();
+    let data = pair.0.node("n1").register("data").unwrap();
+    data.on_stream(1, move |stream| {
+        stream.read_exact(&mut [0])?;
+        let _ = after_the_flush.recv();
+        stream.write_all(b"!")
+    })
+    .unwrap();
+
+    let client = pair.0.node("n2").client("data").unwrap();
+    let fetch = move || {
+        let mut stream = client.open_stream(&id("n1"), TIMEOUT).unwrap();
+        stream.write_all(b"?").unwrap();
+        stream.finish();
+        stream.read_to_end(&mut Vec::new()).is_ok()
+    };
+    flush_under_a_lock(&pair, fetch, || drop(flushed));
+}
+
+#[test]
+fn a_standby_and_a_feed_of_the_sender_confirm_no_message_that_the_program_leaves() {
+    let (cluster, [producer, consumer]) = pair();
+    let node = cluster.node("n2").clone();
+    let _lease = cluster.node("n1").lease("table", TIMEOUT).unwrap();
+    let _feed = consumer.open_stream(&id("n1"), TIMEOUT).unwrap();
+    let blocker = block(&producer, &consumer);
+    producer.send(&id("n2"), record(1), TIMEOUT).unwrap();
+
+    let events = node.events();
+    thread::scope(|scope| {
+        scope.spawn(|| node.shutdown(SHORT / 2));
+        await_event(&events, "leaving", |kind| *kind == EventKind::Leaving);
+        drop(blocker);
+        scope.spawn(|| node.lease("table", TIMEOUT));
+
+        assert!(producer.flush(&id("n2"), TIMEOUT).is_err());
+    });
+}
+
 #[test]
 fn two_stopping_handlers_do_not_wait_for_each_others_confirmation() {
     let (cluster, apps) = pair();

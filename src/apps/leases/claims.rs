@@ -15,7 +15,10 @@ use std::{
 use crossbeam_channel::{Receiver, Sender};
 
 use super::{CampaignEvent, Lease, Leases, journal::Entry};
-use crate::lease::{ClaimId, Core, Fence, LeaseLoss, Now, Uptime};
+use crate::{
+    lease::{ClaimId, Core, Fence, LeaseLoss, Now, Uptime},
+    names::NodeId,
+};
 
 /// A campaign has at most three unread events: the loss of its last lease, the next gain, and its loss. To cause more,
 /// the program would have to take that gain out of the channel and drop it.
@@ -177,6 +180,15 @@ impl Claims {
             .values()
             .filter_map(|id| self.campaigns[id].awaited_for(now))
             .max()
+    }
+
+    /// Returns the holders of the leases for which threads wait.
+    pub(super) fn awaited_holders(&self, core: &Core, now: Now) -> Vec<NodeId> {
+        self.waiting
+            .iter()
+            .filter(|(_, id)| self.campaigns[id].awaited_since.is_some())
+            .filter_map(|(claim, _)| core.certain_holder(now, *claim))
+            .collect()
     }
 
     /// Ends the campaigns that wait, except those for which a thread has blocked for less than `max_wait`.

@@ -249,6 +249,12 @@ impl Leases {
         self.state.lock().claims.longest_wait(clocks())
     }
 
+    /// Returns the holders of the leases for which threads wait.
+    pub(crate) fn awaited_holders(&self) -> Vec<NodeId> {
+        let state = self.state.lock();
+        state.claims.awaited_holders(&state.core, clocks())
+    }
+
     /// Leaves the queues in which a stopping node only stands by: no thread blocks for the lease, or one has done so for
     /// `max_wait`. The other leases may be what its handlers need.
     pub(crate) fn withdraw_standbys(self: &Arc<Self>, max_wait: Duration) {

@@ -51,10 +51,11 @@ impl Connection {
     }
 
     /// Confirms or refuses the peer's late messages; see [`Settlement`] for `max_standstill`. Returns true if that has
-    /// interrupted the peer.
+    /// interrupted the peer. `is_peer_awaited` is true if the program waits for its answer to a query, or for its lease.
     pub(crate) fn settle_late_messages(
         &self,
         max_standstill: Option<Duration>,
+        is_peer_awaited: bool,
         deadline: Instant,
     ) -> bool {
         let Some(mut state) = self.lock_if_open(deadline) else {
@@ -72,13 +73,13 @@ impl Connection {
         state
             .session
             .survey_sent(|app| self.is_of_program(app), &mut sent);
-        let awaits_reply = sent.requests > 0;
+        let awaits_peer = is_peer_awaited || sent.requests > 0 || state.session.awaits_new_stream();
         let takes_new_messages = self.context.registry.admission.get() == Admission::Messages;
         let now = clock();
         let is_interrupted = state.session.settle_late_messages(&Settlement {
             now,
             max_standstill,
-            must_confirm_now: awaits_reply || takes_new_messages || self.is_peer_stopping(),
+            must_confirm_now: awaits_peer || takes_new_messages || self.is_peer_stopping(),
         });
 
         self.send_now(state, now);

@@ -187,6 +187,17 @@ impl Session {
         }
     }
 
+    /// Returns true if the program still reads a stream that it has opened during the stop. An older one may be a feed.
+    pub(crate) fn awaits_new_stream(&self) -> bool {
+        if self.life.announced_stop.is_none() {
+            return false;
+        }
+        self.outbox.raws.iter().any(|(_, raw)| {
+            let is_new = raw.opener != Opener::Peer && raw.written_at_stop.is_none();
+            is_new && raw.is_held && raw.is_reading
+        })
+    }
+
     /// Returns true if bytes are there or may come. Only a peek can tell them from an end that the program has not read.
     fn may_read(&mut self, id: u64) -> bool {
         matches!(

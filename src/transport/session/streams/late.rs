@@ -38,7 +38,7 @@ pub(crate) struct Settlement {
     /// After this time without a take, the reader of a channel counts as gone. `None` at the end of the stop.
     pub(crate) max_standstill: Option<Duration>,
     /// True if the program may take the messages only after the peer's `flush` has ended. That holds while a reply may depend
-    /// on them, and for a peer that stops too, because each would wait for the other.
+    /// on them, while the program waits for that peer, and for a peer that stops too, because each would wait for the other.
     pub(crate) must_confirm_now: bool,
 }
 
