@@ -129,7 +129,16 @@ impl<'a> Watch<'a> {
             let strangers: Vec<_> = strangers.filter(|n| !self.honest.contains(n)).collect();
             assert!(strangers.iter().all(|n| Some(n) == liar), "{strangers:?}");
             let mut doubted = std::collections::BTreeSet::new();
-            while let Ok(event) = events.receiver().try_recv() {
+            loop {
+                // An accusation that was still in flight can cause one more suspicion, whose end must follow.
+                let timeout = if doubted.is_empty() {
+                    Duration::ZERO
+                } else {
+                    TIMEOUT
+                };
+                let Ok(event) = events.receiver().recv_timeout(timeout) else {
+                    break;
+                };
                 match &event.kind {
                     kind if kind.node().is_some() && kind.node() == liar => {}
                     EventKind::MemberSuspect { node, .. } => {
