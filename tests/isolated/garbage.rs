@@ -29,7 +29,7 @@ use kit::{
 use log::{Level, LevelFilter};
 use nodosum::{
     App, BootId, CommandError, ConnectionState, Events, MemberStatus, Node, NodeId, Profile, Side,
-    unversioned::{Rng, trust::Header},
+    unversioned::{Rng, transport::token::ID_BYTES, trust::Header},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -350,6 +350,19 @@ fn quic_garbage(rng: &mut Rng, quic: &[Vec<u8>], gossip: &[Vec<u8>]) -> Vec<u8> 
     }
 }
 
+/// Returns the id of the connection that has last used this relay, which is empty if none has.
+fn connection_id(relay: &Path) -> Vec<u8> {
+    let recorded = relay.recorded_inbound();
+    let last = recorded.iter().rfind(|datagram| has_short_header(datagram));
+    last.map_or(Vec::new(), |datagram| datagram[1..=ID_BYTES].to_vec())
+}
+
+/// With an unknown id, such a datagram is a reset or causes one, after which the node must hear from its peer within a
+/// second. A busy host cannot promise that, so the tests of the session check it in virtual time.
+fn has_short_header(datagram: &[u8]) -> bool {
+    datagram.first().is_some_and(|first| first & 0x80 == 0)
+}
+
 #[test]
 fn a_hundred_thousand_datagrams_of_garbage_change_nothing() {
     kit::alone(|| {
@@ -373,6 +386,7 @@ fn a_hundred_thousand_datagrams_of_garbage_change_nothing() {
                 socket
             })
             .collect();
+        let ids = Vec::from_iter(all.iter().map(|relayed| connection_id(&relayed.quic)));
         let watch = Watch::begin(&all);
         let seed = 0x006e_6f64_6f73_756d;
         let mut rng = Rng::new(seed);
@@ -380,7 +394,7 @@ fn a_hundred_thousand_datagrams_of_garbage_change_nothing() {
         let mut resident = None;
         while sent < DATAGRAMS {
             for _ in 0..BURST {
-                for relayed in &all {
+                for (relayed, id) in all.iter().zip(&ids) {
                     let for_gossip = gossip_garbage(&mut rng, &gossip, &quic);
                     let for_quic = quic_garbage(&mut rng, &quic, &gossip);
                     let stranger = &strangers[rng.index(strangers.len())];
@@ -388,8 +402,13 @@ fn a_hundred_thousand_datagrams_of_garbage_change_nothing() {
                     for (relay, datagram) in
                         [(&relayed.gossip, for_gossip), (&relayed.quic, for_quic)]
                     {
-                        if rng.below(8) == 0 {
+                        let is_quic = relay.target == relayed.quic.target;
+                        let is_short = is_quic && has_short_header(&datagram);
+                        let is_relayed = rng.below(8) == 0;
+                        if is_relayed && !is_short {
                             relay.inject(&datagram);
+                        } else if is_relayed && datagram.get(1..=ID_BYTES) == Some(id) {
+                            relay.inject_inbound(&datagram);
                         } else {
                             let _ = stranger.send_to(&datagram, relay.target);
                         }

@@ -756,6 +756,25 @@ mod of_two {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_reset_with_a_wrong_token_closes_the_connection_only_if_the_peer_stays_silent() {
+        for is_answered in [true, false] {
+            let now = Instant::now();
+            let (mut ends, _) = with_a_stream(now);
+            let End { session, node } = &mut ends[0];
+            let from = session.path.addr;
+            session.receive(&mut [0x41; 40], 40, from, node, now);
+            let deadline = session.refused_until().unwrap();
+            if is_answered {
+                exchange(&mut ends, now);
+            }
+
+            ends[0].on_time(deadline);
+            assert_eq!(ends[0].session.is_closing(), !is_answered);
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn a_stream_has_what_a_key_can_encrypt_and_then_learns_why_it_ends() {
         let now = Instant::now();
         let (mut ends, id) = with_a_stream(now);

@@ -102,6 +102,14 @@ impl Path {
         }
     }
 
+    /// Like [`inject`](Self::inject), but only to the target.
+    pub fn inject_inbound(&self, datagram: &[u8]) {
+        let forwarder = self.forwarder.lock();
+        for &source in forwarder.sources.keys() {
+            forwarder.send(datagram, source, Direction::Inbound);
+        }
+    }
+
     /// Returns how many datagrams were dropped because of their size.
     pub fn oversized(&self) -> u64 {
         self.forwarder.lock().oversized
