@@ -260,8 +260,24 @@ impl Mesh {
         }
 
         self.seeds.rounds.push(round);
+        for name in &names {
+            if self.is_dialling_reached_peer(name) {
+                self.end_rounds_that_reached(name);
+            }
+        }
         self.end_exhausted_rounds();
         id
+    }
+
+    /// Returns true if a dial of the seed still runs, although this node has reached the peer at that address in another
+    /// way. An attempt looks for such a peer only when it begins, and its dial may yet fail.
+    fn is_dialling_reached_peer(&self, name: &str) -> bool {
+        let Some(seed) = self.seeds.table.get(name) else {
+            return false;
+        };
+        seed.dials
+            .values()
+            .any(|addr| self.peer_at(*addr).is_some())
     }
 
     /// Removes these seeds. A call of [`join`](Self::join) that waits for a removed seed counts the

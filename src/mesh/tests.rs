@@ -1921,6 +1921,29 @@ fn an_answer_from_before_a_join_counts_only_while_the_node_has_a_connection() {
 }
 
 #[test]
+fn a_join_waits_for_an_earlier_dial_only_if_that_peer_is_not_connected() {
+    for is_connected in [false, true] {
+        let mut story = Story::new();
+        story.join(&["z:1"]);
+        story.resolved("z:1", &[home("z")]);
+        let (dial, _) = story.dials()[0];
+        story.connect_accepted("y");
+        if is_connected {
+            story.connect_accepted("z");
+        } else {
+            story.member("z", 1);
+        }
+
+        let round = story.join(&["z:1"]);
+        assert_eq!(story.events().contains(&over(round, 1, &[])), is_connected);
+
+        story.down(dial, CloseReason::Refused);
+        let failure = over(round, 0, &["z:1: port refused by the peer's host"]);
+        assert_eq!(story.events().contains(&failure), !is_connected);
+    }
+}
+
+#[test]
 fn joins_that_overlap_end_once_each() {
     let mut story = Story::new();
     let (first, second) = (story.join(&["a:1"]), story.join(&["a:1", "b:1"]));
