@@ -447,10 +447,12 @@ impl Inbox {
         }
     }
 
-    /// Returns true if the program has taken a message, and is not done with it.
-    pub(crate) fn has_message_in_hand(&self) -> bool {
+    /// Returns true if the program works on a message. One that it has taken during the stop counts even after its drop,
+    /// because the program may have kept the payload.
+    pub(crate) fn has_active_reader(&self) -> bool {
         self.running_handlers.load(Relaxed) > 0
             || self.message_budget.items(Scope::All) > self.unread_messages()
+            || self.messages.lock().has_moved()
     }
 
     /// Adds what this application has yet to do. Connections and the loopback count its awaited requests and open streams.

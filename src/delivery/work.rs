@@ -86,6 +86,14 @@ pub(crate) struct SentWork {
     pub(crate) resting_bytes: u64,
 }
 
+/// How far a stream has come whose messages or bytes wait for the peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct OutputPosition {
+    pub(crate) stream: u64,
+    pub(crate) sent_bytes: u64,
+    pub(crate) confirmed_messages: u64,
+}
+
 /// The messages that peers have sent before they knew of the stop.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Arrivals {

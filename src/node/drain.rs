@@ -13,14 +13,15 @@
 //! It polls, so that a running node need not signal the end of each piece of work.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
+    mem,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::{Duration, Instant},
 };
 
 use crate::{
-    delivery::work::{Admission, Arrivals, LocalWork, Scope, SentWork, Unfinished},
+    delivery::work::{Admission, Arrivals, LocalWork, OutputPosition, Scope, SentWork, Unfinished},
     names::{ConnectionId, NodeId},
     reactor::{commands::Command, shared::Shared},
     sys::waker::deadline_after,
@@ -129,6 +130,8 @@ pub(super) struct Drain<'a> {
     arrivals: Standstill<usize>,
     arrivals_deadline: Instant,
     interrupted_senders: BTreeSet<ConnectionId>,
+    /// Since when each stream with pending output has been at its position.
+    output: BTreeMap<(ConnectionId, OutputPosition), Instant>,
     /// The messages that the node had lost before it began to stop.
     lost_before: u64,
     /// The accepted streams that the program has never taken.
@@ -173,6 +176,7 @@ impl<'a> Drain<'a> {
             arrivals: Standstill::new(0),
             arrivals_deadline: deadline,
             interrupted_senders: BTreeSet::new(),
+            output: BTreeMap::new(),
             lost_before,
             untaken_streams: 0,
         };
@@ -319,10 +323,10 @@ impl<'a> Drain<'a> {
         }
     }
 
-    /// Returns the members whose answer or lease the program waits for. Without a message in its hands, it only stands by.
-    fn awaited_members(&self) -> BTreeSet<NodeId> {
+    /// Returns the members that the program waits for. Unless it works on messages, it only stands by.
+    fn awaited_members(&mut self) -> BTreeSet<NodeId> {
         let inboxes = self.shared.snapshot.registry.of_program();
-        if !inboxes.iter().any(|it| it.has_message_in_hand()) {
+        if !inboxes.iter().any(|it| it.has_active_reader()) {
             return BTreeSet::new();
         }
 
@@ -330,7 +334,26 @@ impl<'a> Drain<'a> {
         if let Some(leases) = &self.shared.leases {
             members.extend(leases.awaited_holders());
         }
+        members.extend(self.stalled_receivers());
         members
+    }
+
+    /// Returns the peers that have stopped reading the program's messages or streams. They may read on only after a `flush`.
+    fn stalled_receivers(&mut self) -> Vec<NodeId> {
+        let now = Instant::now();
+        let earlier = mem::take(&mut self.output);
+        let mut peers = Vec::new();
+        for connection in self.shared.snapshot.links() {
+            for position in connection.pending_output(self.deadline) {
+                let key = (connection.id, position);
+                let since = earlier.get(&key).copied().unwrap_or(now);
+                self.output.insert(key, since);
+                if now - since >= MIN_STANDSTILL {
+                    peers.extend(connection.peer().cloned());
+                }
+            }
+        }
+        peers
     }
 
     /// A sender that falls silent is frozen, or too old to say that it has no more.

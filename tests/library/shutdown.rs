@@ -630,15 +630,27 @@ fn a_handler_can_ask_a_sender_that_answers_only_after_its_flush() {
 
 /// Stops `n2` with two messages in flight, for each of which `fetch` must succeed. `n1` calls `unlock` after its flush.
 fn flush_under_a_lock(
-    (cluster, [producer, consumer]): &(Cluster, [App; 2]),
+    pair: &(Cluster, [App; 2]),
     fetch: impl Fn() -> bool + Send + Sync + 'static,
     unlock: impl FnOnce(),
 ) {
-    let blocker = block(producer, consumer);
     let (note, fetched) = unbounded();
-    consumer
-        .on_message(1, move |_| note.send(fetch()).unwrap())
-        .unwrap();
+    let read = |consumer: &App| {
+        consumer
+            .on_message(1, move |_| note.send(fetch()).unwrap())
+            .unwrap();
+    };
+    flush_during_a_stop(pair, read, unlock);
+    assert_eq!(Vec::from_iter(fetched.try_iter()), [true, true]);
+}
+
+fn flush_during_a_stop(
+    (cluster, [producer, consumer]): &(Cluster, [App; 2]),
+    begin_reading: impl FnOnce(&App),
+    after_the_flush: impl FnOnce(),
+) {
+    let blocker = block(producer, consumer);
+    begin_reading(consumer);
     for mark in [1, 2] {
         producer.send(&id("n2"), record(mark), TIMEOUT).unwrap();
     }
@@ -646,21 +658,128 @@ fn flush_under_a_lock(
     stop_cleanly(cluster.node("n2"), || {
         drop(blocker);
         producer.flush(&id("n2"), TIMEOUT / 2).unwrap();
-        unlock();
+        after_the_flush();
     });
-    assert_eq!(Vec::from_iter(fetched.try_iter()), [true, true]);
 }
 
 #[test]
 fn a_handler_can_take_the_lease_under_which_its_sender_flushes() {
+    let ways: [fn(&Node) -> bool; 3] = [
+        |node| node.lease("table", TIMEOUT).is_ok(),
+        |node| {
+            let campaign = node.campaign("table").unwrap();
+            campaign.receiver().recv_timeout(TIMEOUT).is_ok()
+        },
+        |node| {
+            // The pause makes it unlikely that the stop sees an attempt in progress.
+            (0..200).any(|_| {
+                for_a_while(SECOND / 4);
+                node.lease("table", Duration::ZERO).is_ok()
+            })
+        },
+    ];
+    for take in ways {
+        let pair = pair();
+        let lease = pair.0.node("n1").lease("table", TIMEOUT).unwrap();
+        let node = pair.0.node("n2").clone();
+        flush_under_a_lock(&pair, move || take(&node), || drop(lease));
+    }
+}
+
+#[test]
+fn a_reader_that_keeps_only_payloads_can_take_the_lease_of_its_sender() {
     let pair = pair();
-    let lease = pair.0.node("n1").lease("table", TIMEOUT).unwrap();
+    let mut lease = pair.0.node("n1").lease("table", TIMEOUT).ok();
     let node = pair.0.node("n2").clone();
-    flush_under_a_lock(
-        &pair,
-        move || node.lease("table", TIMEOUT).is_ok(),
-        || drop(lease),
-    );
+    let (note, taken) = unbounded();
+    let read = |consumer: &App| {
+        let messages = consumer.messages().clone();
+        thread::spawn(move || {
+            drop(messages.recv());
+            note.send(node.lease("table", TIMEOUT).is_ok()).unwrap();
+            drop(messages.recv());
+        });
+    };
+    flush_during_a_stop(&pair, read, || drop(lease.take().unwrap()));
+    assert_eq!(taken.recv(), Ok(true));
+}
+
+#[test]
+fn a_handler_can_send_results_that_its_sender_reads_only_after_its_flush() {
+    let pair = pair();
+    let results = pair.0.node("n1").register("results").unwrap();
+    let client = pair.0.node("n2").client("results").unwrap();
+    let send_results = move || {
+        overfill(&client, "n1");
+        client.flush(&id("n1"), TIMEOUT).is_ok()
+    };
+    flush_under_a_lock(&pair, send_results, || {
+        for _ in 0..30 {
+            results.messages().recv_timeout(TIMEOUT).unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_handler_can_write_streams_that_its_sender_reads_only_after_its_flush() {
+    // The small stream waits for its confirmation, and the large one for room.
+    for bytes in [1, 40_000_000] {
+        let pair = pair();
+        let results = pair.0.node("n1").register("results").unwrap();
+        let client = pair.0.node("n2").client("results").unwrap();
+        let upload = move || {
+            let mut stream = client.open_stream(&id("n1"), TIMEOUT).unwrap();
+            stream.stop();
+            stream.write_all(&vec![0; bytes]).unwrap();
+            stream.finish_confirmed(TIMEOUT).is_ok()
+        };
+        flush_under_a_lock(&pair, upload, || {
+            for _ in 0..2 {
+                let mut stream = results.streams().recv_timeout(TIMEOUT).unwrap();
+                assert_eq!(stream.read_to_end(&mut Vec::new()).unwrap(), bytes);
+            }
+        });
+    }
+}
+
+#[test]
+fn results_that_their_receiver_reads_confirm_no_message_that_the_program_leaves() {
+    let (cluster, [producer, consumer]) = pair();
+    let results = cluster.node("n1").register("results").unwrap();
+    results.on_message(1, drop).unwrap();
+    let node = cluster.node("n2");
+    let client = node.client("results").unwrap();
+
+    // The handler reports its progress, and never gets to the second message.
+    let blocker = block(&producer, &consumer);
+    let (note, waits) = unbounded();
+    let report_progress = move |_| {
+        loop {
+            let began = Instant::now();
+            let result = client.send_confirmed(&id("n1"), "busy", TIMEOUT);
+            let _ = note.send(began.elapsed());
+            if result.is_err() {
+                return;
+            }
+            for_a_while(SECOND / 50);
+        }
+    };
+    consumer.on_message(1, report_progress).unwrap();
+    for mark in [1, 2] {
+        producer.send(&id("n2"), record(mark), TIMEOUT).unwrap();
+    }
+
+    let events = node.events();
+    let flushed = thread::scope(|scope| {
+        scope.spawn(|| node.shutdown(SHORT / 2));
+        await_event(&events, "leaving", |kind| *kind == EventKind::Leaving);
+        drop(blocker);
+        producer.flush(&id("n2"), TIMEOUT)
+    });
+
+    // On a busy host, a result can really stay unread for a second.
+    let longest_wait = waits.try_iter().max().unwrap();
+    assert!(flushed.is_err() || longest_wait >= SECOND);
 }
 
 #[test]

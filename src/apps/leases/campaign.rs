@@ -156,6 +156,7 @@ impl Campaign {
         while self.events.is_empty() {
             let claim = state.claims.claim_of(self.id).ok_or(LeaseError::Stopped)?;
             if let Some(holder) = state.core.certain_holder(clocks(), claim) {
+                state.claims.polled_holder = Some(holder.clone());
                 return Err(LeaseError::Taken(holder));
             }
 

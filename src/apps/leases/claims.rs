@@ -55,6 +55,8 @@ pub(super) struct Claims {
     campaigns: BTreeMap<CampaignId, Candidate>,
     waiting: BTreeMap<ClaimId, CampaignId>,
     held: BTreeMap<ClaimId, Term>,
+    /// The holder at which the latest attempt without a timeout has failed. A program that polls waits for it.
+    pub(super) polled_holder: Option<NodeId>,
 }
 
 impl Claims {
@@ -182,17 +184,18 @@ impl Claims {
             .max()
     }
 
-    /// Returns the holders of the leases for which threads wait.
+    /// Returns the holders of the leases for which the program waits or polls.
     pub(super) fn awaited_holders(&self, core: &Core, now: Now) -> Vec<NodeId> {
         self.waiting
-            .iter()
-            .filter(|(_, id)| self.campaigns[id].awaited_since.is_some())
-            .filter_map(|(claim, _)| core.certain_holder(now, *claim))
+            .keys()
+            .filter_map(|claim| core.certain_holder(now, *claim))
+            .chain(self.polled_holder.clone())
             .collect()
     }
 
     /// Ends the campaigns that wait, except those for which a thread has blocked for less than `max_wait`.
     pub(super) fn withdraw_waiting(&mut self, core: &mut Core, now: Now, max_wait: Duration) {
+        self.polled_holder = None;
         let waiting: Vec<CampaignId> = self.waiting.values().copied().collect();
         for id in waiting {
             if self.campaigns[&id]

@@ -249,7 +249,7 @@ impl Leases {
         self.state.lock().claims.longest_wait(clocks())
     }
 
-    /// Returns the holders of the leases for which threads wait.
+    /// Returns the holders of the leases for which the program waits or polls.
     pub(crate) fn awaited_holders(&self) -> Vec<NodeId> {
         let state = self.state.lock();
         state.claims.awaited_holders(&state.core, clocks())

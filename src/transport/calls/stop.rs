@@ -8,7 +8,7 @@ use std::{
 use crate::{
     delivery::{
         inbox::Owner,
-        work::{Admission, Arrivals, LocalWork, Scope, SentWork},
+        work::{Admission, Arrivals, LocalWork, OutputPosition, Scope, SentWork},
     },
     transport::{
         connection::{Connection, Guard, clock},
@@ -41,6 +41,14 @@ impl Connection {
         }
     }
 
+    /// Returns the streams on which the program's messages or bytes wait for this peer.
+    pub(crate) fn pending_output(&self, deadline: Instant) -> Vec<OutputPosition> {
+        let Some(state) = self.lock_if_open(deadline) else {
+            return Vec::new();
+        };
+        state.session.pending_output(|app| self.is_of_program(app))
+    }
+
     /// Adds this peer if messages of its program may still be on their way.
     pub(crate) fn survey_arrivals(&self, deadline: Instant, arrivals: &mut Arrivals) {
         if let Some(state) = self.lock_if_open(deadline) {
@@ -51,7 +59,8 @@ impl Connection {
     }
 
     /// Confirms or refuses the peer's late messages; see [`Settlement`] for `max_standstill`. Returns true if that has
-    /// interrupted the peer. `is_peer_awaited` is true if the program waits for its answer to a query, or for its lease.
+    /// interrupted the peer. `is_peer_awaited` is true if the program waits for its answer to a query, for its lease, or
+    /// for it to read.
     pub(crate) fn settle_late_messages(
         &self,
         max_standstill: Option<Duration>,

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use crate::{
-    delivery::work::{Admission, Arrivals, LocalWork, Scope, SentWork},
+    delivery::work::{Admission, Arrivals, LocalWork, OutputPosition, Scope, SentWork},
     names::ConnectionId,
     transport::session::{
         Host, Phase, RawRead, Session,
@@ -196,6 +196,33 @@ impl Session {
             let is_new = raw.opener != Opener::Peer && raw.written_at_stop.is_none();
             is_new && raw.is_held && raw.is_reading
         })
+    }
+
+    /// Returns the streams with messages or bytes that wait for the peer, of the applications for which `counts` is true.
+    pub(crate) fn pending_output(&self, counts: impl Fn(&str) -> bool) -> Vec<OutputPosition> {
+        let mut positions = Vec::new();
+        for stream in &self.outbox.streams {
+            let is_output = matches!(stream.kind, StreamKind::Messages | StreamKind::Raw);
+            if is_output && !stream.is_settled() && counts(&stream.app) {
+                positions.push(OutputPosition {
+                    stream: stream.id,
+                    sent_bytes: stream.offset,
+                    confirmed_messages: stream.sent - stream.unacknowledged(),
+                });
+            }
+        }
+
+        for (id, raw) in self.outbox.raws.awaiting_done() {
+            let is_sent = self.outbox.get(id).is_none_or(SendStream::is_settled);
+            if is_sent && raw.is_held && counts(&raw.app) {
+                positions.push(OutputPosition {
+                    stream: id,
+                    sent_bytes: raw.written_bytes,
+                    confirmed_messages: 0,
+                });
+            }
+        }
+        positions
     }
 
     /// Returns true if bytes are there or may come. Only a peek can tell them from an end that the program has not read.

@@ -281,11 +281,14 @@ impl RawTable {
 
     /// Returns true if the peer has yet to say that it has read some finished stream.
     pub(crate) fn awaits_done(&self) -> bool {
-        self.peer_sends_done
-            && self.streams.values().any(|it| {
-                let is_finished = matches!(it.writing, Writing::Finished(_));
-                is_finished && it.written_bytes > 0 && it.peer_done.is_none()
-            })
+        self.awaiting_done().next().is_some()
+    }
+
+    pub(crate) fn awaiting_done(&self) -> impl Iterator<Item = (u64, &RawStream)> {
+        self.iter().filter(|(_, it)| {
+            let is_finished = matches!(it.writing, Writing::Finished(_));
+            self.peer_sends_done && is_finished && it.written_bytes > 0 && it.peer_done.is_none()
+        })
     }
 
     /// Returns the number of streams of each application whose written bytes may never be read if the connection ends now.
