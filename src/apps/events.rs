@@ -65,7 +65,7 @@ pub enum EventKind {
         reason: String,
     },
     /// The data that a member publishes about itself has changed. For example, the member has restarted, has new
-    /// tags, or has begun to [stop](crate::MemberInfo::stopping).
+    /// tags, or has begun to [stop](crate::MemberInfo::stopping). The leave of a member that stops quickly can overtake that news.
     MemberUpdated {
         /// The member.
         node: NodeId,
