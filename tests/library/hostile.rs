@@ -32,7 +32,7 @@ use kit::{
     raw_quic::{
         ALPN, CONTROL, Certificate, End, Raw, config, control, hello, preamble, request, unit,
     },
-    wait::{TIMEOUT, eventually},
+    wait::{TIMEOUT, eventually, retry},
 };
 use nodosum::{
     BootId, ClusterName, CommandError, ConnectionState, EventKind, Events, Identity, MemberInfo,
@@ -107,9 +107,17 @@ impl<'a> Watch<'a> {
         }
         nodes.iter().for_each(cycle);
         let honest: Vec<NodeId> = nodes.iter().map(|node| node.id().clone()).collect();
+
+        // A busy host can cause a suspicion, to which the views would never return.
+        let mut before: Vec<Vec<Row>> = Vec::new();
+        eventually("nobody is suspect", || {
+            before = nodes.iter().map(|node| rows(node, &honest)).collect();
+            let mut statuses = before.iter().flatten().map(|(_, status, ..)| *status);
+            !statuses.any(|status| status == MemberStatus::Suspect)
+        });
         Self {
             nodes,
-            before: nodes.iter().map(|node| rows(node, &honest)).collect(),
+            before,
             refused: nodes.iter().map(|node| node.status().refused).collect(),
             events: nodes.iter().map(Node::events).collect(),
             honest,
@@ -119,10 +127,17 @@ impl<'a> Watch<'a> {
     /// Waits until the nodes know the same as before the attack. Then checks that they have reported only suspicions,
     /// refutations, and events about `liar`. Returns what each node has refused.
     fn end(self, liar: Option<&NodeId>) -> Vec<RefusedCounts> {
-        eventually("the views are what they were", || {
-            let same = |(node, before): (&Node, &Vec<Row>)| rows(node, &self.honest) == *before;
-            self.nodes.iter().zip(&self.before).all(same)
+        let restored = retry(TIMEOUT, || {
+            for (node, before) in self.nodes.iter().zip(&self.before) {
+                let now = rows(node, &self.honest);
+                if now != *before {
+                    return Err(format!("{} knew {before:?}, and now {now:?}", node.id()));
+                }
+            }
+            Ok(())
         });
+        assert_eq!(restored, Ok(()));
+
         self.nodes.iter().for_each(cycle);
         for (node, events) in self.nodes.iter().zip(&self.events) {
             let strangers = node.members().into_iter().map(|m| m.node);
@@ -910,6 +925,10 @@ fn a_thousand_forged_deaths_a_second_kill_nobody_and_are_refuted() {
         let due = started + SECOND * u32::try_from(sent).unwrap() / 1_000;
         std::thread::park_timeout(due.saturating_duration_since(Instant::now()));
     }
+
+    // The thief's counters block the accusers' own gossip until the next key. Each suspicion that a busy host causes
+    // would last up to 20 s meanwhile, and one could follow the other.
+    nodes[0].rotate_key().unwrap();
     watch.end(Some(&id("n9")));
     let after = member(&nodes[4], &victim).incarnation;
     assert!(after > before, "the victim never refuted");
