@@ -447,14 +447,6 @@ impl Inbox {
         }
     }
 
-    /// Returns true if the program works on a message. One that it has taken during the stop counts even after its drop,
-    /// because the program may have kept the payload.
-    pub(crate) fn has_active_reader(&self) -> bool {
-        self.running_handlers.load(Relaxed) > 0
-            || self.message_budget.items(Scope::All) > self.unread_messages()
-            || self.messages.lock().has_moved()
-    }
-
     /// Adds what this application has yet to do. Connections and the loopback count its awaited requests and open streams.
     fn survey(&self, scope: Scope, work: &mut LocalWork) {
         work.busy_handlers += self.running_stream_handlers.load(Relaxed);

@@ -81,8 +81,6 @@ pub(super) struct Channel {
     length: usize,
     /// `None` until the first look at the late messages that wait now.
     moved_at: Option<Instant>,
-    /// True if the program has taken a message since the first late one came.
-    has_moved: bool,
 }
 
 impl Channel {
@@ -92,7 +90,6 @@ impl Channel {
             tickets: VecDeque::new(),
             length: 0,
             moved_at: None,
-            has_moved: false,
         }
     }
 
@@ -117,15 +114,10 @@ impl Channel {
         now.saturating_duration_since(*self.moved_at.get_or_insert(now))
     }
 
-    pub(super) fn has_moved(&self) -> bool {
-        self.has_moved
-    }
-
     fn note_taken(&mut self) {
         let length = self.receiver.len();
         if length < self.length {
             self.moved_at = None;
-            self.has_moved = true;
         }
         self.length = length;
 

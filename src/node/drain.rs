@@ -323,13 +323,8 @@ impl<'a> Drain<'a> {
         }
     }
 
-    /// Returns the members that the program waits for. Unless it works on messages, it only stands by.
+    /// Returns the members that some thread of the program waits for.
     fn awaited_members(&mut self) -> BTreeSet<NodeId> {
-        let inboxes = self.shared.snapshot.registry.of_program();
-        if !inboxes.iter().any(|it| it.has_active_reader()) {
-            return BTreeSet::new();
-        }
-
         let mut members = self.shared.queries.awaited_members();
         if let Some(leases) = &self.shared.leases {
             members.extend(leases.awaited_holders());

@@ -689,18 +689,18 @@ fn a_handler_can_take_the_lease_under_which_its_sender_flushes() {
 #[test]
 fn a_reader_that_keeps_only_payloads_can_take_the_lease_of_its_sender() {
     let pair = pair();
-    let mut lease = pair.0.node("n1").lease("table", TIMEOUT).ok();
+    let lease = pair.0.node("n1").lease("table", TIMEOUT).unwrap();
     let node = pair.0.node("n2").clone();
     let (note, taken) = unbounded();
     let read = |consumer: &App| {
         let messages = consumer.messages().clone();
+        // It works on a message from before the stop, of which it has kept nothing.
         thread::spawn(move || {
-            drop(messages.recv());
             note.send(node.lease("table", TIMEOUT).is_ok()).unwrap();
-            drop(messages.recv());
+            messages.iter().take(2).for_each(drop);
         });
     };
-    flush_during_a_stop(&pair, read, || drop(lease.take().unwrap()));
+    flush_during_a_stop(&pair, read, || drop(lease));
     assert_eq!(taken.recv(), Ok(true));
 }
 
@@ -828,6 +828,7 @@ fn a_standby_and_a_feed_of_the_sender_confirm_no_message_that_the_program_leaves
     let (cluster, [producer, consumer]) = pair();
     let node = cluster.node("n2").clone();
     let _lease = cluster.node("n1").lease("table", TIMEOUT).unwrap();
+    let _standby = node.campaign("table").unwrap();
     let _feed = consumer.open_stream(&id("n1"), TIMEOUT).unwrap();
     let blocker = block(&producer, &consumer);
     producer.send(&id("n2"), record(1), TIMEOUT).unwrap();
@@ -837,7 +838,6 @@ fn a_standby_and_a_feed_of_the_sender_confirm_no_message_that_the_program_leaves
         scope.spawn(|| node.shutdown(SHORT / 2));
         await_event(&events, "leaving", |kind| *kind == EventKind::Leaving);
         drop(blocker);
-        scope.spawn(|| node.lease("table", TIMEOUT));
 
         assert!(producer.flush(&id("n2"), TIMEOUT).is_err());
     });

@@ -58,9 +58,8 @@ impl Connection {
         }
     }
 
-    /// Confirms or refuses the peer's late messages; see [`Settlement`] for `max_standstill`. Returns true if that has
-    /// interrupted the peer. `is_peer_awaited` is true if the program waits for its answer to a query, for its lease, or
-    /// for it to read.
+    /// Confirms or refuses the peer's late messages; see [`Settlement`] for the arguments. Returns true if that has
+    /// interrupted the peer.
     pub(crate) fn settle_late_messages(
         &self,
         max_standstill: Option<Duration>,
@@ -82,13 +81,14 @@ impl Connection {
         state
             .session
             .survey_sent(|app| self.is_of_program(app), &mut sent);
-        let awaits_peer = is_peer_awaited || sent.requests > 0 || state.session.awaits_new_stream();
+        let awaits_reply = sent.requests > 0 || state.session.awaits_new_stream();
         let takes_new_messages = self.context.registry.admission.get() == Admission::Messages;
         let now = clock();
         let is_interrupted = state.session.settle_late_messages(&Settlement {
             now,
             max_standstill,
-            must_confirm_now: awaits_peer || takes_new_messages || self.is_peer_stopping(),
+            must_confirm_now: awaits_reply || takes_new_messages || self.is_peer_stopping(),
+            is_peer_awaited,
         });
 
         self.send_now(state, now);

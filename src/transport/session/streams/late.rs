@@ -22,6 +22,10 @@ use crate::{
     transport::session::Session,
 };
 
+/// After this time without a take, the reader of an inbox may be the thread that waits for the peer. It is short, because that
+/// thread's call has a timeout too.
+const BLOCKED_AFTER: Duration = Duration::from_millis(100);
+
 /// The late messages of one stream that are not confirmed yet.
 pub(super) struct Unconfirmed {
     inbox: Arc<Inbox>,
@@ -38,8 +42,19 @@ pub(crate) struct Settlement {
     /// After this time without a take, the reader of a channel counts as gone. `None` at the end of the stop.
     pub(crate) max_standstill: Option<Duration>,
     /// True if the program may take the messages only after the peer's `flush` has ended. That holds while a reply may depend
-    /// on them, while the program waits for that peer, and for a peer that stops too, because each would wait for the other.
+    /// on them, while the program awaits one from that peer, and for a peer that stops too, because each would wait for the other.
     pub(crate) must_confirm_now: bool,
+    /// True if some thread of the program waits for the peer's answer to a query, for its lease, or for it to read.
+    pub(crate) is_peer_awaited: bool,
+}
+
+impl Settlement {
+    /// Returns true if the peer's `flush` and the reader of an inbox with this standstill may wait for each other.
+    fn may_deadlock(&self, standstill: Duration) -> bool {
+        let has_time_left = self.max_standstill.is_some();
+        let is_blocked = self.is_peer_awaited && standstill >= BLOCKED_AFTER;
+        self.must_confirm_now || (is_blocked && has_time_left)
+    }
 }
 
 impl Incoming {
@@ -108,15 +123,15 @@ impl Session {
                 continue;
             };
             let confirmed_before = late.confirmed;
+            let standstill = late.inbox.late_standstill(settlement.now);
 
             // An older peer may go on sending until it sees the refusal, which must therefore not wait.
             let must_refuse_now = stream.refused && !knows_stops && !is_awaited;
-            if (settlement.must_confirm_now || must_refuse_now) && !late.is_recalled {
+            if (settlement.may_deadlock(standstill) || must_refuse_now) && !late.is_recalled {
                 late.confirmed += late.tickets.len() as u64;
                 late.tickets.clear();
             }
 
-            let standstill = late.inbox.late_standstill(settlement.now);
             let is_at_rest = settlement.max_standstill.is_none_or(|it| standstill >= it);
             let is_too_late =
                 settlement.max_standstill.is_none() && late.inbox.is_read_by_handlers();
@@ -157,5 +172,36 @@ impl Session {
             self.confirm();
         }
         is_interrupted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "a settlement needs some instant")]
+    fn an_awaited_peer_gets_no_promise_while_the_program_reads_or_when_the_time_is_up() {
+        let minute = Duration::from_secs(60);
+        let awaited = Settlement {
+            now: Instant::now(),
+            max_standstill: Some(minute),
+            must_confirm_now: false,
+            is_peer_awaited: true,
+        };
+        assert!(awaited.may_deadlock(BLOCKED_AFTER));
+        assert!(!awaited.may_deadlock(BLOCKED_AFTER / 2));
+
+        let at_the_end = Settlement {
+            max_standstill: None,
+            ..awaited
+        };
+        assert!(!at_the_end.may_deadlock(minute));
+
+        let not_awaited = Settlement {
+            is_peer_awaited: false,
+            ..awaited
+        };
+        assert!(!not_awaited.may_deadlock(minute));
     }
 }
