@@ -469,6 +469,11 @@ impl Inbox {
         self.message_budget.items(Scope::All) as u64
     }
 
+    pub(crate) fn handled_messages(&self) -> u64 {
+        let received = self.stats.received.load(Relaxed);
+        received.saturating_sub(self.unhandled_messages())
+    }
+
     pub(crate) fn unread_messages(&self) -> usize {
         self.messages.lock().receiver.len()
     }

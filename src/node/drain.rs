@@ -20,6 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::pace::Pace;
 use crate::{
     delivery::work::{Admission, Arrivals, LocalWork, OutputPosition, Scope, SentWork, Unfinished},
     names::{ConnectionId, NodeId},
@@ -129,6 +130,7 @@ pub(super) struct Drain<'a> {
     /// The progress of the messages that are on their way, and until when they get in.
     arrivals: Standstill<usize>,
     arrivals_deadline: Instant,
+    paces: Vec<Pace>,
     interrupted_senders: BTreeSet<ConnectionId>,
     /// Since when each stream with pending output has been at its position.
     output: BTreeMap<(ConnectionId, OutputPosition), Instant>,
@@ -175,6 +177,7 @@ impl<'a> Drain<'a> {
             is_aborted,
             arrivals: Standstill::new(0),
             arrivals_deadline: deadline,
+            paces: registry.of_program().into_iter().map(Pace::of).collect(),
             interrupted_senders: BTreeSet::new(),
             output: BTreeMap::new(),
             lost_before,
@@ -285,6 +288,7 @@ impl<'a> Drain<'a> {
     }
 
     fn refuse_messages_if_due(&mut self) {
+        let has_time = self.has_time_for_more();
         let registry = &self.shared.snapshot.registry;
         if registry.admission.get() == Admission::Messages && !self.may_need_messages() {
             registry.refuse_peers(Admission::InFlight);
@@ -301,12 +305,23 @@ impl<'a> Drain<'a> {
             let arrivals = self.survey_arrivals();
             // Otherwise, an unread message would stand still twice: until this step ends, and afterwards.
             registry.mark_accepted();
-            if !self.awaits_arrivals(&arrivals) {
+            if !has_time || !self.awaits_arrivals(&arrivals) {
                 self.interrupted_senders.extend(arrivals.unfinished_senders);
                 registry.refuse_peers(Admission::OwnNode);
                 self.shared.apps.advertise_apps();
             }
         }
+    }
+
+    /// Returns false if an inbox needs most of the time that is left. To avoid a deadlock, the node may have to confirm a further
+    /// message before it is taken. That one could then be dropped, whereas a refusal tells its sender.
+    fn has_time_for_more(&mut self) -> bool {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        let min_sample = self.limits.total / 20;
+        self.paces
+            .iter_mut()
+            .filter_map(|pace| pace.time_needed(min_sample))
+            .all(|needed| needed < remaining / 4 * 3)
     }
 
     /// Confirms the messages that have arrived during the stop and are taken, and refuses those that are recalled.

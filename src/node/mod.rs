@@ -14,6 +14,7 @@ mod denials;
 mod drain;
 mod enrollment;
 mod leases;
+mod pace;
 mod sockets;
 mod start;
 mod state;

@@ -628,6 +628,45 @@ fn a_handler_can_ask_a_sender_that_answers_only_after_its_flush() {
     assert_eq!(Vec::from_iter(fetched.try_iter()), [Ok(vec![]), Ok(vec![])]);
 }
 
+#[test]
+fn a_handler_that_asks_its_sender_gets_no_backlog_that_it_has_no_time_for() {
+    const JOBS: u64 = 125;
+    let (cluster, [producer, consumer]) = pair();
+    let (flushed, after_the_flush) = gate();
+    producer
+        .on_request(1, move |_| {
+            let _ = after_the_flush.recv_timeout(SECOND / 2);
+            Ok(Vec::new())
+        })
+        .unwrap();
+
+    // The inbox takes about 100 jobs. At two a second, the others could get in, but not be handled within the minute.
+    for _ in 0..JOBS {
+        producer.send(&id("n2"), vec![0; 10_000], TIMEOUT).unwrap();
+    }
+    let node = cluster.node("n2");
+    let data = node.client("work").unwrap();
+    let (note, handled) = unbounded();
+    consumer
+        .on_message(1, move |_job| {
+            note.send(data.request(&id("n1"), "", TIMEOUT)).unwrap();
+        })
+        .unwrap();
+    eventually("the handler works", || !handled.is_empty());
+
+    let (result, report) = thread::scope(|scope| {
+        let stop = scope.spawn(|| node.shutdown(60 * SECOND));
+        let result = producer.flush(&id("n2"), AMPLE);
+        drop(flushed);
+        (result, stop.join().unwrap())
+    });
+
+    assert!(!result.unwrap_err().may_have_arrived());
+    assert_eq!(report.unfinished.unhandled_messages, 0);
+    let refused = cluster.node("n1").stats().apps["work"].dropped[&DropReason::NoApplication];
+    assert_eq!(handled.len() as u64 + refused, JOBS);
+}
+
 /// Stops `n2` with two messages in flight, for each of which `fetch` must succeed. `n1` calls `unlock` after its flush.
 fn flush_under_a_lock(
     pair: &(Cluster, [App; 2]),
@@ -778,8 +817,7 @@ fn results_that_their_receiver_reads_confirm_no_message_that_the_program_leaves(
     });
 
     // On a busy host, a result can really stay unread for a second.
-    let longest_wait = waits.try_iter().max().unwrap();
-    assert!(flushed.is_err() || longest_wait >= SECOND);
+    assert!(flushed.is_err() || waits.try_iter().any(|it| it >= SECOND));
 }
 
 #[test]
