@@ -471,7 +471,7 @@ fn handle_stream(
 }
 
 fn run_unless_withdrawn(inbox: &Inbox, handler: &impl Fn(Message), message: Message) {
-    if message.claim() {
+    if inbox.claim(&message) {
         catch_panic(inbox, || handler(message));
     }
 }

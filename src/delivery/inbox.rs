@@ -355,11 +355,6 @@ impl Message {
         }
     }
 
-    /// Returns false if a stop has withdrawn the message, so that no handler may get it.
-    pub(crate) fn claim(&self) -> bool {
-        self.ticket.as_ref().is_none_or(Ticket::claim)
-    }
-
     /// Returns an empty message that takes no room, but for which a stop waits as for this one. Only the program `nodosum`
     /// uses this call.
     #[doc(hidden)]
@@ -402,6 +397,8 @@ pub(crate) struct Inbox {
     messages: Mutex<Channel>,
     /// True once the program has asked for the channel. It may then read it on any thread, and have clones of it.
     is_channel_lent: AtomicBool,
+    /// The withdrawn messages that have left the channel. They shrink the inbox, but are no progress of the program.
+    removed_messages: AtomicU64,
     pub(crate) requests: Arc<RequestQueue>,
     /// What this application has seen of the nodes that it asks. Empty until it first orders them by load.
     pub(crate) replicas: OnceLock<Arc<Mutex<Replicas>>>,
@@ -471,7 +468,11 @@ impl Inbox {
 
     pub(crate) fn handled_messages(&self) -> u64 {
         let received = self.stats.received.load(Relaxed);
-        received.saturating_sub(self.unhandled_messages())
+        received.saturating_sub(self.unhandled_messages() + self.removed_messages())
+    }
+
+    pub(crate) fn removed_messages(&self) -> u64 {
+        self.removed_messages.load(Relaxed)
     }
 
     pub(crate) fn unread_messages(&self) -> usize {
@@ -540,6 +541,15 @@ impl Inbox {
         Some(self.messages.lock().push(message, &senders.messages))
     }
 
+    /// Returns false if a stop has withdrawn the message, so that no handler may get it.
+    pub(crate) fn claim(&self, message: &Message) -> bool {
+        let is_claimed = message.ticket.as_ref().is_none_or(Ticket::claim);
+        if !is_claimed {
+            self.removed_messages.fetch_add(1, Relaxed);
+        }
+        is_claimed
+    }
+
     /// See [`Channel::standstill`].
     pub(crate) fn late_standstill(&self, now: Instant) -> Duration {
         self.messages.lock().standstill(now)
@@ -550,11 +560,12 @@ impl Inbox {
     pub(crate) fn withdraw_recalled(&self, is_at_rest: bool) {
         let senders = self.senders.read();
         let mut channel = self.messages.lock();
-        let count = if self.is_read_by_handlers() {
-            channel.mark_recalled()
-        } else {
-            channel.remove_recalled(senders.as_ref().map(|it| &it.messages), is_at_rest)
-        };
+        if self.is_read_by_handlers() {
+            return self.count_withdrawn(channel.mark_recalled());
+        }
+
+        let count = channel.remove_recalled(senders.as_ref().map(|it| &it.messages), is_at_rest);
+        self.removed_messages.fetch_add(count, Relaxed);
         self.count_withdrawn(count);
     }
 
@@ -800,6 +811,7 @@ impl Registry {
             message_streams: NewestStreams::default(),
             messages: Mutex::new(Channel::new(messages)),
             is_channel_lent: AtomicBool::new(false),
+            removed_messages: AtomicU64::new(0),
             requests: RequestQueue::new(name, Arc::clone(&stats)),
             replicas: OnceLock::new(),
             streams,
@@ -1088,6 +1100,29 @@ mod tests {
         }
         let kept = budget.take(10, &small);
         assert!(kept.is_some() && budget.take(10, &small).is_some());
+    }
+
+    #[test]
+    fn a_withdrawn_message_does_not_count_as_handled() {
+        for has_handler in [true, false] {
+            let inbox = Registry::default().inbox("a", Owner::Program);
+            inbox.has_message_threads.store(has_handler, Relaxed);
+            let waker = Arc::new(Waker::new().unwrap());
+            let [_, second, _] = [(); 3].map(|()| {
+                let permit = inbox.message_budget.take(0, &waker).unwrap();
+                let message = Message::new("n1".parse().unwrap(), Vec::new(), permit);
+                inbox.deliver_late(message).unwrap()
+            });
+
+            second.recall();
+            inbox.withdraw_recalled(true);
+            assert_eq!(inbox.handled_messages(), 0);
+
+            for message in inbox.messages().try_iter() {
+                inbox.claim(&message);
+            }
+            assert_eq!(inbox.handled_messages(), 2);
+        }
     }
 
     #[test]

@@ -328,14 +328,23 @@ impl<'a> Drain<'a> {
     /// `max_standstill` is `None` at the end of the stop.
     fn settle_late_messages(&mut self, max_standstill: Option<Duration>) {
         let awaited = self.awaited_members();
+        let removed_before = self.removed_messages();
         for connection in self.shared.snapshot.links() {
             let is_peer_awaited = connection.peer().is_some_and(|it| awaited.contains(it));
             if connection.settle_late_messages(max_standstill, is_peer_awaited, self.deadline) {
                 self.interrupted_senders.insert(connection.id);
-                // The inbox has shrunk, but the program has not moved.
-                self.local.value = self.survey_local(self.scope);
             }
         }
+
+        if self.removed_messages() != removed_before {
+            // An inbox has shrunk, but the program has not moved.
+            self.local.value = self.survey_local(self.scope);
+        }
+    }
+
+    fn removed_messages(&self) -> u64 {
+        let inboxes = self.shared.snapshot.registry.of_program();
+        inboxes.iter().map(|it| it.removed_messages()).sum()
     }
 
     /// Returns the members that some thread of the program waits for.

@@ -562,6 +562,46 @@ fn a_confirmed_send_fails_over_without_waiting_for_a_stopping_reader() {
 }
 
 #[test]
+fn a_recalled_message_does_not_make_an_unread_channel_stand_still_twice() {
+    let (cluster, [producer, consumer]) = pair();
+    let (node, n2) = (cluster.node("n2"), &id("n2"));
+    let blocker = block(&producer, &consumer);
+    producer.send_confirmed(n2, [1], TIMEOUT).unwrap();
+
+    // A plain message delays the recall until the other one is in its inbox.
+    let [logger, log] = ["n1", "n2"].map(|it| cluster.node(it).register("log").unwrap());
+    let log_blocker = block(&logger, &log);
+    logger.send(n2, record(0), TIMEOUT).unwrap();
+
+    let timeout = 2 * SHORT;
+    let took = thread::scope(|scope| {
+        let confirmed = scope.spawn(|| producer.send_confirmed(n2, record(2), TIMEOUT));
+        eventually("both are on their way", || {
+            let received: u64 = node.connections().iter().map(|it| it.received_bytes).sum();
+            received > 2 * BLOCKER_BYTES as u64 + 200_000
+        });
+
+        let began = Instant::now();
+        scope.spawn(|| {
+            await_stopping(node);
+            drop(blocker);
+            eventually("it gets in", || consumer.messages().len() == 2);
+            // So the stop still waits when it takes that message back.
+            for_a_while(SECOND);
+            drop(log_blocker);
+            log.messages().recv_timeout(TIMEOUT).unwrap();
+        });
+        node.shutdown(timeout);
+        let error = confirmed.join().unwrap().unwrap_err();
+        assert_eq!(error.kind, SendErrorKind::NotConnected(id("n2")));
+        began.elapsed()
+    });
+
+    assert_eq!(marks_left_in(&consumer), [1]);
+    assert!(took < timeout * 2 / 3, "{took:?}");
+}
+
+#[test]
 fn the_messages_of_a_sender_that_stops_too_stay_readable() {
     let (cluster, [producer, consumer]) = pair();
     let blocker = block(&producer, &consumer);
