@@ -439,6 +439,28 @@ fn messages_that_were_sent_before_the_stop_was_known_are_handled() {
 }
 
 #[test]
+fn a_channel_that_is_refilled_as_fast_as_it_is_read_does_not_stand_still() {
+    let (cluster, [producer, consumer]) = pair();
+    let node = cluster.node("n2");
+    let send = move || while producer.send(&id("n2"), vec![0; 300_000], TIMEOUT).is_ok() {};
+    thread::spawn(send);
+    let messages = consumer.messages().clone();
+    eventually("the inbox is full", || messages.len() == 3);
+
+    // The reader is slow until the stop has used more than a third of its timeout.
+    let slow_until = Instant::now() + SHORT / 3 + SECOND / 2;
+    thread::spawn(move || {
+        for _job in messages {
+            if Instant::now() < slow_until {
+                for_a_while(7 * SECOND / 10);
+            }
+        }
+    });
+
+    assert_eq!(node.shutdown(SHORT).unfinished.unhandled_messages, 0);
+}
+
+#[test]
 fn a_sender_whose_messages_find_no_room_in_time_is_counted() {
     let (cluster, [producer, _consumer]) = pair();
     overfill(&producer, "n2");
