@@ -94,8 +94,6 @@ struct BudgetState {
     items: usize,
     /// Those of the items that were there at the last [`Budget::mark_accepted`], which has begun this `epoch`.
     accepted_items: usize,
-    /// How many accepted items have been dropped so far.
-    released_items: u64,
     epoch: u32,
     /// The queue of the waiting connections. Each connection has at most one entry.
     waiting: VecDeque<Waiter>,
@@ -223,7 +221,6 @@ impl Budget {
         state.items -= 1;
         if permit.epoch != state.epoch {
             state.accepted_items -= 1;
-            state.released_items += 1;
         }
 
         // The waiting connections are woken only once the first one's item fits. This check runs each time
@@ -265,10 +262,6 @@ impl Budget {
             Scope::Accepted => state.accepted_items,
             Scope::All => state.items,
         }
-    }
-
-    fn released_items(&self) -> u64 {
-        self.state.lock().released_items
     }
 
     fn is_blocked(&self) -> bool {
@@ -457,7 +450,6 @@ impl Inbox {
 
         let messages = self.message_budget.items(scope);
         work.held += messages;
-        work.released_messages += self.message_budget.released_items();
         if scope == Scope::All {
             work.held += self.streams.len() + self.requests.running();
         } else if messages == 0 {

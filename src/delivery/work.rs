@@ -58,8 +58,6 @@ pub(crate) struct LocalWork {
     pub(crate) busy_handlers: usize,
     /// What waits in channels, or is in the hands of the program. The node cannot see whether anybody works on it.
     pub(crate) held: usize,
-    /// The accepted messages that are gone. `held` does not show them while senders refill the inbox.
-    pub(crate) released_messages: u64,
     pub(crate) open_streams: usize,
     /// The bytes that have moved on the open streams so far.
     pub(crate) stream_bytes: u64,

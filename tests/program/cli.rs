@@ -5,7 +5,8 @@
 use std::{
     ffi::OsStr,
     fs,
-    io::{Read as _, Write as _},
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::UdpSocket,
     os::unix::{
         ffi::OsStrExt as _,
         fs::{MetadataExt as _, PermissionsExt as _},
@@ -1183,4 +1184,30 @@ fn results_that_cannot_be_compared_are_refused_with_the_reason() {
         assert_eq!(code(&output), 1);
         assert!(stderr(&output).contains(why), "{}", stderr(&output));
     }
+}
+
+#[test]
+fn the_demo_passes_if_another_process_takes_a_port_of_its_crashed_node() {
+    let mut demo = nodosum(&["demo", "-o", "json"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+
+    let mut formed = serde_json::Value::Null;
+    let mut last = String::new();
+    let mut sockets = Vec::new();
+    for line in BufReader::new(demo.stdout.take().unwrap()).lines() {
+        last = line.unwrap();
+        let step: serde_json::Value = serde_json::from_str(&last).unwrap();
+        if step["step"] == "formed" {
+            formed = step;
+        } else if step["step"] == "killed" {
+            // If this fails, a third process has been faster.
+            let addr = formed["members"][2]["gossip_addr"].as_str().unwrap();
+            sockets.push(UdpSocket::bind(addr));
+        }
+    }
+
+    assert!(demo.wait().unwrap().success(), "{last}");
+    assert_eq!(sockets.len(), 1);
 }

@@ -21,7 +21,7 @@ mod report;
 
 use std::{
     env, fs,
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     process, thread,
@@ -78,6 +78,8 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The name of the admin socket in the directory of the demo.
 const SOCKET: &str = "n1.sock";
+
+const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 const PAYLOAD: &[u8] = b"which of us is still here?";
 
@@ -183,9 +185,8 @@ impl Demo {
         self.report.heading("starting all nodes")?;
         let started = clock::now();
         let deadline = Deadline::after(FORMING_TIMEOUT);
-        let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         for number in 1..=self.total {
-            self.start(&dir.join(format!("n{number}")), any, any)?;
+            self.start(&dir.join(format!("n{number}")), ANY_PORT, ANY_PORT)?;
         }
         for member in &self.members {
             self.wait_until(&member.node, Ready::Started, deadline)?;
@@ -212,7 +213,7 @@ impl Demo {
         let builder = match self.members.first() {
             Some(first) => builder.seeds([first.node.quic_addr().to_string()]),
             // Only the first node serves the HTTP page, because that node runs during the whole demo.
-            None => builder.http(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
+            None => builder.http(ANY_PORT),
         };
         let refused = |error| Failure::failed(format!("{} did not start: {error}", dir.display()));
         let (node, echo) = run::start_with_echo(builder, refused)?;
@@ -368,19 +369,22 @@ impl Demo {
         Ok(clock::now() - killed)
     }
 
-    /// Starts the stopped node again, with the same certificate and on the same ports.
+    /// Starts the stopped node again, with the same certificate, and on the same ports if they are still free.
     fn restart(&mut self, stopped: &Node, dir: &Path) -> Result<(), Failure> {
         let id = stopped.id();
         let heading = format!("starting {id} again, on the same ports");
         self.report.heading(&heading)?;
         let begun = clock::now();
-        self.start(
-            &dir.join(id.as_str()),
-            stopped.quic_addr(),
-            stopped.gossip_addr(),
-        )?;
-        self.report
-            .event(Step::Restarted { node: id }, &format!("{id} runs"))?;
+        let dir = dir.join(id.as_str());
+        let text = match self.start(&dir, stopped.quic_addr(), stopped.gossip_addr()) {
+            Ok(()) => format!("{id} runs"),
+            // The ports are ephemeral, so the system may have given one to another process meanwhile.
+            Err(failure) => {
+                self.start(&dir, ANY_PORT, ANY_PORT)?;
+                format!("{}\n{id} runs on other ports", failure.message)
+            }
+        };
+        self.report.event(Step::Restarted { node: id }, &text)?;
 
         self.wait_for_full_mesh()?;
         let took = clock::now() - begun;
