@@ -46,13 +46,14 @@ impl States {
         lab.builder(node).state_dir(self.of(node))
     }
 
-    /// Starts `n1` to `n3` with state directories. `n1` is the seed.
+    /// Starts `n1` to `n3` with state directories, on ports that stay free for a restart. `n1` is the seed.
     fn three(&self, lab: &Lab) -> Vec<Node> {
-        let first = self.builder(lab, "n1").start().unwrap();
+        let builder = |name| self.builder(lab, name).bind(free_addr());
+        let first = builder("n1").start().unwrap();
         let seed = first.quic_addr().to_string();
         let mut nodes = vec![first];
         for name in ["n2", "n3"] {
-            nodes.push(self.builder(lab, name).seed(&seed).start().unwrap());
+            nodes.push(builder(name).seed(&seed).start().unwrap());
         }
         full_mesh(&nodes, TIMEOUT);
         nodes
