@@ -933,11 +933,7 @@ impl Registry {
         self.admission.set(step);
         self.version.fetch_add(1, Relaxed);
         drop(apps);
-        self.mark_accepted();
-    }
 
-    /// Makes the first step of a stop wait for all messages that are here now.
-    pub(crate) fn mark_accepted(&self) {
         for inbox in self.of_program() {
             inbox.message_budget.mark_accepted();
         }

@@ -103,7 +103,7 @@ pub(crate) struct Arrivals {
     pub(crate) unfinished_senders: Vec<ConnectionId>,
     /// Changes while messages arrive. This and the next field leave out older peers, which may never stop sending.
     pub(crate) progress: usize,
-    /// True while a message waits for room in its inbox, or for the program to take it.
+    /// True while a message waits for room in its inbox.
     pub(crate) is_blocked: bool,
 }
 

@@ -303,8 +303,6 @@ impl<'a> Drain<'a> {
 
         if registry.admission.get() == Admission::InFlight {
             let arrivals = self.survey_arrivals();
-            // Otherwise, an unread message would stand still twice: until this step ends, and afterwards.
-            registry.mark_accepted();
             if !has_time || !self.awaits_arrivals(&arrivals) {
                 self.interrupted_senders.extend(arrivals.unfinished_senders);
                 registry.refuse_peers(Admission::OwnNode);
@@ -375,7 +373,7 @@ impl<'a> Drain<'a> {
         peers
     }
 
-    /// A sender that falls silent is frozen, or too old to say that it has no more.
+    /// A sender that falls silent awaits its confirmations, is frozen, or is too old to say that it has no more.
     fn awaits_arrivals(&mut self, arrivals: &Arrivals) -> bool {
         let is_moving = self.arrivals.observe(arrivals.progress) < MIN_STANDSTILL;
         arrivals.senders > 0

@@ -461,6 +461,27 @@ fn a_channel_that_is_refilled_as_fast_as_it_is_read_does_not_stand_still() {
 }
 
 #[test]
+fn the_wait_for_a_blocked_sender_does_not_count_as_a_standstill_of_its_messages() {
+    let (cluster, [producer, consumer]) = pair();
+    let node = cluster.node("n2");
+    let blocker = block(&producer, &consumer);
+    overfill(&producer, "n2");
+
+    let timeout = 18 * SECOND;
+    let report = thread::scope(|scope| {
+        scope.spawn(|| {
+            await_stopping(node);
+            drop(blocker);
+            for_a_while(timeout / 3 + SECOND);
+            consumer.messages().try_iter().for_each(drop);
+        });
+        node.shutdown(timeout)
+    });
+
+    assert_eq!(report.unfinished.unhandled_messages, 0);
+}
+
+#[test]
 fn a_sender_whose_messages_find_no_room_in_time_is_counted() {
     let (cluster, [producer, _consumer]) = pair();
     overfill(&producer, "n2");

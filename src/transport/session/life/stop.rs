@@ -146,7 +146,7 @@ impl Session {
         arrivals.senders += 1;
         for stream in streams {
             arrivals.progress += stream.units_of_apps() + stream.partial_bytes();
-            if stream.is_held_up() || stream.awaits_program() {
+            if stream.is_held_up() {
                 arrivals.is_blocked = true;
             }
         }

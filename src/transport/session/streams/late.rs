@@ -83,13 +83,6 @@ impl Incoming {
     pub(crate) fn holds_confirmations(&self) -> bool {
         self.unconfirmed.is_some()
     }
-
-    /// Returns true if late messages wait for an application that has not ended.
-    pub(crate) fn awaits_program(&self) -> bool {
-        self.unconfirmed
-            .as_ref()
-            .is_some_and(|it| !it.inbox.is_gone())
-    }
 }
 
 impl Unconfirmed {
