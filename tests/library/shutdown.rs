@@ -565,6 +565,34 @@ fn a_message_that_a_stop_never_takes_stays_readable_and_is_not_confirmed() {
 }
 
 #[test]
+fn the_end_of_a_long_backlog_gets_in_and_its_flush_waits_for_the_program() {
+    for is_read in [true, false] {
+        let (cluster, [producer, consumer]) = pair();
+        let (node, n2) = (cluster.node("n2"), &id("n2"));
+        let blocker = block(&producer, &consumer);
+        for _ in 0..2_500 {
+            producer.send(n2, [1], TIMEOUT).unwrap();
+        }
+        // With so many unconfirmed messages, the sender holds a single one back.
+        for_a_while(SECOND / 5);
+        producer.send(n2, [2], TIMEOUT).unwrap();
+
+        let flushed = thread::scope(|scope| {
+            scope.spawn(|| node.shutdown(if is_read { AMPLE } else { SHORT }));
+            await_stopping(node);
+            drop(blocker);
+            if is_read {
+                eventually("all get in", || consumer.messages().len() == 2_501);
+                assert_eq!(marks_left_in(&consumer).last(), Some(&2));
+            }
+            producer.flush(n2, TIMEOUT)
+        });
+
+        assert_eq!(flushed.is_ok(), is_read);
+    }
+}
+
+#[test]
 fn a_confirmed_send_fails_over_without_waiting_for_a_stopping_reader() {
     for has_handler in [true, false] {
         let (cluster, [producer, consumer]) = pair();

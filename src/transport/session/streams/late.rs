@@ -26,6 +26,10 @@ use crate::{
 /// thread's call has a timeout too.
 const BLOCKED_AFTER: Duration = Duration::from_millis(100);
 
+/// A sender holds up to 1,024 bytes back while more than 2,048 messages are unconfirmed, and the stop would refuse those. So
+/// only this many messages of a stream wait for the program. A `flush` still waits, because they are the newest.
+const MAX_TICKETS: usize = 1_024;
+
 /// The late messages of one stream that are not confirmed yet.
 pub(super) struct Unconfirmed {
     inbox: Arc<Inbox>,
@@ -93,6 +97,12 @@ impl Unconfirmed {
         }
     }
 
+    fn confirm_all_but(&mut self, newest: usize) {
+        let count = self.tickets.len().saturating_sub(newest);
+        self.tickets.drain(..count);
+        self.confirmed += count as u64;
+    }
+
     fn are_all_withdrawn(&self) -> bool {
         self.tickets.iter().all(|it| it.fate() == Fate::Withdrawn)
     }
@@ -120,9 +130,12 @@ impl Session {
 
             // An older peer may go on sending until it sees the refusal, which must therefore not wait.
             let must_refuse_now = stream.refused && !knows_stops && !is_awaited;
-            if (settlement.may_deadlock(standstill) || must_refuse_now) && !late.is_recalled {
-                late.confirmed += late.tickets.len() as u64;
-                late.tickets.clear();
+            if !late.is_recalled {
+                if settlement.may_deadlock(standstill) || must_refuse_now {
+                    late.confirm_all_but(0);
+                } else if !is_recalled_by_peer {
+                    late.confirm_all_but(MAX_TICKETS);
+                }
             }
 
             let is_at_rest = settlement.max_standstill.is_none_or(|it| standstill >= it);
