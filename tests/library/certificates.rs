@@ -11,6 +11,7 @@ use std::{
     fs,
     path::Path,
     process::Command,
+    thread,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -434,6 +435,41 @@ fn a_node_of_a_replaced_ca_is_removed_everywhere_and_gets_no_new_key() {
         left.retain(|line| line.contains("member_left"));
         assert_eq!(left, ["n8 member_left: certificate denied"]);
     }
+}
+
+#[test]
+fn the_removal_of_a_ca_fails_no_flush_that_waits_for_a_stopping_node() {
+    let lab = Lab::new("stale-stop");
+    let old = &lab.authority;
+    let new = CertificateAuthority::new(lab.cluster(), 24 * HOUR).unwrap();
+    let nodes = lab.start(2);
+    for issuer in [old, &new] {
+        for node in &nodes {
+            let renewed = issued_by(issuer, node.id().as_str(), &[old, &new]);
+            renew_and_wait(node, renewed, &nodes);
+        }
+    }
+
+    // The first message leaves no room for the second, which so arrives during the stop.
+    let [producer, consumer] = [0, 1].map(|it| nodes[it].register("work").unwrap());
+    let (n2, large) = (nodes[1].id(), vec![0; 1_000_000]);
+    producer.send_confirmed(n2, large.clone(), TIMEOUT).unwrap();
+    producer.send(n2, large, TIMEOUT).unwrap();
+
+    let flushed = thread::scope(|scope| {
+        scope.spawn(|| nodes[1].shutdown(HOUR));
+        eventually("it is stopping", || nodes[1].status().leaving);
+        consumer.messages().recv().unwrap();
+        eventually("the second gets in", || consumer.messages().len() == 1);
+
+        let without_old = issued_by(&new, "n1", &[&new]);
+        nodes[0].renew_identity(without_old).unwrap();
+        let flushed = producer.flush(n2, TIMEOUT);
+        consumer.messages().recv().unwrap();
+        flushed
+    });
+
+    assert_eq!(flushed, Ok(()));
 }
 
 #[test]

@@ -115,6 +115,8 @@ impl Session {
         let is_recalled_by_peer = self.has_peer_recalled();
         let is_awaited = !self.inbound.confirmations.may_delay;
         let knows_stops = self.reports_flush();
+        // The removal of a CA closes a replaced connection after a while, and further messages wait for its end.
+        let is_replaced = self.phase.is_draining() && settlement.max_standstill.is_some();
         let mut is_interrupted = false;
         let mut advanced = Vec::new();
 
@@ -131,7 +133,7 @@ impl Session {
             // An older peer may go on sending until it sees the refusal, which must therefore not wait.
             let must_refuse_now = stream.refused && !knows_stops && !is_awaited;
             if !late.is_recalled {
-                if settlement.may_deadlock(standstill) || must_refuse_now {
+                if settlement.may_deadlock(standstill) || must_refuse_now || is_replaced {
                     late.confirm_all_but(0);
                 } else if !is_recalled_by_peer {
                     late.confirm_all_but(MAX_TICKETS);
