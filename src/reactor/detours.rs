@@ -2,6 +2,9 @@
 //!
 //! Such a seed may be a virtual address or a load balancer, and the connection would break when that moves on. So this node
 //! dials the advertised address once. Behind NAT that dial can fail, and the detour then stays.
+//!
+//! It also stays while programs use it. Calls that cannot wait, such as those of inline handlers, fail while a connection is
+//! being replaced, and this node cannot know whether the peer makes such calls.
 
 use std::{
     collections::VecDeque,
@@ -16,17 +19,29 @@ use crate::{
     sys::address,
 };
 
-/// The age at which a detour is replaced. Within the mesh's grace of 3 s, the peer would take the new connection for a
+/// The time before each check of a connection. Within the mesh's grace of 3 s, the peer would take the new connection for a
 /// crossed dial, and keep the old one.
-const REPLACE_AFTER: Duration = Duration::from_secs(4);
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
-/// The young connections to seeds, each with the time at which to check it, the earliest first.
+#[derive(Clone, Copy)]
+struct SeedLink {
+    connection: ConnectionId,
+    /// How often programs had used it at the last check, if that is known.
+    uses: Option<u64>,
+}
+
+/// The connections to seeds that may be detours, each with the time at which to check it, the earliest first.
 #[derive(Default)]
-pub(super) struct SeedLinks(VecDeque<(Instant, ConnectionId)>);
+pub(super) struct SeedLinks(VecDeque<(Instant, SeedLink)>);
 
 impl SeedLinks {
     pub(super) fn add(&mut self, now: Instant, connection: ConnectionId) {
-        self.0.push_back((now + REPLACE_AFTER, connection));
+        let uses = Some(0);
+        self.check_later(now, SeedLink { connection, uses });
+    }
+
+    fn check_later(&mut self, now: Instant, link: SeedLink) {
+        self.0.push_back((now + CHECK_INTERVAL, link));
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -36,15 +51,16 @@ impl SeedLinks {
 
 impl Reactor {
     pub(super) fn replace_detours(&mut self, now: Instant) {
-        while let Some(&(at, connection)) = self.seed_links.0.front()
+        while let Some(&(at, seed_link)) = self.seed_links.0.front()
             && at <= now
         {
             self.seed_links.0.pop_front();
-            self.replace_if_detour(now, connection);
+            self.replace_if_detour(now, seed_link);
         }
     }
 
-    fn replace_if_detour(&mut self, now: Instant, connection: ConnectionId) {
+    fn replace_if_detour(&mut self, now: Instant, seed_link: SeedLink) {
+        let connection = seed_link.connection;
         let Some(peer) = self.cluster.peer_of(connection) else {
             return;
         };
@@ -57,15 +73,17 @@ impl Reactor {
                 if !self.is_worth_replacing(link.addr, member.record.record.quic_addr) {
                     return;
                 }
-                // Messages on the new connection would wait for the whole backlog of this one, and could time out.
-                if link.may_have_backlog() {
-                    self.seed_links.add(now, connection);
-                } else {
+
+                let uses = link.uses_by_programs();
+                if uses.is_some() && uses == seed_link.uses {
                     self.cluster.mesh.try_replace(connection);
+                } else {
+                    let seed_link = SeedLink { connection, uses };
+                    self.seed_links.check_later(now, seed_link);
                 }
             }
             // The peer's address is not certain yet. The wait ends with the connection.
-            Some(_) | None => self.seed_links.add(now, connection),
+            Some(_) | None => self.seed_links.check_later(now, seed_link),
         }
     }
 

@@ -5,9 +5,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
-use std::{env, fs, os::fd::AsFd as _, thread};
+use std::{env, fs, os::fd::AsFd as _, thread, time::Duration};
 
-use nodosum::{Identity, ProblemKind, Ready};
+use nodosum::{App, Identity, NodeId, ProblemKind, Ready};
 use rustix::{
     process::Signal,
     thread::{LinkNameSpaceType, move_into_link_name_space},
@@ -30,6 +30,18 @@ const WITH_DIALS: &str = "info,mesh=debug";
 impl Network {
     fn run(&self, host: &str, script: &str) {
         ip(&["netns", "exec", &self.namespace(host), "sh", "-ec", script]);
+    }
+
+    /// Calls `start` on `host`. A node that it starts stays there.
+    fn on_host<T: Send>(&self, host: &str, start: impl FnOnce() -> T + Send) -> T {
+        let host = fs::File::open(format!("/run/netns/{}", self.namespace(host))).unwrap();
+        thread::scope(|scope| {
+            let entered = scope.spawn(|| {
+                move_into_link_name_space(host.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+                start()
+            });
+            entered.join().unwrap()
+        })
     }
 
     /// Applies an nft rule to all that arrives at `host`.
@@ -116,6 +128,11 @@ fn form(nodes: &mut [Node<'_>], check: impl Fn(&[Node<'_>])) {
         node.start();
         check(nodes);
     }
+}
+
+fn builder(site: &Site, name: &str) -> nodosum::Builder {
+    site.certify(name);
+    nodosum::Node::builder(Identity::from_dir(site.path(name)).unwrap())
 }
 
 fn all_work_together(nodes: &[Node<'_>]) {
@@ -323,6 +340,80 @@ fn a_connection_to_a_virtual_seed_is_replaced_without_a_disconnect() {
     everybody_answers(&nodes);
 }
 
+/// Returns an application that takes all messages and requests.
+fn sink(node: &nodosum::Node) -> App {
+    let app = node.register("sink").unwrap();
+    app.on_message(1, drop).unwrap();
+    app.on_request(1, |_| Ok(Vec::new())).unwrap();
+    app
+}
+
+/// Checks that a detour stays while the joiner or the seed keeps making `call`, and goes afterwards.
+fn detour_stays_during(test: &str, call: impl Fn(&App, &NodeId)) {
+    let Some(network) = Network::new(test, 2) else {
+        return;
+    };
+    let site = Site::new(crate::PROGRAM, &format!("addresses-{test}"));
+    network.address("n1", &address(100));
+    let seed = builder(&site, "seed")
+        .bind(ALL_IPV4.parse().unwrap())
+        .advertise(quic(1).parse().unwrap())
+        .voters(["seed"])
+        .lease_time(Duration::from_secs(3));
+    let seed = network.on_host("n1", || seed.start().unwrap());
+    let at_seed = sink(&seed);
+
+    let mut joins = 0;
+    for is_seed_calling in [true, false] {
+        // On a busy host, a late measurement of the distance replaces the connection too, but not at each join.
+        eventually("the detour stays while it is used", || {
+            joins += 1;
+            let joiner = builder(&site, &format!("joiner{joins}"))
+                .bind(format!("{}:0", address(2)).parse().unwrap())
+                .seed(quic(100))
+                .voters(["seed"])
+                .lease_time(Duration::from_secs(3));
+            let joiner = network.on_host("n2", || joiner.start().unwrap());
+            let at_joiner = sink(&joiner);
+            joiner.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+            // The traffic of the library itself must not hold the detour.
+            let _campaign = joiner.campaign(joiner.id().as_str()).unwrap();
+
+            let detour = || {
+                let mut rows = joiner.connections().into_iter();
+                rows.find(|row| row.addr.to_string() == quic(100))
+            };
+            eventually("the detour is gone, or has outlived its check", || {
+                if is_seed_calling {
+                    call(&at_seed, joiner.id());
+                } else {
+                    call(&at_joiner, seed.id());
+                }
+                detour().is_none_or(|row| row.up > Some(Duration::from_secs(5)))
+            });
+
+            let has_stayed = detour().is_some();
+            eventually("the unused detour is replaced", || detour().is_none());
+            has_stayed
+        });
+    }
+}
+
+#[test]
+fn a_connection_to_a_virtual_seed_stays_while_it_carries_messages() {
+    detour_stays_during("sends", |app, to| drop(app.send(to, "x", TIMEOUT)));
+}
+
+#[test]
+fn a_connection_to_a_virtual_seed_stays_while_it_carries_requests() {
+    detour_stays_during("asks", |app, to| drop(app.request(to, "x", TIMEOUT)));
+}
+
+#[test]
+fn a_connection_to_a_virtual_seed_stays_while_it_carries_datagrams() {
+    detour_stays_during("grams", |app, to| drop(app.send_datagram(to, b"x")));
+}
+
 #[test]
 fn an_ordinary_join_from_a_second_address_dials_once() {
     let Some(network) = Network::new("once", 2) else {
@@ -445,20 +536,12 @@ fn a_program_that_forgets_bind_is_told_so_only_if_others_are_on_another_host() {
     let mut other = network.node(&site, 1, &[]);
     other.start();
 
-    let host = fs::File::open(format!("/run/netns/{}", network.namespace("n2"))).unwrap();
-    let builder = |name: &str| {
-        site.certify(name);
-        nodosum::Node::builder(Identity::from_dir(site.path(name)).unwrap())
-    };
-    let neighbour = builder("neighbour");
-    let forgetful = builder("forgetful");
-    #[expect(clippy::disallowed_methods, reason = "this thread enters a namespace")]
-    let start = thread::spawn(move || {
-        move_into_link_name_space(host.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+    let neighbour = builder(&site, "neighbour");
+    let forgetful = builder(&site, "forgetful");
+    let (_neighbour, node) = network.on_host("n2", || {
         let neighbour = neighbour.bind(quic(2).parse().unwrap()).start().unwrap();
         (neighbour, forgetful.seed(quic(2)).start().unwrap())
     });
-    let (_neighbour, node) = start.join().unwrap();
     let problem = || {
         let mut problems = node.problems().into_iter();
         problems.find(|it| it.kind == ProblemKind::AddressUnreachable)
