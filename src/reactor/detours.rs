@@ -4,7 +4,8 @@
 //! dials the advertised address once. Behind NAT that dial can fail, and the detour then stays.
 //!
 //! It also stays while programs use it. Calls that cannot wait, such as those of inline handlers, fail while a connection is
-//! being replaced, and this node cannot know whether the peer makes such calls.
+//! being replaced, and this node cannot know whether the peer makes such calls. And work that is in flight would remain on the
+//! old connection, where a stop does not wait for replies to arrive.
 
 use std::{
     collections::VecDeque,
@@ -23,25 +24,13 @@ use crate::{
 /// crossed dial, and keep the old one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
-#[derive(Clone, Copy)]
-struct SeedLink {
-    connection: ConnectionId,
-    /// How often programs had used it at the last check, if that is known.
-    uses: Option<u64>,
-}
-
 /// The connections to seeds that may be detours, each with the time at which to check it, the earliest first.
 #[derive(Default)]
-pub(super) struct SeedLinks(VecDeque<(Instant, SeedLink)>);
+pub(super) struct SeedLinks(VecDeque<(Instant, ConnectionId)>);
 
 impl SeedLinks {
     pub(super) fn add(&mut self, now: Instant, connection: ConnectionId) {
-        let uses = Some(0);
-        self.check_later(now, SeedLink { connection, uses });
-    }
-
-    fn check_later(&mut self, now: Instant, link: SeedLink) {
-        self.0.push_back((now + CHECK_INTERVAL, link));
+        self.0.push_back((now + CHECK_INTERVAL, connection));
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -51,16 +40,15 @@ impl SeedLinks {
 
 impl Reactor {
     pub(super) fn replace_detours(&mut self, now: Instant) {
-        while let Some(&(at, seed_link)) = self.seed_links.0.front()
+        while let Some(&(at, connection)) = self.seed_links.0.front()
             && at <= now
         {
             self.seed_links.0.pop_front();
-            self.replace_if_detour(now, seed_link);
+            self.replace_if_detour(now, connection);
         }
     }
 
-    fn replace_if_detour(&mut self, now: Instant, seed_link: SeedLink) {
-        let connection = seed_link.connection;
+    fn replace_if_detour(&mut self, now: Instant, connection: ConnectionId) {
         let Some(peer) = self.cluster.peer_of(connection) else {
             return;
         };
@@ -73,17 +61,14 @@ impl Reactor {
                 if !self.is_worth_replacing(link.addr, member.record.record.quic_addr) {
                     return;
                 }
-
-                let uses = link.uses_by_programs();
-                if uses.is_some() && uses == seed_link.uses {
+                if link.check_unused() {
                     self.cluster.mesh.try_replace(connection);
                 } else {
-                    let seed_link = SeedLink { connection, uses };
-                    self.seed_links.check_later(now, seed_link);
+                    self.seed_links.add(now, connection);
                 }
             }
             // The peer's address is not certain yet. The wait ends with the connection.
-            Some(_) | None => self.seed_links.check_later(now, seed_link),
+            Some(_) | None => self.seed_links.add(now, connection),
         }
     }
 

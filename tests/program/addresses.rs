@@ -5,7 +5,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
-use std::{env, fs, os::fd::AsFd as _, thread, time::Duration};
+use std::{
+    env, fs,
+    os::fd::AsFd as _,
+    thread,
+    time::{Duration, Instant},
+};
 
 use nodosum::{App, Identity, NodeId, ProblemKind, Ready};
 use rustix::{
@@ -18,7 +23,7 @@ use crate::netns::{Network, PORT, address, everybody_answers, quic};
 use kit::{
     namespaces::ip,
     processes::{Node, Site, meshed, nothing_alarming, one_connection_per_pair},
-    wait::{TIMEOUT, eventually},
+    wait::{TIMEOUT, eventually, for_a_while},
 };
 
 const ALL_IPV4: &str = "0.0.0.0:7946";
@@ -340,11 +345,18 @@ fn a_connection_to_a_virtual_seed_is_replaced_without_a_disconnect() {
     everybody_answers(&nodes);
 }
 
-/// Returns an application that takes all messages and requests.
+/// Returns an application that takes everything. It echoes requests, and needs two checks of a detour for `slow`.
 fn sink(node: &nodosum::Node) -> App {
     let app = node.register("sink").unwrap();
     app.on_message(1, drop).unwrap();
-    app.on_request(1, |_| Ok(Vec::new())).unwrap();
+    app.on_stream(1, |_| Ok(())).unwrap();
+    app.on_request(1, |request| {
+        if request.payload == b"slow" {
+            for_a_while(Duration::from_secs(9));
+        }
+        Ok(request.payload.to_vec())
+    })
+    .unwrap();
     app
 }
 
@@ -379,21 +391,23 @@ fn detour_stays_during(test: &str, call: impl Fn(&App, &NodeId)) {
             // The traffic of the library itself must not hold the detour.
             let _campaign = joiner.campaign(joiner.id().as_str()).unwrap();
 
-            let detour = || {
-                let mut rows = joiner.connections().into_iter();
-                rows.find(|row| row.addr.to_string() == quic(100))
+            let has_moved = || {
+                let peers = joiner.peers();
+                let mut seeds = peers.iter().filter(|peer| peer.node == *seed.id());
+                seeds.any(|peer| peer.addr.to_string() != quic(100))
             };
-            eventually("the detour is gone, or has outlived its check", || {
+            let after_check = Instant::now() + Duration::from_secs(5);
+            eventually("the detour is replaced, or has outlived its check", || {
                 if is_seed_calling {
                     call(&at_seed, joiner.id());
                 } else {
                     call(&at_joiner, seed.id());
                 }
-                detour().is_none_or(|row| row.up > Some(Duration::from_secs(5)))
+                has_moved() || Instant::now() > after_check
             });
 
-            let has_stayed = detour().is_some();
-            eventually("the unused detour is replaced", || detour().is_none());
+            let has_stayed = !has_moved();
+            eventually("the unused detour is replaced", has_moved);
             has_stayed
         });
     }
@@ -405,8 +419,19 @@ fn a_connection_to_a_virtual_seed_stays_while_it_carries_messages() {
 }
 
 #[test]
-fn a_connection_to_a_virtual_seed_stays_while_it_carries_requests() {
-    detour_stays_during("asks", |app, to| drop(app.request(to, "x", TIMEOUT)));
+fn a_connection_to_a_virtual_seed_stays_while_it_carries_large_requests() {
+    let payload = vec![0; 100_000];
+    detour_stays_during("asks", |app, to| drop(app.request(to, &payload, TIMEOUT)));
+}
+
+#[test]
+fn a_connection_to_a_virtual_seed_stays_while_a_request_is_open() {
+    detour_stays_during("waits", |app, to| drop(app.request(to, "slow", TIMEOUT)));
+}
+
+#[test]
+fn a_connection_to_a_virtual_seed_stays_while_it_carries_short_streams() {
+    detour_stays_during("opens", |app, to| drop(app.open_stream(to, TIMEOUT)));
 }
 
 #[test]

@@ -269,6 +269,7 @@ impl<'a> NodeHost<'a> {
         };
 
         self.note_asked();
+        connection.note_work_of(app);
         // If the peer does not read its replies, the peer's further requests must wait. Otherwise,
         // one peer could keep all handler threads busy.
         if !outbox.takes_replies(&inbox.name) {
@@ -406,6 +407,7 @@ impl Host for NodeHost<'_> {
         };
 
         self.note_asked();
+        self.connection.note_work_of(&inbox.name);
         let message = Message::new(self.connection.peer_name(), payload.into_owned(), permit);
         if let Some(handler) = inbox.inline_messages() {
             inbox.stats.received.fetch_add(1, Relaxed);
@@ -510,6 +512,7 @@ impl Host for NodeHost<'_> {
             .and_then(|name| std::str::from_utf8(name).ok());
         let length = name.map_or(0, str::len);
         if let Some(inbox) = self.inbox(name.unwrap_or_default()) {
+            self.connection.note_work_of(&inbox.name);
             datagram.drain(..=length);
             inbox.deliver_datagram(self.connection.peer_name(), datagram);
         }
@@ -530,6 +533,7 @@ impl Host for NodeHost<'_> {
         let effect = Effect::Stream { inbox, stream };
         self.dispatch.effects.push_back(effect);
         self.connection.note_use();
+        self.connection.note_work_of(app);
         Ok(())
     }
 

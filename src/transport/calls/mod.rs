@@ -231,6 +231,7 @@ impl Connection {
         reservation: &Reservation,
         slot: Option<&Arc<Slot<Confirmation>>>,
     ) -> Sent<Guard<'_>> {
+        self.note_work_of(app);
         if self.join_backlog(app, unit, deadline, slot)? {
             return Ok(self.state.lock());
         }
@@ -399,6 +400,7 @@ impl Connection {
 
     /// Opens a raw stream, on which the application sends and receives plain bytes.
     pub(crate) fn open_stream(&self, app: &Arc<str>, deadline: Instant) -> Sent<RawPipe> {
+        self.note_work_of(app);
         let reservation = Reservation::default();
         loop {
             let (opened, mut state) =
@@ -456,6 +458,7 @@ impl Connection {
         }
 
         self.note_use();
+        self.note_work_of(app);
         // If many datagrams wait, this thread sends them at once. If it left them to the worker, the queue could fill
         // up before the worker runs.
         if state.session.outbox.datagrams.len() > DATAGRAM_QUEUE / 2 {

@@ -124,6 +124,7 @@ impl Connection {
         }
 
         self.note_use();
+        self.note_work_of(app);
         let id = self.next_request.fetch_add(1, Relaxed);
         let mut buffer = [0; MAX_REQUEST_HEAD_BYTES];
         let unit = Unit::new(self.head(id, options).encode(&mut buffer), payload);

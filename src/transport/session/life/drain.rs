@@ -124,7 +124,7 @@ impl Session {
     }
 
     /// Returns true if applications would lose something if the connection ended now, as far as this node can see.
-    pub(super) fn has_work_in_flight(&self) -> bool {
+    pub(crate) fn has_work_in_flight(&self) -> bool {
         !self.has_finished_own_work()
             || self
                 .incoming()

@@ -132,14 +132,6 @@ impl Outbox {
             .map_or((0, 0), |stream| (stream.acknowledged, stream.sent))
     }
 
-    /// Returns how many messages each application has sent.
-    pub(crate) fn sent_by_app(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.streams
-            .iter()
-            .filter(|it| it.kind == StreamKind::Messages)
-            .map(|stream| (&*stream.app, stream.sent))
-    }
-
     /// Registers `slot` to receive the outcome of the application's last queued message, for example that the peer has
     /// received or refused it.
     #[cold]
