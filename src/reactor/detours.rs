@@ -22,7 +22,10 @@ use crate::{
 
 /// The time before each check of a connection. Within the mesh's grace of 3 s, the peer would take the new connection for a
 /// crossed dial, and keep the old one.
-const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+///
+/// It is no round number, because the timers of a program often start with the connection. With 4 s, the first pause of a
+/// program that works every 5, 6 or 8 s would end just as the move begins.
+const CHECK_INTERVAL: Duration = Duration::from_millis(4300);
 
 /// The connections to seeds that may be detours, each with the time at which to check it, the earliest first.
 #[derive(Default)]

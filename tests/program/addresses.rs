@@ -5,12 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
-use std::{
-    env, fs,
-    os::fd::AsFd as _,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{env, fs, os::fd::AsFd as _, thread, time::Duration};
 
 use nodosum::{App, Identity, NodeId, ProblemKind, Ready};
 use rustix::{
@@ -396,14 +391,17 @@ fn detour_stays_during(test: &str, call: impl Fn(&App, &NodeId)) {
                 let mut seeds = peers.iter().filter(|peer| peer.node == *seed.id());
                 seeds.any(|peer| peer.addr.to_string() != quic(100))
             };
-            let after_check = Instant::now() + Duration::from_secs(5);
+            let is_old = || {
+                let mut rows = joiner.connections().into_iter();
+                rows.any(|row| row.up > Some(Duration::from_secs(5)))
+            };
             eventually("the detour is replaced, or has outlived its check", || {
                 if is_seed_calling {
                     call(&at_seed, joiner.id());
                 } else {
                     call(&at_joiner, seed.id());
                 }
-                has_moved() || Instant::now() > after_check
+                has_moved() || is_old()
             });
 
             let has_stayed = !has_moved();
