@@ -663,7 +663,8 @@ pub enum RequestError {
         "no connection to {0}: it is at its hard limit of busy connections; raise its max_connections"
     )]
     PeerFull(NodeId),
-    /// [`App::request_any`](crate::App::request_any) got an empty list of candidates.
+    /// [`App::request_any`](crate::App::request_any) got an empty list of candidates. Right after a start, the node may
+    /// not know a replica yet; [`App::wait_for_members`](crate::App::wait_for_members) waits for one.
     #[error("the list of candidates is empty")]
     NoCandidate,
     /// [`Node::ping`](crate::Node::ping) was called with the name of this node. A node cannot ping

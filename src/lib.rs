@@ -10,7 +10,7 @@
 //!
 //! ```
 //! use std::time::Duration;
-//! use nodosum::{Identity, Node, Ready, Secret};
+//! use nodosum::{Identity, Node, Secret};
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let timeout = Duration::from_secs(10);
@@ -24,9 +24,9 @@
 //!     let n2 = Node::builder(Identity::from_secret(&secret, &"n2".parse()?)?)
 //!         .seed(n1.quic_addr().to_string())
 //!         .start()?;
-//!     n2.wait_ready(Ready::Peers(1), timeout)?;
 //!     let client = n2.client("shout")?;
-//!     assert_eq!(client.request(n1.id(), "hello", timeout)?, b"HELLO");
+//!     let servers = client.wait_for_members(1, timeout)?;
+//!     assert_eq!(client.request(&servers[0], "hello", timeout)?, b"HELLO");
 //!
 //!     n2.shutdown(timeout);
 //!     n1.shutdown(timeout);

@@ -20,7 +20,7 @@ use crate::{
         stream::Stream,
         work::Admission,
     },
-    error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
+    error::{DatagramError, NotReady, RegisterError, RequestError, SendError, SendErrorKind},
     names::NodeId,
     observe::counts::DropReason,
     snapshot::Unsent,
@@ -223,7 +223,8 @@ impl App {
     }
 
     /// Returns the reachable nodes that have registered an application with this name, including this node. The list is
-    /// sorted by node name. Another node drops out as soon as it begins to stop.
+    /// sorted by node name. Another node drops out as soon as it begins to stop. Right after a start, the list can be
+    /// empty, so call [`wait_for_members`](Self::wait_for_members) first.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -257,6 +258,53 @@ impl App {
             }
         }
         nodes
+    }
+
+    /// Waits until this node can reach at least `count` members that have announced this application. Returns all such
+    /// members, sorted by name. This node counts too if it has registered the application, but not if it is only a
+    /// [client](crate::Node::client).
+    ///
+    /// Call this function before the first request after a start. A node that is [in contact](crate::Ready::InContact) may
+    /// not have reached a replica yet, or heard of its applications.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use nodosum::{Identity, Node, Secret};
+    /// # let secret = Secret::generate(&"shop".parse()?)?;
+    /// # let n1 = Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?;
+    /// # let server = n1.register("orders")?;
+    /// # server.on_request(1, |_| Ok(b"done".to_vec()))?;
+    /// # let builder = Node::builder(Identity::from_secret(&secret, &"n2".parse()?)?);
+    /// # let node = builder.seed(n1.quic_addr().to_string()).start()?;
+    /// let orders = node.client("orders")?;
+    /// let replicas = orders.wait_for_members(1, Duration::from_secs(10))?;
+    /// let (_, reply) = orders.request_any(&replicas, "one apple", Duration::from_secs(5))?;
+    /// assert_eq!(reply, b"done");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// Unlike [`members`](Self::members), it leaves out a peer whose applications are unknown. A member announces an
+    /// application when it registers it, which can be before it sets a handler; [`Builder::register`](crate::Builder::register)
+    /// closes that gap.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as for [`Node::wait_for`](crate::Node::wait_for).
+    pub fn wait_for_members(
+        &self,
+        count: usize,
+        timeout: Duration,
+    ) -> Result<Vec<NodeId>, NotReady> {
+        let name = self.name();
+        self.context().snapshot.wait_for(
+            count,
+            |member| {
+                member
+                    .apps()
+                    .is_some_and(|apps| apps.iter().any(|app| app == name))
+            },
+            timeout,
+        )
     }
 
     /// Sends a message to the application with the same name on the node `to`, which can also be this node itself. If

@@ -34,7 +34,8 @@ pub enum Ready {
     /// node does not wait for the members to which it connects only on demand.
     FullMesh,
     /// The node is in contact with its cluster; see [`Node::contact`](crate::Node::contact). Wait for this before you
-    /// rely on the list of members.
+    /// rely on the list of members. It does not mean that the node knows or reaches every member, so wait for a replica
+    /// with [`App::wait_for_members`](crate::App::wait_for_members).
     InContact,
     /// The node has got the members of its cluster, or is the first one. Unlike [`InContact`](Self::InContact), this
     /// stays true when other members fail, so it suits a readiness probe.

@@ -8,7 +8,8 @@
 use std::{thread, time::Duration};
 
 use nodosum::{
-    ProblemKind, RegisterError, Request, crossbeam_channel::TryRecvError, testing::Cluster,
+    NotReady, ProblemKind, RegisterError, Request, crossbeam_channel::TryRecvError,
+    testing::Cluster,
 };
 
 use kit::{
@@ -36,6 +37,33 @@ fn a_client_calls_replicas_and_is_none_itself() {
         client.messages().try_recv().unwrap_err(),
         TryRecvError::Disconnected
     );
+}
+
+#[test]
+fn a_wait_for_members_counts_only_the_nodes_that_offer_the_application() {
+    let mut cluster = Cluster::start(3);
+    let client = cluster.node("n1").client("orders").unwrap();
+    let _other = cluster.node("n2").register("orders-old").unwrap();
+    let error = client.wait_for_members(1, Duration::ZERO).unwrap_err();
+    assert!(error.to_string().contains("0 of 1"), "{error}");
+
+    let server = thread::scope(|scope| {
+        let waiting = scope.spawn(|| client.wait_for_members(1, TIMEOUT));
+        let server = cluster.node("n3").register("orders").unwrap();
+        assert_eq!(waiting.join().unwrap().unwrap(), [id("n3")]);
+        server
+    });
+    let own = server.wait_for_members(1, Duration::ZERO);
+    assert_eq!(own.unwrap(), [id("n3")]);
+    let error = client.wait_for_members(2, Duration::ZERO).unwrap_err();
+    assert!(error.to_string().contains("1 of 2"), "{error}");
+
+    cluster.stop("n3");
+    eventually("a node that has left does not count", || {
+        client.wait_for_members(1, Duration::ZERO).is_err()
+    });
+    cluster.stop("n1");
+    assert_eq!(client.wait_for_members(1, TIMEOUT), Err(NotReady::Stopped));
 }
 
 #[test]
