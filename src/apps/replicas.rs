@@ -48,6 +48,8 @@ impl App {
     /// - One quick reply, such as a cache hit, attracts no batch, because a replica with requests in flight is judged
     ///   by about its last eight replies.
     ///
+    /// Right after a start, call [`wait_for_members`](Self::wait_for_members) before a function like this:
+    ///
     /// ```
     /// # use std::time::Duration;
     /// # use nodosum::{App, errors::RequestError};
@@ -189,6 +191,8 @@ impl App {
     /// only reads.
     ///
     /// The candidates share the time: with three candidates and a `timeout` of 3 s, the first one has 1 s to reply.
+    /// So pass only the best few, such as the first three of [`by_load`](Self::by_load). If you pass all members, each new
+    /// instance leaves a handler less time, until no request succeeds.
     ///
     /// # Errors
     ///

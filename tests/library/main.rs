@@ -19,6 +19,7 @@ mod keys;
 #[cfg(target_os = "linux")]
 mod large;
 mod load;
+mod manual;
 mod nonblocking;
 #[cfg(unix)]
 mod outages;
@@ -34,6 +35,7 @@ mod requests;
 #[cfg(unix)]
 mod roster;
 mod shards;
+mod short_jobs;
 mod shutdown;
 mod slow_threads;
 #[cfg(target_os = "linux")]

@@ -1,70 +1,215 @@
 //! Runs the manual's code for streams.
 
+#![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
+#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
+
 use std::{
     error::Error,
     fs::{self, File},
-    io::{self, Read},
-    path::PathBuf,
+    io::{self, Read, Write as _},
+    path::{Path, PathBuf},
+    process,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    thread,
+    time::Duration,
 };
 
-use nodosum::{App, NodeId, RegisterError};
+use nodosum::{App, Node, NodeId, RegisterError, Stream, StreamError};
 
-use kit::{
-    nodes::Lab,
-    wait::{TIMEOUT, eventually},
-};
+use crate::manual::assert_shown;
+use kit::{nodes::Lab, wait::eventually};
+
+/// One test waits for this timeout, and the others must not reach it on a busy host.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn upload(files: &App, to: &NodeId, mut file: impl Read) -> Result<(), Box<dyn Error>> {
     let mut stream = files.open_stream(to, TIMEOUT)?;
+    stream.set_write_timeout(Some(TIMEOUT));
+    stream.set_read_timeout(Some(TIMEOUT));
     // Without the reset, the receiver would take a part of the file for all of it.
     io::copy(&mut file, &mut stream).inspect_err(|_| stream.reset(0))?;
     stream.finish_confirmed(TIMEOUT)?;
+    // The stream ends cleanly only if the receiver's handler has returned `Ok`.
+    io::copy(&mut stream, &mut io::sink())?;
     Ok(())
 }
 
 fn receive(files: &App, dir: PathBuf) -> Result<(), RegisterError> {
+    static UPLOADS: AtomicU64 = AtomicU64::new(0);
     files.on_stream(4, move |stream| {
-        let path = dir.join(stream.peer().as_str());
-        let partial = path.with_extension("part");
-        io::copy(stream, &mut File::create(&partial)?)?;
-        fs::rename(partial, path)
+        stream.set_read_timeout(Some(TIMEOUT));
+        // Uploads run side by side, so each needs a partial file of its own.
+        let partial = dir.join(format!("{}.part", UPLOADS.fetch_add(1, Relaxed)));
+        let mut file = File::create(&partial)?;
+        let stored = io::copy(stream, &mut file)
+            .and_then(|_| file.sync_all())
+            .and_then(|()| fs::rename(&partial, dir.join(stream.peer().as_str())));
+        if stored.is_err() {
+            fs::remove_file(&partial)?;
+        }
+        stored
     })
 }
 
-struct BrokenDisk;
+fn upload_to_any(files: &App, file: &[u8]) -> Result<(), Box<dyn Error>> {
+    for replica in files.members() {
+        let Ok(stream) = files.open_stream(&replica, TIMEOUT) else {
+            continue;
+        };
+        let Err(error) = transfer(stream, file) else {
+            return Ok(());
+        };
+        match StreamError::of(&error) {
+            Some(StreamError::NoApplication { .. }) => {}
+            _ => return Err(error.into()),
+        }
+    }
+    Err("no replica has taken the file".into())
+}
 
-impl Read for BrokenDisk {
+fn transfer(mut stream: Stream, file: &[u8]) -> io::Result<()> {
+    stream.set_write_timeout(Some(TIMEOUT));
+    stream.set_read_timeout(Some(TIMEOUT));
+    // Without the reset, the replica would take a part of the file for all of it.
+    stream.write_all(file).inspect_err(|_| stream.reset(0))?;
+    stream.finish_confirmed(TIMEOUT)?;
+    // A handler of `on_stream` that fails resets the stream.
+    io::copy(&mut stream, &mut io::sink())?;
+    Ok(())
+}
+
+#[test]
+fn the_manual_shows_the_uploads_that_are_tested() {
+    let manual = include_str!("../../docs/PROGRAMS.md");
+    for beginning in ["fn upload(", "fn upload_to_any("] {
+        assert_shown(manual, beginning, include_str!("uploads.rs"));
+    }
+}
+
+/// A client, and a node that stores its uploads.
+struct Pair {
+    nodes: Vec<Node>,
+    sender: App,
+    _receiver: App,
+    dir: PathBuf,
+}
+
+impl Pair {
+    fn start(name: &str) -> Self {
+        let nodes = Lab::new(name).start(2);
+        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", process::id()));
+        fs::create_dir_all(&dir).unwrap();
+
+        let receiver = nodes[1].register("files").unwrap();
+        receive(&receiver, dir.clone()).unwrap();
+        let sender = nodes[0].client("files").unwrap();
+        sender.wait_for_members(1, kit::wait::TIMEOUT).unwrap();
+        Self {
+            nodes,
+            sender,
+            _receiver: receiver,
+            dir,
+        }
+    }
+
+    fn upload(&self, file: impl Read) -> Result<(), Box<dyn Error>> {
+        upload(&self.sender, self.nodes[1].id(), file)
+    }
+
+    fn stored(&self) -> PathBuf {
+        self.dir.join(self.nodes[0].id().as_str())
+    }
+
+    fn count_files(&self) -> usize {
+        fs::read_dir(&self.dir).unwrap().count()
+    }
+}
+
+impl Drop for Pair {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}
+
+/// A part of a file that has no bytes, and calls a function when it is read.
+struct Meanwhile<F>(F);
+
+impl<F: FnMut() -> io::Result<()>> Read for Meanwhile<F> {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
-        Err(io::Error::other("the disk is broken"))
+        (self.0)().map(|()| 0)
     }
 }
 
 #[test]
-fn the_upload_of_the_manual_arrives_whole_or_fails_at_both_ends() {
-    let manual = include_str!("../../docs/PROGRAMS.md");
-    let (_, rest) = manual.split_once("```rust\nfn upload").unwrap();
-    let (code, _) = rest.split_once("```").unwrap();
-    assert!(include_str!("uploads.rs").contains(code));
-
-    let nodes = Lab::new("uploads").start(2);
-    let [sender, receiver] = [0, 1].map(|i| nodes[i].register("files").unwrap());
-    let to = nodes[1].id();
-    let dir =
-        PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("uploads-{}", std::process::id()));
-    receive(&receiver, dir.clone()).unwrap();
+fn an_upload_arrives_whole_or_leaves_nothing_behind() {
+    let pair = Pair::start("uploads-whole");
     let file = vec![7; 3 << 20];
-    assert!(
-        upload(&sender, to, &file[..]).is_err(),
-        "the directory is missing"
-    );
+    pair.upload(&file[..]).unwrap();
+    assert!(fs::read(pair.stored()).unwrap() == file);
 
-    fs::create_dir_all(&dir).unwrap();
-    upload(&sender, to, &file[..]).unwrap();
-    let stored = dir.join(nodes[0].id().as_str());
-    eventually("the file is stored", || stored.exists());
+    let broken = Meanwhile(|| {
+        eventually("the part is written", || pair.count_files() == 2);
+        Err(io::Error::other("the disk is broken"))
+    });
+    assert!(pair.upload(b"a part".chain(broken)).is_err());
+    pair.nodes[1].shutdown(kit::wait::TIMEOUT);
+    assert!(fs::read(pair.stored()).unwrap() == file);
+    assert_eq!(pair.count_files(), 1);
+}
 
-    assert!(upload(&sender, to, b"a part".chain(BrokenDisk)).is_err());
-    nodes[1].shutdown(TIMEOUT);
-    assert!(fs::read(stored).unwrap() == file);
-    fs::remove_dir_all(dir).unwrap();
+#[test]
+fn two_uploads_at_once_do_not_mix() {
+    let pair = Pair::start("uploads-two");
+    let other = Meanwhile(|| {
+        eventually("the first upload has begun", || pair.count_files() == 1);
+        pair.upload(&b"a longer file that overtakes"[..]).unwrap();
+        Ok(())
+    });
+
+    pair.upload(b"the first".chain(other).chain(&b" file"[..]))
+        .unwrap();
+
+    assert_eq!(fs::read_to_string(pair.stored()).unwrap(), "the first file");
+}
+
+#[test]
+fn an_upload_fails_if_the_receiver_has_read_it_but_cannot_store_it() {
+    let pair = Pair::start("uploads-unstored");
+    fs::create_dir(pair.stored()).unwrap();
+    assert!(pair.upload(&b"a file"[..]).is_err());
+    assert!(upload_to_any(&pair.sender, b"a file").is_err());
+    assert_eq!(pair.count_files(), 1);
+
+    fs::remove_dir(pair.stored()).unwrap();
+    upload_to_any(&pair.sender, b"a file").unwrap();
+    assert_eq!(fs::read(pair.stored()).unwrap(), b"a file");
+}
+
+#[test]
+fn neither_end_of_an_upload_waits_for_ever_for_one_that_stalls() {
+    let pair = Pair::start("uploads-stalled");
+    let to = pair.nodes[1].id();
+    let mut silent = pair.sender.open_stream(to, TIMEOUT).unwrap();
+    silent.write_all(b"a part").unwrap();
+    eventually("the part is written", || pair.count_files() == 1);
+
+    let _unread = pair.nodes[1].register("unread").unwrap();
+    let sender = pair.nodes[0].client("unread").unwrap();
+    sender.wait_for_members(1, kit::wait::TIMEOUT).unwrap();
+    // The buffers of a stream are smaller.
+    let large = || vec![0; 64 << 20];
+    let uploads = [
+        thread::spawn({
+            let sender = sender.clone();
+            let to = to.clone();
+            move || upload(&sender, &to, &large()[..]).is_err()
+        }),
+        thread::spawn(move || upload_to_any(&sender, &large()).is_err()),
+    ];
+    for upload in uploads {
+        eventually("the upload returns", || upload.is_finished());
+        assert!(upload.join().unwrap());
+    }
+
+    eventually("the receiver gives up", || pair.count_files() == 0);
 }

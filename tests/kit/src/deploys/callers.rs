@@ -1,8 +1,12 @@
 //! The kinds of traffic. The manual shows some of this code.
 
-use std::{error::Error, io::Write as _, time::Duration};
+use std::{
+    error::Error,
+    io::{self, Write as _},
+    time::Duration,
+};
 
-use nodosum::{App, Event, Events, Node, NodeId, QueryFilter, SendErrorKind, StreamError};
+use nodosum::{App, Event, Events, Node, NodeId, QueryFilter, SendErrorKind, Stream, StreamError};
 
 use crate::wait::{TIMEOUT, for_a_while};
 
@@ -126,11 +130,10 @@ fn send_to_any(records: &App, record: &[u8]) -> Result<(), Box<dyn Error>> {
 
 fn upload_to_any(files: &App, file: &[u8]) -> Result<(), Box<dyn Error>> {
     for replica in files.members() {
-        let Ok(mut stream) = files.open_stream(&replica, TIMEOUT) else {
+        let Ok(stream) = files.open_stream(&replica, TIMEOUT) else {
             continue;
         };
-        let written = stream.write_all(file);
-        let Err(error) = written.and_then(|()| stream.finish_confirmed(TIMEOUT)) else {
+        let Err(error) = transfer(stream, file) else {
             return Ok(());
         };
         match StreamError::of(&error) {
@@ -139,6 +142,17 @@ fn upload_to_any(files: &App, file: &[u8]) -> Result<(), Box<dyn Error>> {
         }
     }
     Err("no replica has taken the file".into())
+}
+
+fn transfer(mut stream: Stream, file: &[u8]) -> io::Result<()> {
+    stream.set_write_timeout(Some(TIMEOUT));
+    stream.set_read_timeout(Some(TIMEOUT));
+    // Without the reset, the replica would take a part of the file for all of it.
+    stream.write_all(file).inspect_err(|_| stream.reset(0))?;
+    stream.finish_confirmed(TIMEOUT)?;
+    // A handler of `on_stream` that fails resets the stream.
+    io::copy(&mut stream, &mut io::sink())?;
+    Ok(())
 }
 
 fn ask_any(orders: &App, order: &[u8]) -> Result<(), Box<dyn Error>> {
