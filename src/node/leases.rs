@@ -30,16 +30,22 @@ impl Node {
     /// # use std::time::Duration;
     /// # use nodosum::{Identity, Node};
     /// # let identity = Identity::from_dir("/etc/nodosum/tls")?;
-    /// # let mut work = vec![1, 2, 3];
+    /// # let work = [1, 2, 3];
+    /// # struct Store;
+    /// # impl Store { fn write(&self, _: u32, _: u64) -> std::io::Result<()> { Ok(()) } }
+    /// # let store = Store;
     /// // Each node of the cluster names the same three voters.
     /// let node = Node::builder(identity)
     ///     .bind("0.0.0.0:7946".parse()?)
     ///     .seed("n1:7946")
     ///     .voters(["n1", "n2", "n3"])
     ///     .start()?;
-    /// let lease = node.lease("nightly report", Duration::from_secs(30))?;
-    /// while lease.is_held() && let Some(item) = work.pop() {
-    ///     println!("write {item} with the fencing token {}", lease.fencing_token());
+    /// let lease = node.lease("nightly-report", Duration::from_secs(30))?;
+    /// for item in work {
+    ///     if !lease.is_held() {
+    ///         return Err("the lease is lost, and work is left".into());
+    ///     }
+    ///     store.write(item, lease.fencing_token())?;
     /// }
     /// drop(lease);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -62,25 +68,28 @@ impl Node {
     /// The campaign keeps its place in the queue until it gains the lease. When you drop that [`Lease`], after a loss or
     /// to resign, the campaign joins the queue again at the end.
     ///
-    /// ```no_run
-    /// # use nodosum::{CampaignEvent, Identity, Node};
-    /// # let identity = Identity::from_dir("/etc/nodosum/tls")?;
-    /// # let node = Node::builder(identity).voters(["n1", "n2", "n3"]).start()?;
-    /// # fn work_a_little(_: u64) {}
-    /// let campaign = node.campaign("leader")?;
-    /// for event in campaign.receiver() {
-    ///     match event {
-    ///         CampaignEvent::Gained(lease) => {
-    ///             while lease.is_held() {
-    ///                 work_a_little(lease.fencing_token());
-    ///             }
-    ///         }
-    ///         CampaignEvent::Lost(why) => println!("no longer the leader: {why}"),
-    ///         _ => {}
-    ///     }
-    /// }
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    /// # use std::{sync::atomic::{AtomicBool, Ordering::Relaxed}, time::Duration};
+    /// # use nodosum::{Lease, LeaseError, Node};
+    /// fn lead(node: &Node, stop: &AtomicBool, work_a_little: impl Fn(&Lease)) -> Result<(), LeaseError> {
+    ///     let campaign = node.campaign("leader")?;
+    ///     while !stop.load(Relaxed) {
+    ///         let lease = match campaign.wait(Duration::from_millis(200)) {
+    ///             Ok(lease) => lease,
+    ///             Err(LeaseError::Taken(_) | LeaseError::NoMajority(_)) => continue,
+    ///             Err(error) => return Err(error),
+    ///         };
+    ///         while lease.is_held() && !stop.load(Relaxed) {
+    ///             work_a_little(&lease);
+    ///         }
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// To stop, set the flag, join the thread that runs this function, and only then call [`shutdown`](Self::shutdown). A stop
+    /// does not give back a lease that the program still has, so the next leader would have to wait until it expires.
+    /// A loop with other work reads [`Campaign::receiver`] instead, as `examples/leader.rs` does.
     ///
     /// # Errors
     ///

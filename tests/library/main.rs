@@ -18,6 +18,7 @@ mod isolation;
 mod keys;
 #[cfg(target_os = "linux")]
 mod large;
+mod lease_recipes;
 mod load;
 mod manual;
 mod nonblocking;

@@ -1,48 +1,82 @@
 //! Runs the manual's recipe that spreads leases over the nodes.
 
 #![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
+#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     thread::{self, JoinHandle},
     time::Duration,
 };
 
 use nodosum::{
-    Lease, LeaseError, Node, NodeId,
-    testing::{Cluster, eventually},
+    Lease, LeaseError, MemberInfo, Node, NodeId,
+    crossbeam_channel::RecvTimeoutError,
+    testing::{Cluster, TIMEOUT, eventually},
 };
 use parking_lot::Mutex;
+
+use crate::manual::assert_shown;
 
 const SHARDS: usize = 12;
 
 /// How long a step of the work takes.
-const STEP: Duration = Duration::from_millis(20);
+const STEP: Duration = Duration::from_millis(500);
 
 /// It is long enough for a busy host.
 const LEASE_TIME: Duration = Duration::from_secs(4);
 
-fn run_shard(node: &Node, shard: &str, work_a_little: impl Fn(&Lease)) -> Result<(), LeaseError> {
-    let is_owner = || node.owners(shard, 1, |_| true).contains(node.id());
+fn run_shard(
+    node: &Node,
+    shard: &str,
+    stop: &AtomicBool,
+    work_a_little: impl Fn(&Lease),
+) -> Result<(), LeaseError> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(200);
+    let is_worker = |member: &MemberInfo| !member.tags.contains_key("no-shards");
+    let is_mine = || !stop.load(Relaxed) && node.owners(shard, 1, is_worker).contains(node.id());
     let events = node.events();
-    loop {
-        if is_owner() {
+    while !stop.load(Relaxed) {
+        if is_mine() {
             let campaign = node.campaign(shard)?;
-            while is_owner() {
-                let lease = match campaign.wait(Duration::from_secs(1)) {
+            while is_mine() {
+                let lease = match campaign.wait(POLL_INTERVAL) {
                     Ok(lease) => lease,
                     Err(LeaseError::Taken(_) | LeaseError::NoMajority(_)) => continue,
                     Err(error) => return Err(error),
                 };
-                while lease.is_held() && is_owner() {
+                while lease.is_held() && is_mine() {
                     work_a_little(&lease);
                 }
             }
         }
-        // The owners change only with an event.
-        events.receiver().recv().map_err(|_| LeaseError::Stopped)?;
+        // No event reports the flag, or a change of this node's own tags.
+        if let Err(RecvTimeoutError::Disconnected) = events.receiver().recv_timeout(POLL_INTERVAL) {
+            return Err(LeaseError::Stopped);
+        }
     }
+    Ok(())
+}
+
+fn run_shards(
+    node: &Node,
+    shards: &[String],
+    stop: &AtomicBool,
+    work_a_little: impl Fn(&Lease) + Sync,
+) -> Result<(), LeaseError> {
+    let outcome = thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for shard in shards {
+            threads.push(scope.spawn(|| run_shard(node, shard, stop, &work_a_little)));
+        }
+        threads.into_iter().try_for_each(|it| it.join().unwrap())
+    });
+    node.shutdown(TIMEOUT);
+    outcome
 }
 
 /// A store that refuses a write with a lower fencing token than the highest that it has seen.
@@ -78,28 +112,67 @@ fn shards() -> impl Iterator<Item = String> {
     (0..SHARDS).map(|number| format!("shard-{number}"))
 }
 
-fn spawn_shard(node: Node, shard: String, store: Arc<Store>) -> JoinHandle<Result<(), LeaseError>> {
-    thread::spawn(move || {
-        run_shard(&node, &shard, |lease| {
-            let write = Write {
-                node: node.id().clone(),
-                fencing_token: lease.fencing_token(),
-            };
-            store.write(&shard, write);
-            thread::sleep(STEP);
-        })
-    })
+/// The program of one node.
+struct Worker {
+    stop: Arc<AtomicBool>,
+    thread: Mutex<Option<JoinHandle<Result<(), LeaseError>>>>,
 }
 
-/// Waits until each shard is written by its owner, and the owners are the nodes `names`.
+impl Worker {
+    fn start(node: Node, store: Arc<Store>) -> Self {
+        let stop = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&stop);
+        let thread = thread::spawn(move || {
+            run_shards(&node, &Vec::from_iter(shards()), &flag, |lease| {
+                let write = Write {
+                    node: node.id().clone(),
+                    fencing_token: lease.fencing_token(),
+                };
+                store.write(lease.name(), write);
+                thread::sleep(STEP);
+            })
+        });
+        Self {
+            stop,
+            thread: Mutex::new(Some(thread)),
+        }
+    }
+
+    fn join(&self) -> Result<(), LeaseError> {
+        let thread = self.thread.lock().take().unwrap();
+        eventually("the recipe returns", || thread.is_finished());
+        thread.join().unwrap()
+    }
+
+    fn stop(&self) {
+        self.stop.store(true, Relaxed);
+        self.join().unwrap();
+    }
+}
+
+fn start_three(store: &Arc<Store>) -> Cluster<Worker> {
+    let cluster = Cluster::run(3, {
+        let store = Arc::clone(store);
+        move |_, builder| {
+            let builder = builder.voters(["n1", "n2", "n3"]).lease_time(LEASE_TIME);
+            let node = builder.start()?;
+            Ok((node.clone(), Worker::start(node, Arc::clone(&store))))
+        }
+    });
+    await_spread(&cluster, store, &["n1", "n2", "n3"]);
+    cluster
+}
+
+/// Waits until each shard is written by its owner among the nodes `names`, and each of those has a shard.
 #[track_caller]
-fn await_spread(cluster: &Cluster, store: &Store, names: &[&str]) {
+fn await_spread(cluster: &Cluster<Worker>, store: &Store, names: &[&str]) {
     let node = cluster.node("n1");
+    let is_named = |member: &MemberInfo| names.contains(&member.node.as_str());
     eventually(&format!("{names:?} work on their own shards"), || {
         let writers = store.writers();
         let busy: BTreeSet<&str> = writers.values().map(NodeId::as_str).collect();
         let is_with_owner =
-            |shard: String| writers.get(&shard) == node.owners(&shard, 1, |_| true).first();
+            |shard: String| writers.get(&shard) == node.owners(&shard, 1, is_named).first();
         busy.iter().eq(names) && shards().all(is_with_owner)
     });
 }
@@ -107,48 +180,51 @@ fn await_spread(cluster: &Cluster, store: &Store, names: &[&str]) {
 #[test]
 fn the_manual_shows_the_recipe_that_is_tested() {
     let manual = include_str!("../../docs/LEASES.md");
-    let (_, rest) = manual.split_once("```rust\nfn run_shard").unwrap();
-    let (code, _) = rest.split_once("```").unwrap();
-    assert!(include_str!("shards.rs").contains(code));
+    for beginning in ["fn run_shard(", "fn run_shards("] {
+        assert_shown(manual, beginning, include_str!("shards.rs"));
+    }
 }
 
 #[test]
 fn shards_spread_over_the_nodes_and_move_when_one_joins_leaves_or_crashes() {
-    let store = Arc::new(Store::default());
-    let threads = Arc::new(Mutex::new(Vec::new()));
-    let mut cluster = Cluster::run(3, {
-        let store = Arc::clone(&store);
-        let threads = Arc::clone(&threads);
-        move |_, builder| {
-            let builder = builder.voters(["n1", "n2", "n3"]).lease_time(LEASE_TIME);
-            let node = builder.start()?;
-            for shard in shards() {
-                let thread = spawn_shard(node.clone(), shard, Arc::clone(&store));
-                threads.lock().push(thread);
-            }
-            Ok((node, ()))
-        }
-    });
-    await_spread(&cluster, &store, &["n1", "n2", "n3"]);
+    let store = Arc::default();
+    let mut cluster = start_three(&store);
 
     // The old owners are healthy, so n4 gets a lease only if they give it up.
     cluster.add();
     await_spread(&cluster, &store, &["n1", "n2", "n3", "n4"]);
 
+    cluster.program("n4").stop();
+    for shard in shards() {
+        let state = cluster.node("n1").lease_state(&shard, TIMEOUT).unwrap();
+        let is_left_to_expire = state.holder().is_some_and(|it| it.node.as_str() == "n4");
+        assert!(!is_left_to_expire, "{shard}");
+    }
     // The others had stopped campaigning for the shards of n4, and must begin again.
-    cluster.stop("n4");
     await_spread(&cluster, &store, &["n1", "n2", "n3"]);
 
     cluster.restart("n4");
     await_spread(&cluster, &store, &["n1", "n2", "n3", "n4"]);
-    cluster.crash("n4");
+    cluster.node("n4").abort();
+    assert_eq!(cluster.program("n4").join(), Err(LeaseError::Stopped));
     await_spread(&cluster, &store, &["n1", "n2", "n3"]);
 
+    // The last one stops without a quorum.
     for name in ["n1", "n2", "n3"] {
-        cluster.stop(name);
+        cluster.program(name).stop();
     }
-    for thread in threads.lock().drain(..) {
-        eventually("the recipe returns", || thread.is_finished());
-        assert_eq!(thread.join().unwrap(), Err(LeaseError::Stopped));
-    }
+}
+
+#[test]
+fn a_node_gives_its_shards_away_for_a_tag_and_takes_them_back() {
+    let store = Arc::default();
+    let cluster = start_three(&store);
+    let node = cluster.node("n3");
+
+    node.set_tags([("no-shards".into(), "yes".into())].into())
+        .unwrap();
+    await_spread(&cluster, &store, &["n1", "n2"]);
+
+    node.set_tags(BTreeMap::new()).unwrap();
+    await_spread(&cluster, &store, &["n1", "n2", "n3"]);
 }
