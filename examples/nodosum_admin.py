@@ -15,7 +15,7 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 VERSION = 1
 
@@ -57,6 +57,7 @@ class Connection:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._socket.settimeout(timeout)
         self._buffer = bytearray()
+        self._sending = threading.Lock()
         try:
             self._socket.connect(path)
         except OSError:
@@ -79,7 +80,8 @@ class Connection:
         if len(payload) > MAX_PAYLOAD_BYTES:
             raise ValueError("the payload is larger than 16 MiB")
         line = {**line, "payload_bytes": len(payload)}
-        self._socket.sendall(json.dumps(line).encode() + b"\n" + payload)
+        with self._sending:
+            self._socket.sendall(json.dumps(line).encode() + b"\n" + payload)
 
     def receive(self) -> tuple[dict[str, Any], bytes]:
         """Returns the next reply and its payload."""
@@ -147,17 +149,22 @@ class Node:
             except (OSError, NodeError) as error:
                 outage.pause(error)
 
-    def answer(self, app: str, handler: Callable[[str, bytes], bytes]) -> NoReturn:
-        """Answers requests and queries with `handler(sender, payload)`, one at a time. Never ends.
+    def answer(
+        self, app: str, handler: Callable[[str, bytes], bytes], stop: threading.Event | None = None
+    ) -> None:
+        """Answers requests and queries with `handler(sender, payload)`, one at a time.
 
         The handler returns bytes, at most 16 MiB. If it returns anything else or raises an
         exception, the sender gets an error. A call whose sender has given up is skipped.
+
+        Once `stop` is set, it frees the name, answers the calls that it has got, and returns.
         """
+        stop = stop or threading.Event()
         accept = ["requests", "queries"]
         # Further requests wait in the node, which protects them from overload.
         register = {"command": "register", "app": app, "accept": accept, "parallel": 1}
         outage = _Outage()
-        while True:
+        while not stop.is_set():
             try:
                 with self._connect() as connection:
                     connection.send({"version": VERSION, **register})
@@ -165,9 +172,9 @@ class Node:
                     outage.end()
                     log.info("ready for requests and queries to %s", app)
 
-                    calls = _Calls(connection)
-                    while True:
-                        connection.send(*_run(handler, calls.take()))
+                    calls = _Calls(connection, stop)
+                    while (call := calls.take()) is not None:
+                        connection.send(*_run(handler, call))
             except (OSError, NodeError) as error:
                 outage.pause(error)
 
@@ -186,21 +193,29 @@ class _Calls:
     """The calls that wait for their turn. The node's inbox bounds their number.
 
     While the handler works, a thread reads what arrives. In the socket, a call would hide its own
-    cancellation, and its timeout would seem to begin only when it is read.
+    cancellation, and its timeout would seem to begin only when it is read. The same thread
+    frees the name at a stop, because a signal handler could interrupt a reply halfway.
     """
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, stop: threading.Event) -> None:
         self._connection = connection
+        self._stop = stop
+        self._has_ended = False
         self._waiting: OrderedDict[int, _Call] = OrderedDict()
         self._error: Exception | None = None
         self._reading = threading.Lock()
         threading.Thread(target=self._read_ahead, daemon=True).start()
 
-    def take(self) -> _Call:
-        """Waits for a call whose sender still waits. Raises what has ended the connection."""
+    def take(self) -> _Call | None:
+        """Waits for a call whose sender still waits. Returns None after the last call of a stop.
+
+        Raises what has ended the connection.
+        """
         with self._reading:
             while self._error is None:
                 if not self._waiting:
+                    if self._has_ended:
+                        return None
                     self._read()
                     continue
                 _, call = self._waiting.popitem(last=False)
@@ -210,14 +225,26 @@ class _Calls:
             raise self._error
 
     def _read_ahead(self) -> None:
-        while self._error is None:
-            time.sleep(READ_AHEAD_SECONDS)
-            with self._reading:
-                try:
-                    while self._connection.is_readable():
-                        self._read()
-                except (OSError, NodeError) as error:
-                    self._error = error
+        is_registered = True
+        try:
+            while True:
+                time.sleep(READ_AHEAD_SECONDS)
+                if is_registered and self._stop.is_set():
+                    self._connection.send({"command": "unregister"})
+                    is_registered = False
+                self._read_arrived()
+        except (OSError, NodeError) as error:
+            self._error = error
+
+    def _read_arrived(self) -> None:
+        # If `take` has the lock, it reads the socket itself, perhaps for a long time.
+        if not self._reading.acquire(blocking=False):
+            return
+        try:
+            while self._connection.is_readable():
+                self._read()
+        finally:
+            self._reading.release()
 
     def _read(self) -> None:
         line, payload = self._connection.receive()
@@ -226,6 +253,8 @@ class _Calls:
             self._waiting[line["id"]] = _Call(line["id"], line["from"], payload, deadline)
         elif line["reply"] == "cancelled":
             self._waiting.pop(line["id"], None)
+        elif line["reply"] == "end":
+            self._has_ended = True
 
 
 def _run(handler: Callable[[str, bytes], bytes], call: _Call) -> tuple[dict[str, Any], bytes]:

@@ -14,6 +14,11 @@ import threading
 
 from nodosum_admin import Node, NodeError
 
+# After SIGTERM or Ctrl-C, the running request has this long to finish.
+STOP_SECONDS = 20
+
+stop = threading.Event()
+
 
 def upper(sender: str, payload: bytes) -> bytes:
     return payload.decode().upper().encode()
@@ -25,16 +30,20 @@ def print_members(node: Node) -> None:
         print("members:", *living, flush=True)
 
 
+def begin_stop(*_: object) -> None:
+    stop.set()
+    # SIGALRM kills the process if the handler or the node hangs.
+    signal.alarm(STOP_SECONDS)
+
+
 def main() -> None:
     logging.basicConfig(format="%(message)s", level=logging.INFO)
-    # As process 1 of a container, a program without a handler would ignore SIGTERM.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    signal.signal(signal.SIGTERM, begin_stop)
+    signal.signal(signal.SIGINT, begin_stop)
     node = Node()
     threading.Thread(target=print_members, args=[node], daemon=True).start()
     try:
-        node.answer("upper", upper)
-    except KeyboardInterrupt:
-        pass
+        node.answer("upper", upper, stop)
     except NodeError as error:
         sys.exit(f"error: {error}")
 

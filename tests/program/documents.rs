@@ -226,6 +226,24 @@ fn the_settings_of_the_manual_are_written_judged_and_shown_as_typed() {
     );
 }
 
+#[test]
+fn a_renewal_fails_if_the_certificate_has_not_reached_its_host() {
+    let text = fs::read_to_string(root().join("docs/IDENTITIES.md")).unwrap();
+    let blocks = blocks(&text);
+    let block = blocks
+        .iter()
+        .find(|block| block.starts_with("new=$(mktemp -d)"))
+        .unwrap();
+    for (scp, is_renewed) in [("true", true), ("false", false)] {
+        let before = format!(
+            "nodosum tls ca create --cluster c --out ca\n\
+             export TMPDIR=$PWD; scp() {{ {scp}; }}; ssh() {{ true; }}\n"
+        );
+        let output = typed("renewal", &format!("{before}{block}"));
+        assert_eq!(output.status.success(), is_renewed, "{output:?}");
+    }
+}
+
 /// The commands that the next test skips. They need no node, or they end the node, or another test runs them.
 const ELSEWHERE: [&str; 11] = [
     "run",

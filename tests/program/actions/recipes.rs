@@ -1,4 +1,4 @@
-//! Runs the recipes of `docs/ACTIONS.md` as they are printed. Only directories and addresses are replaced.
+//! Runs the recipes of `docs/ACTIONS.md` and `docs/LOCK.md` as they are printed. Only directories and addresses are replaced.
 //!
 //! With `NODOSUM_FULL=1`, the load balancer must also keep its bound in time. That needs a machine with nothing else to do.
 
@@ -39,7 +39,11 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// Returns the blocks of code under a heading of the manual. The site's directory stands for `/`.
 fn blocks<const N: usize>(site: &Site, heading: &str) -> [String; N] {
-    let (_, rest) = MANUAL.split_once(&format!("# {heading}\n")).unwrap();
+    blocks_of(MANUAL, site, heading)
+}
+
+fn blocks_of<const N: usize>(page: &str, site: &Site, heading: &str) -> [String; N] {
+    let (_, rest) = page.split_once(&format!("# {heading}\n")).unwrap();
     let section = rest.split("\n##").next().unwrap();
     let etc = quoted_etc(site);
     let blocks: Vec<String> = section
@@ -386,6 +390,54 @@ fn a_load_balancer_follows_the_cluster() {
 }
 
 #[test]
+fn a_load_balancer_repeats_a_reload_that_has_failed() {
+    if find("jq").is_none() {
+        return;
+    }
+    let site = Site::new(crate::PROGRAM, "recipe-reload");
+    let [_, _, upstream, script, watch] = blocks(&site, LOAD_BALANCER);
+    let [lb] = cluster(&site, ["lb"]);
+    install(&upstream);
+    install(&script);
+    let fails_once =
+        "#!/bin/sh\n[ -e failed ] || { touch failed; exit 1; }\ncp upstream.conf loaded\n";
+    write_program(&site.path("bin/nginx"), fails_once);
+    lb.text(&["state", "set", "services/web/8080", "10.0.0.5:8080"]);
+
+    let _watch = Running::start(typed(&site, &lb, &watch));
+
+    let loaded = await_file(&site, "etc/nginx/conf.d/loaded");
+    assert!(loaded.contains("server 10.0.0.5:8080;"), "{loaded}");
+}
+
+#[test]
+fn a_proxy_follows_the_holder_of_a_lease_across_a_failure_and_a_restart() {
+    if find("jq").is_none() {
+        return;
+    }
+    let site = Site::new(crate::PROGRAM, "recipe-holder");
+    let page = include_str!("../../../docs/LOCK.md");
+    let [script, watch] = blocks_of(page, &site, "Who holds it");
+    let mut nodes = site.three("local");
+    nodes[2].keep_ports();
+    install(&script);
+    // Like `ssh`, it reads its standard input.
+    let fails_once =
+        "#!/bin/sh\ncat > /dev/null\n[ -e failed ] || { touch failed; exit 1; }\necho \"at $1\"\n";
+    write_program(&site.path("bin/point-proxy-at"), fails_once);
+    let watch = Running::start(typed(&site, &nodes[2], &watch));
+
+    let mut job = Running::script(&nodes[0], &["lock", "primary"], GATE);
+    assert_eq!(watch.line(), "at n1");
+    job.stop();
+    restart(&mut nodes[2]);
+
+    let _job = Running::script(&nodes[1], &["lock", "primary"], GATE);
+    let next = iter::repeat_with(|| watch.line()).find(|line| line != "at n1");
+    assert_eq!(next.unwrap(), "at n2");
+}
+
+#[test]
 fn five_hosts_tell_their_uptime() {
     if find("uptime").is_none() {
         return;
@@ -473,6 +525,31 @@ fn a_second_deployment_waits_or_is_refused() {
 }
 
 #[test]
+fn a_deployment_is_judged_by_the_exit_code_of_its_installer_however_much_that_prints() {
+    let site = Site::new(crate::PROGRAM, "recipe-output");
+    let [script, answer, request, query] = blocks(&site, "Deploy");
+    let [ci, web1] = cluster(&site, ["ci", "web1"]);
+    install(&script);
+    let steps = "#!/bin/sh\nyes unpacking | head -n 200000\n[ $1 = 1.4.2 ] || { echo no such release; exit 1; }\n";
+    write_program(&site.path("bin/install-release"), steps);
+    let _answer = Running::start(typed(&site, &web1, &answer)).ready();
+    web1.text(&["tags", "--set", "role=web"]);
+    eventually("ci knows the tag", || {
+        ci.exit_code(&["members", "--tag", "role=web"]) == 0
+    });
+
+    for (line, code) in [(request, 1), (query, 4)] {
+        assert!(output_of(typed(&site, &ci, &line)).contains("deployed 1.4.2 for ci"));
+
+        let failed = typed(&site, &ci, &line.replace("1.4.2", "9"))
+            .output()
+            .unwrap();
+        let printed = error_of(&failed, code) + &String::from_utf8_lossy(&failed.stdout);
+        assert!(printed.contains("no such release"), "{printed}");
+    }
+}
+
+#[test]
 fn a_script_that_was_saved_with_crlf_is_explained() {
     let site = Site::new(crate::PROGRAM, "recipe-crlf");
     let [n1] = cluster(&site, ["n1"]);
@@ -530,6 +607,46 @@ fn a_python_worker_answers_and_watches_across_a_restart() {
     });
     rust.shutdown(TIMEOUT);
     while worker.line() != "members: n2 web1" {}
+}
+
+#[test]
+fn a_python_worker_that_is_stopped_frees_its_name_and_finishes_its_request() {
+    if find("python3").is_none() {
+        return;
+    }
+    let site = Site::new(crate::PROGRAM, "recipe-python-stop");
+    let [n1] = cluster(&site, ["n1"]);
+    let script = r#"
+import os, time, worker
+def slow(sender, payload):
+    print("begun", flush=True)
+    while not os.path.exists("gate"):
+        time.sleep(0.02)
+    return b"done"
+worker.upper = slow
+worker.print_members = lambda node: None
+worker.main()
+"#;
+    fs::write(site.path("slow.py"), script).unwrap();
+    let [busy, idle] = [(); 2].map(|()| {
+        let mut command = typed(&site, &n1, "python3 slow.py");
+        command.env("PYTHONPATH", Path::new(ROOT).join("examples"));
+        command
+    });
+    let mut worker = Running::start(busy).ready();
+    let rust = program(&site, "rust", &n1);
+    let app = rust.client("upper").unwrap();
+    let workers = app.wait_for_members(1, TIMEOUT).unwrap();
+    let reply = app.request_async(&workers[0], "", TIMEOUT).unwrap();
+    assert_eq!(worker.line(), "begun");
+
+    worker.signal(Signal::TERM);
+    eventually("the name is free", || app.members().is_empty());
+    open_gate(&site);
+    assert_eq!(reply.wait().unwrap(), b"done");
+    assert_eq!(worker.exit_code(), Some(0));
+
+    assert_eq!(Running::start(idle).ready().stop(), Some(0));
 }
 
 #[test]
