@@ -89,7 +89,7 @@ fn as_client(work: impl FnOnce(&mut Client<Replicas>) -> Result<()>) -> Result<(
     if !addrs[0].ip().is_loopback() {
         builder = builder.bind("0.0.0.0:0".parse()?);
     }
-    let replicas = Replicas::new(builder.register(APP)?, count)?;
+    let replicas = Replicas::new(builder.client(APP)?, count)?;
     let node = builder.start()?;
 
     let result = work(&mut Client::new(replicas, count));

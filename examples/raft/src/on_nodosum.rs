@@ -16,7 +16,7 @@ use nodosum::{
 
 use crate::{Caller, Input, Network, ReplicaId, Result};
 
-/// The application that replicas and clients register.
+/// The application that replicas register, and clients call.
 pub const APP: &str = "raft";
 
 /// Returns the node names of `count` replicas. The first is that of replica 1.

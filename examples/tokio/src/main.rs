@@ -9,9 +9,8 @@ use std::{
 };
 
 use nodosum::{
-    App, Identity, Node, Ready, Secret,
+    App, Identity, Node, Secret,
     errors::{RegisterError, RequestError},
-    members::MemberInfo,
 };
 use tokio::{runtime, task::JoinSet, time::sleep};
 
@@ -24,13 +23,12 @@ const DATABASE_CONNECTIONS: usize = 16;
 const PAYLOAD_BYTES: usize = 32 << 10;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Starting and stopping block, so they happen outside the runtime.
+    // Starting and waiting block, so they happen outside the runtime.
     let secret = Secret::generate(&"shop".parse()?)?;
     let server = Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?;
     let client = Node::builder(Identity::from_secret(&secret, &"n2".parse()?)?)
         .seed(server.quic_addr().to_string())
         .start()?;
-    client.wait_ready(Ready::Peers(1), TIMEOUT)?;
 
     let runtime = runtime::Builder::new_current_thread()
         .enable_time()
@@ -38,15 +36,17 @@ fn main() -> Result<(), Box<dyn Error>> {
     let serving = server.register("orders")?;
     serve(&serving, runtime.handle().clone())?;
 
-    let asking = client.register("orders")?;
-    let is_shop =
-        |member: &MemberInfo| !member.is_self && member.apps().is_some_and(|it| it == ["orders"]);
-    client.wait_for(1, is_shop, TIMEOUT)?;
+    // A caller that registered the application would be asked by other callers.
+    let asking = client.client("orders")?;
+    let shops = asking.wait_for_members(1, TIMEOUT)?;
+    assert_eq!(shops, [server.id().clone()]);
     runtime.block_on(ask_many(&asking))?;
     println!("{REQUESTS} requests were answered");
 
     client.shutdown(TIMEOUT);
-    server.shutdown(TIMEOUT);
+    // The runtime keeps running during the stop, because its tasks may still owe replies.
+    let report = runtime.block_on(runtime.spawn_blocking(move || server.shutdown(TIMEOUT)))?;
+    assert!(report.unfinished.is_empty(), "{report:?}");
     Ok(())
 }
 
