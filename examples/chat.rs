@@ -21,7 +21,7 @@
 use std::{env, error::Error, io, time::Duration};
 
 use nodosum::{
-    Identity, Node, Secret, State, StateChange, StateError,
+    Identity, Message, Node, Ready, Secret, State, StateChange, StateError,
     crossbeam_channel::{Receiver, bounded, select},
 };
 
@@ -49,16 +49,18 @@ fn main() -> Result<(), Box<dyn Error>> {
         .map_err(|_| "set NODOSUM_SECRET")?
         .parse()?;
 
-    let node = Node::builder(Identity::from_secret(&secret, &name.parse()?)?)
+    let builder = Node::builder(Identity::from_secret(&secret, &name.parse()?)?)
         .bind(bind.parse()?)
-        .seeds(args)
-        .start()?;
-    let chat = node.register("chat")?;
+        .seeds(args);
+    let chat = builder.register("chat")?;
+    let node = builder.start()?;
     set_presence(&node.state(), "here")?;
     let presence = node.state().watch(PRESENCE);
 
     let lines = stdin_lines()?;
     println!("{} at {}", node.id(), node.quic_addr());
+    // A broadcast goes only to the members that this node knows.
+    node.wait_ready(Ready::FullMesh, Duration::from_secs(30))?;
     println!("type, or end with Ctrl-D");
 
     loop {
@@ -74,10 +76,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                     eprintln!("not sent to {peer}: {error}");
                 }
             }
-            recv(chat.messages()) -> message => {
-                let message = message?;
-                println!("{}: {}", message.from, String::from_utf8_lossy(&message.payload));
-            }
+            recv(chat.messages()) -> message => show(&message?),
             recv(presence.receiver()) -> ready => {
                 ready?;
                 for change in presence.try_recv().unwrap_or_default() {
@@ -87,8 +86,21 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
 
+    // A stop would wait for the messages that nobody reads.
+    chat.close();
+    for message in chat.messages().try_iter() {
+        show(&message);
+    }
     node.shutdown(Duration::from_secs(5));
     Ok(())
+}
+
+fn show(message: &Message) {
+    println!(
+        "{}: {}",
+        message.from,
+        String::from_utf8_lossy(&message.payload)
+    );
 }
 
 /// Returns a channel with the lines of the standard input.

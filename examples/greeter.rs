@@ -60,7 +60,10 @@ fn run() -> Result<(), Box<dyn Error>> {
         if line == "quit" {
             break;
         }
-        match greeter.request_any_idempotent(&greeter.members(), line, TIMEOUT) {
+        // The candidates share the timeout, so many would leave each too little time.
+        let mut candidates = greeter.members();
+        candidates.truncate(3);
+        match greeter.request_any_idempotent(&candidates, line, TIMEOUT) {
             Ok((from, reply)) => println!("{from} answers: {}", String::from_utf8(reply)?),
             Err(error) => println!("no answer: {error}"),
         }

@@ -39,6 +39,7 @@ const MAX_QUEUE_TIME: Duration = Duration::from_millis(250);
 const HANDLER_THREADS: usize = 4;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_TRIES: usize = 3;
 
 /// Shorter than the time after which systemd (90 s) or Kubernetes (30 s) sends SIGKILL.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -115,6 +116,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     if !shutdown.threads_stuck.is_empty() {
         log::warn!("threads still running: {:?}", shutdown.threads_stuck);
     }
+    if !shutdown.unfinished.is_empty() {
+        return Err(format!("the stop has given up: {:?}", shutdown.unfinished).into());
+    }
     outcome
 }
 
@@ -154,7 +158,10 @@ fn greet(node: &Node, greeter: &App) {
         return;
     }
 
-    match greeter.request_any_idempotent(&greeter.by_load(&others), "", REQUEST_TIMEOUT) {
+    // The candidates share the timeout, so many would leave each too little time.
+    let mut best = greeter.by_load(&others);
+    best.truncate(MAX_TRIES);
+    match greeter.request_any_idempotent(&best, "", REQUEST_TIMEOUT) {
         Ok((other, reply)) => println!("{other}: {}", String::from_utf8_lossy(&reply)),
         Err(error) => log::warn!("no greeting: {error}"),
     }

@@ -127,12 +127,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     let node = start(builder)?;
     println!("{} at {}", node.id(), node.quic_addr());
 
+    let mut outcome = Ok(());
     for line in io::stdin().lines() {
         if let Err(error) = set(&node, &line?) {
             eprintln!("{error}; this node has {:?}", get(&node));
+            outcome = Err("a change has failed".into());
         }
     }
 
     node.shutdown(Duration::from_secs(5));
-    Ok(())
+    outcome
 }

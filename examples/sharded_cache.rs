@@ -1,5 +1,8 @@
 //! A cache that is spread over all nodes. Two nodes keep each value, so one of them may die.
 //!
+//! An owner that is away during a write keeps its old value, and serves it when it is back. So values expire, after a
+//! minute or after `MAX_AGE_SECONDS`, and a read can be out of date for that long. Nothing limits the number of keys.
+//!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own terminal. Type
 //! `colour=red` in one of them and `colour` in the other:
@@ -23,10 +26,10 @@ use std::{
     io,
     sync::{Mutex, PoisonError},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use nodosum::{App, Identity, Node, Secret};
+use nodosum::{App, Identity, Node, NotReady, Ready, Secret};
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
     iterator::Signals,
@@ -37,6 +40,11 @@ const REPLICAS: usize = 2;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+struct Cached {
+    value: String,
+    stored_at: Instant,
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let mut args = env::args().skip(1);
@@ -46,6 +54,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let secret: Secret = env::var("NODOSUM_SECRET")
         .map_err(|_| "set NODOSUM_SECRET")?
         .parse()?;
+    let max_age = match env::var("MAX_AGE_SECONDS") {
+        Ok(seconds) => Duration::from_secs(seconds.parse()?),
+        Err(_) => Duration::from_secs(60),
+    };
 
     let builder = Node::builder(Identity::from_secret(&secret, &name.parse()?)?)
         .bind(bind.parse()?)
@@ -58,12 +70,18 @@ fn main() -> Result<(), Box<dyn Error>> {
         let text = String::from_utf8_lossy(&request.payload);
         let mut values = values.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((key, value)) = text.split_once('=') {
-            values.insert(key.to_owned(), value.to_owned());
+            let cached = Cached {
+                value: value.to_owned(),
+                stored_at: Instant::now(),
+            };
+            values.insert(key.to_owned(), cached);
             return Ok(Vec::new());
         }
         match values.get(&*text) {
-            Some(value) => Ok(value.clone().into_bytes()),
-            None => Err("not here".to_owned()),
+            Some(cached) if cached.stored_at.elapsed() < max_age => {
+                Ok(cached.value.clone().into_bytes())
+            }
+            _ => Err("not here".to_owned()),
         }
     })?;
 
@@ -72,6 +90,12 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let client = node.clone();
     thread::spawn(move || {
+        // A node that has not joined yet takes itself for the owner of every key.
+        while let Err(error @ NotReady::Timeout { .. }) =
+            client.wait_ready(Ready::InContact, TIMEOUT)
+        {
+            eprintln!("{error}");
+        }
         for line in io::stdin().lines().map_while(Result::ok) {
             match line.split_once('=') {
                 Some((key, _)) => put(&client, &cache, key, &line),

@@ -1,5 +1,6 @@
 //! A work queue. Every node does jobs, and every node dispatches the jobs that it reads from its
-//! standard input. If a worker dies, another one does its job.
+//! standard input. If a worker dies, another one does its job. Stop a node with Ctrl-C; it exits with an error if a
+//! job that it has read is not done.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own terminal, and type
@@ -17,9 +18,19 @@
     reason = "it talks to a person, and starts its own threads"
 )]
 
-use std::{env, error::Error, io, thread, time::Duration};
+use std::{
+    env,
+    error::Error,
+    io,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
 
-use nodosum::{App, Identity, Node, Secret, crossbeam_channel::bounded};
+use nodosum::{
+    App, Identity, Node, Secret,
+    crossbeam_channel::{Receiver, bounded, select_biased},
+};
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
     iterator::Signals,
@@ -30,6 +41,12 @@ const WORKERS: usize = 2;
 
 /// The number of jobs that a node dispatches at the same time.
 const DISPATCHERS: usize = 8;
+
+/// The number of workers that a job is offered to.
+const MAX_TRIES: usize = 3;
+
+/// The number of jobs that this node has read, and that have no result.
+static UNDONE: AtomicUsize = AtomicUsize::new(0);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
@@ -58,27 +75,51 @@ fn main() -> Result<(), Box<dyn Error>> {
     let node = builder.start()?;
     println!("{} at {}", node.id(), node.quic_addr());
 
-    let (sender, lines) = bounded::<String>(DISPATCHERS);
-    for dispatcher in 0..DISPATCHERS {
-        let jobs = jobs.clone();
-        let lines = lines.clone();
-        thread::spawn(move || {
-            for (round, line) in lines.iter().enumerate() {
-                dispatch(&jobs, line.trim(), dispatcher + round);
-            }
-        });
+    let lines = read_jobs();
+    let (stop, stopped) = bounded::<()>(0);
+    thread::scope(|scope| {
+        for dispatcher in 0..DISPATCHERS {
+            let jobs = &jobs;
+            let lines = &lines;
+            let stopped = &stopped;
+            scope.spawn(move || {
+                for round in dispatcher.. {
+                    select_biased! {
+                        recv(stopped) -> _ => break,
+                        recv(lines) -> line => match line {
+                            Ok(line) => dispatch(jobs, line.trim(), round),
+                            Err(_) => break,
+                        },
+                    }
+                }
+            });
+        }
+
+        signals.forever().next();
+        drop(stop);
+        // It waits for the results of the jobs that are in flight.
+        node.shutdown(Duration::from_secs(5));
+    });
+
+    match UNDONE.load(Relaxed) {
+        0 => Ok(()),
+        undone => Err(format!("{undone} of the jobs that were read are not done").into()),
     }
+}
+
+/// Returns a channel with the lines of the standard input.
+fn read_jobs() -> Receiver<String> {
+    let (sender, lines) = bounded(0);
     thread::spawn(move || {
-        for line in io::stdin().lines().map_while(Result::ok) {
+        for line in io::stdin().lines() {
+            UNDONE.fetch_add(1, Relaxed);
+            let Ok(line) = line else { return };
             if sender.send(line).is_err() {
                 return;
             }
         }
     });
-
-    signals.forever().next();
-    node.shutdown(Duration::from_secs(5));
-    Ok(())
+    lines
 }
 
 /// Finds a worker for the job and prints the result. Each round begins with another worker.
@@ -86,16 +127,21 @@ fn dispatch(jobs: &App, job: &str, round: usize) {
     let mut workers = jobs.members();
     let first = round % workers.len().max(1);
     workers.rotate_left(first);
+    // The candidates share the timeout, so many would leave each too little time.
+    workers.truncate(MAX_TRIES);
+
     // If a worker dies, nobody knows whether it has done the job. But it does no harm to do this job twice.
     match jobs.request_any_idempotent(&workers, job, Duration::from_secs(60)) {
-        Ok((worker, result)) => println!("{job}: {} by {worker}", String::from_utf8_lossy(&result)),
+        Ok((worker, result)) => {
+            println!("{job}: {} by {worker}", String::from_utf8_lossy(&result));
+            UNDONE.fetch_sub(1, Relaxed);
+        }
         Err(error) => eprintln!("{job}: {error}"),
     }
 }
 
 fn smallest_factor(number: u64) -> u64 {
-    (2..)
-        .take_while(|candidate| candidate * candidate <= number)
+    (2..=number.isqrt())
         .find(|candidate| number.is_multiple_of(*candidate))
         .unwrap_or(number)
 }

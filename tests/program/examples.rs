@@ -8,23 +8,25 @@ use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},
     path::Path,
-    process::{Child, ChildStdin, Command, Stdio},
+    process::{Child, Command, ExitStatus, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
-use nodosum::crossbeam_channel::{Receiver, bounded};
+use nodosum::{
+    App, Identity, Node, Request,
+    crossbeam_channel::{Receiver, bounded},
+};
 use rustix::process::Signal;
 
 use kit::{
     ports::free_addr,
     processes::{Site, send_signal},
-    wait::{TIMEOUT, eventually},
+    wait::{TIMEOUT, eventually, for_a_while},
 };
 
 struct Program {
     child: Child,
-    input: ChildStdin,
     lines: Receiver<String>,
 }
 
@@ -32,6 +34,16 @@ impl Program {
     /// Starts the example as the node `node`, and returns it with its address. The node uses a secret, unless the test
     /// has made a certificate for it.
     fn start(site: &Site, example: &str, node: &str, seed: Option<&str>) -> (Self, String) {
+        Self::start_with(site, example, node, seed, &[])
+    }
+
+    fn start_with(
+        site: &Site,
+        example: &str,
+        node: &str,
+        seed: Option<&str>,
+        environment: &[(&str, &str)],
+    ) -> (Self, String) {
         let secret = site.path("secret");
         if !secret.exists() {
             fs::write(
@@ -52,6 +64,7 @@ impl Program {
         let mut child = command
             .env("NODOSUM_SECRET", fs::read_to_string(secret).unwrap().trim())
             .env("TMPDIR", site.path(""))
+            .envs(environment.iter().copied())
             .arg(node)
             .arg(&addr)
             .args(seed)
@@ -66,12 +79,7 @@ impl Program {
                 sender.send(line).unwrap();
             }
         });
-        let input = child.stdin.take().unwrap();
-        let program = Self {
-            child,
-            input,
-            lines,
-        };
+        let program = Self { child, lines };
         assert_eq!(program.line(), format!("{node} at {addr}"));
         (program, addr)
     }
@@ -103,7 +111,19 @@ impl Program {
     }
 
     fn write(&mut self, line: &str) {
-        writeln!(self.input, "{line}").unwrap();
+        writeln!(self.child.stdin.as_mut().unwrap(), "{line}").unwrap();
+    }
+
+    /// Types Ctrl-D.
+    fn close_input(&mut self) {
+        self.child.stdin = None;
+    }
+
+    fn await_exit(&mut self) -> ExitStatus {
+        eventually("the program exits", || {
+            self.child.try_wait().unwrap().is_some()
+        });
+        self.child.wait().unwrap()
     }
 
     fn kill(&mut self) {
@@ -114,12 +134,8 @@ impl Program {
     /// Ends the program as a service manager does. It must end without an error.
     fn end(mut self) {
         self.signal(Signal::TERM);
-        let mut status = None;
-        eventually("the program ends", || {
-            status = self.child.try_wait().unwrap();
-            status.is_some()
-        });
-        assert!(status.unwrap().success(), "{status:?}");
+        let status = self.await_exit();
+        assert!(status.success(), "{status:?}");
     }
 }
 
@@ -128,6 +144,52 @@ impl Drop for Program {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+    }
+}
+
+/// Starts a node in this process, which joins an example and answers the requests to its application.
+fn helper(
+    site: &Site,
+    name: &str,
+    seed: &str,
+    app: &str,
+    handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
+) -> (Node, App) {
+    let secret = fs::read_to_string(site.path("secret")).unwrap();
+    let identity = Identity::from_secret(&secret.trim().parse().unwrap(), &name.parse().unwrap());
+    let builder = Node::builder(identity.unwrap()).seed(seed);
+    let app = builder.register(app).unwrap();
+    app.on_request(1, handler).unwrap();
+    (builder.start().unwrap(), app)
+}
+
+#[test]
+fn the_time_for_a_request_does_not_shrink_in_a_cluster_of_eight() {
+    let site = Site::new(crate::PROGRAM, "eight");
+    for (example, app, timeout) in [
+        ("service", "greeter", Duration::from_secs(2)),
+        ("greeter", "greeter", Duration::from_secs(6)),
+        ("work_queue", "jobs", Duration::from_secs(60)),
+    ] {
+        let (mut caller, seed) = Program::start(&site, example, "n8", None);
+        let helpers: Vec<(Node, App)> = (1..8)
+            .map(|number| {
+                helper(&site, &format!("n{number}"), &seed, app, move |request| {
+                    let is_enough = request.deadline() > Instant::now() + timeout / 4;
+                    Ok(format!("enough time: {is_enough}").into_bytes())
+                })
+            })
+            .collect();
+        for (_, app) in &helpers {
+            app.wait_for_members(8, TIMEOUT).unwrap();
+        }
+
+        // The service asks by itself, and may have done so while the cluster was small.
+        caller.lines.try_iter().for_each(drop);
+        eventually(&format!("{example} leaves a handler enough time"), || {
+            caller.write("15");
+            caller.line().contains("enough time: true")
+        });
     }
 }
 
@@ -158,6 +220,19 @@ fn a_service_reloads_its_certificate_and_leaves_gracefully() {
 }
 
 #[test]
+fn a_service_fails_if_its_stop_gives_up_work() {
+    let site = Site::new(crate::PROGRAM, "service-unfinished");
+    let (mut service, seed) = Program::start(&site, "service", "n1", None);
+    let (_node, app) = helper(&site, "n2", &seed, "greeter", |_| Ok(Vec::new()));
+    let members = app.wait_for_members(2, TIMEOUT).unwrap();
+    app.send_confirmed(&members[0], "nobody reads this", TIMEOUT)
+        .unwrap();
+
+    service.signal(Signal::TERM);
+    assert_eq!(service.await_exit().code(), Some(1));
+}
+
+#[test]
 fn the_other_examples_start_with_a_secret_and_meet() {
     let site = Site::new(crate::PROGRAM, "secret-examples");
     for (example, input, output) in [
@@ -168,7 +243,6 @@ fn the_other_examples_start_with_a_secret_and_meet() {
             "add orders 10.0.0.7:80",
             "orders: [10.0.0.7:80]",
         ),
-        ("setting", "blue", "n2 has set \"blue\""),
     ] {
         let (mut first, seed) = Program::start(&site, example, "n1", None);
         let (mut second, _) = Program::start(&site, example, "n2", Some(&seed));
@@ -177,6 +251,62 @@ fn the_other_examples_start_with_a_secret_and_meet() {
         first.kill();
         second.kill();
     }
+}
+
+#[test]
+fn a_setting_that_was_not_changed_fails_the_program() {
+    let site = Site::new(crate::PROGRAM, "setting");
+    let (mut first, seed) = Program::start(&site, "setting", "n1", None);
+    let (mut second, _) = Program::start(&site, "setting", "n2", Some(&seed));
+
+    second.write(&"x".repeat(nodosum::MAX_STATE_BYTES));
+    second.write("blue");
+    first.await_line("n2 has set \"blue\"");
+
+    second.close_input();
+    assert!(!second.await_exit().success());
+    first.close_input();
+    assert!(first.await_exit().success());
+}
+
+/// Starts the example as `n1` and `n2`. The second gets `line` and the end of its input before its seed can answer.
+fn type_before_the_join(site: &Site, example: &str, line: &str) -> [Program; 2] {
+    let (first, seed) = Program::start(site, example, "n1", None);
+    first.signal(Signal::STOP);
+    let (mut second, _) = Program::start(site, example, "n2", Some(&seed));
+    second.write(line);
+    second.close_input();
+    for_a_while(Duration::from_millis(300));
+    first.signal(Signal::CONT);
+    [first, second]
+}
+
+#[test]
+fn the_first_line_of_a_chat_reaches_the_others() {
+    let site = Site::new(crate::PROGRAM, "chat");
+    let [first, mut second] = type_before_the_join(&site, "chat", "hello");
+    first.await_line("n2: hello");
+    assert!(second.await_exit().success());
+}
+
+#[test]
+fn the_first_write_to_a_cache_reaches_both_owners() {
+    let site = Site::new(crate::PROGRAM, "cache-start");
+    let [_first, second] = type_before_the_join(&site, "sharded_cache", "colour=red");
+    assert_eq!(second.line(), "colour: 2 copies");
+}
+
+#[test]
+fn a_cached_value_expires() {
+    let site = Site::new(crate::PROGRAM, "cache-expiry");
+    let environment = [("MAX_AGE_SECONDS", "1")];
+    let (mut cache, _) = Program::start_with(&site, "sharded_cache", "n1", None, &environment);
+    cache.write("colour=red");
+    assert_eq!(cache.line(), "colour: 1 copies");
+    eventually("the value expires", || {
+        cache.write("colour");
+        cache.line() == "colour: not found"
+    });
 }
 
 #[test]
@@ -256,9 +386,7 @@ fn the_terminals_of_the_tutorial_show_what_it_says() {
 
     assert_eq!(terminals.len(), 3);
     for terminal in ["2", "3"] {
-        let child = &mut terminals.get_mut(terminal).unwrap().child;
-        eventually("the program exits", || child.try_wait().unwrap().is_some());
-        assert!(child.wait().unwrap().success());
+        assert!(terminals.get_mut(terminal).unwrap().await_exit().success());
     }
 }
 
@@ -313,9 +441,31 @@ fn a_work_queue_loses_no_job_with_a_worker() {
 }
 
 #[test]
+fn a_work_queue_fails_if_a_job_was_not_done() {
+    let site = Site::new(crate::PROGRAM, "work-undone");
+    let (mut queue, seed) = Program::start(&site, "work_queue", "n1", None);
+    let (sender, asked) = bounded(1);
+    let _helper = helper(&site, "n2", &seed, "jobs", move |_| {
+        let _ = sender.try_send(());
+        Err("it has failed here too".to_owned())
+    });
+    eventually("a job is dispatched", || {
+        queue.write("not a number");
+        !asked.is_empty()
+    });
+
+    queue.signal(Signal::TERM);
+    assert_eq!(queue.await_exit().code(), Some(1));
+}
+
+#[test]
 fn a_sharded_cache_keeps_every_value_when_a_node_dies() {
     let site = Site::new(crate::PROGRAM, "sharded-cache");
-    let [mut first, mut second, mut third] = Program::three(&site, "sharded_cache");
+    // No value expires, even on a busy host.
+    let environment = [("MAX_AGE_SECONDS", "3600")];
+    let (mut first, seed) = Program::start_with(&site, "sharded_cache", "n1", None, &environment);
+    let [mut second, mut third] = ["n2", "n3"]
+        .map(|node| Program::start_with(&site, "sharded_cache", node, Some(&seed), &environment).0);
     let mut owners = BTreeSet::new();
     eventually("all three keep values", || {
         for key in 0..20 {
@@ -357,7 +507,7 @@ fn a_timetable_goes_on_without_the_node_that_was_responsible() {
         programs
             .iter()
             .for_each(|it| it.lines.try_iter().for_each(drop));
-        kit::wait::for_a_while(Duration::from_secs(3));
+        for_a_while(Duration::from_secs(3));
         let all: Vec<usize> = (0..3).filter(|i| runs(&programs[*i])).collect();
         responsible = all.first().copied().unwrap_or(3);
         all.len() == 1
