@@ -62,7 +62,8 @@ impl Node {
     /// [`MemberUpdated`](crate::EventKind::MemberUpdated), [`MemberDead`](crate::EventKind::MemberDead),
     /// [`MemberLeft`](crate::EventKind::MemberLeft)), and when the answers of `may_own` change. When a subscriber gets
     /// such an event, this function already returns the new owners. A node that has just started knows only itself. So
-    /// first wait for [`Ready::InContact`](crate::Ready::InContact), or call [`wait_for`](Self::wait_for).
+    /// first wait for [`Ready::InContact`](crate::Ready::InContact), or call [`wait_for`](Self::wait_for). No event reports a
+    /// change of this node's own tags.
     ///
     /// Only members that [can take work](MemberInfo::can_take_work) own keys. So this node owns none from the event
     /// [`Leaving`](crate::EventKind::Leaving) on, and on the last node the result is then empty.
