@@ -1,8 +1,8 @@
 //! Follows the *late* messages of an inbox, which have arrived during a stop, until the program takes them.
 //!
-//! A confirmation keeps a sender from trying another node, so a late message gets one only when it is taken. Until then,
-//! its connection holds a [`Ticket`], and can *recall* it. If the inbox then withdraws the message, the connection tells
-//! the sender that it has not arrived.
+//! [The rule of a stop](super::stop_rule) says when such a message is confirmed. Until then, its connection holds a
+//! [`Ticket`], and can *recall* it. If the inbox then withdraws the message, the connection tells the sender that it has
+//! not arrived.
 //!
 //! The program reads a plain channel, which reports nothing. But late messages are the newest in it, so its length tells
 //! which of them are taken.

@@ -9,6 +9,7 @@ pub(crate) mod pipe;
 pub(crate) mod refusals;
 pub(crate) mod request;
 pub(crate) mod request_queue;
+pub(crate) mod stop_rule;
 pub(crate) mod stream;
 pub(crate) mod tracking;
 pub(crate) mod work;

@@ -5,7 +5,7 @@
 //!
 //! 1. It refuses peers, and waits for the work that it has accepted. The program can do everything meanwhile.
 //!    Messages still get in while requests are open, because a reply may depend on them, as in Raft. After that, those get
-//!    in that are already on their way. Each is confirmed only when the program has [taken it](crate::delivery::late).
+//!    in that are already on their way. [One rule](crate::delivery::stop_rule) says when each is confirmed.
 //! 2. It takes new work only from its handler threads, and waits for what the first step has left behind.
 //! 3. It takes only the messages of reply callbacks, and waits until its peers have what it has sent.
 //!
@@ -22,7 +22,10 @@ use std::{
 
 use super::pace::Pace;
 use crate::{
-    delivery::work::{Admission, Arrivals, LocalWork, OutputPosition, Scope, SentWork, Unfinished},
+    delivery::{
+        stop_rule::Stop,
+        work::{Admission, Arrivals, LocalWork, OutputPosition, Scope, SentWork, Unfinished},
+    },
     names::{ConnectionId, NodeId},
     reactor::{commands::Command, shared::Shared},
     sys::waker::deadline_after,
@@ -225,7 +228,11 @@ impl<'a> Drain<'a> {
         // Without a refusal, the callers of what is left could not know that it is safe to ask another node.
         registry.stop_requests_by(Some(Instant::now()));
         if !self.is_aborted.load(Relaxed) {
-            self.settle_late_messages(None);
+            let stop = Stop {
+                is_over: true,
+                ..self.facts()
+            };
+            self.settle_late_messages(&stop);
         }
         for inbox in registry.of_program() {
             inbox.remove_withdrawn();
@@ -280,7 +287,8 @@ impl<'a> Drain<'a> {
                 return;
             }
 
-            self.settle_late_messages(Some(self.limits.stalled));
+            let stop = self.facts();
+            self.settle_late_messages(&stop);
             self.end_stalled_lease_waits();
             let pause = (self.started_at.elapsed() / 10).clamp(MIN_PAUSE, MAX_PAUSE);
             thread::sleep(pause.min(remaining));
@@ -322,14 +330,22 @@ impl<'a> Drain<'a> {
             .all(|needed| needed < remaining / 4 * 3)
     }
 
-    /// Confirms the messages that have arrived during the stop and are taken, and refuses those that are recalled.
-    /// `max_standstill` is `None` at the end of the stop.
-    fn settle_late_messages(&mut self, max_standstill: Option<Duration>) {
+    fn facts(&self) -> Stop {
+        Stop {
+            takes_new_messages: self.shared.snapshot.registry.admission.get()
+                == Admission::Messages,
+            max_standstill: self.limits.stalled,
+            is_over: false,
+        }
+    }
+
+    /// Lets each connection confirm or refuse the messages that have arrived during the stop.
+    fn settle_late_messages(&mut self, stop: &Stop) {
         let awaited = self.awaited_members();
         let removed_before = self.removed_messages();
         for connection in self.shared.snapshot.links() {
-            let is_peer_awaited = connection.peer().is_some_and(|it| awaited.contains(it));
-            if connection.settle_late_messages(max_standstill, is_peer_awaited, self.deadline) {
+            let holds_up_a_thread = connection.peer().is_some_and(|it| awaited.contains(it));
+            if connection.settle_late_messages(stop, holds_up_a_thread, self.deadline) {
                 self.interrupted_senders.insert(connection.id);
             }
         }

@@ -8,11 +8,12 @@ use std::{
 use crate::{
     delivery::{
         inbox::Owner,
-        work::{Admission, Arrivals, LocalWork, OutputPosition, Scope, SentWork},
+        stop_rule::{Sender, Stop},
+        work::{Arrivals, LocalWork, OutputPosition, Scope, SentWork},
     },
     transport::{
         connection::{Connection, Guard, clock},
-        session::{Phase, Settlement},
+        session::Phase,
         threads::role::{Role, holds_lock},
     },
 };
@@ -58,12 +59,12 @@ impl Connection {
         }
     }
 
-    /// Confirms or refuses the peer's late messages; see [`Settlement`] for the arguments. Returns true if that has
+    /// Confirms or refuses the peer's late messages; see [`Sender`] for `holds_up_a_thread`. Returns true if that has
     /// interrupted the peer.
     pub(crate) fn settle_late_messages(
         &self,
-        max_standstill: Option<Duration>,
-        is_peer_awaited: bool,
+        stop: &Stop,
+        holds_up_a_thread: bool,
         deadline: Instant,
     ) -> bool {
         let Some(mut state) = self.lock_if_open(deadline) else {
@@ -77,19 +78,20 @@ impl Connection {
             return false;
         }
 
+        let session = &mut state.session;
         let mut sent = SentWork::default();
-        state
-            .session
-            .survey_sent(|app| self.is_of_program(app), &mut sent);
-        let awaits_reply = sent.requests > 0 || state.session.awaits_new_stream();
-        let takes_new_messages = self.context.registry.admission.get() == Admission::Messages;
+        session.survey_sent(|app| self.is_of_program(app), &mut sent);
+        let sender = Sender {
+            is_stopping: self.is_peer_stopping(),
+            is_unaware_of_stops: !session.reports_flush(),
+            is_connection_draining: session.phase.is_draining(),
+            waits_for_confirmation: session.does_peer_await_confirmations(),
+            has_recalled: session.has_peer_recalled(),
+            owes_reply: sent.requests > 0 || session.awaits_new_stream(),
+            holds_up_a_thread,
+        };
         let now = clock();
-        let is_interrupted = state.session.settle_late_messages(&Settlement {
-            now,
-            max_standstill,
-            must_confirm_now: awaits_reply || takes_new_messages || self.is_peer_stopping(),
-            is_peer_awaited,
-        });
+        let is_interrupted = session.settle_late_messages(stop, &sender, now);
 
         self.send_now(state, now);
         // A stream that has waited for room may be refused now, and only the worker reads on.

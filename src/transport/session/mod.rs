@@ -43,7 +43,7 @@ pub(super) use self::{
         phase::Phase,
     },
     path::{acks::LITTLE_BYTES, packets::MIN_ROOM_BYTES, probe::Probe},
-    streams::{late::Settlement, raw_read::RawRead},
+    streams::raw_read::RawRead,
 };
 use super::{Config, Counters, Notice, endpoint::quic::Quic};
 use crate::{

@@ -50,6 +50,11 @@ impl Session {
         self.path.acks.delay_confirmations(now);
     }
 
+    /// Returns true if a thread of the peer waits for confirmations, or did so lately.
+    pub(crate) fn does_peer_await_confirmations(&self) -> bool {
+        !self.inbound.confirmations.may_delay
+    }
+
     pub(crate) fn owes_confirmations(&self) -> bool {
         self.inbound.confirmations.messages > 0
     }
