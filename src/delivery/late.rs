@@ -45,6 +45,11 @@ impl Ticket {
         self.change(Fate::Waiting, Fate::Recalled);
     }
 
+    /// Ends a recall. Returns false if the message was withdrawn before.
+    pub(crate) fn keep(&self) -> bool {
+        self.change(Fate::Recalled, Fate::Waiting) != Fate::Withdrawn
+    }
+
     /// Marks the message as taken. Returns false if it was withdrawn before.
     pub(super) fn claim(&self) -> bool {
         let mut fate = self.0.lock();
@@ -81,6 +86,8 @@ pub(super) struct Channel {
     length: usize,
     /// `None` until the first look at the late messages that wait now.
     moved_at: Option<Instant>,
+    /// True once the program has taken a message while late ones waited.
+    has_moved: bool,
 }
 
 impl Channel {
@@ -90,6 +97,7 @@ impl Channel {
             tickets: VecDeque::new(),
             length: 0,
             moved_at: None,
+            has_moved: false,
         }
     }
 
@@ -114,10 +122,19 @@ impl Channel {
         now.saturating_duration_since(*self.moved_at.get_or_insert(now))
     }
 
+    /// Returns true if the program has taken a message while late ones waited, and has more from before the stop to take.
+    pub(super) fn is_reader_in_backlog(&mut self) -> bool {
+        self.note_taken();
+        self.has_moved && self.length > self.tickets.len()
+    }
+
     fn note_taken(&mut self) {
         let length = self.receiver.len();
         if length < self.length {
             self.moved_at = None;
+            if !self.tickets.is_empty() {
+                self.has_moved = true;
+            }
         }
         self.length = length;
 

@@ -18,6 +18,8 @@ const MAX_HELD: usize = 1_024;
 pub(crate) struct Stop {
     /// True while senders may still queue new messages, because a reply may depend on them.
     pub(crate) takes_new_messages: bool,
+    /// False if some inbox is known to need most of the time that is left.
+    pub(crate) has_time: bool,
     /// After this time without a take, the reader of a channel counts as gone.
     pub(crate) max_standstill: Duration,
     /// True at the last look, after which the node waits for the program no more.
@@ -62,6 +64,8 @@ pub(crate) struct LateMessage {
     pub(crate) is_for_handler: bool,
     /// For how long late messages have waited in its inbox while the program took nothing.
     pub(crate) standstill: Duration,
+    /// True if the program is seen to work on the messages from before the stop, and more of them stand before this one.
+    pub(crate) is_reader_in_backlog: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,6 +104,8 @@ pub(crate) enum WhyConfirm {
     ConnectionDrains,
     /// The sender would hold its last small messages back, as it does above 2,048 unconfirmed ones, and the stop would refuse those.
     BacklogIsLong,
+    /// A recalled message cannot leave the middle of a channel, so its sender would time out, and could not fail over.
+    ReaderWillReachIt,
 }
 
 pub(crate) fn decide(stop: &Stop, sender: &Sender, message: &LateMessage) -> Decision {
@@ -126,6 +132,10 @@ pub(crate) fn decide(stop: &Stop, sender: &Sender, message: &LateMessage) -> Dec
     }
 
     if sender.has_recalled || message.is_being_withdrawn {
+        let can_leave_inbox = message.is_for_handler || stop.gives_up_after(message.standstill);
+        if !can_leave_inbox && message.is_reader_in_backlog && stop.has_time {
+            return Decision::Confirm(WhyConfirm::ReaderWillReachIt);
+        }
         return Decision::Refuse(WhyRefuse::Recalled);
     }
 
@@ -166,6 +176,8 @@ mod tests {
         BeingWithdrawn,
         ForHandler,
         Standstill(Duration),
+        InBacklog,
+        NoTime,
     }
 
     use Fact::*;
@@ -203,6 +215,14 @@ mod tests {
         (&[SenderRecalls],                                        Refuse(Recalled)),
         (&[BeingWithdrawn],                                       Refuse(Recalled)),
 
+        (&[SenderRecalls, InBacklog],                             Confirm(ReaderWillReachIt)),
+        (&[BeingWithdrawn, InBacklog],                            Confirm(ReaderWillReachIt)),
+        (&[SenderRecalls, InBacklog, NoTime],                     Refuse(Recalled)),
+        (&[SenderRecalls, InBacklog, ForHandler],                 Refuse(Recalled)),
+        (&[SenderRecalls, InBacklog, Standstill(MAX_STANDSTILL)], Refuse(Recalled)),
+        (&[SenderRecalls, InBacklog, StopIsOver],                 Refuse(Recalled)),
+        (&[SenderWaits, InBacklog],                               Hold),
+
         (&[StopIsOver, ForHandler, SenderWaits],                  Refuse(HandlersHaveEnded)),
         (&[StopIsOver, ForHandler],                               Hold),
         (&[StopIsOver, SenderWaits],                              Hold),
@@ -211,6 +231,7 @@ mod tests {
 
     fn decide_with(facts: &[Fact]) -> Decision {
         let mut stop = Stop {
+            has_time: true,
             max_standstill: MAX_STANDSTILL,
             ..Stop::default()
         };
@@ -233,6 +254,8 @@ mod tests {
                 BeingWithdrawn => message.is_being_withdrawn = true,
                 ForHandler => message.is_for_handler = true,
                 Standstill(time) => message.standstill = time,
+                InBacklog => message.is_reader_in_backlog = true,
+                NoTime => stop.has_time = false,
             }
         }
         decide(&stop, &sender, &message)

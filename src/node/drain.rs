@@ -330,10 +330,11 @@ impl<'a> Drain<'a> {
             .all(|needed| needed < remaining / 4 * 3)
     }
 
-    fn facts(&self) -> Stop {
+    fn facts(&mut self) -> Stop {
+        let admission = self.shared.snapshot.registry.admission.get();
         Stop {
-            takes_new_messages: self.shared.snapshot.registry.admission.get()
-                == Admission::Messages,
+            takes_new_messages: admission == Admission::Messages,
+            has_time: self.has_time_for_more(),
             max_standstill: self.limits.stalled,
             is_over: false,
         }

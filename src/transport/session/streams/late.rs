@@ -62,9 +62,10 @@ impl Unconfirmed {
             is_being_withdrawn: self.is_recalled,
             is_for_handler: self.inbox.is_read_by_handlers(),
             standstill: self.inbox.late_standstill(now),
+            is_reader_in_backlog: self.inbox.is_reader_in_backlog(),
         };
 
-        while !self.tickets.is_empty() {
+        while let Some(oldest) = self.tickets.front() {
             message.newer_messages = self.tickets.len() - 1;
             match stop_rule::decide(stop, sender, &message) {
                 Decision::Hold => break,
@@ -72,7 +73,12 @@ impl Unconfirmed {
                     self.withdraw(stop.gives_up_after(message.standstill));
                     break;
                 }
-                Decision::Confirm(_) => self.confirm_oldest(),
+                Decision::Confirm(_) => {
+                    if !oldest.keep() {
+                        break;
+                    }
+                    self.confirm_oldest();
+                }
             }
         }
 
