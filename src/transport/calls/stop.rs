@@ -116,8 +116,9 @@ impl Connection {
 
     /// Waits for the last words of a node that has left.
     ///
-    /// A peer that knows of the leave counts the replies that it lacks. Those that handlers have given may take until
-    /// `deadline`. What the library itself has sent, such as the release of a lease, may take until `soon`.
+    /// A peer that knows of the leave counts the replies that it lacks. On a replaced connection, QUIC's acknowledgements tell
+    /// instead. The replies that handlers have given may take until `deadline`. What the library itself has sent, such as the
+    /// release of a lease, may take until `soon`.
     pub(crate) fn await_last_words(&self, soon: Instant, deadline: Instant) {
         self.await_condition(deadline, |session| {
             if !matches!(session.phase, Phase::InUse | Phase::Draining(_))
@@ -132,6 +133,9 @@ impl Connection {
                 .peer_awaits
                 .is_some_and(|count| count > running)
             {
+                return false;
+            }
+            if session.has_unacknowledged_replies(clock()) {
                 return false;
             }
 

@@ -102,6 +102,9 @@ impl Session {
             ..Drain::default()
         }));
 
+        // A stop must know whether the replies on this connection have arrived.
+        self.outbox.counts_small_replies = true;
+
         // Restarts the health pings, which are more frequent while draining. New messages to the peer are
         // held back until this connection is drained or closed, so a dead peer must be detected quickly.
         self.life.health.begin_anew(cycle.now);

@@ -6,7 +6,7 @@
 //! It confirms them [late](crate::transport::session::streams::late). A caller of `send_confirmed` need not wait for that,
 //! because it can go to another node. So the peer says `Recall` as soon as only such messages are left.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use crate::{
     delivery::work::{Admission, Arrivals, LocalWork, OutputPosition, Scope, SentWork},
@@ -223,6 +223,19 @@ impl Session {
             }
         }
         positions
+    }
+
+    /// Returns true if replies may be on their way over a draining connection. The peer learns of the leave on another one, and
+    /// so does not count them. A peer that has fallen silent will not get them.
+    pub(crate) fn has_unacknowledged_replies(&self, now: Instant) -> bool {
+        let is_silent = self.life.health.is_silent(now, self.config.ping_interval);
+        if !self.phase.is_draining() || self.has_peer_finished() || is_silent {
+            return false;
+        }
+
+        let mut streams = self.outbox.streams.iter();
+        streams.any(|it| it.carries_replies() && !it.is_settled())
+            || !self.outbox.send_buffer.is_empty()
     }
 
     /// Returns true if bytes are there or may come. Only a peek can tell them from an end that the program has not read.

@@ -135,6 +135,8 @@ pub(crate) struct Outbox {
     pub(super) aborts_replies: bool,
     pub(super) raws: RawTable,
     pub(super) send_buffer: SendBuffer,
+    /// True if even a lone small reply counts towards `send_buffer`, which then shows whether all replies are acknowledged.
+    pub(crate) counts_small_replies: bool,
     /// What the peer allows besides QUIC's windows.
     pub(super) first_windows: FirstWindows,
     /// The streams in which a request has lately timed out unsent, by their ids.

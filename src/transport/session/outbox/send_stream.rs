@@ -171,6 +171,10 @@ impl SendStream {
         self.kind == kind && !self.fin && (Arc::ptr_eq(&self.app, app) || self.app == *app)
     }
 
+    pub(crate) fn carries_replies(&self) -> bool {
+        matches!(self.kind, StreamKind::Replies | StreamKind::LargeReply)
+    }
+
     pub(crate) fn has_work(&self) -> bool {
         self.stopped.is_none() && (self.fin || (self.queued_bytes > 0 && !self.is_gathering()))
     }

@@ -233,7 +233,10 @@ impl Outbox {
         let bytes = piece.len();
         let fin = stream.fin && stream.is_empty();
         // Many small pieces together can exceed the congestion window too, and the session must know that.
-        if is_bulk || written.bytes > MAX_SMALL_BYTES {
+        if is_bulk
+            || written.bytes > MAX_SMALL_BYTES
+            || (self.counts_small_replies && stream.carries_replies())
+        {
             piece = self.send_buffer.count(piece);
         }
 
