@@ -510,6 +510,9 @@ impl Inbox {
             return channel.discard();
         }
 
+        // A stop may not have seen the last takes yet, and cannot without the channel.
+        channel.note_taken();
+
         // Only the last receiver drops what waits, which frees its room.
         let waiting = channel.receiver.len();
         let before = self.message_budget.items(Scope::All);

@@ -128,7 +128,8 @@ impl Channel {
         self.has_moved && self.length > self.tickets.len()
     }
 
-    fn note_taken(&mut self) {
+    /// Marks the tickets of the messages that have left the channel.
+    pub(super) fn note_taken(&mut self) {
         let length = self.receiver.len();
         if length < self.length {
             self.moved_at = None;

@@ -451,7 +451,9 @@ impl<'a> Drain<'a> {
 
     fn survey_arrivals(&self) -> Arrivals {
         let mut arrivals = Arrivals::default();
-        if !self.shared.snapshot.registry.of_program().is_empty() {
+        // The program may still read an application that it has closed during the stop.
+        let had_apps = !self.paces.is_empty();
+        if had_apps || !self.shared.snapshot.registry.of_program().is_empty() {
             for connection in self.shared.snapshot.links() {
                 connection.survey_arrivals(self.deadline, &mut arrivals);
             }

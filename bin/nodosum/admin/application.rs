@@ -92,8 +92,21 @@ pub(super) fn serve(
 
 /// Keeps the name registered. Dropping it closes the [`Sources`].
 struct Registered {
-    _app: Option<App>,
-    _queries: Option<QueryHandler>,
+    app: Option<App>,
+    queries: Option<QueryHandler>,
+    accepts_messages: bool,
+}
+
+impl Registered {
+    /// Frees the name, and closes the [`Sources`].
+    fn unregister(&mut self) {
+        self.queries = None;
+        match &self.app {
+            // A stopping node confirms the messages that the writer still takes. It sees that only while the `App` exists.
+            Some(app) if self.accepts_messages => app.close(),
+            _ => self.app = None,
+        }
+    }
 }
 
 /// What arrives for the client. A source is `never()` if the client does not accept that traffic, or if it has ended.
@@ -185,8 +198,9 @@ fn try_register(
     }
 
     let registered = Registered {
-        _app: app,
-        _queries: queries,
+        app,
+        queries,
+        accepts_messages: accepts(Traffic::Messages),
     };
     Ok((registered, sources))
 }
@@ -234,8 +248,7 @@ struct Session<'a> {
 
 impl Session<'_> {
     /// Passes the client's replies on, until the client closes the connection or sends nonsense.
-    fn read(&self, reader: &mut BufReader<&UnixStream>, registered: Registered) {
-        let mut registered = Some(registered);
+    fn read(&self, reader: &mut BufReader<&UnixStream>, mut registered: Registered) {
         let last_line = match self.read_commands(reader, &mut registered) {
             Ok(()) => Reply::End,
             Err(error) => Reply::Error(Failure::usage(format!("command: {error}"))),
@@ -250,7 +263,7 @@ impl Session<'_> {
     fn read_commands(
         &self,
         reader: &mut BufReader<&UnixStream>,
-        registered: &mut Option<Registered>,
+        registered: &mut Registered,
     ) -> io::Result<()> {
         while let Some(command) = read_command(reader)? {
             match command {
@@ -269,7 +282,7 @@ impl Session<'_> {
                 }
                 AppCommand::Unregister => {
                     let _ = self.last_line.set(Reply::End);
-                    *registered = None;
+                    registered.unregister();
                 }
             }
         }
