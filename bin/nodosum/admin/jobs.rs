@@ -54,12 +54,8 @@ enum Ancestry {
 }
 
 impl Origin {
-    pub(super) fn may_be_worker(self) -> bool {
-        match self.ancestry {
-            Ancestry::Standalone => false,
-            Ancestry::Worker => true,
-            Ancestry::Unknown => self.busy_at.is_some(),
-        }
+    pub(super) fn is_known_worker(self) -> bool {
+        matches!(self.ancestry, Ancestry::Worker)
     }
 }
 
