@@ -10,12 +10,14 @@ use std::{
 
 use nodosum::RequestError;
 use rustix::process::Signal;
+use serde_json::json;
 
 use crate::actions::running::{GATE, Running, await_file, error_of, open_gate, program};
 use kit::{
     nodes::id,
     processes::{Node, Site},
     wait::{TIMEOUT, eventually, for_a_while},
+    web,
 };
 
 const PROGRAM: &str = crate::PROGRAM.path;
@@ -249,6 +251,27 @@ fn a_stopping_node_passes_the_checks_of_its_workers() {
 }
 
 #[test]
+fn a_stopping_node_fails_the_wait_of_a_client_whose_ancestors_it_cannot_know() {
+    let site = Site::new(crate::PROGRAM, "stopping-stranger");
+    let mut n1 = patient_voter(&site);
+    n1.text(&["wait", "--voting", "--timeout", "1m"]);
+    let _receive = keep_busy(&site, &n1, "true");
+
+    terminate(&n1);
+
+    // These are the process ids of another container.
+    let mut client = UnixStream::connect(site.path("n1.sock")).unwrap();
+    let request = json!({
+        "version": 1, "command": "wait", "timeout_seconds": 0.1, "ready": false, "voting": true, "lineage": [0]
+    });
+    writeln!(client, "{request}").unwrap();
+    let reply = io::read_to_string(client).unwrap();
+    assert!(reply.contains("this node is stopping"), "{reply}");
+    open_gate(&site);
+    assert!(n1.ended(TIMEOUT).success());
+}
+
+#[test]
 fn a_stopping_node_knows_its_workers_although_proc_hides_their_ancestors() {
     // Without that capability, a process sees none that has it.
     let hide = "mount -t proc -o hidepid=ptraceable proc /proc && exec setpriv --bounding-set -sys_ptrace \"$@\"";
@@ -348,4 +371,48 @@ fn a_slow_worker_gets_all_confirmed_messages_or_the_log_counts_them() {
         let counts = Vec::from_iter(warnings.iter().map(|it| it["unhandled_messages"].as_u64()));
         assert_eq!(counts, if has_time { vec![] } else { vec![Some(14)] });
     }
+}
+
+#[test]
+fn a_worker_that_stops_with_its_node_confirms_the_late_message_that_it_handles() {
+    let site = Site::new(crate::PROGRAM, "stopping-both");
+    let mut n1 = start(&site, &["--leave-timeout", "10m", "--http", "127.0.0.1:0"]);
+    let http = n1.json(&["status"])["http"].as_str().unwrap().to_owned();
+    let first_gate = GATE.replace("gate", "first");
+    let script = format!("read id; if [ $id -lt 3 ]; then {first_gate}; else {GATE}; fi; echo $id");
+    let flags = [
+        "receive",
+        "mail",
+        "--timeout",
+        "10m",
+        "--stop-timeout",
+        "10m",
+    ];
+    let receive = Running::script(&n1, &flags, &script).ready();
+
+    // The last message finds room only when the first ones are handled, and then waits behind the others.
+    let sender = program(&site, "sender", &n1);
+    let mail = sender.client("mail").unwrap();
+    let letter = |number: usize, bytes: usize| format!("{number}\n{}", "x".repeat(bytes));
+    for number in 0..14 {
+        mail.send_confirmed(&id("n1"), letter(number, 100_000), TIMEOUT)
+            .unwrap();
+    }
+    mail.send(&id("n1"), letter(14, 250_000), TIMEOUT).unwrap();
+
+    terminate(&n1);
+    fs::write(site.path("first"), "").unwrap();
+    eventually("the last message is in the inbox", || {
+        let metrics = web::get(http.parse().unwrap(), "/metrics").body;
+        metrics.contains("nodosum_messages_received_total{app=\"mail\"} 15")
+    });
+    receive.signal(Signal::TERM);
+    receive.await_note("stopping");
+    open_gate(&site);
+
+    assert_eq!(mail.flush(&id("n1"), TIMEOUT), Ok(()));
+    for number in 0..15 {
+        assert_eq!(receive.line(), number.to_string());
+    }
+    assert!(n1.ended(TIMEOUT).success());
 }
