@@ -12,6 +12,7 @@ mod large_messages;
 mod large_requests;
 mod paused_readers;
 mod problem_log;
+mod stops;
 
 use std::{
     io::{Read as _, Write as _},

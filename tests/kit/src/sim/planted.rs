@@ -65,7 +65,7 @@ impl Planted {
         self.file.iter().find_map(|part| match part.to_str()? {
             "lease" | "leases" | "leases.rs" => Some("--leases"),
             "schedule" => Some("--load"),
-            "transport" | "delivery" => Some("--transport"),
+            "transport" | "delivery" | "node" => Some("--transport"),
             "state" => Some("--state"),
             "credentials" | "trust" => Some("--credentials"),
             _ => None,

@@ -2,8 +2,8 @@
 //!
 //! One node, the *hub*, has up to a dozen peers. A seed draws their [settings and paths](setup), some [`programs`] between the hub
 //! and a peer, and some [`faults`]. Programs use only the public interface, and check its promises as they go. When all have
-//! ended, the nodes must be [as good as new](aftermath). Last, new nodes must reach the [`capacity`] of a path, and
-//! complete requests with [`dependencies`] at any size.
+//! ended, the nodes must be [as good as new](aftermath). Last, new nodes must reach the [`capacity`] of a path,
+//! complete requests with [`dependencies`] at any size, and keep the promises of their [`stops`].
 //!
 //! Each run has a [`process`] of its own, because the library and its dependencies have static variables.
 
@@ -17,6 +17,7 @@ mod process;
 mod programs;
 mod scene;
 mod setup;
+pub mod stops;
 
 use std::thread;
 
@@ -76,6 +77,8 @@ impl World for TransportWorld {
                     "a reader that keeps up earns a window",
                     "packets leave in batches",
                     "as good as new",
+                    "a stop handles what it confirms",
+                    "a stop delivers its replies",
                     "a transfer fills its path",
                     "paused readers leave another its window",
                     "large messages keep to the budget",
@@ -120,4 +123,5 @@ fn play(script: &Seeded) {
     aftermath::check(scene);
     capacity::check(scene.setup.path_to(1), &mut rng);
     dependencies::check(scene.setup.path_to(1), &mut rng);
+    stops::check(scene.setup.path_to(1), &mut rng);
 }

@@ -1,0 +1,182 @@
+//! Tests what the other side of a stop is told, in situations whose order of events real time cannot force.
+
+use std::{io::Write as _, thread, time::Duration};
+
+use kit::worlds::transport::{
+    kernel::{self, network::Link},
+    nodes::LONG,
+    stops::{Call, Orders, Pair, Reader, STOP_TIMEOUT, check_reply, set_path},
+};
+use nodosum::{SendErrorKind, crossbeam_channel::bounded};
+
+use super::SECOND;
+
+const JOB: Duration = Duration::from_millis(100);
+
+fn far() -> Link {
+    Link {
+        delay: Duration::from_millis(10),
+        mbit: 100,
+        ..Link::default()
+    }
+}
+
+fn outage() -> Link {
+    Link {
+        is_down: true,
+        ..Link::default()
+    }
+}
+
+fn confirmed_behind(backlog: u32, reader: Reader) -> Orders {
+    Orders {
+        reader,
+        call: Call::SendConfirmed,
+        backlog,
+        job: JOB,
+    }
+}
+
+#[test]
+fn a_confirmed_send_does_not_wait_for_the_backlog_of_a_stopping_thread() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let outcome = confirmed_behind(80, Reader::Thread).play(far());
+            assert_eq!(outcome.result, Ok(()));
+            assert!(outcome.is_last_handled && outcome.report.unfinished.is_empty());
+        });
+    });
+}
+
+#[test]
+fn a_confirmed_send_gets_no_promise_from_a_channel_that_nobody_reads() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let outcome = confirmed_behind(80, Reader::Absent).play(far());
+            assert!(matches!(outcome.result, Err(SendErrorKind::Timeout(_))));
+        });
+    });
+}
+
+#[test]
+fn a_confirmed_send_still_fails_over_if_its_message_can_leave_the_inbox() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            for (backlog, reader) in [(80, Reader::Handler), (1, Reader::Thread)] {
+                let outcome = confirmed_behind(backlog, reader).play(far());
+                let is_refused = matches!(outcome.result, Err(SendErrorKind::NotConnected(_)));
+                assert!(is_refused && !outcome.is_last_handled, "{outcome:?}");
+            }
+        });
+    });
+}
+
+#[test]
+fn a_reader_that_closes_its_application_during_the_stop_confirms_what_it_handles() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let outcome = confirmed_behind(80, Reader::ClosesAtLeaving).play(far());
+            assert_eq!(outcome.result, Ok(()));
+            assert!(outcome.is_last_handled);
+        });
+    });
+}
+
+#[test]
+fn a_message_is_confirmed_although_its_application_is_dropped_right_after_the_take() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            // The stop looks at the channel less often than the reader takes a message.
+            for backlog in 200..210 {
+                let orders = Orders {
+                    reader: Reader::ClosesAtLeaving,
+                    call: Call::Flush,
+                    backlog,
+                    job: Duration::from_millis(2),
+                };
+                let outcome = orders.play(Link::default());
+                assert_eq!(outcome.result, Ok(()), "{backlog}");
+                assert!(outcome.is_last_handled);
+            }
+        });
+    });
+}
+
+#[test]
+fn a_stop_delivers_a_large_reply_on_a_replaced_connection() {
+    kit::alone(|| kernel::run(1, || check_reply(far(), 2_000_000, true)));
+}
+
+#[test]
+fn a_stop_repeats_a_small_reply_that_a_replaced_connection_has_lost() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let (hand_over, responders) = bounded(1);
+            let (pair, reply) = Pair::start_with_work(Link::default(), true, |pair| {
+                let handler = move |_, responder| hand_over.send(responder).unwrap();
+                pair.server.on_request_later(1, handler).unwrap();
+                let server = pair.nodes[1].id();
+                pair.client.request_async(server, "", LONG).unwrap()
+            });
+
+            thread::scope(|scope| {
+                scope.spawn(|| pair.stop());
+                // By then, the stop has nothing else to say on that connection, which would reveal the loss.
+                thread::sleep(STOP_TIMEOUT * 2 / 3);
+                set_path(outage());
+                responders.recv().unwrap().reply(Ok(Vec::new()));
+                thread::sleep(Duration::from_micros(100));
+                set_path(Link::default());
+            });
+
+            assert_eq!(reply.wait(), Ok(Vec::new()));
+        });
+    });
+}
+
+#[test]
+fn an_unread_stream_on_a_replaced_connection_does_not_prolong_a_stop() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let [current, replaced] = [false, true].map(|is_replaced| {
+                let (pair, (reply, _stream)) = Pair::start_with_work(far(), is_replaced, |pair| {
+                    let mut stream = pair.server.open_stream(pair.nodes[0].id(), LONG).unwrap();
+                    stream.write_all(&vec![0; 900_000]).unwrap();
+                    (pair.ask_for(200_000), stream)
+                });
+                let took = pair.stop();
+                reply.wait().unwrap();
+                took
+            });
+
+            assert!(current < STOP_TIMEOUT / 2);
+            assert!(
+                replaced < current + SECOND / 10,
+                "{replaced:?}, {current:?}"
+            );
+        });
+    });
+}
+
+#[test]
+fn a_frozen_caller_on_a_replaced_connection_does_not_prolong_a_stop() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let [current, replaced] = [false, true].map(|is_replaced| {
+                // A connection that has had streams outlasts more silence.
+                let (pair, _reply) = Pair::start_with_work(far(), is_replaced, |pair| {
+                    drop(pair.server.open_stream(pair.nodes[0].id(), LONG).unwrap());
+                    pair.ask_for(8_000)
+                });
+                set_path(outage());
+                pair.stop()
+            });
+
+            assert!(current < STOP_TIMEOUT / 2);
+            assert!(
+                replaced < current + SECOND / 10,
+                "{replaced:?}, {current:?}"
+            );
+        });
+    });
+}
