@@ -398,7 +398,10 @@ impl App {
 
     /// Sends a message, and waits until it is in the inbox of the receiving application. For many messages, it is
     /// faster to call `send` for each, and then to wait for all of them with one [`flush`](Self::flush).
-    /// A receiver that has begun to stop confirms the message only when its program has taken it.
+    ///
+    /// A receiver that has begun to stop does not make this call wait while it works through its backlog. It refuses the message with
+    /// [`SendErrorKind::NotConnected`], unless its program has taken it or is on its way to it.
+    /// [`flush`](Self::flush) has the details.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -454,6 +457,34 @@ impl App {
     ///
     /// The local node may remove the peer from its list of members before the peer reconnects. Then `flush` does not
     /// report the loss. Only the event [`Disconnected`](crate::EventKind::Disconnected) reports it.
+    ///
+    /// # While the peer stops
+    ///
+    /// A message that arrives during a stop is confirmed when the program has taken it from its channel, or its handler has
+    /// begun. So `flush` can wait for that program's whole backlog, and fails if the stop ends first. What a handler has not
+    /// begun by then is refused. What waits in a channel stays readable, and the peer's report counts it, so the error says
+    /// that it may have arrived.
+    ///
+    /// If the peer's job needs something that you do only after `flush`, both sides wait until a timeout. Where the peer sees
+    /// such a dependency, it confirms without waiting for its program:
+    ///
+    /// - while it [takes new messages for a reply](crate::Node::shutdown);
+    /// - while it lacks a reply of this node, or reads a stream that it has opened to this node during the stop;
+    /// - if this node is stopping too;
+    /// - if its program has taken no message for 100 ms, and waits for this node's answer to a query or for a lease that this
+    ///   node holds, or has sent something that this node has left unread for a second.
+    ///
+    /// It cannot see other dependencies, such as a lock in a database, a watch of a lease or of shared state, or an answer on
+    /// an older stream. Do such a step before you call `flush`.
+    ///
+    /// The peer also confirms at once on a connection that is being replaced or evicted. And of a sender's backlog for an
+    /// application, only the newest 1,024 messages wait for their confirmation.
+    ///
+    /// The message of a [`send_confirmed`](Self::send_confirmed) is refused at once if the peer can take it out of its inbox.
+    /// It cannot while the message stands behind others in a channel. The peer then confirms it as soon as the reader takes
+    /// one of those from before the stop, unless the stop is known to be short of time. A reader that quits before the end of
+    /// its channel loses that message, as it loses the others. If the reader takes nothing, the call waits until the stop
+    /// gives the channel up.
     pub fn flush(&self, to: &NodeId, timeout: Duration) -> Result<(), SendErrorKind> {
         if *to == self.context().node {
             // Messages to this node itself are in the inbox at once.

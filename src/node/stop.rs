@@ -115,14 +115,31 @@ impl Node {
     ///
     /// The requests, messages and streams of peers are refused, so that they can go to another node. Handlers work through
     /// their inboxes, and open streams go on. They can call other nodes, take leases and write state meanwhile. When they are
-    /// done, the program's new calls fail with `Stopped`, and the node delivers what it has sent. A reply can depend on
-    /// messages, so those of a plain `send` still get in while requests are open, for up to half of the time.
+    /// done, the program's new calls fail with `Stopped`, and the node delivers what it has sent.
     ///
-    /// Messages that a peer has sent before it knew of the stop get in too. Each is confirmed only when the program has taken it.
+    /// Choose a `timeout` of three times what your longest job and a full inbox take together, plus two seconds. A job that can
+    /// take a minute belongs in a handler. The report counts what is left.
     ///
-    /// Handlers, owed replies and finished streams may use the whole `timeout`, less a second for the leave. All else is
-    /// given up when nothing has moved for a third of `timeout`, between a second and a minute. So a job that can take longer
-    /// belongs in a handler. The report counts what is left.
+    /// # Limits
+    ///
+    /// The last second of `timeout` is kept for the leave, or half of it if that is less. In the rest, the stop waits as
+    /// follows. *A third* means a third of `timeout`, but at least a second and at most a minute.
+    ///
+    /// | work | the stop waits |
+    /// |---|---|
+    /// | handlers, owed replies and finished streams | for all of the time |
+    /// | open streams, channels, undropped messages, and waits for a peer or a lease | until nothing has moved for a third, so a stream that never rests takes all of the time |
+    /// | new messages of `send` and `broadcast`, on which a reply may depend | while the node owes a reply, for up to half of the time; while it awaits one, for up to a second |
+    /// | messages that a peer has sent before it knew of the stop | for up to a third, and no longer than half of the time that is left; not once an inbox needs most of that time |
+    /// | a sender that has fallen silent, or that waits for the reader of a [closed](crate::App::close) application | for a second |
+    ///
+    /// [`App::flush`](crate::App::flush) says when the messages that arrive during a stop are confirmed. The stop does not wait
+    /// for what is left in the channel of a closed application, so join its reader before the process exits.
+    ///
+    /// Dropping the last `Node` is a shutdown of one second, which waits for nothing that is idle. It stays for up to 30 s only
+    /// for the flushed bytes of streams that nobody goes on writing.
+    ///
+    /// # Leases and further calls
     ///
     /// Campaigns that wait in the background end at once. Drop a leader's [`Lease`](crate::Lease) before this call. A lease that
     /// you still have at the end is lost, but other nodes must wait until it expires, because your work may still be running.

@@ -38,6 +38,8 @@ mod roster;
 mod shards;
 mod short_jobs;
 mod shutdown;
+#[cfg(unix)]
+mod sigterm;
 mod slow_threads;
 #[cfg(target_os = "linux")]
 mod sockets;
