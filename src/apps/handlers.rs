@@ -94,10 +94,9 @@ impl App {
     /// If more requests come than the threads can answer, the node refuses those that have waited the longest, with
     /// [`RequestError::Overloaded`].
     ///
-    /// A long queue alone is no reason to refuse: a batch that fits its timeouts is served whole. Refusals begin when a
-    /// request expires in the queue, or when eight requests in a row are wasted after they have waited. A request is
-    /// wasted if its reply is late, if its caller has withdrawn it, or if its handler fails in the second half of the
-    /// timeout.
+    /// A long queue alone is no reason to refuse, and neither is the size of requests. Refusals begin when a request
+    /// expires in the queue, or when eight requests in a row are wasted after they have waited. A request is wasted if
+    /// its reply is late, if its caller has withdrawn it, or if its handler fails in the second half of the timeout.
     ///
     /// From then on, requests with a similar timeout may wait for only a part of that timeout, and the node refuses
     /// older ones in favour of newer ones. If the lost requests have come from fewer than eight nodes, only those nodes
@@ -106,9 +105,7 @@ impl App {
     /// Refusals end as soon as the service is idle. A service that is never idle stops refusing when no request has
     /// been lost, or nearly late, for 16 times the timeout. With a timeout of 250 ms, that takes at most 4 s.
     ///
-    /// A node also refuses large requests if those of many callers exceed its memory together; see "Bytes that wait" in
-    /// `docs/SECURITY.md`. [`limit_queue_time`](Self::limit_queue_time) makes it refuse early enough for the caller to
-    /// ask another replica.
+    /// [`limit_queue_time`](Self::limit_queue_time) makes a node refuse early enough for the caller to ask another replica.
     ///
     /// # What callers and handlers can rely on
     ///
@@ -116,6 +113,8 @@ impl App {
     ///   calls another service should pass on what is left of it, less a margin.
     /// - Calling nodes take turns, and the requests of each node start in their order. Only requests above 64 KiB can
     ///   be overtaken on their way.
+    /// - A batch is served whole if each of its timeouts covers the whole batch. Large requests of many callers arrive
+    ///   side by side, so on a link that is too slow for all of them, they time out together.
     /// - A quick request waits behind the slow ones from the same caller, so give the two kinds different applications.
     ///   A request that expires behind slow ones, or while all handlers hang, gets [`RequestError::Timeout`].
     ///
@@ -151,6 +150,12 @@ impl App {
     /// share get through, and beyond the budget for receiving these get [`RequestError::Overloaded`]. If your
     /// program can do fewer at once, say so with [`limit_concurrency`](Self::limit_concurrency).
     ///
+    /// So that a reply can wait for the requests of other nodes, as at a barrier, a request above 64 KiB starts only after
+    /// the older ones of its caller. Small requests may have to wait behind it, so give uploads their own application.
+    /// It can still overtake a request that is on a replaced connection, or whose first packet was lost. It may then use
+    /// up its caller's share, and the older one waits until it times out. To rule that out, let a caller send its next
+    /// large request after the reply to the last.
+    ///
     /// ```
     /// # use std::time::Duration;
     /// # use nodosum::{Node, ca::CertificateAuthority};
@@ -178,7 +183,9 @@ impl App {
             while let Some((request, responder)) = inbox.requests.next(None) {
                 catch_panic(inbox, || handler(request, responder));
             }
-        })
+        })?;
+        self.inbox().requests.keep_order();
+        Ok(())
     }
 
     /// Starts `workers` threads that call `handler` for each stream that a peer opens. A handler gets at least one thread,

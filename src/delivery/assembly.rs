@@ -4,15 +4,15 @@
 //! could finish. So memory is *short* once those without a turn hold a quarter of the budget, and the rest of most units waits
 //! at its sender.
 //!
-//! Messages and replies cannot be refused, so they then take turns. One keeps its turn until its inbox has room. Each
-//! application has separate turns for both kinds, because one of them may have to arrive before the program takes the other.
+//! Units then take turns. Each application has separate turns for each kind, because one of them may have to arrive before
+//! the program takes another. A message or reply keeps its turn until its inbox has room.
 //!
-//! Requests take no turns, because a running one may wait for that of any other caller. Each caller sends one at a time
-//! instead, and those that take their application beyond the budget are refused.
+//! A running request may wait for that of any other caller, so the turn of a request must never wait for the program. It asks
+//! for one only while the inbox has room for it, and **the turn keeps that room**: the request is read to its end, and enters
+//! even an inbox that has filled meanwhile. So whoever waits for a turn waits only for the network, and no deadlock can form.
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    mem,
     sync::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
@@ -47,34 +47,25 @@ pub(crate) struct Assemblies {
     budget: Arc<Budget>,
     /// What the units without a turn hold. Turns have their own part of the budget, so that slow ones hold up nobody else.
     bytes: AtomicUsize,
-    /// The part of `bytes` that is requests. Only they make memory short for requests, which unread messages would otherwise
-    /// slow down for ever.
+    /// What all requests hold. Only they make memory short for requests, which unread messages would otherwise slow down
+    /// for ever.
     bytes_of_requests: AtomicUsize,
+    requests: AtomicUsize,
     /// So many units at the head of each queue have their turn.
     turns: usize,
     queues: Mutex<BTreeMap<QueueName, VecDeque<Waiter>>>,
-    /// So much of each unit arrives in any case.
-    window_bytes: usize,
-    /// What the requests of each application hold beyond their first windows. Counting those too would refuse requests
-    /// for the mere length of a batch, and counting all applications together for the overload of another one.
-    excess_by_app: Mutex<BTreeMap<String, usize>>,
     next_id: AtomicU64,
 }
 
 impl Assemblies {
-    pub(crate) fn new(
-        budget: &Arc<Budget>,
-        max_unit_bytes: usize,
-        window_bytes: usize,
-    ) -> Arc<Self> {
+    pub(crate) fn new(budget: &Arc<Budget>, max_unit_bytes: usize) -> Arc<Self> {
         Arc::new(Self {
             budget: Arc::clone(budget),
             bytes: AtomicUsize::new(0),
             bytes_of_requests: AtomicUsize::new(0),
+            requests: AtomicUsize::new(0),
             turns: buffers::turns(budget.limit(), max_unit_bytes),
             queues: Mutex::default(),
-            window_bytes,
-            excess_by_app: Mutex::default(),
             next_id: AtomicU64::new(0),
         })
     }
@@ -86,6 +77,10 @@ impl Assemblies {
         kind: UnitKind,
         waker: &Arc<Waker>,
     ) -> Assembly {
+        if kind == UnitKind::Request {
+            self.requests.fetch_add(1, Relaxed);
+        }
+
         Assembly {
             all: Arc::clone(self),
             id: self.next_id.fetch_add(1, Relaxed),
@@ -95,7 +90,6 @@ impl Assemblies {
             },
             waker: Arc::clone(waker),
             charge: Charge::on(&self.budget),
-            excess_bytes: 0,
             position: Position::Outside,
         }
     }
@@ -126,15 +120,12 @@ pub(crate) struct Assembly {
     queue: QueueName,
     waker: Arc<Waker>,
     charge: Charge,
-    /// This request's part of [`Assemblies::excess_by_app`].
-    excess_bytes: usize,
     position: Position,
 }
 
 impl Assembly {
     pub(crate) fn set_bytes(&mut self, bytes: usize) {
         if self.queue.kind == UnitKind::Request {
-            self.set_excess(bytes.saturating_sub(self.all.window_bytes));
             let total = &self.all.bytes_of_requests;
             total.fetch_add(bytes, Relaxed);
             total.fetch_sub(self.charge.bytes(), Relaxed);
@@ -146,46 +137,24 @@ impl Assembly {
         self.charge.set(bytes);
     }
 
-    fn has_turn(&self) -> bool {
+    pub(crate) fn has_turn(&self) -> bool {
         matches!(self.position, Position::Turn { .. })
-    }
-
-    fn set_excess(&mut self, excess_bytes: usize) {
-        let before = mem::replace(&mut self.excess_bytes, excess_bytes);
-        if before == excess_bytes {
-            return;
-        }
-
-        let mut by_app = self.all.excess_by_app.lock();
-        let Some(total) = by_app.get_mut(&self.queue.app) else {
-            by_app.insert(self.queue.app.clone(), excess_bytes);
-            return;
-        };
-        *total = *total + excess_bytes - before;
-        if *total == 0 {
-            by_app.remove(&self.queue.app);
-        }
     }
 
     pub(crate) fn is_memory_short(&self) -> bool {
         self.all.is_short(self.queue.kind)
     }
 
-    /// Returns true if the other requests for this one's application exceed the budget, so that the caller must drop this one.
-    /// Its own bytes do not count, so the least advanced request goes first, and retries cannot keep all from finishing.
-    ///
-    /// It stops counting under the same lock, or all connections would drop theirs at once.
-    pub(crate) fn evict_if_over_budget(&mut self) -> bool {
-        let mut by_app = self.all.excess_by_app.lock();
-        let Some(total) = by_app.get_mut(&self.queue.app) else {
-            return false;
-        };
-        if *total - self.excess_bytes <= self.all.budget.limit() {
-            return false;
+    fn needs_turn(&self) -> bool {
+        if self.queue.kind != UnitKind::Request {
+            return self.is_memory_short();
         }
 
-        *total -= mem::take(&mut self.excess_bytes);
-        true
+        // A turn can mean a wait for slow senders. So requests grow side by side while they fit the budget together, and
+        // beyond that up to an equal share of it.
+        let budget_bytes = self.all.budget.limit();
+        let share_bytes = budget_bytes / self.all.requests.load(Relaxed);
+        self.all.bytes_of_requests.load(Relaxed) > budget_bytes && self.charge.bytes() > share_bytes
     }
 
     pub(crate) fn wake_connection(&self) {
@@ -196,14 +165,13 @@ impl Assembly {
         self.position == Position::Waiting
     }
 
-    /// Returns true if the caller may add the bytes that have arrived. Otherwise, the message or reply waits for its turn.
+    /// Returns true if the caller may add the bytes that have arrived. Otherwise, the unit waits for its turn.
     pub(crate) fn may_grow(&mut self) -> bool {
-        debug_assert_ne!(self.queue.kind, UnitKind::Request);
         if let Position::Turn { has_moved } = &mut self.position {
             *has_moved = true;
             return true;
         }
-        if !self.is_memory_short() {
+        if !self.needs_turn() {
             self.leave_queue();
             return true;
         }
@@ -263,6 +231,9 @@ impl Drop for Assembly {
     fn drop(&mut self) {
         self.set_bytes(0);
         self.leave_queue();
+        if self.queue.kind == UnitKind::Request {
+            self.all.requests.fetch_sub(1, Relaxed);
+        }
     }
 }
 
@@ -272,11 +243,10 @@ mod tests {
     use crate::delivery::memory::Budgets;
 
     const UNIT_BYTES: usize = 100;
-    const WINDOW_BYTES: usize = 10;
 
     /// Returns four half units, of which two can have their turn.
     fn four(budgets: &Budgets) -> [Assembly; 4] {
-        let all = Assemblies::new(&budgets.unread, UNIT_BYTES, WINDOW_BYTES);
+        let all = Assemblies::new(&budgets.unread, UNIT_BYTES);
         let waker = Arc::new(Waker::new().unwrap());
         [(); 4].map(|()| {
             let mut unit = all.begin("reports", UnitKind::Message, &waker);
@@ -308,9 +278,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_requests_of_one_application_beyond_their_first_windows_can_exceed_the_budget() {
+    fn a_request_needs_a_turn_only_beyond_the_budget_and_above_its_share() {
         let budgets = Budgets::new(Some(4 * UNIT_BYTES));
-        let all = Assemblies::new(&budgets.unread, UNIT_BYTES, WINDOW_BYTES);
+        let all = Assemblies::new(&budgets.unread, UNIT_BYTES);
         let waker = Arc::new(Waker::new().unwrap());
         let begin = |app, kind, bytes| {
             let mut unit = all.begin(app, kind, &waker);
@@ -319,25 +289,24 @@ mod tests {
         };
 
         let message = begin("store", UnitKind::Message, UNIT_BYTES);
-        let small = begin("store", UnitKind::Request, WINDOW_BYTES);
+        let mut small = begin("store", UnitKind::Request, 10);
         assert!(message.is_memory_short() && !small.is_memory_short());
 
-        let mut other = begin("search", UnitKind::Request, UNIT_BYTES);
-        let mut first = begin("store", UnitKind::Request, UNIT_BYTES);
-        let mut second = begin("store", UnitKind::Request, 2 * WINDOW_BYTES);
-        let mut third = begin("store", UnitKind::Request, 2 * WINDOW_BYTES);
-        assert!(!third.evict_if_over_budget());
+        let mut first = begin("store", UnitKind::Request, 45);
+        let mut second = begin("store", UnitKind::Request, 45);
+        assert!(first.may_grow() && second.may_grow());
+        assert!(!first.has_turn(), "all fit the budget");
 
-        second.set_bytes(2 * WINDOW_BYTES + 1);
-        third.set_bytes(2 * WINDOW_BYTES + 1);
-        assert!(!other.evict_if_over_budget());
-        assert!(!first.evict_if_over_budget(), "it is the most advanced");
-        assert!(third.evict_if_over_budget());
-        assert!(!second.evict_if_over_budget(), "one is enough");
+        let mut other = begin("search", UnitKind::Request, 45);
+        assert!(first.may_grow() && first.has_turn());
+        assert!(!second.may_grow());
+        assert!(small.may_grow() && !small.has_turn());
+        assert!(other.may_grow(), "its application has its own turn");
 
-        drop((message, small, other, first, second, third));
+        drop((message, small, other, first, second));
         assert_eq!(all.bytes_of_requests.load(Relaxed), 0);
-        assert!(all.excess_by_app.lock().is_empty());
+        assert_eq!(all.requests.load(Relaxed), 0);
+        assert!(all.queues.lock().is_empty());
     }
 
     #[test]

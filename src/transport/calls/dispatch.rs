@@ -24,7 +24,7 @@ use crate::{
         inbox::{Inbox, InlineMessages, InlineRequests, Message, Permit},
         order::StreamOrder,
         request::{Answer, PendingRequest, Request},
-        request_queue::NotQueued,
+        request_queue::{Arrival, NotQueued},
         stream::Stream,
         work::Admission,
     },
@@ -252,6 +252,7 @@ impl<'a> NodeHost<'a> {
         app: &str,
         id: u64,
         timing: &Timing,
+        arrival: Arrival,
         outbox: &mut Outbox,
     ) -> Result<Admitted<Destination>, Refusal> {
         let connection = self.connection;
@@ -297,13 +298,14 @@ impl<'a> NodeHost<'a> {
                 return Ok(Admitted::Later);
             }
         } else {
-            let admitted = inbox
-                .requests
-                .admit(self.now, &from, timing, &connection.waker);
+            let admitted =
+                inbox
+                    .requests
+                    .admit(self.now, &from, timing, arrival, &connection.waker);
             self.warn_if_overloaded(&inbox);
             match admitted {
                 Ok(()) => {}
-                Err(NotQueued::NoRoom) => return Ok(Admitted::Later),
+                Err(NotQueued::NoRoom | NotQueued::OutOfOrder) => return Ok(Admitted::Later),
                 Err(NotQueued::Refused(answer)) => {
                     connection.push_refusal(outbox, &inbox.name, id, answer);
                     return Ok(Admitted::Refused);
@@ -431,25 +433,17 @@ impl Host for NodeHost<'_> {
         timing: &Timing,
         outbox: &mut Outbox,
     ) -> Result<Admitted<()>, Refusal> {
-        Ok(match self.admit_request(app, head.id, timing, outbox)? {
+        // An expired request is refused at once, because its stream must reach its end even while the inbox is full.
+        let arrival = Arrival {
+            needs_no_room: timing.deadline < self.now,
+            overtakes: false,
+        };
+        let admitted = self.admit_request(app, head.id, timing, arrival, outbox)?;
+        Ok(match admitted {
             Admitted::Yes(_) => Admitted::Yes(()),
             Admitted::Later => Admitted::Later,
             Admitted::Refused => Admitted::Refused,
         })
-    }
-
-    fn refuse_as_overloaded(&mut self, app: &str, id: u64, outbox: &mut Outbox) {
-        // Only an expired request comes here without an application, and nobody waits for its answer.
-        let Some(inbox) = self.look_up(app) else {
-            return;
-        };
-
-        let rejection = Rejection::Overloaded;
-        inbox.stats.requests_received.fetch_add(1, Relaxed);
-        inbox.requests.refusals.note(self.now, rejection);
-        self.warn_if_overloaded(&inbox);
-        self.connection
-            .push_refusal(outbox, &inbox.name, id, Answer::Refused(rejection));
     }
 
     fn take_request(
@@ -457,6 +451,7 @@ impl Host for NodeHost<'_> {
         app: &str,
         head: &RequestHead,
         timing: &Timing,
+        arrival: Arrival,
         unit: Cow<'_, [u8]>,
         outbox: &mut Outbox,
     ) -> Result<Taken, Refusal> {
@@ -466,7 +461,7 @@ impl Host for NodeHost<'_> {
             inbox,
             inline_handler,
             from,
-        } = match self.admit_request(app, id, timing, outbox)? {
+        } = match self.admit_request(app, id, timing, arrival, outbox)? {
             Admitted::Yes(destination) => destination,
             Admitted::Later => return Ok(Taken::Later(unit.into_owned())),
             Admitted::Refused => return Ok(Taken::Yes),

@@ -13,6 +13,7 @@ use crate::{
         inbox::{Inbox, Permit},
         late::Ticket,
         order::StreamOrder,
+        request_queue::Arrival,
         work::Admission,
     },
     names::NodeId,
@@ -55,13 +56,12 @@ pub(crate) trait Host {
         timing: &Timing,
         outbox: &mut Outbox,
     ) -> Result<Admitted<()>, Refusal>;
-    /// Answers a request for which there is no memory.
-    fn refuse_as_overloaded(&mut self, app: &str, id: u64, outbox: &mut Outbox);
     fn take_request(
         &mut self,
         app: &str,
         head: &RequestHead,
         timing: &Timing,
+        arrival: Arrival,
         unit: Cow<'_, [u8]>,
         outbox: &mut Outbox,
     ) -> Result<Taken, Refusal>;
@@ -98,7 +98,7 @@ pub(crate) enum Taken {
 /// Whether an application can take a request.
 pub(crate) enum Admitted<T> {
     Yes(T),
-    /// The connection is woken when there is room.
+    /// The connection is woken when the request may try again.
     Later,
     /// The answer is in the outbox.
     Refused,

@@ -84,6 +84,7 @@ mod of_two {
             assembly::{Assemblies, Assembly, UnitKind},
             inbox::Permit,
             order::StreamOrder,
+            request_queue::Arrival,
             stream::Given,
             work::Admission,
         },
@@ -129,8 +130,7 @@ mod of_two {
         fn begin_assembly(&self, app: &str, kind: UnitKind) -> Assembly {
             let config = Config::default();
             let waker = Arc::new(Waker::new().unwrap());
-            let window = config.stream_window as usize;
-            Assemblies::new(&config.budgets.unread, config.max_message_bytes, window)
+            Assemblies::new(&config.budgets.unread, config.max_message_bytes)
                 .begin(app, kind, &waker)
         }
         fn admit_partial_request(
@@ -142,7 +142,6 @@ mod of_two {
         ) -> Result<Admitted<()>, Refusal> {
             Ok(Admitted::Yes(()))
         }
-        fn refuse_as_overloaded(&mut self, _: &str, _: u64, _: &mut Outbox) {}
         fn is_denied(&self, _: &[u8]) -> bool {
             false
         }
@@ -179,6 +178,7 @@ mod of_two {
             _: &str,
             _: &RequestHead,
             _: &Timing,
+            _: Arrival,
             unit: Cow<'_, [u8]>,
             _: &mut Outbox,
         ) -> Result<Taken, Refusal> {

@@ -2,7 +2,7 @@
 //! [memory is short](crate::delivery::assembly).
 //!
 //! A request then grows beyond its first window only if it is its caller's oldest, and the inbox would admit that caller now.
-//! So only the inbox decides among callers, as it does for small requests.
+//! So only the inbox decides among callers, as it does for small requests, and no turn goes to a request without room.
 
 use super::incoming::Incoming;
 use crate::{
@@ -34,9 +34,19 @@ impl Incoming {
                 .unit_kind()
                 .map(|kind| host.begin_assembly(self.app(), kind));
         }
+
+        let is_blocked_request = self.blocked_request().is_some();
         if let Some(assembly) = &mut self.assembly {
             assembly.set_bytes(bytes);
+            // It may now wait for the program, for example to send earlier replies. A turn must not wait with it.
+            if is_blocked_request {
+                assembly.leave_queue();
+            }
         }
+    }
+
+    pub(super) fn has_turn(&self) -> bool {
+        self.assembly.as_ref().is_some_and(Assembly::has_turn)
     }
 
     /// Returns true if this node holds the stream up, not its sender.
@@ -75,75 +85,58 @@ impl Session {
             return Ok(false);
         }
 
-        let Some(head) = request else {
-            return Ok(!assembly.may_grow());
-        };
-        if !assembly.is_memory_short() {
-            return Ok(false);
+        // A request with a turn is judged too, because a stop or its deadline can end it early.
+        let mut admitted = Admitted::Yes(());
+        if let Some(head) = request
+            && assembly.is_memory_short()
+        {
+            admitted = self.judge_partial_request(cycle, incoming, &head)?;
         }
-        self.must_hold_up_request(cycle, incoming, &head)
+
+        let assembly = incoming.assembly.as_mut().expect("it was found above");
+        match admitted {
+            Admitted::Refused => {
+                incoming.skip_request();
+                Ok(false)
+            }
+            Admitted::Later if !assembly.has_turn() => {
+                assembly.leave_queue();
+                Ok(true)
+            }
+            Admitted::Yes(()) | Admitted::Later => Ok(!assembly.may_grow()),
+        }
     }
 
+    /// Tells whether a request could enter its inbox if it were whole. One that is withdrawn counts as refused.
     #[cold]
-    fn must_hold_up_request(
+    fn judge_partial_request(
         &mut self,
         cycle: &mut Cycle<'_>,
         incoming: &mut Incoming,
         head: &RequestHead,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<Admitted<()>, Refusal> {
         if self.inbound.early_withdrawals.take(head.id) {
             self.count(|counts| counts.requests_withdrawn += 1);
-            incoming.skip_request();
-            return Ok(false);
+            return Ok(Admitted::Refused);
         }
 
         let timing = self.life.peer_clock.timing(cycle.now, head);
-        let is_expired = timing.deadline < cycle.now;
-        if is_expired {
+        if timing.deadline < cycle.now {
             self.check_peer_clock(cycle.now);
+        } else if self.has_older_request(incoming.app(), head.id) {
+            incoming.awaits_older_request = true;
+            return Ok(Admitted::Later);
         }
 
-        // A caller aborts the stream of an expired request, and that stream must reach its end.
-        let is_ending = is_expired && incoming.is(StreamKind::LargeRequest);
-        if !is_ending {
-            if self.has_older_request(incoming) {
-                incoming.awaits_older_request = true;
-                return Ok(true);
-            }
-
-            let app = incoming.app();
-            match cycle
-                .host
-                .admit_partial_request(app, head, &timing, &mut self.outbox)?
-            {
-                Admitted::Yes(()) => {}
-                Admitted::Later => return Ok(true),
-                Admitted::Refused => {
-                    incoming.skip_request();
-                    return Ok(false);
-                }
-            }
-        }
-
-        if incoming
-            .assembly
-            .as_mut()
-            .is_some_and(Assembly::evict_if_over_budget)
-        {
-            cycle
-                .host
-                .refuse_as_overloaded(incoming.app(), head.id, &mut self.outbox);
-            incoming.skip_request();
-        }
-        Ok(false)
+        cycle
+            .host
+            .admit_partial_request(incoming.app(), head, &timing, &mut self.outbox)
     }
 
-    fn has_older_request(&self, incoming: &Incoming) -> bool {
-        let Some(own) = incoming.next_request() else {
-            return false;
-        };
+    /// Returns true if a request of `app` with a lower id is partial or blocked on this connection.
+    pub(super) fn has_older_request(&self, app: &str, id: u64) -> bool {
         self.incoming().any(|(_, other)| {
-            other.next_request().is_some_and(|it| it.id < own.id) && other.app() == incoming.app()
+            other.next_request().is_some_and(|it| it.id < id) && other.app() == app
         })
     }
 
@@ -153,7 +146,8 @@ impl Session {
         for id in &self.inbound.stalled {
             if let Some(incoming) = self.incoming_at(*id)
                 && incoming.awaits_older_request
-                && !self.has_older_request(incoming)
+                && let Some(head) = incoming.next_request()
+                && !self.has_older_request(incoming.app(), head.id)
                 && let Some(assembly) = &incoming.assembly
             {
                 assembly.wake_connection();
