@@ -1,4 +1,4 @@
-//! Tests that large requests neither wait for those of other callers, nor exceed the budget.
+//! Tests that large requests keep to the budget without a refusal, and never wait for one that waits for the program.
 
 use std::{sync::Arc, thread, time::Duration};
 
@@ -11,28 +11,44 @@ use kit::worlds::transport::{
     nodes::{self, LONG},
 };
 use nodosum::{
-    App, Node, NodeId, Ready, RequestError,
+    App, Node, NodeId, PendingReply, Ready, RequestError,
     unversioned::transport::{Budgets, Config},
 };
 use parking_lot::Mutex;
 
 use super::SECOND;
 
-const MIB: usize = 1 << 20;
+pub(super) const MIB: usize = 1 << 20;
 
-struct Service {
+pub(super) struct Service {
     /// The server comes first.
-    nodes: Vec<Node>,
+    pub(super) nodes: Vec<Node>,
     budgets: Budgets,
-    server: App,
-    callers: Vec<App>,
+    pub(super) server: App,
+    pub(super) callers: Vec<App>,
     /// The first byte of each request that has run.
     handled: Arc<Mutex<Vec<u8>>>,
 }
 
 impl Service {
     /// Starts a server with this budget for receiving, and one handler thread that takes `work` for each request.
-    fn start(callers: Host, budget_bytes: usize, work: Duration) -> Self {
+    pub(super) fn start(callers: Host, budget_bytes: usize, work: Duration) -> Self {
+        let service = Self::without_handler(callers, budget_bytes, &Config::default());
+        let handled = Arc::clone(&service.handled);
+        service
+            .server
+            .on_request(1, move |request| {
+                let number = request.payload[0];
+                assert!(request.payload == vec![number; request.payload.len()]);
+                handled.lock().push(number);
+                thread::sleep(work);
+                Ok(Vec::new())
+            })
+            .unwrap();
+        service
+    }
+
+    pub(super) fn without_handler(callers: Host, budget_bytes: usize, config: &Config) -> Self {
         let ca = nodes::new_ca();
         let budgets = Budgets::new(Some(4 * budget_bytes));
         let mut nodes = Vec::new();
@@ -40,7 +56,7 @@ impl Service {
         for host in 0..=callers {
             let mut config = Config {
                 budgets: Budgets::new(None),
-                ..Config::default()
+                ..config.clone()
             };
             if host == 0 {
                 config.budgets = budgets.clone();
@@ -53,30 +69,52 @@ impl Service {
             node.wait_ready(Ready::Peers(callers.into()), LONG).unwrap();
         }
 
-        let server = apps.remove(0);
-        let handled = Arc::new(Mutex::new(Vec::new()));
-        let of_handler = Arc::clone(&handled);
-        server
-            .on_request(1, move |request| {
-                let number = request.payload[0];
-                assert!(request.payload == vec![number; request.payload.len()]);
-                of_handler.lock().push(number);
-                thread::sleep(work);
-                Ok(Vec::new())
-            })
-            .unwrap();
-
         Self {
             nodes,
             budgets,
-            server,
+            server: apps.remove(0),
             callers: apps,
-            handled,
+            handled: Arc::default(),
         }
     }
 
-    fn id(&self) -> &NodeId {
+    pub(super) fn id(&self) -> &NodeId {
         self.nodes[0].id()
+    }
+
+    /// Starts a request that consists of the byte `number`.
+    pub(super) fn upload(&self, caller: usize, number: u8, bytes: usize) -> PendingReply {
+        self.callers[caller]
+            .request_async(self.id(), vec![number; bytes], LONG)
+            .unwrap()
+    }
+
+    /// Waits until all of `uploads` have an outcome. Returns the most bytes that have waited outside of the inbox.
+    fn peak_bytes_during(&self, uploads: &[PendingReply]) -> usize {
+        let deadline = now() + LONG;
+        let mut peak = 0;
+        while !uploads.iter().all(PendingReply::is_ready) {
+            assert!(now() < deadline, "an upload never ends");
+            peak = peak.max(self.budgets.unread.used());
+            thread::sleep(SECOND / 1_000);
+        }
+        peak
+    }
+
+    /// Starts a server with a budget of 4 MiB and one turn. Its first three callers upload at 1 MB/s, and the fourth is
+    /// near. Returns when the first caller has the turn for about seven more seconds, and the other two wait for it.
+    fn with_slow_uploads(work: Duration) -> (Self, [PendingReply; 3]) {
+        for slow in 1..=3 {
+            network::change_both(0, slow, |link| link.mbit = 8);
+        }
+        let service = Self::start(4, 4 * MIB, work);
+        let first = service.upload(0, 0, 12 * MIB);
+        thread::sleep(3 * SECOND);
+        let others = [1, 2].map(|slow| service.upload(slow, slow as u8, 4 * MIB));
+        thread::sleep(3 * SECOND);
+
+        let [second, third] = others;
+        (service, [first, second, third])
     }
 }
 
@@ -156,50 +194,159 @@ fn requests_wait_at_their_callers_while_the_inbox_has_no_room_for_them() {
     });
 }
 
+/// Lets six callers hand in four and a half budgets at once.
+fn hand_in_together(service: &Service) {
+    // The second request of each caller has no stream of its own.
+    let uploads: Vec<_> = (0..12)
+        .map(|number| service.upload(usize::from(number / 2), number, 9 * MIB))
+        .collect();
+
+    let peak = service.peak_bytes_during(&uploads);
+    for upload in uploads {
+        upload.wait().unwrap();
+    }
+    assert!(peak < 2 * 24 * MIB, "{peak} bytes have waited");
+    let stats = service.nodes[0].stats();
+    let inbox = stats.apps[service.server.name()].inbox.unwrap();
+    assert!(!inbox.is_overloaded);
+}
+
 #[test]
-fn callers_that_exceed_the_budget_together_are_refused_unseen_and_can_try_again() {
+fn an_idle_handler_gets_all_requests_that_exceed_the_budget_together() {
     kit::alone(|| {
         kernel::run(1, || {
-            let service = &Service::start(6, 24 * MIB, Duration::ZERO);
-            let ask = |caller: &App, number| {
-                (
-                    number,
-                    caller.request(service.id(), vec![number; 9 * MIB], LONG),
-                )
-            };
+            hand_in_together(&Service::start(6, 24 * MIB, Duration::ZERO));
+        });
+    });
+}
 
-            // The second request of each caller has no stream of its own.
-            let outcomes: Vec<_> = thread::scope(|scope| {
-                let callers = service.callers.iter().flat_map(|it| [it, it]);
-                let threads: Vec<_> = (0..)
-                    .zip(callers)
-                    .map(|(number, caller)| scope.spawn(move || ask(caller, number)))
-                    .collect();
-                while !threads.iter().all(|it| it.is_finished()) {
-                    // The first windows come on top.
-                    assert!(service.budgets.unread.used() < 2 * 24 * MIB);
-                    thread::sleep(SECOND / 1_000);
-                }
-                threads.into_iter().map(|it| it.join().unwrap()).collect()
-            });
-
-            let mut refusals = 0;
-            for (number, outcome) in outcomes {
-                assert_eq!(service.handled.lock().contains(&number), outcome.is_ok());
-                if let Err(error) = outcome {
-                    assert_eq!(error, RequestError::Overloaded(service.id().clone()));
-                    refusals += 1;
-                }
+#[test]
+fn an_inline_handler_gets_them_all_too_and_on_long_and_lossy_paths() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            for caller in 1..=6 {
+                network::change_both(0, caller, |link| {
+                    link.delay = Duration::from_millis(40);
+                    link.mbit = 100;
+                    link.loss_permille = 10;
+                });
             }
-            assert!((1..=8).contains(&refusals), "{refusals}");
+            let service = Service::without_handler(6, 24 * MIB, &Config::default());
+            service.server.on_request_inline(|_| Ok(Vec::new()));
+            hand_in_together(&service);
+        });
+    });
+}
+
+#[test]
+fn no_request_waits_for_a_turn_while_all_fit_the_budget() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            for slow in 1..=3 {
+                network::change_both(0, slow, |link| link.mbit = 8);
+            }
+            let service = Service::start(4, 16 * MIB, Duration::ZERO);
+            let large = service.upload(0, 0, 8 * MIB);
+            thread::sleep(5 * SECOND);
+            let medium = [1, 2].map(|slow| service.upload(slow, 1, 2 * MIB));
+            thread::sleep(SECOND);
+
+            // The large upload and this request both exceed their share of 4 MiB.
+            service.callers[3]
+                .request(service.id(), vec![2; 5 * MIB], SECOND / 2)
+                .unwrap();
+            for upload in medium.into_iter().chain([large]) {
+                upload.wait().unwrap();
+            }
+        });
+    });
+}
+
+#[test]
+fn beyond_the_budget_only_a_request_above_its_share_waits_for_slow_uploads() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let (service, uploads) = Service::with_slow_uploads(Duration::ZERO);
+            service.upload(3, 3, 900_000).wait().unwrap();
+            service.upload(3, 4, 3 * MIB).wait().unwrap();
+            for upload in uploads {
+                upload.wait().unwrap();
+            }
+
+            assert_eq!(service.handled.lock()[..2], [3, 0]);
+        });
+    });
+}
+
+#[test]
+fn a_request_with_a_turn_enters_an_inbox_that_has_filled_meanwhile() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let (service, _uploads) = Service::with_slow_uploads(LONG);
+            // With the one that runs, these are more than the inbox takes of one caller.
+            let _small: Vec<_> = (0..20).map(|_| service.upload(0, 9, 60_000)).collect();
+            thread::sleep(12 * SECOND);
+
             let stats = service.nodes[0].stats();
             let inbox = stats.apps[service.server.name()].inbox.unwrap();
-            assert!(inbox.is_overloaded);
+            assert!(inbox.request_bytes > 13 * MIB, "{inbox:?}");
+        });
+    });
+}
 
-            for caller in &service.callers {
-                ask(caller, 99).1.unwrap();
+#[test]
+fn a_caller_that_falls_silent_loses_its_turn() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let (service, [_silent, second, third]) = Service::with_slow_uploads(Duration::ZERO);
+            network::change_both(0, 1, |link| link.is_down = true);
+
+            second.wait().unwrap();
+            third.wait().unwrap();
+            assert_eq!(service.nodes[0].peers().len(), 4, "it is not given up yet");
+        });
+    });
+}
+
+#[test]
+fn a_stop_refuses_the_requests_that_have_a_turn_or_wait_for_one_before_their_end() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let (service, uploads) = Service::with_slow_uploads(Duration::ZERO);
+            let began_at = now();
+            thread::scope(|scope| {
+                scope.spawn(|| service.nodes[0].shutdown(LONG));
+                for upload in uploads {
+                    let refusal = RequestError::NotConnected(service.id().clone());
+                    assert_eq!(upload.wait(), Err(refusal));
+                }
+                assert!(now() - began_at < 3 * SECOND, "{:?}", now() - began_at);
+            });
+        });
+    });
+}
+
+#[test]
+fn expired_requests_that_their_callers_still_send_are_not_kept() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            for slow in 1..=6 {
+                network::change_both(0, slow, |link| link.mbit = 20);
             }
-            assert!(service.nodes[0].closed_connections().is_empty());
+            let service = Service::start(6, 8 * MIB, Duration::ZERO);
+            // Nobody waits for these, so nobody withdraws them.
+            let uploads: Vec<_> = service
+                .callers
+                .iter()
+                .map(|it| it.request_async(service.id(), vec![0; 8 * MIB], SECOND))
+                .map(Result::unwrap)
+                .collect();
+
+            let peak = service.peak_bytes_during(&uploads);
+            assert!(peak < 2 * 8 * MIB, "{peak} bytes have waited");
+            for upload in uploads {
+                assert!(!upload.wait().unwrap_err().may_have_run());
+            }
         });
     });
 }

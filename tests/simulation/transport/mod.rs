@@ -10,6 +10,7 @@ mod announcements;
 mod interpose;
 mod large_messages;
 mod large_requests;
+mod order_of_requests;
 mod paused_readers;
 mod problem_log;
 mod stops;

@@ -1,5 +1,5 @@
-//! Plays programs whose requests depend on each other. What completes with small payloads must complete with large ones, or
-//! be refused at once.
+//! Plays programs whose requests depend on each other, or compete for memory. What completes with small payloads must
+//! complete with large ones.
 //!
 //! An inbox has fixed limits, so these nodes are new, and have windows, messages and containers of the real size.
 
@@ -30,15 +30,11 @@ use crate::{sim::Group, worlds::random::Draw as _};
 
 const FIRST_HOST: Host = 130;
 
+const MAX_BYTES: usize = 16 << 20;
+
 /// A byte, a stream of its own, more than a first window, more than an inbox, and the largest message.
 const SIZES: [usize; 7] = [
-    1,
-    70_000,
-    600_000,
-    2_000_000,
-    2_000_000,
-    4_000_000,
-    16 << 20,
+    1, 70_000, 600_000, 2_000_000, 2_000_000, 4_000_000, MAX_BYTES,
 ];
 
 /// The smallest that SECURITY allows.
@@ -51,17 +47,24 @@ const SLACK: Duration = Duration::from_millis(400);
 
 pub(super) fn check(path: Link, rng: &mut Rng) {
     // These programs move up to a gigabyte.
-    if !rng.one_in(10) {
+    if !rng.one_in(8) {
         return;
     }
 
     let bytes = rng.pick(&SIZES);
     let container_bytes = rng.pick(&[None, Some(CONTAINER_BYTES), Some(CONTAINER_BYTES)]);
     let start = |servers, clients| Service::start(path, container_bytes, bytes, servers, clients);
-    match rng.index(3) {
+    match rng.index(4) {
         0 => forward(&start(2, rng.pick(&[2, 4]))),
         1 => meet_at_a_barrier(&start(1, rng.pick(&[3, 7]))),
-        _ => ask_beside_batches(&start(1, 4)),
+        2 => ask_beside_batches(&start(1, 4)),
+        _ => {
+            // With the largest requests, these bring nearly two budgets, or three.
+            let workers = rng.pick(&[7, 12]);
+            let bytes = rng.pick(&[bytes, MAX_BYTES, MAX_BYTES]);
+            let service = Service::start(path, Some(CONTAINER_BYTES), bytes, 1, workers);
+            hand_in_results(&service, rng);
+        }
     }
 }
 
@@ -182,6 +185,43 @@ fn ask_beside_batches(service: &Service) {
     );
 }
 
+/// All workers hand in a result at about the same time, and the handlers have nothing else to do.
+fn hand_in_results(service: &Service, rng: &mut Rng) {
+    const RULE: &str = "idle handlers take a fan-in";
+
+    let collector = &service.servers[0];
+    match rng.index(3) {
+        0 => collector.on_request(4, |_| Ok(Vec::new())).unwrap(),
+        1 => collector
+            .on_request_later(1, |_, responder| responder.reply(Ok(Vec::new())))
+            .unwrap(),
+        _ => collector.on_request_inline(|_| Ok(Vec::new())),
+    }
+
+    let timeout = service.time_for(service.clients.len());
+    let spread = rng.pick(&[Duration::ZERO, service.path.time_for(service.bytes) / 2]);
+    thread::scope(|scope| {
+        let mut workers = Vec::new();
+        for worker in &service.clients {
+            let delay = rng.up_to(spread);
+            workers.push(scope.spawn(move || {
+                thread::sleep(delay);
+                let result = vec![0; service.bytes];
+                let outcome = worker.request(service.nodes[0].id(), result, timeout);
+                judge(RULE, &outcome, false);
+            }));
+        }
+
+        // SECURITY allows the requests of an application two budgets.
+        let budget = &service.budgets.unread;
+        while !workers.iter().all(|it| it.is_finished()) {
+            let held = budget.used();
+            assert!(held < 2 * budget.limit(), "a fan-in holds {held} bytes");
+            thread::sleep(service.path.time_for(1 << 20));
+        }
+    });
+}
+
 /// Returns false if the request was refused.
 fn judge(rule: &'static str, outcome: &Result<Vec<u8>, RequestError>, may_refuse: bool) -> bool {
     match outcome {
@@ -202,7 +242,8 @@ struct Service {
     path: Link,
     /// The size of each request.
     bytes: usize,
-    budget_bytes: usize,
+    /// Those of the first server.
+    budgets: Budgets,
     /// The servers come first.
     nodes: Vec<Node>,
     servers: Vec<App>,
@@ -219,6 +260,7 @@ impl Service {
     ) -> Self {
         log::info!("requests of {bytes} bytes, in containers of {container_bytes:?}");
         let ca = nodes::new_ca();
+        let budgets = Budgets::new(container_bytes);
         let first_client = FIRST_HOST + servers;
         let mut nodes = Vec::new();
         let mut apps = Vec::new();
@@ -227,7 +269,9 @@ impl Service {
                 budgets: Budgets::new(container_bytes),
                 ..Config::default()
             };
-            if host >= first_client {
+            if host == FIRST_HOST {
+                config.budgets = budgets.clone();
+            } else if host >= first_client {
                 config.budgets = Budgets::new(None);
                 for server in FIRST_HOST..first_client {
                     network::change_both(server, host, |link| *link = path);
@@ -243,22 +287,21 @@ impl Service {
             node.wait_ready(peers, LONG).unwrap();
         }
 
-        // An inbox follows the budget of the real process.
-        let budgets = [Budgets::new(container_bytes), Budgets::default()];
         Self {
             path,
             bytes,
-            budget_bytes: budgets[0].unread.limit().min(budgets[1].unread.limit()),
+            budgets,
             nodes,
             clients: apps.split_off(servers.into()),
             servers: apps,
         }
     }
 
-    /// Returns true if one request of each caller may exceed the budget, a quarter of which anybody may take.
+    /// Returns true if one running request of each caller may exceed the inbox's limit, a quarter of which anybody may take.
+    /// That limit follows the budget of the real process, so only a small container around the tests leads here.
     fn may_refuse(&self) -> bool {
         let callers = self.nodes.len() - 1;
-        callers * self.bytes > self.budget_bytes * 3 / 4
+        callers * self.bytes > Budgets::default().unread.limit() * 3 / 4
     }
 
     /// Returns ample time for so many requests on one path.

@@ -85,6 +85,7 @@ impl World for TransportWorld {
                     "replicas forward their writes",
                     "workers pass a barrier",
                     "a quiet caller passes batches",
+                    "idle handlers take a fan-in",
                 ],
             ),
         ],
