@@ -150,11 +150,12 @@ impl App {
     /// share get through, and beyond the budget for receiving these get [`RequestError::Overloaded`]. If your
     /// program can do fewer at once, say so with [`limit_concurrency`](Self::limit_concurrency).
     ///
-    /// So that a reply can wait for the requests of other nodes, as at a barrier, a request above 64 KiB starts only after
-    /// the older ones of its caller. Small requests may have to wait behind it, so give uploads their own application.
-    /// It can still overtake a request that is on a replaced connection, or whose first packet was lost. It may then use
-    /// up its caller's share, and the older one waits until it times out. To rule that out, let a caller send its next
-    /// large request after the reply to the last.
+    /// A request above 64 KiB starts only after the older ones of its caller, so a reply may wait for the requests of other
+    /// nodes, as at a barrier. Small requests may have to wait behind such a request, so give uploads their own application.
+    ///
+    /// A large request can still overtake one whose first packet was lost, or whose connection was replaced meanwhile. On a
+    /// busy host, that is likely in a connection's first seconds. The younger request may then use up its caller's share,
+    /// and the older one times out. To rule that out, send each large request after the reply to the one before.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -49,7 +49,7 @@ pub(crate) fn share_of_moving(budget: usize, used: usize, initial_window: usize)
     Some(share(budget, used)?.max(floor))
 }
 
-/// Returns how many large messages or replies are read at a time while they take turns: as many as surely fit into half of the budget.
+/// Returns how many large units of one kind are read at a time while they take turns: as many as surely fit into half of the budget.
 pub(crate) fn turns(budget: usize, max_unit_bytes: usize) -> usize {
     (budget / 2 / max_unit_bytes.max(1)).max(1)
 }
