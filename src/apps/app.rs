@@ -399,8 +399,8 @@ impl App {
     /// Sends a message, and waits until it is in the inbox of the receiving application. For many messages, it is
     /// faster to call `send` for each, and then to wait for all of them with one [`flush`](Self::flush).
     ///
-    /// A receiver that has begun to stop does not make this call wait while it works through its backlog. It refuses the message with
-    /// [`SendErrorKind::NotConnected`], unless its program has taken it or is on its way to it.
+    /// A receiver that has begun to stop mostly spares this call the wait for its backlog. It refuses the message with
+    /// [`SendErrorKind::NotConnected`], unless its program has taken it or will reach it in time.
     /// [`flush`](Self::flush) has the details.
     ///
     /// ```
@@ -480,11 +480,11 @@ impl App {
     /// The peer also confirms at once on a connection that is being replaced or evicted. And of a sender's backlog for an
     /// application, only the newest 1,024 messages wait for their confirmation.
     ///
-    /// The message of a [`send_confirmed`](Self::send_confirmed) is refused at once if the peer can take it out of its inbox.
-    /// It cannot while the message stands behind others in a channel. The peer then confirms it as soon as the reader takes
-    /// one of those from before the stop, unless the stop is known to be short of time. A reader that quits before the end of
-    /// its channel loses that message, as it loses the others. If the reader takes nothing, the call waits until the stop
-    /// gives the channel up.
+    /// The message of a [`send_confirmed`](Self::send_confirmed) is refused as soon as the peer can take it out of its inbox,
+    /// which it cannot while the message stands behind others in a channel. The peer then measures the pace of the reader, for
+    /// a twentieth of its timeout. If that leaves time for the whole inbox, it confirms the message. A reader that quits before
+    /// the end of its channel loses that message, as it loses the others. Otherwise the call waits, and so it does while this
+    /// node has unconfirmed messages of a plain `send` for that peer.
     pub fn flush(&self, to: &NodeId, timeout: Duration) -> Result<(), SendErrorKind> {
         if *to == self.context().node {
             // Messages to this node itself are in the inbox at once.

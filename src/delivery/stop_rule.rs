@@ -4,7 +4,7 @@
 //! and holds the confirmation until then. [`decide`] has all exceptions to that rule. Each early confirmation is a promise that
 //! the program may fail to keep, which is why `node/pace.rs` limits how many messages get in.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// After this time without a take, the reader of an inbox may be the thread that waits for the sender. It is short, because that
 /// thread's call has a timeout too.
@@ -14,12 +14,12 @@ const BLOCKED_AFTER: Duration = Duration::from_millis(100);
 const MAX_HELD: usize = 1_024;
 
 /// How far the stop has come.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Stop {
     /// True while senders may still queue new messages, because a reply may depend on them.
     pub(crate) takes_new_messages: bool,
-    /// False if some inbox is known to need most of the time that is left.
-    pub(crate) has_time: bool,
+    /// The open applications whose measured pace shows that they will finish their whole inbox well before the deadline.
+    pub(crate) apps_on_schedule: Vec<Arc<str>>,
     /// After this time without a take, the reader of a channel counts as gone.
     pub(crate) max_standstill: Duration,
     /// True at the last look, after which the node waits for the program no more.
@@ -66,6 +66,8 @@ pub(crate) struct LateMessage {
     pub(crate) standstill: Duration,
     /// True if the program is seen to work on the messages from before the stop, and more of them stand before this one.
     pub(crate) is_reader_in_backlog: bool,
+    /// True if its application is among [`Stop::apps_on_schedule`].
+    pub(crate) is_on_schedule: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,7 +135,7 @@ pub(crate) fn decide(stop: &Stop, sender: &Sender, message: &LateMessage) -> Dec
 
     if sender.has_recalled || message.is_being_withdrawn {
         let can_leave_inbox = message.is_for_handler || stop.gives_up_after(message.standstill);
-        if !can_leave_inbox && message.is_reader_in_backlog && stop.has_time {
+        if !can_leave_inbox && message.is_reader_in_backlog && message.is_on_schedule {
             return Decision::Confirm(WhyConfirm::ReaderWillReachIt);
         }
         return Decision::Refuse(WhyRefuse::Recalled);
@@ -177,7 +179,7 @@ mod tests {
         ForHandler,
         Standstill(Duration),
         InBacklog,
-        NoTime,
+        OnSchedule,
     }
 
     use Fact::*;
@@ -215,13 +217,14 @@ mod tests {
         (&[SenderRecalls],                                        Refuse(Recalled)),
         (&[BeingWithdrawn],                                       Refuse(Recalled)),
 
-        (&[SenderRecalls, InBacklog],                             Confirm(ReaderWillReachIt)),
-        (&[BeingWithdrawn, InBacklog],                            Confirm(ReaderWillReachIt)),
-        (&[SenderRecalls, InBacklog, NoTime],                     Refuse(Recalled)),
-        (&[SenderRecalls, InBacklog, ForHandler],                 Refuse(Recalled)),
-        (&[SenderRecalls, InBacklog, Standstill(MAX_STANDSTILL)], Refuse(Recalled)),
-        (&[SenderRecalls, InBacklog, StopIsOver],                 Refuse(Recalled)),
-        (&[SenderWaits, InBacklog],                               Hold),
+        (&[SenderRecalls, InBacklog, OnSchedule],                 Confirm(ReaderWillReachIt)),
+        (&[BeingWithdrawn, InBacklog, OnSchedule],                Confirm(ReaderWillReachIt)),
+        (&[SenderRecalls, InBacklog],                             Refuse(Recalled)),
+        (&[SenderRecalls, OnSchedule],                            Refuse(Recalled)),
+        (&[SenderRecalls, InBacklog, OnSchedule, ForHandler],     Refuse(Recalled)),
+        (&[SenderRecalls, InBacklog, OnSchedule, StopIsOver],     Refuse(Recalled)),
+        (&[SenderRecalls, InBacklog, OnSchedule, Standstill(MAX_STANDSTILL)], Refuse(Recalled)),
+        (&[SenderWaits, InBacklog, OnSchedule],                   Hold),
 
         (&[StopIsOver, ForHandler, SenderWaits],                  Refuse(HandlersHaveEnded)),
         (&[StopIsOver, ForHandler],                               Hold),
@@ -231,7 +234,6 @@ mod tests {
 
     fn decide_with(facts: &[Fact]) -> Decision {
         let mut stop = Stop {
-            has_time: true,
             max_standstill: MAX_STANDSTILL,
             ..Stop::default()
         };
@@ -255,7 +257,7 @@ mod tests {
                 ForHandler => message.is_for_handler = true,
                 Standstill(time) => message.standstill = time,
                 InBacklog => message.is_reader_in_backlog = true,
-                NoTime => stop.has_time = false,
+                OnSchedule => message.is_on_schedule = true,
             }
         }
         decide(&stop, &sender, &message)

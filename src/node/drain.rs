@@ -15,7 +15,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -322,19 +325,42 @@ impl<'a> Drain<'a> {
     /// Returns false if an inbox needs most of the time that is left. To avoid a deadlock, the node may have to confirm a further
     /// message before it is taken. That one could then be dropped, whereas a refusal tells its sender.
     fn has_time_for_more(&mut self) -> bool {
-        let remaining = self.deadline.saturating_duration_since(Instant::now());
-        let min_sample = self.limits.total / 20;
+        let spare = self.spare_time();
+        let min_sample = self.min_sample();
         self.paces
             .iter_mut()
             .filter_map(|pace| pace.time_needed(min_sample))
-            .all(|needed| needed < remaining / 4 * 3)
+            .all(|needed| needed < spare)
+    }
+
+    /// Leaves out an application whose pace is still unknown, and a closed one, for which the stop does not wait.
+    fn apps_on_schedule(&mut self) -> Vec<Arc<str>> {
+        let spare = self.spare_time();
+        let min_sample = self.min_sample();
+        let mut names = Vec::new();
+        for pace in &mut self.paces {
+            let needed = pace.time_needed(min_sample);
+            if needed.is_some_and(|it| it < spare) && !pace.inbox.is_gone() {
+                names.push(Arc::clone(&pace.inbox.name));
+            }
+        }
+        names
+    }
+
+    /// Returns the time that an inbox may need. The rest is a margin, because its pace is an estimate.
+    fn spare_time(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now()) / 4 * 3
+    }
+
+    fn min_sample(&self) -> Duration {
+        self.limits.total / 20
     }
 
     fn facts(&mut self) -> Stop {
         let admission = self.shared.snapshot.registry.admission.get();
         Stop {
             takes_new_messages: admission == Admission::Messages,
-            has_time: self.has_time_for_more(),
+            apps_on_schedule: self.apps_on_schedule(),
             max_standstill: self.limits.stalled,
             is_over: false,
         }

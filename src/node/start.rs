@@ -211,6 +211,7 @@ impl Builder {
             assemblies: Assemblies::new(
                 &self.transport.budgets.unread,
                 self.transport.max_message_bytes,
+                self.transport.stream_window as usize,
             ),
             notices,
             reactor: Arc::new(Waker::new()?),

@@ -59,6 +59,45 @@ fn a_confirmed_send_gets_no_promise_from_a_channel_that_nobody_reads() {
 }
 
 #[test]
+fn a_confirmed_send_gets_no_promise_for_a_backlog_that_the_stop_will_not_wait_for() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            for (backlog, reader) in [(400, Reader::Thread), (80, Reader::ClosesAtLeaving)] {
+                let outcome = confirmed_behind(backlog, reader).play(far());
+                assert!(outcome.result.is_err(), "{outcome:?}");
+            }
+        });
+    });
+}
+
+#[test]
+fn many_confirmed_sends_behind_a_short_backlog_fail_over_and_do_not_prolong_the_stop() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let pair = Pair::start(far());
+            let send = || pair.client.send_confirmed(pair.nodes[1].id(), "", LONG);
+            for _ in 0..4 {
+                send().unwrap();
+            }
+
+            thread::scope(|scope| {
+                scope.spawn(|| {
+                    pair.server
+                        .messages()
+                        .iter()
+                        .for_each(|_job| thread::sleep(JOB))
+                });
+                let calls: Vec<_> = (0..40).map(|_| scope.spawn(send)).collect();
+                assert!(pair.stop() < SECOND);
+                for call in calls {
+                    assert!(!call.join().unwrap().unwrap_err().kind.may_have_arrived());
+                }
+            });
+        });
+    });
+}
+
+#[test]
 fn a_confirmed_send_still_fails_over_if_its_message_can_leave_the_inbox() {
     kit::alone(|| {
         kernel::run(1, || {
@@ -72,12 +111,20 @@ fn a_confirmed_send_still_fails_over_if_its_message_can_leave_the_inbox() {
 }
 
 #[test]
-fn a_reader_that_closes_its_application_during_the_stop_confirms_what_it_handles() {
+fn a_stop_tells_the_senders_of_an_application_that_is_closed_meanwhile_what_it_has_handled() {
     kit::alone(|| {
         kernel::run(1, || {
-            let outcome = confirmed_behind(80, Reader::ClosesAtLeaving).play(far());
+            let orders = Orders {
+                call: Call::Flush,
+                ..confirmed_behind(6, Reader::ClosesAtLeaving)
+            };
+            let outcome = orders.play(far());
             assert_eq!(outcome.result, Ok(()));
             assert!(outcome.is_last_handled);
+
+            let outcome = confirmed_behind(6, Reader::ClosesAtLeaving).play(far());
+            assert!(outcome.result.is_err_and(|it| !it.may_have_arrived()));
+            assert!(!outcome.is_last_handled);
         });
     });
 }

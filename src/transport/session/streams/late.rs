@@ -63,6 +63,7 @@ impl Unconfirmed {
             is_for_handler: self.inbox.is_read_by_handlers(),
             standstill: self.inbox.late_standstill(now),
             is_reader_in_backlog: self.inbox.is_reader_in_backlog(),
+            is_on_schedule: stop.apps_on_schedule.contains(&self.inbox.name),
         };
 
         while let Some(oldest) = self.tickets.front() {

@@ -224,9 +224,8 @@ impl Orders {
     fn may_leave_in_doubt(&self) -> bool {
         match (self.reader, self.call) {
             (Reader::Handler | Reader::Thread, _) => false,
-            (Reader::ClosesAtLeaving, Call::SendConfirmed) => false,
             // The stop waits only a second for the reader of a closed application.
-            (Reader::ClosesAtLeaving, Call::Flush) => self.work() > Duration::from_millis(900),
+            (Reader::ClosesAtLeaving, _) => self.work() > Duration::from_millis(900),
             (Reader::Absent, Call::SendConfirmed) => self.backlog > 0,
             (Reader::Absent, Call::Flush) => true,
         }
