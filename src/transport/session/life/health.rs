@@ -153,7 +153,12 @@ impl Health {
     /// Returns true if the peer answers no pings and sends nothing else. Unanswered pings alone prove little,
     /// because a ping may wait behind other data.
     pub(crate) fn is_silent(&self, now: Instant, interval: Duration) -> bool {
-        self.missed >= PINGS_MISSED && now >= self.heard_at + 2 * interval
+        self.missed >= PINGS_MISSED && self.is_unheard(now, interval)
+    }
+
+    /// Returns true if nothing has arrived for two intervals of pings.
+    pub(crate) fn is_unheard(&self, now: Instant, interval: Duration) -> bool {
+        now >= self.heard_at + 2 * interval
     }
 
     pub(crate) fn show(&self, info: &mut ConnectionInfo, now: Instant) {

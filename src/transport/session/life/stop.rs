@@ -228,8 +228,8 @@ impl Session {
     /// Returns true if replies may be on their way over a draining connection. The peer learns of the leave on another one, and
     /// so does not count them. A peer that has fallen silent will not get them.
     pub(crate) fn has_unacknowledged_replies(&self, now: Instant) -> bool {
-        let is_silent = self.life.health.is_silent(now, self.config.ping_interval);
-        if !self.phase.is_draining() || self.has_peer_finished() || is_silent {
+        let is_unheard = self.life.health.is_unheard(now, self.config.ping_interval);
+        if !self.phase.is_draining() || self.has_peer_finished() || is_unheard {
             return false;
         }
 
