@@ -150,12 +150,9 @@ impl App {
     /// share get through, and beyond the budget for receiving these get [`RequestError::Overloaded`]. If your
     /// program can do fewer at once, say so with [`limit_concurrency`](Self::limit_concurrency).
     ///
-    /// A request above 64 KiB starts only after the older ones of its caller, so a reply may wait for the requests of other
-    /// nodes, as at a barrier. Small requests may have to wait behind such a request, so give uploads their own application.
-    ///
-    /// A large request can still overtake one whose first packet was lost, or whose connection was replaced meanwhile. On a
-    /// busy host, that is likely in a connection's first seconds. The younger request may then use up its caller's share,
-    /// and the older one times out. To rule that out, send each large request after the reply to the one before.
+    /// A request above 64 KiB can overtake an older one of its caller, for example if it is smaller, or if their connection
+    /// is replaced meanwhile. It may then use up its caller's share. If its reply waits for the older request, as at a
+    /// barrier with several parts, both time out. To rule that out, send each large request after the reply to the one before.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -184,9 +181,7 @@ impl App {
             while let Some((request, responder)) = inbox.requests.next(None) {
                 catch_panic(inbox, || handler(request, responder));
             }
-        })?;
-        self.inbox().requests.keep_order();
-        Ok(())
+        })
     }
 
     /// Starts `workers` threads that call `handler` for each stream that a peer opens. A handler gets at least one thread,

@@ -13,6 +13,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    mem,
     sync::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
@@ -50,15 +51,25 @@ pub(crate) struct Assemblies {
     /// What all requests hold. Only they make memory short for requests, which unread messages would otherwise slow down
     /// for ever.
     bytes_of_requests: AtomicUsize,
+    /// The number of requests that have an [`Assembly`].
     requests: AtomicUsize,
     /// So many units at the head of each queue have their turn.
     turns: usize,
     queues: Mutex<BTreeMap<QueueName, VecDeque<Waiter>>>,
+    /// So much of each unit arrives in any case.
+    window_bytes: usize,
+    /// What the requests of each application hold beyond their first windows. Counting those too would make requests take
+    /// turns for the mere length of a batch, and counting all applications together for the overload of another one.
+    excess_by_app: Mutex<BTreeMap<String, usize>>,
     next_id: AtomicU64,
 }
 
 impl Assemblies {
-    pub(crate) fn new(budget: &Arc<Budget>, max_unit_bytes: usize) -> Arc<Self> {
+    pub(crate) fn new(
+        budget: &Arc<Budget>,
+        max_unit_bytes: usize,
+        window_bytes: usize,
+    ) -> Arc<Self> {
         Arc::new(Self {
             budget: Arc::clone(budget),
             bytes: AtomicUsize::new(0),
@@ -66,6 +77,8 @@ impl Assemblies {
             requests: AtomicUsize::new(0),
             turns: buffers::turns(budget.limit(), max_unit_bytes),
             queues: Mutex::default(),
+            window_bytes,
+            excess_by_app: Mutex::default(),
             next_id: AtomicU64::new(0),
         })
     }
@@ -90,6 +103,7 @@ impl Assemblies {
             },
             waker: Arc::clone(waker),
             charge: Charge::on(&self.budget),
+            excess_bytes: 0,
             position: Position::Outside,
         }
     }
@@ -120,12 +134,15 @@ pub(crate) struct Assembly {
     queue: QueueName,
     waker: Arc<Waker>,
     charge: Charge,
+    /// This request's part of [`Assemblies::excess_by_app`].
+    excess_bytes: usize,
     position: Position,
 }
 
 impl Assembly {
     pub(crate) fn set_bytes(&mut self, bytes: usize) {
         if self.queue.kind == UnitKind::Request {
+            self.set_excess(bytes.saturating_sub(self.all.window_bytes));
             let total = &self.all.bytes_of_requests;
             total.fetch_add(bytes, Relaxed);
             total.fetch_sub(self.charge.bytes(), Relaxed);
@@ -141,6 +158,23 @@ impl Assembly {
         matches!(self.position, Position::Turn { .. })
     }
 
+    fn set_excess(&mut self, excess_bytes: usize) {
+        let before = mem::replace(&mut self.excess_bytes, excess_bytes);
+        if before == excess_bytes {
+            return;
+        }
+
+        let mut by_app = self.all.excess_by_app.lock();
+        let Some(total) = by_app.get_mut(&self.queue.app) else {
+            by_app.insert(self.queue.app.clone(), excess_bytes);
+            return;
+        };
+        *total = *total + excess_bytes - before;
+        if *total == 0 {
+            by_app.remove(&self.queue.app);
+        }
+    }
+
     pub(crate) fn is_memory_short(&self) -> bool {
         self.all.is_short(self.queue.kind)
     }
@@ -150,11 +184,18 @@ impl Assembly {
             return self.is_memory_short();
         }
 
-        // A turn can mean a wait for slow senders. So requests grow side by side while they fit the budget together, and
-        // beyond that up to an equal share of it.
+        // A turn can mean a wait for slow senders. So the requests of an application grow side by side while they fit the
+        // budget together, and beyond that up to an equal share of it.
         let budget_bytes = self.all.budget.limit();
         let share_bytes = budget_bytes / self.all.requests.load(Relaxed);
-        self.all.bytes_of_requests.load(Relaxed) > budget_bytes && self.charge.bytes() > share_bytes
+        if self.charge.bytes() <= share_bytes {
+            return false;
+        }
+
+        let by_app = self.all.excess_by_app.lock();
+        by_app
+            .get(&self.queue.app)
+            .is_some_and(|excess| *excess > budget_bytes)
     }
 
     pub(crate) fn wake_connection(&self) {
@@ -243,10 +284,11 @@ mod tests {
     use crate::delivery::memory::Budgets;
 
     const UNIT_BYTES: usize = 100;
+    const WINDOW_BYTES: usize = 10;
 
     /// Returns four half units, of which two can have their turn.
     fn four(budgets: &Budgets) -> [Assembly; 4] {
-        let all = Assemblies::new(&budgets.unread, UNIT_BYTES);
+        let all = Assemblies::new(&budgets.unread, UNIT_BYTES, WINDOW_BYTES);
         let waker = Arc::new(Waker::new().unwrap());
         [(); 4].map(|()| {
             let mut unit = all.begin("reports", UnitKind::Message, &waker);
@@ -280,7 +322,7 @@ mod tests {
     #[test]
     fn a_request_needs_a_turn_only_beyond_the_budget_and_above_its_share() {
         let budgets = Budgets::new(Some(4 * UNIT_BYTES));
-        let all = Assemblies::new(&budgets.unread, UNIT_BYTES);
+        let all = Assemblies::new(&budgets.unread, UNIT_BYTES, WINDOW_BYTES);
         let waker = Arc::new(Waker::new().unwrap());
         let begin = |app, kind, bytes| {
             let mut unit = all.begin(app, kind, &waker);
@@ -289,21 +331,26 @@ mod tests {
         };
 
         let message = begin("store", UnitKind::Message, UNIT_BYTES);
-        let mut small = begin("store", UnitKind::Request, 10);
+        let mut small = begin("store", UnitKind::Request, WINDOW_BYTES);
         assert!(message.is_memory_short() && !small.is_memory_short());
 
-        let mut first = begin("store", UnitKind::Request, 45);
-        let mut second = begin("store", UnitKind::Request, 45);
+        let mut other = begin("search", UnitKind::Request, UNIT_BYTES);
+        let mut first = begin("store", UnitKind::Request, 60);
+        let mut second = begin("store", UnitKind::Request, 60);
         assert!(first.may_grow() && second.may_grow());
-        assert!(!first.has_turn(), "all fit the budget");
+        assert!(
+            !first.has_turn(),
+            "first windows and other applications do not count"
+        );
 
-        let mut other = begin("search", UnitKind::Request, 45);
+        second.set_bytes(61);
         assert!(first.may_grow() && first.has_turn());
         assert!(!second.may_grow());
         assert!(small.may_grow() && !small.has_turn());
-        assert!(other.may_grow(), "its application has its own turn");
+        assert!(other.may_grow() && !other.has_turn());
 
         drop((message, small, other, first, second));
+        assert!(all.excess_by_app.lock().is_empty());
         assert_eq!(all.bytes_of_requests.load(Relaxed), 0);
         assert_eq!(all.requests.load(Relaxed), 0);
         assert!(all.queues.lock().is_empty());

@@ -24,7 +24,7 @@ use crate::{
         inbox::{Inbox, InlineMessages, InlineRequests, Message, Permit},
         order::StreamOrder,
         request::{Answer, PendingRequest, Request},
-        request_queue::{Arrival, NotQueued},
+        request_queue::NotQueued,
         stream::Stream,
         work::Admission,
     },
@@ -252,7 +252,7 @@ impl<'a> NodeHost<'a> {
         app: &str,
         id: u64,
         timing: &Timing,
-        arrival: Arrival,
+        needs_no_room: bool,
         outbox: &mut Outbox,
     ) -> Result<Admitted<Destination>, Refusal> {
         let connection = self.connection;
@@ -301,11 +301,11 @@ impl<'a> NodeHost<'a> {
             let admitted =
                 inbox
                     .requests
-                    .admit(self.now, &from, timing, arrival, &connection.waker);
+                    .admit(self.now, &from, timing, needs_no_room, &connection.waker);
             self.warn_if_overloaded(&inbox);
             match admitted {
                 Ok(()) => {}
-                Err(NotQueued::NoRoom | NotQueued::OutOfOrder) => return Ok(Admitted::Later),
+                Err(NotQueued::NoRoom) => return Ok(Admitted::Later),
                 Err(NotQueued::Refused(answer)) => {
                     connection.push_refusal(outbox, &inbox.name, id, answer);
                     return Ok(Admitted::Refused);
@@ -434,11 +434,8 @@ impl Host for NodeHost<'_> {
         outbox: &mut Outbox,
     ) -> Result<Admitted<()>, Refusal> {
         // An expired request is refused at once, because its stream must reach its end even while the inbox is full.
-        let arrival = Arrival {
-            needs_no_room: timing.deadline < self.now,
-            overtakes: false,
-        };
-        let admitted = self.admit_request(app, head.id, timing, arrival, outbox)?;
+        let is_expired = timing.deadline < self.now;
+        let admitted = self.admit_request(app, head.id, timing, is_expired, outbox)?;
         Ok(match admitted {
             Admitted::Yes(_) => Admitted::Yes(()),
             Admitted::Later => Admitted::Later,
@@ -451,7 +448,7 @@ impl Host for NodeHost<'_> {
         app: &str,
         head: &RequestHead,
         timing: &Timing,
-        arrival: Arrival,
+        has_turn: bool,
         unit: Cow<'_, [u8]>,
         outbox: &mut Outbox,
     ) -> Result<Taken, Refusal> {
@@ -461,7 +458,7 @@ impl Host for NodeHost<'_> {
             inbox,
             inline_handler,
             from,
-        } = match self.admit_request(app, id, timing, arrival, outbox)? {
+        } = match self.admit_request(app, id, timing, has_turn, outbox)? {
             Admitted::Yes(destination) => destination,
             Admitted::Later => return Ok(Taken::Later(unit.into_owned())),
             Admitted::Refused => return Ok(Taken::Yes),

@@ -13,7 +13,6 @@ use crate::{
         inbox::{Inbox, Permit},
         late::Ticket,
         order::StreamOrder,
-        request_queue::Arrival,
         work::Admission,
     },
     names::NodeId,
@@ -56,12 +55,13 @@ pub(crate) trait Host {
         timing: &Timing,
         outbox: &mut Outbox,
     ) -> Result<Admitted<()>, Refusal>;
+    /// A request that `has_turn` has found room in the inbox before, and keeps it.
     fn take_request(
         &mut self,
         app: &str,
         head: &RequestHead,
         timing: &Timing,
-        arrival: Arrival,
+        has_turn: bool,
         unit: Cow<'_, [u8]>,
         outbox: &mut Outbox,
     ) -> Result<Taken, Refusal>;
@@ -98,7 +98,7 @@ pub(crate) enum Taken {
 /// Whether an application can take a request.
 pub(crate) enum Admitted<T> {
     Yes(T),
-    /// The connection is woken when the request may try again.
+    /// The connection is woken when there is room.
     Later,
     /// The answer is in the outbox.
     Refused,

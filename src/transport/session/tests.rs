@@ -84,7 +84,6 @@ mod of_two {
             assembly::{Assemblies, Assembly, UnitKind},
             inbox::Permit,
             order::StreamOrder,
-            request_queue::Arrival,
             stream::Given,
             work::Admission,
         },
@@ -130,7 +129,8 @@ mod of_two {
         fn begin_assembly(&self, app: &str, kind: UnitKind) -> Assembly {
             let config = Config::default();
             let waker = Arc::new(Waker::new().unwrap());
-            Assemblies::new(&config.budgets.unread, config.max_message_bytes)
+            let window = config.stream_window as usize;
+            Assemblies::new(&config.budgets.unread, config.max_message_bytes, window)
                 .begin(app, kind, &waker)
         }
         fn admit_partial_request(
@@ -178,7 +178,7 @@ mod of_two {
             _: &str,
             _: &RequestHead,
             _: &Timing,
-            _: Arrival,
+            _: bool,
             unit: Cow<'_, [u8]>,
             _: &mut Outbox,
         ) -> Result<Taken, Refusal> {

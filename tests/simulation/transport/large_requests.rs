@@ -263,6 +263,30 @@ fn no_request_waits_for_a_turn_while_all_fit_the_budget() {
 }
 
 #[test]
+fn the_batches_of_far_callers_arrive_side_by_side_although_their_first_windows_exceed_the_budget() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let [alone, together] = [1, 6].map(|callers| {
+                for far in 1..=callers {
+                    network::change_both(0, far, |link| link.delay = Duration::from_millis(50));
+                }
+                let service = Service::start(callers, 16 * MIB, Duration::ZERO);
+                let began_at = now();
+                let batches: Vec<_> = (0..8 * usize::from(callers))
+                    .map(|number| service.upload(number / 8, 0, 2_000_000))
+                    .collect();
+                for request in batches {
+                    request.wait().unwrap();
+                }
+                now() - began_at
+            });
+
+            assert!(together < 3 * alone, "{together:?}, {alone:?}");
+        });
+    });
+}
+
+#[test]
 fn beyond_the_budget_only_a_request_above_its_share_waits_for_slow_uploads() {
     kit::alone(|| {
         kernel::run(1, || {

@@ -1,11 +1,8 @@
 //! Tests which of a caller's requests can overtake a large one.
 
-use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, thread};
 
-use kit::worlds::transport::{
-    kernel::{self, network, now},
-    nodes::LONG,
-};
+use kit::worlds::transport::kernel::{self, network};
 use nodosum::{PendingReply, RequestError, Responder, unversioned::transport::Config};
 use parking_lot::Mutex;
 
@@ -27,7 +24,7 @@ const PART_BYTES: usize = 6 * MIB;
 struct Barrier {
     service: Service,
     /// The first parts of all workers but the late one. They use up the budget for running requests.
-    early: Vec<PendingReply>,
+    _early: Vec<PendingReply>,
 }
 
 impl Barrier {
@@ -50,7 +47,10 @@ impl Barrier {
             .map(|worker| service.upload(worker, 0, PART_BYTES))
             .collect();
         thread::sleep(SECOND);
-        Self { service, early }
+        Self {
+            service,
+            _early: early,
+        }
     }
 
     fn send_late(&self, part: u8, bytes: usize) -> PendingReply {
@@ -60,27 +60,27 @@ impl Barrier {
     }
 }
 
+/// If large requests had to start in their order, each result would use up its worker's share, and no manifest could follow.
 #[test]
-fn a_smaller_part_does_not_take_the_place_of_an_earlier_one_at_a_barrier() {
+fn a_barrier_passes_whose_workers_send_a_result_and_then_a_manifest() {
     kit::alone(|| {
         kernel::run(1, || {
-            // Beside the larger of these, the second part gets no stream of its own.
-            for first_bytes in [9 * MIB, 12 * MIB] {
-                let barrier = Barrier::start(&Config::default());
-                let began_at = now();
-                let first = barrier.send_late(0, first_bytes);
-                let second = barrier.send_late(1, PART_BYTES);
-                first.wait().unwrap();
-
-                let others: Vec<_> = (0..LATE_WORKER)
-                    .map(|worker| barrier.service.upload(worker, 1, 1))
-                    .collect();
-                second.wait().unwrap();
-                let took = now() - began_at;
-                assert!(took < SECOND / 2, "a part waited for a ping: {took:?}");
-                for part in barrier.early.into_iter().chain(others) {
-                    part.wait().unwrap();
+            let service = Service::without_handler(WORKERS as u8, BUDGET_BYTES, &Config::default());
+            let arrivals = Mutex::new(Vec::new());
+            let collect = move |_, responder: Responder| {
+                let mut arrivals = arrivals.lock();
+                arrivals.push(responder);
+                if arrivals.len() == 2 * WORKERS {
+                    arrivals.drain(..).for_each(|it| it.reply(Ok(Vec::new())));
                 }
+            };
+            service.server.on_request_later(1, collect).unwrap();
+
+            let parts: Vec<_> = (0..WORKERS)
+                .flat_map(|worker| [8_000_000, 100_000].map(|it| service.upload(worker, 0, it)))
+                .collect();
+            for part in parts {
+                part.wait().unwrap();
             }
         });
     });
@@ -110,79 +110,20 @@ fn a_part_that_overtakes_on_a_new_connection_holds_up_a_barrier_until_it_is_give
     });
 }
 
-/// Returns a service whose only caller has 1 MB/s, and whose handler may reply later.
-fn deferring_service() -> Service {
-    network::change_both(0, 1, |link| link.mbit = 8);
-    let service = Service::without_handler(1, BUDGET_BYTES, &Config::default());
-    service
-        .server
-        .on_request_later(1, |_, responder| responder.reply(Ok(Vec::new())))
-        .unwrap();
-    service
-}
-
 #[test]
-fn a_large_request_passes_an_upload_if_the_handler_cannot_reply_later() {
+fn a_large_request_passes_the_slow_upload_of_its_caller() {
     kit::alone(|| {
         kernel::run(1, || {
             network::change_both(0, 1, |link| link.mbit = 8);
-            let service = Service::start(1, BUDGET_BYTES, Duration::ZERO);
+            let service = Service::without_handler(1, BUDGET_BYTES, &Config::default());
+            service
+                .server
+                .on_request_later(1, |_, responder| responder.reply(Ok(Vec::new())))
+                .unwrap();
+
             let upload = service.upload(0, 0, 8 * MIB);
             service.upload(0, 1, 100_000).wait().unwrap();
             assert!(!upload.is_ready());
-        });
-    });
-}
-
-#[test]
-fn a_small_request_passes_an_upload_and_a_large_one_that_waits_for_it() {
-    kit::alone(|| {
-        kernel::run(1, || {
-            let service = deferring_service();
-            let upload = service.upload(0, 0, 8 * MIB);
-            let waiting = service.upload(0, 1, 100_000);
-            thread::sleep(3 * SECOND);
-
-            service.upload(0, 2, 100).wait().unwrap();
-            assert!(!upload.is_ready() && !waiting.is_ready());
-            waiting.wait().unwrap();
-        });
-    });
-}
-
-#[test]
-fn a_request_stops_waiting_for_an_older_one_that_is_given_up() {
-    kit::alone(|| {
-        kernel::run(1, || {
-            let service = deferring_service();
-            let upload = service.upload(0, 0, 16 * MIB);
-            let waiting = service.upload(0, 1, 100_000);
-            thread::sleep(3 * SECOND);
-            assert!(!waiting.is_ready());
-
-            drop(upload);
-            let began_at = now();
-            waiting.wait().unwrap();
-            assert!(now() - began_at < 3 * SECOND, "{:?}", now() - began_at);
-        });
-    });
-}
-
-#[test]
-fn a_stop_refuses_a_request_that_waits_for_an_older_one_before_that_has_arrived() {
-    kit::alone(|| {
-        kernel::run(1, || {
-            let service = deferring_service();
-            let upload = service.upload(0, 0, 8 * MIB);
-            let waiting = service.upload(0, 1, 100_000);
-            thread::sleep(3 * SECOND);
-
-            thread::scope(|scope| {
-                scope.spawn(|| service.nodes[0].shutdown(LONG));
-                let refusal = RequestError::NotConnected(service.id().clone());
-                assert_eq!(waiting.wait(), Err(refusal));
-                assert!(!upload.is_ready());
-            });
         });
     });
 }

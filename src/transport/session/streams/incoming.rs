@@ -12,7 +12,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use super::{late::Unconfirmed, raw_read::Reset};
 use crate::{
-    delivery::{assembly::Assembly, order::StreamOrder, request::Answer, request_queue::Arrival},
+    delivery::{assembly::Assembly, order::StreamOrder, request::Answer},
     observe::rows::Side,
     transport::{
         Notice,
@@ -55,11 +55,11 @@ pub(crate) struct Incoming {
     /// Bytes that this node has taken from quiche, but cannot process yet. On a raw stream, these are the bytes that
     /// came together with the preamble, and the application's next read returns them.
     pub(crate) leftover: Vec<u8>,
-    /// A complete message or request that waits for room in the application's inbox, or for an older request.
+    /// A complete message or request that waits for room in the application's inbox.
     pub(crate) blocked: Option<Vec<u8>>,
     /// Set while the partial or blocked unit is large.
     pub(super) assembly: Option<Assembly>,
-    /// True while the partial or blocked request may wait for an older one of its caller.
+    /// True while the partial request waits for an older one of its caller.
     pub(super) awaits_older_request: bool,
     /// The number of messages that have reached the application's inbox.
     pub(super) delivered: u64,
@@ -809,18 +809,16 @@ impl Session {
                 if timing.deadline < cycle.now {
                     self.check_peer_clock(cycle.now);
                 }
-
-                let app = &preamble.app;
-                let is_large = unit.len() > framing::MAX_FRAME_BYTES;
-                let arrival = Arrival {
-                    needs_no_room: incoming.has_turn(),
-                    overtakes: is_large && self.has_older_request(app, head.id),
-                };
-                incoming.awaits_older_request = arrival.overtakes;
+                let has_turn = incoming.has_turn();
                 let outbox = &mut self.outbox;
-                return cycle
-                    .host
-                    .take_request(app, &head, &timing, arrival, unit, outbox);
+                return cycle.host.take_request(
+                    &preamble.app,
+                    &head,
+                    &timing,
+                    has_turn,
+                    unit,
+                    outbox,
+                );
             }
             StreamKind::Replies | StreamKind::LargeReply => {
                 self.take_reply(cycle, incoming.app(), unit)?;

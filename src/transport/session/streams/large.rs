@@ -134,7 +134,7 @@ impl Session {
     }
 
     /// Returns true if a request of `app` with a lower id is partial or blocked on this connection.
-    pub(super) fn has_older_request(&self, app: &str, id: u64) -> bool {
+    fn has_older_request(&self, app: &str, id: u64) -> bool {
         self.incoming().any(|(_, other)| {
             other.next_request().is_some_and(|it| it.id < id) && other.app() == app
         })
