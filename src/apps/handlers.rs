@@ -150,9 +150,10 @@ impl App {
     /// share get through, and beyond the budget for receiving these get [`RequestError::Overloaded`]. If your
     /// program can do fewer at once, say so with [`limit_concurrency`](Self::limit_concurrency).
     ///
-    /// A request above 64 KiB can overtake an older one of its caller, for example if it is smaller, or if their connection
-    /// is replaced meanwhile. It may then use up its caller's share. If its reply waits for the older request, as at a
-    /// barrier with several parts, both time out. To rule that out, send each large request after the reply to the one before.
+    /// A caller's large requests of one size start in their order, so a reply may wait for the requests of other nodes, as at a
+    /// barrier. A request can still overtake a larger one, or one whose connection is replaced meanwhile, which is likely in a
+    /// connection's first seconds on a busy host. It may then use up its caller's share. If its reply waits for the older
+    /// request, both time out. To rule that out, send each large request after the reply to the one before.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -27,7 +27,7 @@ pub(super) struct Service {
     pub(super) server: App,
     pub(super) callers: Vec<App>,
     /// The first byte of each request that has run.
-    handled: Arc<Mutex<Vec<u8>>>,
+    pub(super) handled: Arc<Mutex<Vec<u8>>>,
 }
 
 impl Service {

@@ -1,8 +1,8 @@
 //! Tests which of a caller's requests can overtake a large one.
 
-use std::{collections::BTreeMap, sync::Arc, thread};
+use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
 
-use kit::worlds::transport::kernel::{self, network};
+use kit::worlds::transport::kernel::{self, network, now};
 use nodosum::{PendingReply, RequestError, Responder, unversioned::transport::Config};
 use parking_lot::Mutex;
 
@@ -60,7 +60,34 @@ impl Barrier {
     }
 }
 
-/// If large requests had to start in their order, each result would use up its worker's share, and no manifest could follow.
+#[test]
+fn large_requests_of_one_size_start_in_their_order_although_packets_are_lost() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            network::change_both(0, 1, |link| {
+                link.delay = SECOND / 200;
+                link.loss_permille = 30;
+            });
+            let service = Service::start(1, BUDGET_BYTES, Duration::ZERO);
+
+            let began_at = now();
+            for batch in 0..5 {
+                let parts: Vec<_> = (0..8)
+                    .map(|part| service.upload(0, 8 * batch + part, 300_000))
+                    .collect();
+                for part in parts {
+                    part.wait().unwrap();
+                }
+            }
+
+            assert_eq!(*service.handled.lock(), Vec::from_iter(0..40));
+            let took = now() - began_at;
+            assert!(took < 3 * SECOND, "a request waited for a ping: {took:?}");
+        });
+    });
+}
+
+/// If all large requests had to start in their order, each result would use up its worker's share, and no manifest could follow.
 #[test]
 fn a_barrier_passes_whose_workers_send_a_result_and_then_a_manifest() {
     kit::alone(|| {

@@ -55,11 +55,11 @@ pub(crate) struct Incoming {
     /// Bytes that this node has taken from quiche, but cannot process yet. On a raw stream, these are the bytes that
     /// came together with the preamble, and the application's next read returns them.
     pub(crate) leftover: Vec<u8>,
-    /// A complete message or request that waits for room in the application's inbox.
+    /// A complete message or request that waits for room in the application's inbox, or for an older request.
     pub(crate) blocked: Option<Vec<u8>>,
     /// Set while the partial or blocked unit is large.
     pub(super) assembly: Option<Assembly>,
-    /// True while the partial request waits for an older one of its caller.
+    /// True while the partial or blocked request waits for an older one of its caller.
     pub(super) awaits_older_request: bool,
     /// The number of messages that have reached the application's inbox.
     pub(super) delivered: u64,
@@ -809,6 +809,13 @@ impl Session {
                 if timing.deadline < cycle.now {
                     self.check_peer_clock(cycle.now);
                 }
+
+                incoming.awaits_older_request =
+                    self.would_overtake(&preamble.app, head.id, unit.len());
+                if incoming.awaits_older_request {
+                    return Ok(Taken::Later(unit.into_owned()));
+                }
+
                 let has_turn = incoming.has_turn();
                 let outbox = &mut self.outbox;
                 return cycle.host.take_request(

@@ -21,9 +21,14 @@ impl Incoming {
         }
     }
 
+    /// Returns how much has arrived of the unit that is partial or blocked.
+    fn unit_bytes(&self) -> usize {
+        self.partial_bytes() - self.leftover.len()
+    }
+
     /// Charges the unit that is partial or blocked, unless it is small.
     pub(super) fn charge_unit(&mut self, host: &dyn Host) {
-        let bytes = self.partial_bytes() - self.leftover.len();
+        let bytes = self.unit_bytes();
         if bytes <= MAX_FRAME_BYTES || self.refused {
             self.assembly = None;
             return;
@@ -133,21 +138,45 @@ impl Session {
             .admit_partial_request(incoming.app(), head, &timing, &mut self.outbox)
     }
 
-    /// Returns true if a request of `app` with a lower id is partial or blocked on this connection.
-    fn has_older_request(&self, app: &str, id: u64) -> bool {
-        self.incoming().any(|(_, other)| {
+    /// Returns the streams of this connection on which a request of `app` with a lower id is partial or blocked.
+    fn older_requests(&self, app: &str, id: u64) -> impl Iterator<Item = &Incoming> {
+        self.incoming().map(|(_, it)| it).filter(move |other| {
             other.next_request().is_some_and(|it| it.id < id) && other.app() == app
         })
     }
 
-    /// Asks for another cycle if a request has become its caller's oldest since its stream was visited.
+    fn has_older_request(&self, app: &str, id: u64) -> bool {
+        self.older_requests(app, id).next().is_some()
+    }
+
+    /// Returns true if a whole request of `bytes` must wait for an older one that may be no larger.
+    ///
+    /// It could otherwise use up its caller's share of the running requests, and wait there for the older one, as the parts at
+    /// a barrier do. It passes one that has proved to be larger: that could take long, and use up the share by itself.
+    pub(super) fn would_overtake(&self, app: &str, id: u64, bytes: usize) -> bool {
+        bytes > MAX_FRAME_BYTES
+            && self
+                .older_requests(app, id)
+                .any(|older| older.unit_bytes() <= bytes)
+    }
+
+    fn still_awaits_older_request(&self, incoming: &Incoming) -> bool {
+        let Some(head) = incoming.next_request() else {
+            return true;
+        };
+        match &incoming.blocked {
+            Some(unit) => self.would_overtake(incoming.app(), head.id, unit.len()),
+            None => self.has_older_request(incoming.app(), head.id),
+        }
+    }
+
+    /// Asks for another cycle if a request has ceased to wait for older ones since its stream was visited.
     #[cold]
     pub(super) fn wake_for_oldest_request(&self) {
         for id in &self.inbound.stalled {
             if let Some(incoming) = self.incoming_at(*id)
                 && incoming.awaits_older_request
-                && let Some(head) = incoming.next_request()
-                && !self.has_older_request(incoming.app(), head.id)
+                && !self.still_awaits_older_request(incoming)
                 && let Some(assembly) = &incoming.assembly
             {
                 assembly.wake_connection();
