@@ -399,8 +399,8 @@ impl App {
     /// Sends a message, and waits until it is in the inbox of the receiving application. For many messages, it is
     /// faster to call `send` for each, and then to wait for all of them with one [`flush`](Self::flush).
     ///
-    /// A receiver that has begun to stop mostly spares this call the wait for its backlog. It refuses the message with
-    /// [`SendErrorKind::NotConnected`], unless its program has taken it or will reach it in time.
+    /// A receiver that has begun to stop refuses the message with [`SendErrorKind::NotConnected`], unless its program has taken
+    /// it. If that program reads a channel, the refusal waits for its backlog, so let `timeout` cover that.
     /// [`flush`](Self::flush) has the details.
     ///
     /// ```
@@ -480,11 +480,10 @@ impl App {
     /// The peer also confirms at once on a connection that is being replaced or evicted. And of a sender's backlog for an
     /// application, only the newest 1,024 messages wait for their confirmation.
     ///
-    /// The message of a [`send_confirmed`](Self::send_confirmed) is refused as soon as the peer can take it out of its inbox,
-    /// which it cannot while the message stands behind others in a channel. The peer then measures the pace of the reader, for
-    /// a twentieth of its timeout. If that leaves time for the whole inbox, it confirms the message. A reader that quits before
-    /// the end of its channel loses that message, as it loses the others. Otherwise the call waits, and so it does while this
-    /// node has unconfirmed messages of a plain `send` for that peer.
+    /// The message of a [`send_confirmed`](Self::send_confirmed) is refused as soon as the peer can take it out of its inbox.
+    /// With a handler, that is at once. In a channel, it is when the reader has taken the messages before it, or has taken none
+    /// for a third of the stop's timeout. If the call times out before that, the message may still be handled, or be dropped.
+    /// While this node has unconfirmed messages of a plain `send` for that peer, the call waits as `flush` does.
     pub fn flush(&self, to: &NodeId, timeout: Duration) -> Result<(), SendErrorKind> {
         if *to == self.context().node {
             // Messages to this node itself are in the inbox at once.

@@ -558,11 +558,6 @@ impl Inbox {
         self.messages.lock().standstill(now)
     }
 
-    /// See [`Channel::is_reader_in_backlog`].
-    pub(crate) fn is_reader_in_backlog(&self) -> bool {
-        self.messages.lock().is_reader_in_backlog()
-    }
-
     /// Takes back the late messages that their connections have recalled, as far as that keeps the others in order.
     /// `is_at_rest` is true if the program has stopped reading, or its time is up.
     pub(crate) fn withdraw_recalled(&self, is_at_rest: bool) {

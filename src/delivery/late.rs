@@ -45,11 +45,6 @@ impl Ticket {
         self.change(Fate::Waiting, Fate::Recalled);
     }
 
-    /// Ends a recall. Returns false if the message was withdrawn before.
-    pub(crate) fn keep(&self) -> bool {
-        self.change(Fate::Recalled, Fate::Waiting) != Fate::Withdrawn
-    }
-
     /// Marks the message as taken. Returns false if it was withdrawn before.
     pub(super) fn claim(&self) -> bool {
         let mut fate = self.0.lock();
@@ -86,8 +81,6 @@ pub(super) struct Channel {
     length: usize,
     /// `None` until the first look at the late messages that wait now.
     moved_at: Option<Instant>,
-    /// True once the program has taken a message while late ones waited.
-    has_moved: bool,
 }
 
 impl Channel {
@@ -97,7 +90,6 @@ impl Channel {
             tickets: VecDeque::new(),
             length: 0,
             moved_at: None,
-            has_moved: false,
         }
     }
 
@@ -122,20 +114,11 @@ impl Channel {
         now.saturating_duration_since(*self.moved_at.get_or_insert(now))
     }
 
-    /// Returns true if the program has taken a message while late ones waited, and has more from before the stop to take.
-    pub(super) fn is_reader_in_backlog(&mut self) -> bool {
-        self.note_taken();
-        self.has_moved && self.length > self.tickets.len()
-    }
-
     /// Marks the tickets of the messages that have left the channel.
     pub(super) fn note_taken(&mut self) {
         let length = self.receiver.len();
         if length < self.length {
             self.moved_at = None;
-            if !self.tickets.is_empty() {
-                self.has_moved = true;
-            }
         }
         self.length = length;
 

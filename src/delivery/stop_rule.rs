@@ -4,7 +4,7 @@
 //! and holds the confirmation until then. [`decide`] has all exceptions to that rule. Each early confirmation is a promise that
 //! the program may fail to keep, which is why `node/pace.rs` limits how many messages get in.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 /// After this time without a take, the reader of an inbox may be the thread that waits for the sender. It is short, because that
 /// thread's call has a timeout too.
@@ -14,12 +14,10 @@ const BLOCKED_AFTER: Duration = Duration::from_millis(100);
 const MAX_HELD: usize = 1_024;
 
 /// How far the stop has come.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Stop {
     /// True while senders may still queue new messages, because a reply may depend on them.
     pub(crate) takes_new_messages: bool,
-    /// The open applications whose measured pace shows that they will finish their whole inbox well before the deadline.
-    pub(crate) apps_on_schedule: Vec<Arc<str>>,
     /// After this time without a take, the reader of a channel counts as gone.
     pub(crate) max_standstill: Duration,
     /// True at the last look, after which the node waits for the program no more.
@@ -64,10 +62,6 @@ pub(crate) struct LateMessage {
     pub(crate) is_for_handler: bool,
     /// For how long late messages have waited in its inbox while the program took nothing.
     pub(crate) standstill: Duration,
-    /// True if the program is seen to work on the messages from before the stop, and more of them stand before this one.
-    pub(crate) is_reader_in_backlog: bool,
-    /// True if its application is among [`Stop::apps_on_schedule`].
-    pub(crate) is_on_schedule: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,8 +100,6 @@ pub(crate) enum WhyConfirm {
     ConnectionDrains,
     /// The sender would hold its last small messages back, as it does above 2,048 unconfirmed ones, and the stop would refuse those.
     BacklogIsLong,
-    /// A recalled message cannot leave the middle of a channel, so its sender would time out, and could not fail over.
-    ReaderWillReachIt,
 }
 
 pub(crate) fn decide(stop: &Stop, sender: &Sender, message: &LateMessage) -> Decision {
@@ -133,11 +125,9 @@ pub(crate) fn decide(stop: &Stop, sender: &Sender, message: &LateMessage) -> Dec
         }
     }
 
+    // Behind other messages in a channel, the refusal must wait for the reader. A confirmation would be quicker, but no estimate
+    // of the reader's pace is safe: the added jobs can take the time that the confirmed ones need.
     if sender.has_recalled || message.is_being_withdrawn {
-        let can_leave_inbox = message.is_for_handler || stop.gives_up_after(message.standstill);
-        if !can_leave_inbox && message.is_reader_in_backlog && message.is_on_schedule {
-            return Decision::Confirm(WhyConfirm::ReaderWillReachIt);
-        }
         return Decision::Refuse(WhyRefuse::Recalled);
     }
 
@@ -178,8 +168,6 @@ mod tests {
         BeingWithdrawn,
         ForHandler,
         Standstill(Duration),
-        InBacklog,
-        OnSchedule,
     }
 
     use Fact::*;
@@ -217,15 +205,6 @@ mod tests {
         (&[SenderRecalls],                                        Refuse(Recalled)),
         (&[BeingWithdrawn],                                       Refuse(Recalled)),
 
-        (&[SenderRecalls, InBacklog, OnSchedule],                 Confirm(ReaderWillReachIt)),
-        (&[BeingWithdrawn, InBacklog, OnSchedule],                Confirm(ReaderWillReachIt)),
-        (&[SenderRecalls, InBacklog],                             Refuse(Recalled)),
-        (&[SenderRecalls, OnSchedule],                            Refuse(Recalled)),
-        (&[SenderRecalls, InBacklog, OnSchedule, ForHandler],     Refuse(Recalled)),
-        (&[SenderRecalls, InBacklog, OnSchedule, StopIsOver],     Refuse(Recalled)),
-        (&[SenderRecalls, InBacklog, OnSchedule, Standstill(MAX_STANDSTILL)], Refuse(Recalled)),
-        (&[SenderWaits, InBacklog, OnSchedule],                   Hold),
-
         (&[StopIsOver, ForHandler, SenderWaits],                  Refuse(HandlersHaveEnded)),
         (&[StopIsOver, ForHandler],                               Hold),
         (&[StopIsOver, SenderWaits],                              Hold),
@@ -256,8 +235,6 @@ mod tests {
                 BeingWithdrawn => message.is_being_withdrawn = true,
                 ForHandler => message.is_for_handler = true,
                 Standstill(time) => message.standstill = time,
-                InBacklog => message.is_reader_in_backlog = true,
-                OnSchedule => message.is_on_schedule = true,
             }
         }
         decide(&stop, &sender, &message)

@@ -15,10 +15,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::{Duration, Instant},
 };
@@ -325,42 +322,18 @@ impl<'a> Drain<'a> {
     /// Returns false if an inbox needs most of the time that is left. To avoid a deadlock, the node may have to confirm a further
     /// message before it is taken. That one could then be dropped, whereas a refusal tells its sender.
     fn has_time_for_more(&mut self) -> bool {
-        let spare = self.spare_time();
-        let min_sample = self.min_sample();
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        let min_sample = self.limits.total / 20;
         self.paces
             .iter_mut()
             .filter_map(|pace| pace.time_needed(min_sample))
-            .all(|needed| needed < spare)
+            .all(|needed| needed < remaining / 4 * 3)
     }
 
-    /// Leaves out an application whose pace is still unknown, and a closed one, for which the stop does not wait.
-    fn apps_on_schedule(&mut self) -> Vec<Arc<str>> {
-        let spare = self.spare_time();
-        let min_sample = self.min_sample();
-        let mut names = Vec::new();
-        for pace in &mut self.paces {
-            let needed = pace.time_needed(min_sample);
-            if needed.is_some_and(|it| it < spare) && !pace.inbox.is_gone() {
-                names.push(Arc::clone(&pace.inbox.name));
-            }
-        }
-        names
-    }
-
-    /// Returns the time that an inbox may need. The rest is a margin, because its pace is an estimate.
-    fn spare_time(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now()) / 4 * 3
-    }
-
-    fn min_sample(&self) -> Duration {
-        self.limits.total / 20
-    }
-
-    fn facts(&mut self) -> Stop {
-        let admission = self.shared.snapshot.registry.admission.get();
+    fn facts(&self) -> Stop {
         Stop {
-            takes_new_messages: admission == Admission::Messages,
-            apps_on_schedule: self.apps_on_schedule(),
+            takes_new_messages: self.shared.snapshot.registry.admission.get()
+                == Admission::Messages,
             max_standstill: self.limits.stalled,
             is_over: false,
         }

@@ -8,7 +8,7 @@ use std::{
 use crate::delivery::inbox::Inbox;
 
 pub(super) struct Pace {
-    pub(super) inbox: Arc<Inbox>,
+    inbox: Arc<Inbox>,
     /// The measurement begins when a message has been handled, because the program may have been busy with something else.
     measured_since: Option<Instant>,
     handled_before: u64,

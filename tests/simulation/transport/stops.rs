@@ -38,39 +38,6 @@ fn confirmed_behind(backlog: u32, reader: Reader) -> Orders {
 }
 
 #[test]
-fn a_confirmed_send_does_not_wait_for_the_backlog_of_a_stopping_thread() {
-    kit::alone(|| {
-        kernel::run(1, || {
-            let outcome = confirmed_behind(80, Reader::Thread).play(far());
-            assert_eq!(outcome.result, Ok(()));
-            assert!(outcome.is_last_handled && outcome.report.unfinished.is_empty());
-        });
-    });
-}
-
-#[test]
-fn a_confirmed_send_gets_no_promise_from_a_channel_that_nobody_reads() {
-    kit::alone(|| {
-        kernel::run(1, || {
-            let outcome = confirmed_behind(80, Reader::Absent).play(far());
-            assert!(matches!(outcome.result, Err(SendErrorKind::Timeout(_))));
-        });
-    });
-}
-
-#[test]
-fn a_confirmed_send_gets_no_promise_for_a_backlog_that_the_stop_will_not_wait_for() {
-    kit::alone(|| {
-        kernel::run(1, || {
-            for (backlog, reader) in [(400, Reader::Thread), (80, Reader::ClosesAtLeaving)] {
-                let outcome = confirmed_behind(backlog, reader).play(far());
-                assert!(outcome.result.is_err(), "{outcome:?}");
-            }
-        });
-    });
-}
-
-#[test]
 fn many_confirmed_sends_behind_a_short_backlog_fail_over_and_do_not_prolong_the_stop() {
     kit::alone(|| {
         kernel::run(1, || {
@@ -98,10 +65,14 @@ fn many_confirmed_sends_behind_a_short_backlog_fail_over_and_do_not_prolong_the_
 }
 
 #[test]
-fn a_confirmed_send_still_fails_over_if_its_message_can_leave_the_inbox() {
+fn a_confirmed_send_fails_over_however_the_stopping_node_takes_its_backlog() {
     kit::alone(|| {
         kernel::run(1, || {
-            for (backlog, reader) in [(80, Reader::Handler), (1, Reader::Thread)] {
+            for (backlog, reader) in [
+                (80, Reader::Handler),
+                (80, Reader::Thread),
+                (80, Reader::Absent),
+            ] {
                 let outcome = confirmed_behind(backlog, reader).play(far());
                 let is_refused = matches!(outcome.result, Err(SendErrorKind::NotConnected(_)));
                 assert!(is_refused && !outcome.is_last_handled, "{outcome:?}");

@@ -62,11 +62,9 @@ impl Unconfirmed {
             is_being_withdrawn: self.is_recalled,
             is_for_handler: self.inbox.is_read_by_handlers(),
             standstill: self.inbox.late_standstill(now),
-            is_reader_in_backlog: self.inbox.is_reader_in_backlog(),
-            is_on_schedule: stop.apps_on_schedule.contains(&self.inbox.name),
         };
 
-        while let Some(oldest) = self.tickets.front() {
+        while !self.tickets.is_empty() {
             message.newer_messages = self.tickets.len() - 1;
             match stop_rule::decide(stop, sender, &message) {
                 Decision::Hold => break,
@@ -74,12 +72,7 @@ impl Unconfirmed {
                     self.withdraw(stop.gives_up_after(message.standstill));
                     break;
                 }
-                Decision::Confirm(_) => {
-                    if !oldest.keep() {
-                        break;
-                    }
-                    self.confirm_oldest();
-                }
+                Decision::Confirm(_) => self.confirm_oldest(),
             }
         }
 

@@ -24,8 +24,8 @@ const HOSTS: [Host; 2] = [100, 101];
 
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Shorter than the longest backlog, which a caller of `send_confirmed` need not know.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shorter than the longest backlog, for which `send_confirmed` does not wait if a handler works on it.
+const HANDLER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a stop may take beyond its work. That is enough for the leave, also after a few lost packets.
 const STOP_SLACK: Duration = Duration::from_secs(3);
@@ -226,7 +226,7 @@ impl Orders {
             (Reader::Handler | Reader::Thread, _) => false,
             // The stop waits only a second for the reader of a closed application.
             (Reader::ClosesAtLeaving, _) => self.work() > Duration::from_millis(900),
-            (Reader::Absent, Call::SendConfirmed) => self.backlog > 0,
+            (Reader::Absent, Call::SendConfirmed) => false,
             (Reader::Absent, Call::Flush) => true,
         }
     }
@@ -290,9 +290,14 @@ impl Orders {
 
     fn send_last(&self, client: &App, to: &Node) -> Result<(), SendErrorKind> {
         let to = to.id();
+        let timeout = if self.reader == Reader::Handler {
+            HANDLER_TIMEOUT
+        } else {
+            LONG
+        };
         match self.call {
             Call::SendConfirmed => client
-                .send_confirmed(to, LAST_ORDER, CONFIRM_TIMEOUT)
+                .send_confirmed(to, LAST_ORDER, timeout)
                 .map_err(|error| error.kind),
             Call::Flush => {
                 client
