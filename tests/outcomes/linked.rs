@@ -318,7 +318,13 @@ impl Scene {
             }
             State::CallerLeft => {
                 self.caller().leave(TIMEOUT).unwrap();
-                eventually("the connections close", || self.caller().peers().is_empty());
+                eventually("the peers are gone", || self.caller().peers().is_empty());
+                // A connection stays listed for a moment after its peer.
+                eventually("the connections close", || {
+                    let rows = self.caller().connections();
+                    rows.iter()
+                        .all(|row| row.state != nodosum::ConnectionState::Established)
+                });
             }
         }
     }
