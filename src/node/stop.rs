@@ -9,6 +9,7 @@ use std::{
 use crate::{
     delivery::work::{Admission, LocalWork, Scope, Unfinished},
     error::CommandError,
+    names::NodeId,
     node::{
         Handle, Node,
         drain::{Drain, LEAVE_RESERVE, Limits},
@@ -92,7 +93,7 @@ impl Node {
         let mut drain = Drain::begin(shared, &self.handle.is_aborted, Limits::of(timeout));
         drain.finish(has_jobs);
         let mut report = self.handle.announce_leave(time_until(deadline))?;
-        self.handle.await_last_words(deadline);
+        self.handle.await_last_words(&report.unconfirmed, deadline);
         report.unfinished = drain.unfinished();
         report.unfinished.unhandled_messages += shared.snapshot.registry.take_unhandled_messages();
         threads::log_safely(|| self.handle.warn_of(&report.unfinished));
@@ -265,12 +266,14 @@ impl Handle {
                 deadline = Instant::now() + 2 * LEAVE_RESERVE;
             }
 
-            if !report.left {
-                report.left = self
-                    .announce_leave(LEAVE_TIMEOUT.min(time_until(deadline) / 2))
-                    .is_ok_and(|leave| leave.unconfirmed.is_empty());
+            let mut unconfirmed = Vec::new();
+            if !report.left
+                && let Ok(leave) = self.announce_leave(LEAVE_TIMEOUT.min(time_until(deadline) / 2))
+            {
+                unconfirmed = leave.unconfirmed;
+                report.left = unconfirmed.is_empty();
             }
-            self.await_last_words(deadline);
+            self.await_last_words(&unconfirmed, deadline);
             report.unfinished = drain.unfinished();
         }
 
@@ -289,12 +292,14 @@ impl Handle {
     }
 
     /// Waits until the peers have the last replies and refusals, and leaves time for closing the connections. All
-    /// connections share the time, so the delays of slow peers do not add up.
-    fn await_last_words(&self, deadline: Instant) {
+    /// connections share the time, so the delays of slow peers do not add up. The peers in `unconfirmed` have not answered
+    /// the leave.
+    fn await_last_words(&self, unconfirmed: &[NodeId], deadline: Instant) {
         let spare = LEAVE_RESERVE.min(time_until(deadline) / 2);
         let soon = Instant::now() + spare;
         for connection in self.shared.snapshot.links() {
-            connection.await_last_words(soon, deadline - spare);
+            let is_frozen = connection.peer().is_some_and(|it| unconfirmed.contains(it));
+            connection.await_last_words(is_frozen, soon, deadline - spare);
         }
     }
 

@@ -117,9 +117,9 @@ impl Connection {
     /// Waits for the last words of a node that has left.
     ///
     /// A peer that knows of the leave counts the replies that it lacks. On a replaced connection, QUIC's acknowledgements tell
-    /// instead. The replies that handlers have given may take until `deadline`. What the library itself has sent, such as the
+    /// instead, unless the peer `is_frozen`. The replies that handlers have given may take until `deadline`. What the library itself has sent, such as the
     /// release of a lease, may take until `soon`.
-    pub(crate) fn await_last_words(&self, soon: Instant, deadline: Instant) {
+    pub(crate) fn await_last_words(&self, is_frozen: bool, soon: Instant, deadline: Instant) {
         self.await_condition(deadline, |session| {
             if !matches!(session.phase, Phase::InUse | Phase::Draining(_))
                 || session.phase.is_parked()
@@ -135,7 +135,7 @@ impl Connection {
             {
                 return false;
             }
-            if session.has_unacknowledged_replies(clock()) {
+            if !is_frozen && session.has_unacknowledged_replies(clock()) {
                 return false;
             }
 
