@@ -138,6 +138,20 @@ fn a_part_that_overtakes_on_a_new_connection_holds_up_a_barrier_until_it_is_give
 }
 
 #[test]
+fn a_large_request_passes_its_callers_backlog_of_small_ones() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            network::change_both(0, 1, |link| link.mbit = 5);
+            let service = Service::start(1, BUDGET_BYTES, Duration::ZERO);
+
+            let batch: Vec<_> = (0..30).map(|_| service.upload(0, 0, 30_000)).collect();
+            service.upload(0, 1, 100_000).wait().unwrap();
+            assert!(!batch[20].is_ready());
+        });
+    });
+}
+
+#[test]
 fn a_large_request_passes_the_slow_upload_of_its_caller() {
     kit::alone(|| {
         kernel::run(1, || {

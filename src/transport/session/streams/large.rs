@@ -26,6 +26,11 @@ impl Incoming {
         self.partial_bytes() - self.leftover.len()
     }
 
+    /// A request on the shared stream does not declare its size, and is mostly small.
+    fn is_known_as_large(&self) -> bool {
+        self.is(StreamKind::LargeRequest) || self.unit_bytes() > MAX_FRAME_BYTES
+    }
+
     /// Charges the unit that is partial or blocked, unless it is small.
     pub(super) fn charge_unit(&mut self, host: &dyn Host) {
         let bytes = self.unit_bytes();
@@ -149,7 +154,7 @@ impl Session {
         self.older_requests(app, id).next().is_some()
     }
 
-    /// Returns true if a whole request of `bytes` must wait for an older one that may be no larger.
+    /// Returns true if a whole request of `bytes` must wait for an older large one that may be no larger than itself.
     ///
     /// It could otherwise use up its caller's share of the running requests, and wait there for the older one, as the parts at
     /// a barrier do. It passes one that has proved to be larger: that could take long, and use up the share by itself.
@@ -157,7 +162,7 @@ impl Session {
         bytes > MAX_FRAME_BYTES
             && self
                 .older_requests(app, id)
-                .any(|older| older.unit_bytes() <= bytes)
+                .any(|older| older.is_known_as_large() && older.unit_bytes() <= bytes)
     }
 
     fn still_awaits_older_request(&self, incoming: &Incoming) -> bool {
