@@ -94,7 +94,9 @@ impl Reactor {
         let own = &cluster.swim.me().record;
         let bind = self.endpoint.socket().addr;
 
-        let seeds = cluster.mesh.seeds().filter_map(|it| it.seed.parse().ok());
+        // An address from a command may be mistyped. If it is right, it leads to a member, which counts.
+        let seeds = cluster.mesh.seeds().filter(|it| !it.from_command);
+        let seeds = seeds.filter_map(|it| it.seed.parse().ok());
         let members = cluster.swim.members().map(|it| it.record.record.quic_addr);
         let advertised = [own.quic_addr, own.gossip_addr];
         wrong_address(bind, &advertised, seeds.chain(members)).or_else(|| self.find_useless_guess())

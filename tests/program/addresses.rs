@@ -581,6 +581,30 @@ fn a_program_that_forgets_bind_is_told_so_only_if_others_are_on_another_host() {
 }
 
 #[test]
+fn a_cluster_on_loopback_is_unreachable_for_a_configured_seed_but_not_for_a_mistyped_join() {
+    let Some(network) = Network::new("mistyped", 1) else {
+        return;
+    };
+    let site = Site::new(crate::PROGRAM, "addresses-mistyped");
+    let node = builder(&site, "n1");
+    let node = network.on_host("n1", || node.start().unwrap());
+
+    // No route leads to these addresses. The problem names the first one that counts.
+    let (mistyped, configured) = ("192.0.2.1:7946", "192.0.2.2:7946");
+    node.join_cluster(&[mistyped], TIMEOUT).unwrap_err();
+    node.edit_seeds(vec![configured.to_owned()], Vec::new())
+        .unwrap();
+
+    let problem = || {
+        let mut problems = node.problems().into_iter();
+        problems.find(|it| it.kind == ProblemKind::AddressUnreachable)
+    };
+    eventually("the problem is found", || problem().is_some());
+    let problem = problem().unwrap();
+    assert!(problem.message.contains(configured), "{problem}");
+}
+
+#[test]
 fn a_node_with_the_name_of_its_seed_says_so_and_one_that_is_its_own_seed_does_not() {
     let site = Site::new(crate::PROGRAM, "addresses-name");
     let mut first = site.node("n1");
