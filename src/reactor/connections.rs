@@ -273,7 +273,14 @@ impl Reactor {
         };
         log::debug!(target: "transport", peer, addr:%, side = side.as_str(), reason:%; "{what}");
         self.shared.snapshot.fold(link);
+
+        // Another node may use the last known address of a dead or former member now, so a wrong certificate is normal there.
+        let is_refusal = matches!(reason.kind(), "tls" | "identity" | "denied");
+        let is_expected = is_refusal && self.cluster.mesh.is_long_shot(connection);
         self.count_down(side, was_up, reason);
+        if !is_expected {
+            self.count_fault(reason);
+        }
 
         self.shared.snapshot.note_closed(ClosedConnection {
             peer: info.peer.clone(),
@@ -289,10 +296,7 @@ impl Reactor {
             count: 1,
         });
 
-        let is_alarming = matches!(reason.kind(), "tls" | "identity" | "denied");
-        // Logs no warning if this node has dialled the last known address of a dead or former member. Another node may
-        // use the address now, so a wrong certificate is normal there.
-        if is_alarming && !self.cluster.mesh.is_long_shot(connection) {
+        if is_refusal && !is_expected {
             self.log_refused_handshake(now, addr, side, reason);
         }
     }
@@ -316,8 +320,12 @@ impl Reactor {
         } else if side == Side::Dialed {
             *stats.dials.entry(kind).or_default() += 1;
         }
+    }
+
+    pub(super) fn count_fault(&self, reason: &CloseReason) {
         if reason.is_fault() {
-            *stats.errors.entry(kind).or_default() += 1;
+            let mut stats = self.shared.connections.lock();
+            *stats.errors.entry(reason.kind()).or_default() += 1;
         }
     }
 

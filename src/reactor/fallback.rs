@@ -85,6 +85,7 @@ impl Reactor {
                 log::debug!(target: "mesh", addr:%, error = why.as_str(); "cannot dial");
                 let reason = CloseReason::Io(why);
                 self.count_down(Side::Dialed, false, &reason);
+                self.count_fault(&reason);
                 self.cluster.handle_down(now, connection, &reason);
                 return;
             }

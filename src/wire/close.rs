@@ -93,6 +93,9 @@ pub(crate) const UNACKNOWLEDGED: &[u8] = b"unacknowledged";
 /// The QUIC error code which says that a key has been used for too many packets (RFC 9000 §20.1).
 pub(crate) const AEAD_LIMIT_REACHED: u64 = 0x0f;
 
+/// The QUIC error code that stands for any [`CloseCode`] while a handshake is too young to encrypt one (RFC 9000 §10.2.3).
+const APPLICATION_ERROR: u64 = 0x0c;
+
 /// Why a connection or a dial ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CloseReason {
@@ -180,14 +183,19 @@ impl CloseReason {
     /// the end belongs to normal operation, for example because a node shuts down.
     pub fn is_fault(&self) -> bool {
         use CloseCode::{AddressChanged, Duplicate, SelfDial, Shutdown, Superseded};
-        let (Self::Local(code) | Self::Peer(code)) = self else {
-            return true;
-        };
-        let is_normal = matches!(
-            *code,
-            Shutdown | Duplicate | AddressChanged | SelfDial | Superseded | CloseCode::EVICTED
-        );
-        !is_normal
+        match self {
+            Self::Local(code) | Self::Peer(code) => !matches!(
+                *code,
+                Shutdown | Duplicate | AddressChanged | SelfDial | Superseded | CloseCode::EVICTED
+            ),
+            // The peer has abandoned the handshake, for example because another dial was faster. Only the peer knows
+            // whether the cause was a fault.
+            Self::Transport {
+                code: APPLICATION_ERROR,
+                by_peer: true,
+            } => false,
+            _ => true,
+        }
     }
 }
 
@@ -208,6 +216,10 @@ impl fmt::Display for CloseReason {
                 code: AEAD_LIMIT_REACHED,
                 ..
             } => f.write_str("its encryption key was used up"),
+            Self::Transport {
+                code: APPLICATION_ERROR,
+                by_peer: true,
+            } => f.write_str("the peer abandoned the handshake"),
             Self::Transport { code, by_peer } => {
                 write!(
                     f,

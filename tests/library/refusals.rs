@@ -501,6 +501,7 @@ fn whoever_answers_in_place_of_the_node_that_was_dialled_is_refused() {
     eventually("the refusal of n8 in place of n2", || {
         row().is_some_and(|why| why.contains("we refused the peer") || why.contains("identity"))
     });
+    assert!(faults(&first).contains(&"identity"));
     await_event(
         &events,
         "connected of n2",
@@ -518,6 +519,51 @@ fn whoever_answers_in_place_of_the_node_that_was_dialled_is_refused() {
     drop((first, second, hub));
     let honest = lab.builder("n7").seed(seed).start().unwrap();
     stranger.assert_heard_nobody_but(&honest);
+}
+
+fn faults(node: &Node) -> Vec<&'static str> {
+    node.stats().connections.errors.into_keys().collect()
+}
+
+#[test]
+fn a_handshake_that_its_dialler_abandons_is_no_fault_and_a_refused_one_is() {
+    let node = Lab::new("abandoned").builder("n1").start().unwrap();
+    let mut raw = Raw::dial(node.quic_addr(), None, &mut config(None, &[ALPN]));
+    raw.abandon_handshake();
+    eventually("the end of the handshake", || {
+        let closed = node.closed_connections();
+        closed.iter().any(|it| it.reason.contains("abandoned"))
+    });
+    assert_eq!(faults(&node), [""; 0]);
+
+    let mut raw = Raw::dial(node.quic_addr(), None, &mut config(None, &[ALPN]));
+    assert_eq!(raw.end(), End::Alert(CERTIFICATE_REQUIRED));
+    eventually("the refusal counts", || faults(&node) == ["tls"]);
+}
+
+#[test]
+fn another_node_at_the_address_of_a_former_member_is_no_fault() {
+    let lab = Lab::new("successor");
+    let node = lab.builder("n1").start().unwrap();
+    let seed = node.quic_addr().to_string();
+    let addr = free_addr();
+    let job = |name: &str| lab.builder(name).bind(addr).seed(&seed).start().unwrap();
+
+    let first = job("job1");
+    first.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+    node.wait_ready(Ready::Members(2), TIMEOUT).unwrap();
+    first.shutdown(TIMEOUT);
+
+    let _second = job("job2");
+    eventually("a dial of the former member finds its successor", || {
+        let dials = node.stats().connections.dials;
+        dials.contains_key("identity") || dials.contains_key("tls")
+    });
+    let faults = faults(&node);
+    assert!(
+        !faults.contains(&"identity") && !faults.contains(&"tls"),
+        "{faults:?}"
+    );
 }
 
 #[test]

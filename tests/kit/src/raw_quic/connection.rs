@@ -119,6 +119,22 @@ impl Raw {
         self.send();
     }
 
+    /// Closes the connection as soon as the node has begun the handshake, and before TLS is done.
+    pub fn abandon_handshake(&mut self) {
+        self.socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        while self.quic.stats().recv == 0 {
+            // The node may ask for a token first.
+            self.send();
+            let mut datagram = [0; 2_048];
+            let length = self.socket.recv(&mut datagram).unwrap();
+            self.handle(&mut datagram[..length]);
+        }
+
+        assert!(!self.quic.is_established());
+        self.quic.close(true, 0, b"").unwrap();
+        self.send();
+    }
+
     /// Waits for one datagram, and also takes those that have arrived with it.
     fn receive(&mut self) {
         let wait = self
