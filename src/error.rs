@@ -43,7 +43,7 @@ pub enum StartError {
     #[error("cannot set up TLS: {0}")]
     Tls(String),
     /// The node cannot use its state directory. Either the directory is not writable, another
-    /// process uses it, or it belongs to another node. Give each node its own directory.
+    /// process uses it, or it belongs to another user or node. Give each node its own directory.
     #[error("state directory {}: {why}", path.display())]
     StateDir {
         /// The state directory.

@@ -370,6 +370,7 @@ pub mod unversioned {
         rng::Rng,
         sys::{
             address::{connected, connected_from, is_here},
+            files::describe_error,
             group,
             open_files::raise_open_files_limit,
             text_file,

@@ -14,12 +14,15 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
     credentials::{File, Saves},
-    roster::{Image, disk::StateDir},
+    roster::{
+        Image,
+        disk::{ROSTER, StateDir},
+    },
     sys::{
         files,
         threads::{self, log_safely},
     },
-    trust::{self, Identity, Unsaved},
+    trust::{self, INTERMEDIATES, Identity, Unsaved},
 };
 
 /// The name of the file with the notes of [`Denials`](crate::credentials::Denials).
@@ -47,19 +50,21 @@ impl Content {
     }
 
     fn write(&self, dir: Option<&StateDir>) -> Result<(), String> {
-        let written = match (self, dir) {
+        match (self, dir) {
             (Self::Certificate(identity), _) => {
-                return save_renewed(identity, dir.map(StateDir::path))
-                    .map_err(|error| error.to_string());
+                save_renewed(identity, dir.map(StateDir::path)).map_err(|error| error.to_string())
             }
             (Self::DeniedKeys(notes), Some(dir)) => {
                 files::replace(&dir.path().join(DENIED_KEYS), notes.as_bytes())
+                    .map_err(|error| files::describe_error(dir.path(), DENIED_KEYS, &error))
             }
-            (Self::Intermediates(cas), Some(dir)) => trust::save_intermediates(dir.path(), cas),
-            (Self::Roster(image), Some(dir)) => dir.store(image),
+            (Self::Intermediates(cas), Some(dir)) => trust::save_intermediates(dir.path(), cas)
+                .map_err(|error| files::describe_error(dir.path(), INTERMEDIATES, &error)),
+            (Self::Roster(image), Some(dir)) => dir
+                .store(image)
+                .map_err(|error| files::describe_error(dir.path(), ROSTER, &error)),
             (_, None) => Ok(()),
-        };
-        written.map_err(|error| error.to_string())
+        }
     }
 }
 

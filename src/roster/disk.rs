@@ -30,7 +30,7 @@ use crate::{
     sys::files::{self, LockError},
 };
 
-const ROSTER: &str = "roster";
+pub(crate) const ROSTER: &str = "roster";
 const TEMPORARY: &str = "roster.tmp";
 const LOCK: &str = "lock";
 
@@ -56,9 +56,15 @@ impl StateDir {
         files::ensure_private_dir(path, &metadata).map_err(|why| refuse(path, why))?;
 
         let lock = files::lock(&path.join(LOCK)).map_err(|error| match error {
-            LockError::Open(error) => refuse(path, format!("cannot open its lock: {error}")),
+            LockError::Open(error) => {
+                let error = files::describe_error(path, LOCK, &error);
+                refuse(path, format!("cannot open its lock {error}"))
+            }
             LockError::Held => refuse(path, "another process uses it; each node needs its own"),
-            LockError::Lock(error) => refuse(path, format!("cannot lock it: {error}")),
+            LockError::Lock(error) => {
+                let error = files::describe_error(path, LOCK, &error);
+                refuse(path, format!("cannot lock {error}"))
+            }
         })?;
 
         // The program may change its working directory later.
@@ -122,7 +128,10 @@ fn load(dir: &Path, cluster: &ClusterName, node: &NodeId) -> Result<Option<Image
     let bytes = match read_roster(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(refuse(dir, format!("cannot read {ROSTER}: {error}"))),
+        Err(error) => {
+            let error = files::describe_error(dir, ROSTER, &error);
+            return Err(refuse(dir, format!("cannot read {error}")));
+        }
     };
 
     let image = match Image::decode(&bytes) {

@@ -50,8 +50,8 @@ pub use marks::{Ids, ids_of, is_issuer};
 pub(crate) use proof::Proof;
 pub use seal::{Header, OpenError, Opener, Sealer, overhead};
 pub use secret::Secret;
+pub(crate) use store::{INTERMEDIATES, read_intermediates, save_intermediates};
 pub use store::{Unsaved, read_renewed};
-pub(crate) use store::{read_intermediates, save_intermediates};
 pub use verifier::{Refusal, Verdict, Verifier};
 
 /// The fingerprints of the certificates that this node refuses, although the cluster's certificate authority

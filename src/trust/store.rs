@@ -20,7 +20,7 @@ use crate::sys::files::{self, LockError};
 const CERTIFICATE: &str = "node.pem";
 
 /// The intermediate CAs of the members. Without them, a node could not verify its roster after a restart.
-const INTERMEDIATES: &str = "intermediates.pem";
+pub(crate) const INTERMEDIATES: &str = "intermediates.pem";
 
 /// Exists while a process writes a first identity.
 const LOCK: &str = "node.lock";

@@ -18,6 +18,7 @@ use nodosum::{
     Problem, ProblemKind, Secret, roster_in,
     unversioned::{
         credentials::{self, Conflict, Decision, Idle, Inputs, Plan, Warning},
+        describe_error,
         trust::{Bundle, Policy, identity::IdentityFiles, read_renewed},
     },
 };
@@ -171,8 +172,17 @@ pub(crate) fn is_configured(run: &Run) -> bool {
         || Source::of_token(run).is_set()
 }
 
+const TLS_IN_STATE: &str = "tls";
+
 fn dir_in_state(run: &Run) -> Option<PathBuf> {
-    run.state_dir.as_ref().map(|dir| dir.join("tls"))
+    run.state_dir.as_ref().map(|dir| dir.join(TLS_IN_STATE))
+}
+
+/// Returns a failure if the state directory may hold a certificate that this user cannot see.
+fn hidden_certificate(run: &Run) -> Option<Failure> {
+    let error = dir_in_state(run)?.join("node.pem").try_exists().err()?;
+    let why = describe_error(run.state_dir.as_ref()?, TLS_IN_STATE, &error);
+    Some(Failure::configuration(format!("cannot read {why}")))
 }
 
 /// Returns the directory that has the node's certificate.
@@ -251,6 +261,13 @@ fn unusable(error: IdentityError) -> Failure {
 }
 
 fn explain(conflict: Conflict, run: &Run) -> Failure {
+    // The usual hints for these would give a node that has enrolled another identity.
+    if matches!(conflict, Conflict::NoSource | Conflict::Enroll(_))
+        && let Some(failure) = hidden_certificate(run)
+    {
+        return failure;
+    }
+
     let failure = Failure::configuration(&conflict);
     match conflict {
         Conflict::NoSource => match run.tls_dir.as_ref().map(|dir| stored(dir, run)) {

@@ -65,7 +65,8 @@ pub(crate) fn start_failure(error: StartError) -> Failure {
             Failure::configuration(message).hint(hint)
         }
         StartError::StateDir { .. } => Failure::configuration(message).hint(format!(
-            "choose another --state-dir DIR, where user {} can write, for this node alone",
+            "each node needs a --state-dir DIR of its own, where user {} can write; if this node has run with this one, keep \
+             it, because it may hold the node's identity",
             geteuid().as_raw()
         )),
         StartError::Identity(_)

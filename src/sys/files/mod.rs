@@ -25,6 +25,18 @@ pub(crate) use system::{
     sync_dir,
 };
 
+/// Describes an error about the file `name` in a node's directory: its path, the error, and any known remedy.
+pub fn describe_error(dir: &Path, name: &str, error: &io::Error) -> String {
+    let file = dir.join(name);
+    let text = format!("{}: {error}", file.display());
+    if error.kind() == io::ErrorKind::PermissionDenied
+        && let Some(remedy) = system::explain_denial(dir, &file)
+    {
+        return format!("{text}; {remedy}");
+    }
+    text
+}
+
 /// Replaces or creates a file for this user alone. Readers and a crash find either the old content or the new one.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();

@@ -33,7 +33,7 @@ pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
 pub(crate) fn ensure_private_dir(path: &Path, dir: &Metadata) -> Result<(), String> {
     // Volumes often belong to root. This is no additional risk, because root can write to every directory.
     if dir.uid() != 0 && dir.uid() != geteuid().as_raw() {
-        return Err("it belongs to another user".to_owned());
+        return Err(advise_on_owner(path, dir.uid()));
     }
 
     // The `setgid` bit shows that somebody gave the directory to the group on purpose.
@@ -51,6 +51,32 @@ pub(crate) fn ensure_private_dir(path: &Path, dir: &Metadata) -> Result<(), Stri
             path.display()
         )),
     }
+}
+
+/// Returns the owner and the remedy, if this process may not open a node's `file` in `dir` because it is another user's.
+/// Advises nothing for a directory without that file, which could be one like `/var/lib`.
+pub(crate) fn explain_denial(dir: &Path, file: &Path) -> Option<String> {
+    let owner = match fs::symlink_metadata(file) {
+        Ok(found) => found.uid(),
+        // A directory that a node has created hides its files from other users.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            fs::metadata(dir).ok()?.uid()
+        }
+        Err(_) => return None,
+    };
+    if owner == geteuid().as_raw() {
+        return None;
+    }
+    Some(advise_on_owner(dir, owner))
+}
+
+fn advise_on_owner(dir: &Path, owner: u32) -> String {
+    let user = geteuid().as_raw();
+    format!(
+        "it belongs to user {owner}; start the node as that user, or if it should run as user {user} from now on, run: \
+         chown -R {user} {}",
+        dir.display()
+    )
 }
 
 /// Takes write access to an empty directory from its group, and returns whether it did. A plain `mkdir` gives that access

@@ -27,6 +27,10 @@ pub(crate) fn ensure_private_dir(_path: &Path, _dir: &Metadata) -> Result<(), St
     Ok(())
 }
 
+pub(crate) fn explain_denial(_dir: &Path, _file: &Path) -> Option<String> {
+    None
+}
+
 pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     File::create_new(path)
 }

@@ -1,12 +1,16 @@
 //! What the operator hears from a reload, a check and the list of problems is what the node really does.
 
-use std::os::unix::fs::chown;
+use std::{
+    os::unix::{fs::chown, process::CommandExt as _},
+    process::Command,
+};
 
 use rustix::process::{Signal, geteuid};
 use serde_json::Value;
 
 use super::*;
 use kit::{
+    processes::Program,
     wait::{TIMEOUT, promptly},
     web,
 };
@@ -169,6 +173,74 @@ fn root_hears_of_files_that_the_owner_of_the_state_directory_cannot_read() {
 
     give("secret");
     exited(0, &run(&site, "config check n1.toml"));
+}
+
+#[test]
+fn a_node_that_was_first_tried_as_root_is_told_how_to_keep_its_identity() {
+    const USER: u32 = 4_711;
+    if !geteuid().is_root() {
+        return kit::skip("only root can start a node as another user");
+    }
+    // That user may not be allowed to enter the directory of the build.
+    let program = Program {
+        scratch: "/tmp",
+        ..crate::PROGRAM
+    };
+    let site = Site::new(program, "sudo");
+    let copy = site.path("program");
+    let copied = Command::new("cp").arg(program.path).arg(&copy).status();
+    assert!(copied.unwrap().success());
+    fs::set_permissions(&copy, fs::Permissions::from_mode(0o755)).unwrap();
+
+    let give = |name: &str| chown(site.path(name), Some(USER), Some(USER)).unwrap();
+    let refused = |flags: &str| {
+        let mut command = Command::new(&copy);
+        command.args(words("run --bind 127.0.0.1:0 --admin refused.sock"));
+        command.args(words(flags)).current_dir(site.path(""));
+        let output = command.uid(USER).gid(USER).output().unwrap();
+        assert!(!output.status.success());
+        printed(&output)
+    };
+    let assert_advises = |said: String, file: &str| {
+        for part in [file, "belongs to user 0;", "run: chown -R 4711 "] {
+            assert!(said.contains(part), "no {part:?} in {said}");
+        }
+    };
+
+    done(&site, "secret create --cluster sudo --out secret");
+    for name in ["", "secret"] {
+        give(name);
+    }
+    let flags = "--node n1 --secret-file secret --state-dir state";
+
+    // Nothing shows that such a directory is a node's, so it must not be given away.
+    fs::create_dir(site.path("state")).unwrap();
+    fs::set_permissions(site.path("state"), fs::Permissions::from_mode(0o755)).unwrap();
+    let said = refused(flags);
+    assert!(
+        said.contains("state/lock") && !said.contains("chown"),
+        "{said}"
+    );
+
+    fs::set_permissions(site.path("state"), fs::Permissions::from_mode(0o700)).unwrap();
+    let files = ["state/lock", "state/roster", "state/denied-keys"];
+    for file in files {
+        write(&site, file, "");
+    }
+    assert_advises(refused(flags), "state/lock");
+    assert_advises(refused("--state-dir state"), "state/tls");
+
+    give("state");
+    for file in files {
+        assert_advises(refused(flags), file);
+        give(file);
+    }
+
+    let said = refusal(&site, flags);
+    assert!(
+        said.contains("belongs to user 4711; start the node as that user"),
+        "{said}"
+    );
 }
 
 #[test]
