@@ -79,6 +79,29 @@ tests:
       - expr: 'ALERTS{alertname="NodosumNobodyWatched", alertstate="firing"}'
         eval_time: 10m
         exp_samples: [{labels: 'ALERTS{alertname="NodosumNobodyWatched", alertstate="firing", severity="critical"}', value: 1}]
+  # Short jobs come and go, so no two scrapes agree. Some of the jobs have no voters.
+  - interval: 1m
+    input_series:
+      - {series: 'nodosum_members{job="nodosum",instance="n1",state="alive"}', values: '3 4 3 5 4 3 4 5 3 4 3 5'}
+      - {series: 'nodosum_node_info{job="nodosum",instance="n1",node="n1",cluster="busy"}', values: '1x11'}
+      - {series: 'nodosum_members{job="nodosum",instance="n2",state="alive"}', values: '4 3 5 3 3 4 5 3 4 3 4 3'}
+      - {series: 'nodosum_node_info{job="nodosum",instance="n2",node="n2",cluster="busy"}', values: '1x11'}
+      - {series: 'nodosum_messages_dropped_total{job="nodosum",instance="n1",app="nodosum.lease",reason="no_application"}', values: '0+1x11'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname=~"NodosumPartition|NodosumNotDelivered", alertstate="firing"}'
+        eval_time: 10m
+        exp_samples: []
+  # A partition begins after ten minutes, and jobs come and go on its larger side.
+  - interval: 1m
+    input_series:
+      - {series: 'nodosum_members{job="nodosum",instance="n1",state="alive"}', values: '5x9 3 4 3 5 4 3 4 5 3'}
+      - {series: 'nodosum_node_info{job="nodosum",instance="n1",node="n1",cluster="torn"}', values: '1x18'}
+      - {series: 'nodosum_members{job="nodosum",instance="n2",state="alive"}', values: '5x9 2x8'}
+      - {series: 'nodosum_node_info{job="nodosum",instance="n2",node="n2",cluster="torn"}', values: '1x18'}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertname="NodosumPartition", alertstate="firing"})'
+        eval_time: 17m
+        exp_samples: [{labels: '{alertname="NodosumPartition"}', value: 1}]
   - interval: 1m
     input_series:
       - {series: 'up{job="nodosum",instance="n1"}', values: '1x60'}

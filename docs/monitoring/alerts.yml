@@ -39,11 +39,12 @@ groups:
 
       # The rest needs what no node has: the other nodes' figures, or a history.
       - alert: NodosumPartition
-        # Only nodes of one cluster have to agree. One job can watch several.
+        # Only nodes of one cluster have to agree. One job can watch several. Nodes are scraped at different moments, so their
+        # counts differ while members come and go. In a partition, one node's lowest count exceeds another's highest.
         expr: |
-          max by (job, cluster) (nodosum_members{state="alive"} * on (job, instance) group_left (cluster) nodosum_node_info)
-            - min by (job, cluster) (nodosum_members{state="alive"} * on (job, instance) group_left (cluster) nodosum_node_info) > 0
-        for: 5m
+          max by (job, cluster) (min_over_time(nodosum_members{state="alive"}[5m]) * on (job, instance) group_left (cluster) nodosum_node_info)
+            - min by (job, cluster) (max_over_time(nodosum_members{state="alive"}[5m]) * on (job, instance) group_left (cluster) nodosum_node_info) > 0
+        for: 2m
         labels:
           severity: critical
         annotations:
@@ -78,7 +79,8 @@ groups:
           description: "The path drops packets, or the receive buffer of the peer is too small (net.core.rmem_max)."
 
       - alert: NodosumNotDelivered
-        expr: sum by (job, instance, app, reason) (increase(nodosum_messages_dropped_total{reason!~"overloaded|stopping"}[10m])) > 0
+        # Leases repeat their messages, and also send some to members that have no voters.
+        expr: sum by (job, instance, app, reason) (increase(nodosum_messages_dropped_total{app!="nodosum.lease",reason!~"overloaded|stopping"}[10m])) > 0
         labels:
           severity: info
         annotations:
