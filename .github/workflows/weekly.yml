@@ -1,4 +1,4 @@
-# The searches for planted faults and flaky tests, and the comparison with the last release, take too long for each change, and advisories and new dependencies appear without any change.
+# These checks take too long for each change, and advisories and new dependencies appear without any change.
 name: weekly
 
 on:
@@ -32,6 +32,20 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/rust
       - run: ./run test --repeat 90m ${{ matrix.cpus }}
+
+  long-checks:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [lint-packages, fallbacks, fuzz, tsan]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
+        with:
+          key: ${{ matrix.command }}
+      - run: ./run ${{ matrix.command }}
 
   released:
     runs-on: ubuntu-latest
