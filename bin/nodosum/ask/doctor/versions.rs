@@ -1,4 +1,4 @@
-//! Says what a cluster lacks because some members run an older release. `docs/UPGRADING.md` has the whole list.
+//! Says what a cluster lacks because some members run an older release. `docs/OLDER-RELEASES.md` has the whole list.
 
 use std::collections::BTreeMap;
 
