@@ -129,7 +129,7 @@ fn node(out: &mut Encoder, status: &Status) {
         .value(unix_time(ca.expires_at));
         out.gauge(
             "nodosum_ca_renewal_timestamp_seconds",
-            "Unix time from which that CA should be replaced",
+            "Unix time from which the CA that expires first should be replaced",
         )
         .value(unix_time(ca.due_at));
     }
@@ -201,7 +201,7 @@ fn shared_state(out: &mut Encoder, status: &Status, state: &StateStats) {
     .value(state.behind);
     out.gauge(
         "nodosum_state_lag_seconds",
-        "Longest time for which this node has been waiting for such a version",
+        "Longest time for which this node has been waiting for a newer version of a member's state",
     )
     .value(state.lag.as_secs_f64());
 

@@ -45,7 +45,7 @@ named! {
         CertificateExpiring = "certificate_expiring",
         /// The certificate has expired.
         CertificateExpired = "certificate_expired",
-        /// The certificate has further names, for which members before 0.1.2 refuse it.
+        /// The certificate has additional names, so members older than 0.1.2 refuse it.
         CertificateTooNew = "certificate_too_new",
         /// A restart would lose the renewed certificate.
         CertificateUnsaved = "certificate_unsaved",
@@ -81,7 +81,7 @@ named! {
         ReloadRefused = "reload_refused",
         /// A setting of `nodosum run` does not have the effect that it seems to have.
         Settings = "settings",
-        /// A voter is gone, or refuses this node. The others are still a quorum.
+        /// A voter is gone, or refuses this node. The other voters still form a quorum.
         VoterMissing = "voter_missing",
     }
 }

@@ -56,7 +56,7 @@ pub(crate) struct Run {
     /// Validity of what this issuer signs
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = validity)]
     pub(crate) cert_lifetime: Duration,
-    /// How long after expiry this issuer renews
+    /// How long this issuer still renews an expired certificate
     #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = validity)]
     pub(crate) renewal_grace: Duration,
     /// File with the certificates and nodes to refuse
@@ -94,10 +94,10 @@ pub(crate) struct Run {
     /// How long to remember a member that is gone
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity)]
     pub(crate) remember_for: Duration,
-    /// Without a majority, stop missing a member after this time [default: never]
+    /// Without a majority, stop counting a missing member after this time [default: never]
     #[arg(long, value_name = "DURATION", value_parser = validity)]
     pub(crate) give_up_after: Option<Duration>,
-    /// Shared worker threads; 0 = one per connection
+    /// Threads that all connections share; 0 = one for each
     #[arg(long, value_name = "N", default_value = "0")]
     #[arg(value_parser = value_parser!(u16).range(0..=256))]
     pub(crate) workers: u16,
@@ -105,7 +105,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "N", default_value = "256")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
     pub(crate) max_connections: u16,
-    /// Memory for the shared state of others; the default is at most a quarter of the container's
+    /// Memory for the shared state of others; the default is at most a quarter of the container's limit
     #[arg(long, value_name = "MIB", default_value = default_state_capacity())]
     pub(crate) state_capacity: u16,
     /// Time limit for finishing work and leaving
