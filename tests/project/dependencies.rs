@@ -44,7 +44,7 @@ const OTHER_OPENSSL: [&str; 2] = ["openssl-sys", "native-tls"];
 /// Crates that only the command-line program may use, not the library.
 const OF_THE_PROGRAM: [&str; 4] = ["clap", "serde", "serde_json", "env_logger"];
 
-fn cargo(arguments: &[&str]) -> String {
+pub(crate) fn cargo(arguments: &[&str]) -> String {
     let output = Command::new(env!("CARGO"))
         .args(arguments)
         .current_dir(env!("CARGO_MANIFEST_DIR"))

@@ -8,7 +8,10 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    process,
 };
+
+use crate::dependencies::cargo;
 
 const CHECKOUT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -17,11 +20,37 @@ fn every_link_of_the_manual_holds() {
     assert_eq!(broken_links(Path::new(CHECKOUT)), [""; 0]);
 }
 
+#[test]
+fn every_link_holds_in_the_crate() {
+    let checkout = Path::new(CHECKOUT);
+    let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("crate-{}", process::id()));
+    for name in cargo(&[
+        "package",
+        "--list",
+        "--allow-dirty",
+        "--locked",
+        "--offline",
+    ])
+    .lines()
+    {
+        // Cargo also lists files that it generates.
+        if checkout.join(name).exists() {
+            let target = copy.join(name);
+            fs::create_dir_all(target.parent().unwrap()).unwrap();
+            fs::copy(checkout.join(name), target).unwrap();
+        }
+    }
+
+    assert_eq!(pages(&copy).len(), pages(checkout).len());
+    assert_eq!(broken_links(&copy), [""; 0]);
+    fs::remove_dir_all(copy).unwrap();
+}
+
 /// The Debian package and the archives of a release contain this copy.
 #[cfg(target_os = "linux")]
 #[test]
 fn every_link_holds_in_the_copy_for_packages() {
-    use std::process::{self, Command};
+    use std::process::Command;
 
     let checkout = Path::new(CHECKOUT);
     let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("manual-{}", process::id()));
