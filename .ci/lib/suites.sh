@@ -240,9 +240,18 @@ summarise_tests() {
         fi
     done
 
-    [ -z "$failures" ] || say "FAILED:$failures"
+    if [ -n "$failures" ]; then
+        keep_logs
+        say "FAILED:$failures"
+    fi
     echo "tests: $passed passed, $failed failed, $skipped skipped"
     [ -z "$failures" ]
+}
+
+# A rare failure may not come again, and the next run removes the logs.
+keep_logs() {
+    kept=$logs/failed-$(date +%Y%m%d-%H%M%S)-$$
+    mkdir "$kept" && cp "$logs"/*.log "$kept" && say "The logs of this run stay in $kept."
 }
 
 report_skips() {

@@ -15,9 +15,9 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard};
 
 /// The real programs that `./run` may use, because every POSIX system has them.
-const POSIX_TOOLS: [&str; 14] = [
-    "awk", "cat", "date", "dirname", "env", "grep", "mkdir", "nice", "rm", "sed", "sh", "sort",
-    "tr", "uniq",
+const POSIX_TOOLS: [&str; 15] = [
+    "awk", "cat", "cp", "date", "dirname", "env", "grep", "mkdir", "nice", "rm", "sed", "sh",
+    "sort", "tr", "uniq",
 ];
 
 const APT_LINE: &str = "apt-get update; apt-get install -y --no-install-recommends";
@@ -263,6 +263,22 @@ fn a_failing_suite_is_named_at_the_end_and_the_others_still_run() {
         run.said
     );
     assert_eq!(run.stdout, "tests: 9 passed, 3 failed, 0 skipped\n");
+}
+
+#[test]
+fn the_logs_of_a_failed_run_outlast_the_next_run() {
+    let machine = Machine::complete("kept");
+    machine.suites("*soak::) echo crashed; exit 101 ;;");
+    assert_eq!(machine.run(&["test"]).code, 1);
+    machine.suites("");
+    assert_eq!(machine.run(&["test"]).code, 0);
+
+    let logs = fs::read_dir(machine.root.join("checkout/target/test-logs")).unwrap();
+    let paths = logs.map(|entry| entry.unwrap().path());
+    let kept: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
+    assert_eq!(kept.len(), 1, "{kept:?}");
+    let log = fs::read_to_string(kept[0].join("soak.log")).unwrap();
+    assert!(log.contains("crashed"), "{log}");
 }
 
 #[test]
