@@ -17,6 +17,7 @@ mod v0_1_3;
 mod v0_1_4;
 mod v0_1_5;
 mod v0_1_6;
+mod v0_1_7;
 
 use std::{
     borrow::Borrow,
