@@ -277,8 +277,12 @@ impl Reactor {
         // Another node may use the last known address of a dead or former member now, so a wrong certificate is normal there.
         let is_refusal = matches!(reason.kind(), "tls" | "identity" | "denied");
         let is_expected = is_refusal && self.cluster.mesh.is_long_shot(connection);
+        // A late packet of an abandoned handshake looks like the first of a new one, which then cannot be decrypted.
+        let is_stray = side == Side::Accepted
+            && info.received_bytes == 0
+            && matches!(reason, CloseReason::Transport { .. });
         self.count_down(side, was_up, reason);
-        if !is_expected {
+        if !is_expected && !is_stray {
             self.count_fault(reason);
         }
 

@@ -59,7 +59,8 @@ const UNKNOWN_CA: u8 = 48;
 const CERTIFICATE_REQUIRED: u8 = 116;
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
-/// The error code of QUIC for a wrong Retry token (RFC 9000 §20.1).
+// Error codes of QUIC (RFC 9000 §20.1).
+const PROTOCOL_VIOLATION: u64 = 0xa;
 const INVALID_TOKEN: u64 = 0xb;
 
 // The codes with which nodosum closes a connection.
@@ -529,16 +530,30 @@ fn faults(node: &Node) -> Vec<&'static str> {
 fn a_handshake_that_its_dialler_abandons_is_no_fault_and_a_refused_one_is() {
     let node = Lab::new("abandoned").builder("n1").start().unwrap();
     let mut raw = Raw::dial(node.quic_addr(), None, &mut config(None, &[ALPN]));
-    raw.abandon_handshake();
-    eventually("the end of the handshake", || {
+    let has_ended = |reason: &str| {
         let closed = node.closed_connections();
-        closed.iter().any(|it| it.reason.contains("abandoned"))
+        closed.iter().any(|it| it.reason.contains(reason))
+    };
+    let close = raw.end_handshake(true, 0);
+    eventually("the end of the handshake", || has_ended("abandoned"));
+    assert_eq!(faults(&node), [""; 0]);
+
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    eventually("a late copy is taken for a new handshake", || {
+        socket.send_to(&close, node.quic_addr()).unwrap();
+        has_ended("we refused the peer")
     });
     assert_eq!(faults(&node), [""; 0]);
 
     let mut raw = Raw::dial(node.quic_addr(), None, &mut config(None, &[ALPN]));
     assert_eq!(raw.end(), End::Alert(CERTIFICATE_REQUIRED));
     eventually("the refusal counts", || faults(&node) == ["tls"]);
+
+    let mut raw = Raw::dial(node.quic_addr(), None, &mut config(None, &[ALPN]));
+    raw.end_handshake(false, PROTOCOL_VIOLATION);
+    eventually("an error of QUIC counts", || {
+        faults(&node) == ["tls", "transport"]
+    });
 }
 
 #[test]

@@ -119,8 +119,8 @@ impl Raw {
         self.send();
     }
 
-    /// Closes the connection as soon as the node has begun the handshake, and before TLS is done.
-    pub fn abandon_handshake(&mut self) {
+    /// Closes the connection as soon as the node has begun the handshake, and before TLS is done. Returns the datagram that says so.
+    pub fn end_handshake(&mut self, is_app: bool, code: u64) -> Vec<u8> {
         self.socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         while self.quic.stats().recv == 0 {
             // The node may ask for a token first.
@@ -131,8 +131,11 @@ impl Raw {
         }
 
         assert!(!self.quic.is_established());
-        self.quic.close(true, 0, b"").unwrap();
-        self.send();
+        self.quic.close(is_app, code, b"").unwrap();
+        let mut close = [0; 1_350];
+        let (length, _) = self.quic.send(&mut close).unwrap();
+        self.socket.send_to(&close[..length], self.peer).unwrap();
+        close[..length].to_vec()
     }
 
     /// Waits for one datagram, and also takes those that have arrived with it.
