@@ -151,9 +151,10 @@ impl App {
     /// program can do fewer at once, say so with [`limit_concurrency`](Self::limit_concurrency).
     ///
     /// A caller's large requests of one size start in their order, so a reply may wait for the requests of other nodes, as at a
-    /// barrier. A request can still overtake a larger one, or one whose connection is replaced meanwhile, which is likely in a
-    /// connection's first seconds on a busy host. It may then use up its caller's share. If its reply waits for the older
-    /// request, both time out. To rule that out, send each large request after the reply to the one before.
+    /// barrier. That holds for eight requests on their way to one node, with at most 16 MiB together by default. A further
+    /// request can overtake them. A request can also overtake a larger one, or one whose connection is replaced meanwhile,
+    /// which is likely in a connection's first seconds on a busy host. It may then use up its caller's share. If its reply
+    /// waits for the older request, both time out. To rule that out, send each large request after the reply to the one before.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -151,6 +151,21 @@ fn a_large_request_passes_its_callers_backlog_of_small_ones() {
     });
 }
 
+/// Only eight large requests get streams of their own. The ninth shares the stream of the small ones.
+#[test]
+fn a_small_request_does_not_wait_for_a_whole_burst_of_large_ones() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            network::change_both(0, 1, |link| link.mbit = 40);
+            let service = Service::start(1, BUDGET_BYTES, Duration::ZERO);
+
+            let burst: Vec<_> = (0..9).map(|_| service.upload(0, 0, MIB)).collect();
+            service.upload(0, 1, 10).wait().unwrap();
+            assert!(!burst[7].is_ready());
+        });
+    });
+}
+
 #[test]
 fn a_large_request_passes_the_slow_upload_of_its_caller() {
     kit::alone(|| {

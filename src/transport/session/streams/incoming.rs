@@ -810,8 +810,9 @@ impl Session {
                     self.check_peer_clock(cycle.now);
                 }
 
-                incoming.awaits_older_request =
-                    self.would_overtake(&preamble.app, head.id, unit.len());
+                // On the shared stream, all small requests would wait behind this one.
+                incoming.awaits_older_request = incoming.is(StreamKind::LargeRequest)
+                    && self.would_overtake(&preamble.app, head.id, unit.len());
                 if incoming.awaits_older_request {
                     return Ok(Taken::Later(unit.into_owned()));
                 }
