@@ -41,6 +41,8 @@ pub(super) struct Jobs {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin {
     ancestry: Ancestry,
+    /// True if the client's own process is a worker. It then needs to name no ancestors.
+    is_worker: bool,
     /// When the client has asked, if a worker was busy at that time.
     busy_at: Option<Instant>,
 }
@@ -55,7 +57,7 @@ enum Ancestry {
 
 impl Origin {
     pub(super) fn is_known_worker(self) -> bool {
-        matches!(self.ancestry, Ancestry::Worker)
+        self.is_worker || matches!(self.ancestry, Ancestry::Worker)
     }
 }
 
@@ -121,7 +123,12 @@ impl Jobs {
         } else {
             Ancestry::Standalone
         };
-        Origin { ancestry, busy_at }
+        let is_worker = pid_of(client).is_some_and(|pid| state.workers.contains(&Some(pid)));
+        Origin {
+            ancestry,
+            is_worker,
+            busy_at,
+        }
     }
 
     /// Spares each job that may have started `client`. A job that calls `nodosum leave` waits for the node, so the node must

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, Write as _},
+    io::{self, BufRead as _, BufReader, Write as _},
     os::unix::net::UnixStream,
     process::{self, Command},
     time::Duration,
@@ -10,7 +10,7 @@ use std::{
 
 use nodosum::RequestError;
 use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::actions::running::{GATE, Running, await_file, error_of, open_gate, program};
 use kit::{
@@ -247,6 +247,32 @@ fn a_stopping_node_passes_the_checks_of_its_workers() {
     );
     open_gate(&site);
     assert_eq!(receive.line(), "0");
+    assert!(n1.ended(TIMEOUT).success());
+}
+
+#[test]
+fn a_stopping_node_passes_the_wait_that_a_worker_sends_itself() {
+    let site = Site::new(crate::PROGRAM, "stopping-itself");
+    let mut n1 = patient_voter(&site);
+    n1.text(&["wait", "--voting", "--timeout", "1m"]);
+    let _receive = keep_busy(&site, &n1, "true");
+    let ask = |request: Value| {
+        let mut client = UnixStream::connect(site.short_path("n1.sock")).unwrap();
+        writeln!(client, "{request}").unwrap();
+        let mut reply = String::new();
+        BufReader::new(&client).read_line(&mut reply).unwrap();
+        assert!(!reply.contains("error"), "{reply}");
+        client
+    };
+    let _registered =
+        ask(json!({"version": 1, "command": "register", "app": "own", "accept": ["requests"]}));
+
+    terminate(&n1);
+
+    ask(
+        json!({"version": 1, "command": "wait", "timeout_seconds": 5, "ready": false, "voting": true}),
+    );
+    open_gate(&site);
     assert!(n1.ended(TIMEOUT).success());
 }
 
