@@ -60,7 +60,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let lines = stdin_lines()?;
     println!("{} at {}", node.id(), node.quic_addr());
     // A broadcast goes only to the members that this node knows.
-    node.wait_ready(Ready::FullMesh, Duration::from_secs(30))?;
+    if let Err(error) = node.wait_ready(Ready::FullMesh, Duration::from_secs(30)) {
+        eprintln!("some may miss your lines: {error}");
+    }
     println!("type, or end with Ctrl-D");
 
     loop {
