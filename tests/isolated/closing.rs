@@ -186,7 +186,7 @@ fn a_local_shutdown_ends_each_connection_once_and_leaves_no_thread() {
 }
 
 #[test]
-fn a_killed_peer_is_refused_by_its_host_and_dialled_with_backoff() {
+fn a_killed_peer_is_refused_by_its_host_and_dialled_again_at_a_low_rate() {
     kit::alone(|| {
         logs::capture(LevelFilter::Debug);
         let lab = Lab::new("killed");
@@ -219,8 +219,9 @@ fn a_killed_peer_is_refused_by_its_host_and_dialled_with_backoff() {
                     "{told:#?} {deaths:#?}"
                 );
             }
-            let dials = logs::lines(|line| line.text == "dialling" && line.at > started).len();
-            assert!(dials <= 20, "{dials} dials within seconds");
+            let dials = || logs::lines(|line| line.text == "dialling" && line.at > started).len();
+            assert!(dials() <= 20, "{} dials within seconds", dials());
+            eventually("the peer is dialled again", || dials() > 0);
             // The node dials the dead peer again. So in the end, its host refuses the port in both cases.
             eventually("the last error is that the port is refused", || {
                 let rows = nodes[1 - victim].connections();
@@ -372,9 +373,7 @@ fn a_dial_of_a_closed_port_is_refused_and_repeated_with_backoff() {
         let told = error.to_string();
         assert!(told.contains("port refused by the peer's host"), "{told}");
         assert_idle();
-        let gaps = gaps(port);
-        assert!(!gaps.is_empty() && gaps.len() <= 20, "{gaps:?}");
-        assert_backoff(&gaps);
+        assert_backoff(|| gaps(port));
         let told = logs::lines(|line| line.level <= Level::Info && line.target == "transport");
         assert!(told.is_empty(), "{told:#?}");
     });
@@ -388,7 +387,22 @@ fn gaps(addr: SocketAddr) -> Vec<Duration> {
     pairs.map(|(end, dial)| dial.at - end.at).collect()
 }
 
-fn assert_backoff(gaps: &[Duration]) {
+/// Watches the pauses between dials until they have grown, and checks that none is longer than its limit.
+///
+/// A pause is a random time below its limit, so no single one has a lower bound. But the limit passes a second with the
+/// fifth pause, and the chance that twenty pauses all stay below a second is less than one in 10^14.
+#[track_caller]
+fn assert_backoff(gaps: impl Fn() -> Vec<Duration>) {
+    const MAX_SHORT_GAPS: usize = 20;
+
+    let has_grown = |gaps: &[Duration]| gaps.iter().take(MAX_SHORT_GAPS).any(|gap| *gap > SECOND);
+    eventually("the dials are repeated", || {
+        let gaps = gaps();
+        has_grown(&gaps) || gaps.len() >= MAX_SHORT_GAPS
+    });
+    let gaps = gaps();
+    assert!(has_grown(&gaps), "the pauses do not grow: {gaps:?}");
+
     for (failures, gap) in gaps.iter().enumerate() {
         let factor = 1_u32
             .checked_shl(u32::try_from(failures).unwrap())
@@ -442,21 +456,20 @@ fn dials_of_black_holes_follow_the_backoff() {
         });
         let shown = row().unwrap();
         assert_eq!(shown.last_error.as_deref(), Some("no answer within 500ms"));
-        eventually("some dials of the seed", || gaps(seed.addr()).len() >= 5);
-        assert_backoff(&gaps(seed.addr()));
+        assert_backoff(|| gaps(seed.addr()));
         // Both n1 and n2 advertise the address of `member`. So each of them dials this address to reach
         // the other node. The test counts only the dials of n1, whose log lines name n2 as the target.
-        let lines = logs::lines(|line| {
-            line.text == "dialling"
-                && line.is_about("node", "n2")
-                && line.is_about("addr", member.addr())
+        assert_backoff(|| {
+            let lines = logs::lines(|line| {
+                line.text == "dialling"
+                    && line.is_about("node", "n2")
+                    && line.is_about("addr", member.addr())
+            });
+            lines
+                .windows(2)
+                .map(|pair| (pair[1].at - pair[0].at).saturating_sub(SECOND / 2))
+                .collect()
         });
-        let starts: Vec<Duration> = lines
-            .windows(2)
-            .map(|pair| (pair[1].at - pair[0].at).saturating_sub(SECOND / 2))
-            .collect();
-        assert!(starts.len() >= 4, "{lines:#?}");
-        assert_backoff(&starts);
 
         assert_idle();
         assert!(logs::alarms().is_empty(), "{:#?}", logs::alarms());

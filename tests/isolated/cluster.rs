@@ -9,7 +9,7 @@ use std::{fs, thread, time::Duration};
 
 use kit::{
     nodes::{Lab, await_event, full_mesh, id},
-    wait::{TIMEOUT, eventually},
+    wait::{TIMEOUT, eventually, promptly},
 };
 use nodosum::{EventKind, MemberStatus, Ready, SendErrorKind};
 
@@ -150,8 +150,11 @@ fn connections_share_as_many_threads_as_were_asked_for_and_the_threads_end_with_
 #[test]
 fn a_node_without_seeds_becomes_ready_at_once() {
     let lab = Lab::new("alone");
-    let node = lab.builder("n1").start().unwrap();
-    node.wait_ready(Ready::Started, TIMEOUT).unwrap();
+    let node = promptly(2 * SECOND, || {
+        let node = lab.builder("n1").start().unwrap();
+        node.wait_ready(Ready::Started, TIMEOUT).unwrap();
+        node
+    });
     assert!(node.status().ready);
 }
 

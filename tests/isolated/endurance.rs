@@ -145,7 +145,7 @@ fn read_all(mut stream: &Stream) -> u64 {
 }
 
 #[test]
-fn a_quarter_gigabyte_passes_through_small_windows_while_the_reader_pauses() {
+fn a_long_stream_passes_through_small_windows_while_the_reader_pauses() {
     kit::alone_within(time_limit(), || {
         let held = Held::now();
         let lab = Lab::new("endurance-windows");
@@ -190,7 +190,7 @@ fn ask(app: &App, to: &NodeId, thread: u64, count: u64) -> Duration {
 }
 
 #[test]
-fn a_million_requests_of_sixteen_threads_are_each_answered_once_and_soon() {
+fn the_requests_of_sixteen_threads_are_each_answered_once_and_soon() {
     kit::alone_within(time_limit(), || {
         const THREADS: u64 = 16;
         let held = Held::now();
@@ -504,7 +504,7 @@ fn again_and_again(node: &Node, what: &str, times: u64, mut act: impl FnMut()) {
 }
 
 #[test]
-fn ten_thousand_visits_leave_nothing_behind() {
+fn repeated_visits_leave_nothing_behind() {
     kit::alone_within(time_limit(), || {
         let held = Held::now();
         let lab = Lab::new("endurance-visits");
@@ -523,7 +523,7 @@ fn ten_thousand_visits_leave_nothing_behind() {
 }
 
 #[test]
-fn ten_thousand_failed_dials_leave_nothing_behind() {
+fn repeated_failed_dials_leave_nothing_behind() {
     kit::alone_within(time_limit(), || {
         let held = Held::now();
         let lab = Lab::new("endurance-refusals");
