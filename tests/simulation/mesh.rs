@@ -1,143 +1,76 @@
-//! Tests the code that decides which nodes connect to each other, in the world of [`kit::worlds::mesh`].
-
-use std::time::Duration;
+//! Tests what random scripts cannot tell about connections: that nobody notices a change, and that a restart heals soon.
 
 use kit::{
-    sim::{
-        Group, Tally,
-        campaign::{self, Plan},
-    },
-    worlds::mesh::{MeshWorld, Simulation},
+    sim::{Group, Tally},
+    worlds::cluster::play_without_ending,
 };
 
-/// Plays a scenario with many seeds, and returns what has happened in all runs. A failure names its seed.
+const SEEDS: u64 = 300;
+
+/// Plays the acts. After `end_ms`, each pair must have exactly one connection, and both ends must use it.
 #[track_caller]
-fn play(seeds: u64, sizes: &'static [usize], scenario: fn(&mut Simulation)) -> Tally {
-    let plan = Plan {
-        stop_at_first: true,
-        ..Plan::new(0..seeds)
-    };
-    let report = campaign::run(&MeshWorld { sizes, scenario }, &plan, &|_| {});
-    assert!(report.has_passed(), "by seed: {:#?}", report.violations);
-    report.tally
-}
-
-#[test]
-fn nodes_that_start_together_end_with_one_connection_per_pair() {
-    let tally = play(2_000, &[2, 3], |simulation| {
-        simulation.join_all();
-        simulation.introduce_all(Duration::from_millis(20));
-        simulation.run_for(Duration::from_secs(20));
-
-        simulation.assert_converged();
-        assert_eq!(simulation.disconnections(), 0, "a crossing was visible");
-    });
-
-    assert!(
-        tally.get(Group::Counts, "drained") > 0,
-        "no dial crossed: {tally:?}"
+fn play(seed: u64, nodes: u64, acts: &str, end_ms: u64) -> Tally {
+    let text = format!(
+        "seed {seed}\nnodes {nodes} lan\nfaults-end {end_ms}ms\n\
+         network latency 500us jitter 2000us clocks 200ppm icmp yes\n{acts}"
     );
-    assert_eq!(tally.get(Group::Transitions, "superseded"), 0, "{tally:?}");
-}
+    let outcome = play_without_ending(text.parse().expect("a script"));
 
-#[test]
-fn after_any_faults_every_pair_has_one_connection_in_use_at_both_ends() {
-    let tally = play(4_000, &[2, 3], |simulation| {
-        simulation.introduce_all(Duration::from_millis(200));
-        simulation.begin_faults();
-        simulation.run_for(Duration::from_secs(40));
-        simulation.end_faults();
-
-        // The last cut comes within 20 s. It is noticed within 15 s, and dialing again takes up to 20 s.
-        simulation.run_for(Duration::from_secs(20 + 15 + 20));
-        simulation.assert_converged();
-    });
-
-    let required = [
-        (Group::Transitions, "connected"),
-        (Group::Transitions, "replaced"),
-        (Group::Transitions, "disconnected"),
-        (Group::Counts, "drained"),
-        (Group::Acts, "restarts"),
-        (Group::Faults, "refused_late"),
-        (Group::Faults, "cut"),
-    ];
-    for (group, name) in required {
-        assert!(tally.get(group, name) > 0, "never happened: {name}");
-    }
+    assert_eq!(outcome.violation, None, "{text}");
+    let superseded = outcome.tally.get(Group::Transitions, "superseded_boot");
     assert_eq!(
-        tally.get(Group::Transitions, "superseded"),
-        0,
-        "an honest restart was taken for a second process"
+        superseded, 0,
+        "a node is taken for a second process: {text}"
     );
+    outcome.tally
 }
 
 #[test]
-fn a_killed_and_restarted_node_is_connected_again_well_within_ten_seconds() {
-    play(2_000, &[2], |simulation| {
-        let seed = simulation.seed();
-        simulation.introduce_all(Duration::from_millis(50));
-        simulation.run_for(Duration::from_secs(1 + seed % 60));
-        simulation.assert_converged();
+fn nobody_notices_that_the_dials_of_nodes_that_start_together_cross() {
+    let mut drains = 0;
+    for seed in 0..SEEDS {
+        let nodes = 2 + seed / 4 % 2;
+        let acts: String = (1..=nodes)
+            .map(|node| format!("0ms start n{node} via n1-n{nodes}\n"))
+            .collect();
+        let tally = play(seed, nodes, &acts, 20_000);
 
-        let victim = (seed % 2) as usize;
-        for _ in 0..5 {
-            simulation.kill(victim);
-            simulation.run_for(Duration::from_millis(100));
-            simulation.restart(victim);
-            simulation.run_for(Duration::from_secs(8));
-            assert!(simulation.are_connected(0, 1), "not connected after 8 s");
+        let disconnections = tally.get(Group::Transitions, "disconnected");
+        assert_eq!(disconnections, 0, "seed {seed}");
+        drains += tally.get(Group::Counts, "drains");
+    }
+    assert!(drains > 0, "no dials crossed");
+}
+
+/// `n1` has no seed but itself. So after its restart, only `n2` can dial.
+#[test]
+fn a_node_that_restarts_again_and_again_is_connected_within_eight_seconds() {
+    for seed in 0..SEEDS {
+        let victim = 1 + seed % 2;
+        let mut acts = String::from("0ms start n1 via n1\n0ms start n2 via n1\n");
+        let mut at = 1_000 * (1 + seed % 60);
+        for _ in 0..=seed % 5 {
+            let back_at = at + 100;
+            acts += &format!("{at}ms..{back_at}ms crash n{victim} memory lost moved no host yes\n");
+            at = back_at + 8_000;
         }
-
-        simulation.run_for(Duration::from_secs(30));
-        simulation.assert_converged();
-    });
+        play(seed, 2, &acts, at);
+    }
 }
 
 #[test]
-fn a_restart_heals_although_only_one_side_learns_of_it() {
-    play(2_000, &[2], |simulation| {
-        let seed = simulation.seed();
-        simulation.introduce_all(Duration::from_millis(50));
-        simulation.run_for(Duration::from_secs(5));
-
-        let victim = (seed % 2) as usize;
-        simulation.kill(victim);
-        simulation.run_for(Duration::from_millis(100));
-        simulation.start(victim);
-        if seed % 4 < 2 {
-            simulation.announce(0, 1);
-        } else {
-            simulation.announce(1, 0);
+fn a_worn_connection_is_replaced_unnoticed_whichever_end_asks() {
+    for seed in 0..SEEDS {
+        let at = 1_000 * (5 + seed % 60);
+        let mut acts = String::from("0ms start n1 via n1\n0ms start n2 via n1\n");
+        // Depending on the seed, one end or both ends ask.
+        for node in [1, 2].into_iter().filter(|node| seed % 3 != *node) {
+            acts += &format!("{at}ms wear n{node}\n");
         }
+        let tally = play(seed, 2, &acts, at + 10_000);
 
-        simulation.run_for(Duration::from_secs(9));
-        assert!(simulation.are_connected(0, 1), "not connected after 9 s");
-    });
-}
-
-#[test]
-fn a_worn_connection_gives_way_to_one_that_both_ends_use_whichever_of_them_asks() {
-    let tally = play(300, &[2], |simulation| {
-        let seed = simulation.seed();
-        simulation.introduce_all(Duration::from_millis(50));
-        simulation.run_for(Duration::from_secs(5 + seed % 60));
-
-        let worn = [0, 1].map(|node| simulation.current(node, 1 - node).expect("connected"));
-        for (node, id) in worn.into_iter().enumerate() {
-            // Depending on the seed, one end or both ends ask for a new connection.
-            if seed % 3 != node as u64 {
-                simulation.replace(node, id);
-            }
-        }
-        simulation.run_for(Duration::from_secs(10));
-
-        simulation.assert_converged();
-        for (node, id) in worn.into_iter().enumerate() {
-            assert_ne!(simulation.current(node, 1 - node), Some(id));
-        }
-        assert_eq!(simulation.disconnections(), 0, "somebody noticed");
-    });
-
-    assert!(tally.get(Group::Transitions, "replaced") > 0, "{tally:?}");
+        let count = |name| tally.get(Group::Transitions, name);
+        assert!(count("replaced") >= 2, "seed {seed}: an end keeps it");
+        assert_eq!(count("disconnected"), 0, "seed {seed}");
+    }
 }

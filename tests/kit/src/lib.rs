@@ -6,7 +6,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | `sim` | one virtual clock and network, and the driver: campaigns, shrinking and planted faults |
-//! | `worlds` | what `sim` plays: whole clusters, leases, shared state, certificates, load, the transport, the mesh, transcripts, and the arena of the `experiments` |
+//! | `worlds` | what `sim` plays: whole clusters, leases, shared state, certificates, load, the transport, transcripts, and the arena of the `experiments` |
 //! | `nodes`, `processes`, `chaos` | real clusters: in this process, as processes on loopback, and on hosts of their own |
 //! | `deploys` | replicas that are replaced under traffic |
 //! | `path` | carries and disturbs UDP datagrams, without root |

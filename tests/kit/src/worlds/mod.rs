@@ -6,7 +6,6 @@ pub mod cluster;
 pub mod credentials;
 pub mod leases;
 pub mod load;
-pub mod mesh;
 mod random;
 pub mod state;
 pub mod transcript;

@@ -43,6 +43,7 @@ impl Simulation {
             }
             Kind::Sever { a, b } => self.sever(a, b),
 
+            Kind::Wear { node } => self.replace_connections(node),
             Kind::Join { node, via } => self.join_again(node, &via),
             Kind::Tags { node, value } => self.set_tags(node, value),
             Kind::Emit { node, count, bytes } => self.emit_burst(node, count, bytes),
@@ -88,6 +89,7 @@ impl Simulation {
             // These take no time.
             Kind::Start { .. }
             | Kind::Sever { .. }
+            | Kind::Wear { .. }
             | Kind::Join { .. }
             | Kind::Tags { .. }
             | Kind::Emit { .. }
@@ -151,6 +153,21 @@ impl Simulation {
     }
 
     // ---- commands, which a frozen process misses
+
+    fn replace_connections(&mut self, node: usize) {
+        let now = self.local_now(node);
+        let peers = 0..self.nodes.len();
+        if self.is_awake(node)
+            && let Some(cluster) = self.cluster_mut(node)
+        {
+            for peer in peers {
+                if let Some(connection) = cluster.mesh.current(&name_of(peer)) {
+                    cluster.mesh.replace(now, connection);
+                }
+            }
+            self.settle(node);
+        }
+    }
 
     fn join_again(&mut self, node: usize, seeds: &Hosts) {
         let now = self.local_now(node);

@@ -70,3 +70,13 @@ impl World for ClusterWorld {
         script::simplify(shrinker);
     }
 }
+
+/// Plays a script without the ending. The nodes get no time to recover: they must agree when its faults end.
+pub fn play_without_ending(script: Script) -> Outcome {
+    let mut simulation = Simulation::new(script, false);
+    simulation.run_until(simulation.script.faults_end);
+    if let Err(why) = simulation.check_agreement() {
+        simulation.fail(why);
+    }
+    simulation.into_outcome(None)
+}

@@ -15,7 +15,7 @@
 //! 4. A member counts as left only if it said so itself, or if another member forced it out after its death. A dead or
 //!    left member may return only with a higher incarnation. This does not apply if the node has forgotten the member.
 //! 5. A process signs at most one record for each incarnation.
-//! 6. No node is connected to itself, or to a node with an unexpected name.
+//! 6. No node is connected to itself, or to a node with an unexpected name. `Connected` and `Disconnected` alternate.
 //! 7. Events about a member begin with `Up` and end with `Dead` or `Left`. In between, `Suspect` and `Alive` alternate.
 //!    The events must agree with the node's view.
 //! 8. `Started` comes only once. A stopping node dials nobody. If a node dials a peer that is not alive in its member

@@ -35,6 +35,24 @@ pub(crate) struct Peers {
     pub(crate) connected: BTreeSet<usize>,
     /// When each peer connected for which the node has not reported `Met` yet.
     unmet: BTreeMap<usize, Duration>,
+    /// The peers that are connected now, according to the events.
+    reported: BTreeSet<NodeId>,
+}
+
+impl Peers {
+    fn check_order(&mut self, event: &mesh::Event) -> Verdict {
+        let is_in_order = match event {
+            mesh::Event::Connected { node, .. } => self.reported.insert(node.clone()),
+            mesh::Event::Replaced { node, .. } => self.reported.contains(node),
+            mesh::Event::Unannounced { node, .. } => !self.reported.contains(node),
+            mesh::Event::Disconnected { node, .. } => self.reported.remove(node),
+            _ => true,
+        };
+        if !is_in_order {
+            return Err(format!("reports {event:?} out of order"));
+        }
+        Ok(())
+    }
 }
 
 /// A node has dialled a peer that was not alive in its list, so it must soon exchange member lists with any peer.
@@ -48,6 +66,7 @@ impl Simulation {
     pub(super) fn check_peer_event(&mut self, node: usize, event: &mesh::Event) -> Verdict {
         let now = self.now();
         let peers = &mut self.observed_mut(node).observer.peers;
+        peers.check_order(event)?;
 
         match event {
             mesh::Event::Connected {

@@ -25,7 +25,7 @@ pub(super) struct Lag {
 }
 
 impl Simulation {
-    pub(super) fn check_agreement(&self) -> Verdict {
+    pub(crate) fn check_agreement(&self) -> Verdict {
         self.check_unity()?;
         match self.lags().into_iter().next() {
             Some(lag) => Err(lag.why),

@@ -88,6 +88,10 @@ pub(crate) enum Kind {
         a: usize,
         b: usize,
     },
+    /// Lets a node ask once for new connections, as it does when their keys wear out. Only written scripts have this act.
+    Wear {
+        node: usize,
+    },
     /// Tells a running node to join again.
     Join {
         node: usize,
@@ -201,6 +205,7 @@ impl Kind {
             Self::Full { .. } => "full_queue",
             Self::Unsigned { .. } => "unsigned",
             Self::Sever { .. } => "sever",
+            Self::Wear { .. } => "wear",
             Self::Join { .. } => "double_join",
             Self::Tags { .. } => "tags",
             Self::Emit { .. } => "emit",
@@ -232,6 +237,7 @@ impl Kind {
             | Self::Busy { node: other, .. }
             | Self::Full { node: other, .. }
             | Self::Unsigned { node: other }
+            | Self::Wear { node: other }
             | Self::Join { node: other, .. }
             | Self::Tags { node: other, .. }
             | Self::Emit { node: other, .. }
@@ -258,6 +264,7 @@ impl Kind {
             | Self::Hostile(_)
             | Self::Tags { .. }
             | Self::Emit { .. }
+            | Self::Wear { .. }
             | Self::Join { .. } => false,
             Self::Start { .. }
             | Self::Crash { .. }
@@ -281,6 +288,7 @@ impl Kind {
             self,
             Self::Start { .. }
                 | Self::Sever { .. }
+                | Self::Wear { .. }
                 | Self::Join { .. }
                 | Self::Tags { .. }
                 | Self::Emit { .. }

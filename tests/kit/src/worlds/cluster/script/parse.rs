@@ -134,6 +134,7 @@ fn kind(words: &[&str]) -> Result<Kind, String> {
             still: millis(still)?,
         },
 
+        ["wear", name] => Kind::Wear { node: node(name)? },
         ["join", name, "via", via] => Kind::Join {
             node: node(name)?,
             via: nodes(via)?,

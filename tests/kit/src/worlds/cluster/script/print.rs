@@ -91,6 +91,7 @@ impl Display for Kind {
             Self::Sever { a, b } => write!(f, "sever {} {}", Name(a), Name(b)),
             Self::NoNames => f.write_str("no-names"),
 
+            Self::Wear { node } => write!(f, "wear {}", Name(node)),
             Self::Join { node, ref via } => write!(f, "join {} via {}", Name(node), Names(via)),
             Self::Tags { node, value } => write!(f, "tags {} {value}", Name(node)),
             Self::Emit { node, count, bytes } => {
