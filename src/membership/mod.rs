@@ -726,6 +726,7 @@ impl Swim {
 
     /// Drops all news that this node still has to send. Only simulations that begin with a complete cluster call this
     /// function. In a real cluster, other members would miss the dropped news for a while.
+    #[cfg(feature = "testing")]
     pub fn forget_news(&mut self) {
         self.news = NewsQueue::default();
     }
@@ -831,6 +832,7 @@ impl Swim {
     }
 
     /// Returns the number of pieces of news that this node still has to send.
+    #[cfg(feature = "testing")]
     pub fn pending_news(&self) -> usize {
         self.news.len()
     }

@@ -647,6 +647,7 @@ impl Swim {
     }
 
     /// Returns the number of events that this node is going to send.
+    #[cfg(feature = "testing")]
     pub fn pending_events(&self) -> usize {
         self.user_events.queue.pieces.len()
     }
