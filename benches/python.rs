@@ -12,14 +12,14 @@
 use std::{
     error::Error,
     io,
-    process::{Child, Command, ExitCode, Stdio},
+    process::{Command, ExitCode, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
 use kit::{
     ports::free_addr,
-    processes::{Program, Site},
+    processes::{Process, Program, Site},
     report::Table,
     wait::{TIMEOUT, eventually},
 };
@@ -39,34 +39,22 @@ const CALLERS: [usize; 3] = [1, 4, 32];
 const ROUND: Duration = Duration::from_secs(3);
 const PAYLOAD_BYTES: usize = 64;
 
-/// Ends the Python process, also after a panic.
-struct Worker(Child);
-
-impl Worker {
-    fn start(site: &Site) -> io::Result<Self> {
-        Command::new("python3")
-            .args(["-B", WORKER])
-            .current_dir(site.path(""))
-            .env("NODOSUM_ADMIN", "host.sock")
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .map(Self)
-    }
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn start_worker(site: &Site) -> io::Result<Process> {
+    Command::new("python3")
+        .args(["-B", WORKER])
+        .current_dir(site.path(""))
+        .env("NODOSUM_ADMIN", "host.sock")
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .map(Process)
 }
 
 fn main() -> Result<ExitCode, Box<dyn Error>> {
     let site = Site::new(PROGRAM, "bench-python");
     let mut host = site.node("host");
     host.start();
-    let _worker = Worker::start(&site)?;
+    let _worker = start_worker(&site)?;
 
     site.certify("caller");
     let node = Node::builder(Identity::from_dir(site.path("caller"))?)

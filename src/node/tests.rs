@@ -5,6 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kit::wait::eventually;
+
 use crate::{
     apps::{app::PendingReply, events::EventKind, subscribers::Events},
     ca::Authority,
@@ -111,11 +113,9 @@ fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
     let successor = Arc::downgrade(&second);
     drop(second);
     nodes[2].abort();
-    let deadline = Instant::now() + TIMEOUT;
-    while successor.strong_count() > 0 {
-        assert!(Instant::now() < deadline, "the second connection stays");
-        std::thread::park_timeout(Duration::from_millis(5));
-    }
+    eventually("the second connection is dropped", || {
+        successor.strong_count() == 0
+    });
     let early = third.flush(&app, soon());
     assert!(matches!(early, Err(SendErrorKind::Timeout(_))), "{early:?}");
     drop(standstill);
@@ -536,7 +536,6 @@ fn an_address_nobody_can_reach_is_never_told() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "timeouts are real")]
 fn a_name_can_be_advertised_and_others_hear_where_it_leads() {
     let authority = authority();
     let first = builder_of(&authority, "n1").start().unwrap();
@@ -548,11 +547,7 @@ fn a_name_can_be_advertised_and_others_hear_where_it_leads() {
         Some((second.quic_addr, second.gossip_addr))
     };
     let expected = ("127.0.0.1:5".parse().unwrap(), second.gossip_addr());
-    let deadline = Instant::now() + TIMEOUT;
-    while told() != Some(expected) {
-        assert!(Instant::now() < deadline, "{:?}", told());
-        std::thread::yield_now();
-    }
+    eventually("the addresses are advertised", || told() == Some(expected));
     assert_eq!(second.quic_addr(), expected.0);
 }
 

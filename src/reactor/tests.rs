@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kit::wait::eventually;
 use ring::rand::SystemRandom;
 
 use crate::{
@@ -58,14 +59,6 @@ fn on_reactor<T: Send + 'static>(
     look: impl FnOnce(&mut Reactor, Instant) -> T + Send + 'static,
 ) -> T {
     node.shared().ask(TIMEOUT, look).unwrap()
-}
-
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        std::thread::park_timeout(Duration::from_millis(5));
-    }
 }
 
 /// Returns a signed record for a fake member: no node runs at its address. If `left` is true, the

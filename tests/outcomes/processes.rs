@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    process::{Child, Stdio},
+    process::Stdio,
     thread,
     time::{Duration, Instant},
 };
@@ -19,8 +19,8 @@ use crate::{
     table::{Claim, Fate, Outcome, Table},
 };
 use kit::{
-    processes::{Node, Site},
-    wait::{TIMEOUT, eventually, for_a_while, retry},
+    processes::{Node, Process, Site},
+    wait::{TIMEOUT, for_a_while, poll, retry},
 };
 
 /// Notes its input in the journal. An input that begins with `hold` keeps it busy until the state ends.
@@ -29,9 +29,6 @@ input=$(head -c 100 | tr -d '\0')
 echo "$input" >>journal
 while [ "$input" = hold ] && [ -e held ]; do sleep 0.5; done
 "#;
-
-/// Each look at a node starts a process, so a shorter pause would take the CPUs from the other states.
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Plays with the program `caller` on the calling node, and `others` on the rest.
 pub(crate) fn play(caller: &str, others: &str) -> Table {
@@ -49,21 +46,11 @@ pub(crate) fn play(caller: &str, others: &str) -> Table {
     table
 }
 
-/// A command that is killed when it is dropped.
-pub(crate) struct Running(pub(crate) Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 struct Scene<'a> {
     site: &'a Site,
     roles: Roles,
     nodes: Vec<Node<'a>>,
-    workers: Mutex<Vec<Running>>,
+    workers: Mutex<Vec<Process>>,
 }
 
 impl<'a> Scene<'a> {
@@ -187,7 +174,7 @@ impl<'a> Scene<'a> {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn();
-        self.workers.lock().push(Running(child.unwrap()));
+        self.workers.lock().push(Process(child.unwrap()));
     }
 
     fn spawn_worker(&self, node: &Node<'_>, words: &str) {
@@ -446,15 +433,4 @@ impl Drop for Scene<'_> {
     fn drop(&mut self) {
         let _ = fs::remove_file(self.site.path("held"));
     }
-}
-
-#[track_caller]
-pub(crate) fn poll(what: &str, mut condition: impl FnMut() -> bool) {
-    eventually(what, || {
-        let holds = condition();
-        if !holds {
-            for_a_while(POLL_INTERVAL);
-        }
-        holds
-    });
 }

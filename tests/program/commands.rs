@@ -3,14 +3,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
-use std::process::Child;
-
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use kit::{
     nodes::{SMALLEST_LIMIT, bystanders_between},
-    processes::{Node, Site, first_line},
+    processes::{Node, Process, Site, first_line},
     wait::{TIMEOUT, eventually},
 };
 
@@ -107,20 +105,10 @@ fn every_member_is_reached(nodes: &[Node<'_>]) {
     }
 }
 
-/// Kills its process when it is dropped.
-struct Background(Child);
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 fn every_member_can_act(nodes: &[Node<'_>]) {
     let (here, there) = (&nodes[0], &nodes[3]);
-    let _answer = Background(there.follow(&["answer", "job", "--from-tag", "zone=a", "--", "cat"]));
-    let _hold = Background(there.follow(&["state", "hold", "services/job", "up"]));
+    let _answer = Process(there.follow(&["answer", "job", "--from-tag", "zone=a", "--", "cat"]));
+    let _hold = Process(there.follow(&["state", "hold", "services/job", "up"]));
 
     for node in nodes {
         eventually("the entry is seen", || {
@@ -136,8 +124,8 @@ fn every_member_can_act(nodes: &[Node<'_>]) {
         json!([{"node": "n4", "payload": "hi"}])
     );
 
-    let mut watch = Background(here.follow(&["watch"]));
-    let view: Value = serde_json::from_str(&first_line(&mut watch.0)).unwrap();
+    let mut watch = Process(here.follow(&["watch"]));
+    let view: Value = serde_json::from_str(&first_line(&mut watch)).unwrap();
     assert_eq!(count(&view["members"]), nodes.len());
 }
 

@@ -41,7 +41,7 @@ use kit::{
     ports::free_addr,
     processes::{Node, Site, meshed},
     raw_quic::{self, CONTROL, Certificate, End, Raw},
-    wait::{TIMEOUT, eventually, for_a_while, within},
+    wait::{TIMEOUT, eventually, for_a_while, poll},
     web,
 };
 
@@ -142,24 +142,13 @@ fn count(node: &Node<'_>, key: &str) -> u64 {
     node.json(&["status"])[key].as_u64().unwrap()
 }
 
-/// Waits for a condition that takes seconds, with few processes.
-fn soon(what: &str, mut holds: impl FnMut() -> bool) {
-    within(2 * TIMEOUT, what, || {
-        let is_true = holds();
-        if !is_true {
-            for_a_while(Duration::from_millis(300));
-        }
-        is_true
-    });
-}
-
 fn await_renewals(nodes: &[Node<'_>], more: u64) {
     let before: Vec<u64> = nodes
         .iter()
         .map(|node| count(node, "certificate_renewals"))
         .collect();
     for (node, before) in nodes.iter().zip(before) {
-        soon(&format!("{} renews", node.name), || {
+        poll(&format!("{} renews", node.name), || {
             count(node, "certificate_renewals") >= before + more
         });
     }
@@ -167,7 +156,7 @@ fn await_renewals(nodes: &[Node<'_>], more: u64) {
 
 fn await_issued(nodes: &[Node<'_>]) {
     for node in nodes {
-        soon(
+        poll(
             &format!("{} has a certificate from an issuer", node.name),
             || node.json(&["status"])["certificate_source"] == "issuer",
         );
@@ -441,7 +430,7 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
         }
         for node in &nodes {
             for other in &nodes {
-                soon("all know each certificate", || {
+                poll("all know each certificate", || {
                     other.member(&node.name)["fingerprint_sha256"] == certificate(node)
                 });
             }
@@ -478,7 +467,7 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
                 &format!("{}/node.pem", node.name),
                 issued.certificate_pem,
             );
-            soon("the node uses it", || {
+            poll("the node uses it", || {
                 node.json(&["status"])["certificate_source"] == "manual"
             });
         });
@@ -522,7 +511,7 @@ fn certificates_renew_themselves_under_requests_and_restarts() {
             nodes[index].start();
             let name = &nodes[index].name;
             for other in nodes.iter().filter(|other| other.name != *name) {
-                soon("the node is back", || {
+                poll("the node is back", || {
                     other.asks(name) && nodes[index].asks(&other.name)
                 });
             }
@@ -557,10 +546,10 @@ fn without_issuers_nothing_stops_and_renewals_catch_up() {
     await_renewals(&nodes[2..], 1);
 
     nodes[1].kill();
-    soon("the certificate expires", || {
+    poll("the certificate expires", || {
         nodes[2].json(&["status"])["certificate_remaining_seconds"] == 0.0
     });
-    soon("status tells", || {
+    poll("status tells", || {
         nodes[2]
             .text(&["status"])
             .contains("cannot renew the certificate")
@@ -583,7 +572,7 @@ fn without_issuers_nothing_stops_and_renewals_catch_up() {
     write(&site, "n1.toml", "ca = 'ca'\n");
     nodes[1].start();
     for node in &nodes[2..] {
-        soon("the renewal catches up", || {
+        poll("the renewal catches up", || {
             node.json(&["status"])["certificate_remaining_seconds"].as_f64() > Some(3_600.0)
         });
     }
@@ -600,7 +589,7 @@ fn a_cluster_that_was_off_for_three_lifetimes_comes_back_by_itself() {
     let mut nodes = with_issuers(&site, 3, 1, "5s");
     start_all(&mut nodes);
     for node in &nodes {
-        soon("the renewed certificate is saved", || {
+        poll("the renewed certificate is saved", || {
             Identity::from_dir(site.path(&node.name)).unwrap().source() == CertificateSource::Issuer
         });
     }
@@ -933,14 +922,14 @@ fn a_node_that_restarts_without_the_ca_no_longer_counts_as_an_issuer() {
     let issuers = |node: &nodosum::Node| node.status().certificate.issuers;
 
     let before = builder().issuer(&ca).start().unwrap();
-    soon("both are issuers", || issuers(&remaining).len() == 2);
+    poll("both are issuers", || issuers(&remaining).len() == 2);
     before.shutdown(TIMEOUT);
 
     let after = builder().start().unwrap();
     assert!(!issuers(&after).contains(after.id()));
-    soon("it renews", || after.status().certificate.renewals == 1);
+    poll("it renews", || after.status().certificate.renewals == 1);
     remaining.wait_ready(Ready::Members(2), TIMEOUT).unwrap();
-    soon("one issuer is left", || {
+    poll("one issuer is left", || {
         issuers(&remaining) == [id("issuer")]
     });
 }
@@ -961,7 +950,7 @@ fn an_issuer_of_the_old_ca_passes_a_token_of_the_new_one_on() {
     let both = CertificateAuthority::from_pem(&both, &new.key_pem()).unwrap();
     let token = both.join_token(&TokenScope::Node(id("n3")), HOUR).unwrap();
     let enrollment = Enrollment::new(token).seeds([seed]);
-    soon("the token is accepted", || {
+    poll("the token is accepted", || {
         enrollment.identity(TIMEOUT).is_ok()
     });
 }

@@ -1,15 +1,17 @@
 //! Runs the programs in `examples` as several processes, and kills some of them.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-#![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "tests wait against the real clock"
+)]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    io::{BufRead as _, BufReader, Write as _},
+    io::Write as _,
     path::Path,
-    process::{Child, Command, ExitStatus, Stdio},
-    thread,
+    process::{Command, Stdio},
     time::{Duration, Instant},
 };
 
@@ -21,12 +23,12 @@ use rustix::process::Signal;
 
 use kit::{
     ports::free_addr,
-    processes::{Site, send_signal},
+    processes::{Process, Site, lines_of, send_signal},
     wait::{TIMEOUT, eventually, for_a_while},
 };
 
 struct Program {
-    child: Child,
+    child: Process,
     lines: Receiver<String>,
 }
 
@@ -71,14 +73,9 @@ impl Program {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
+            .map(Process)
             .unwrap();
-        let (sender, lines) = bounded(10_000);
-        let output = BufReader::new(child.stdout.take().unwrap());
-        thread::spawn(move || {
-            for line in output.lines().map_while(Result::ok) {
-                sender.send(line).unwrap();
-            }
-        });
+        let lines = lines_of(child.stdout.take().unwrap());
         let program = Self { child, lines };
         assert_eq!(program.line(), format!("{node} at {addr}"));
         (program, addr)
@@ -119,13 +116,6 @@ impl Program {
         self.child.stdin = None;
     }
 
-    fn await_exit(&mut self) -> ExitStatus {
-        eventually("the program exits", || {
-            self.child.try_wait().unwrap().is_some()
-        });
-        self.child.wait().unwrap()
-    }
-
     fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -134,16 +124,8 @@ impl Program {
     /// Ends the program as a service manager does. It must end without an error.
     fn end(mut self) {
         self.signal(Signal::TERM);
-        let status = self.await_exit();
+        let status = self.child.await_exit();
         assert!(status.success(), "{status:?}");
-    }
-}
-
-impl Drop for Program {
-    /// A test that fails must not leave its programs running.
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -229,7 +211,7 @@ fn a_service_fails_if_its_stop_gives_up_work() {
         .unwrap();
 
     service.signal(Signal::TERM);
-    assert_eq!(service.await_exit().code(), Some(1));
+    assert_eq!(service.child.await_exit().code(), Some(1));
 }
 
 #[test]
@@ -264,9 +246,9 @@ fn a_setting_that_was_not_changed_fails_the_program() {
     first.await_line("n2 has set \"blue\"");
 
     second.close_input();
-    assert!(!second.await_exit().success());
+    assert!(!second.child.await_exit().success());
     first.close_input();
-    assert!(first.await_exit().success());
+    assert!(first.child.await_exit().success());
 }
 
 /// Starts the example as `n1` and `n2`. The second gets `line` and the end of its input before its seed can answer.
@@ -286,7 +268,7 @@ fn the_first_line_of_a_chat_reaches_the_others() {
     let site = Site::new(crate::PROGRAM, "chat");
     let [first, mut second] = type_before_the_join(&site, "chat", "hello");
     first.await_line("n2: hello");
-    assert!(second.await_exit().success());
+    assert!(second.child.await_exit().success());
 }
 
 #[test]
@@ -386,7 +368,14 @@ fn the_terminals_of_the_tutorial_show_what_it_says() {
 
     assert_eq!(terminals.len(), 3);
     for terminal in ["2", "3"] {
-        assert!(terminals.get_mut(terminal).unwrap().await_exit().success());
+        assert!(
+            terminals
+                .get_mut(terminal)
+                .unwrap()
+                .child
+                .await_exit()
+                .success()
+        );
     }
 }
 
@@ -455,7 +444,7 @@ fn a_work_queue_fails_if_a_job_was_not_done() {
     });
 
     queue.signal(Signal::TERM);
-    assert_eq!(queue.await_exit().code(), Some(1));
+    assert_eq!(queue.child.await_exit().code(), Some(1));
 }
 
 #[test]

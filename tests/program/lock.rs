@@ -8,22 +8,19 @@ use std::{
     os::unix::{
         fs::PermissionsExt as _,
         net::{UnixListener, UnixStream},
-        process::CommandExt as _,
     },
-    process::{Child, Command, Stdio},
-    thread,
+    process::Command,
     time::Duration,
 };
 
-use crossbeam_channel::{Receiver, bounded};
 use rustix::{
-    process::{Pid, Signal, geteuid, kill_process, kill_process_group},
+    process::{Pid, Signal, geteuid, kill_process},
     time::{ClockId, clock_gettime},
 };
 use serde_json::{Value, json};
 
 use kit::{
-    processes::{Node, Site, meshed, send_signal},
+    processes::{Node, Running, Site, meshed},
     wait::{TIMEOUT, eventually, for_a_while},
 };
 
@@ -47,82 +44,6 @@ fn voting(mut node: Node<'_>) -> Node<'_> {
 
 fn lock(script: &str) -> [&str; 6] {
     ["lock", "job", "--", "sh", "-c", script]
-}
-
-/// A command in a process group of its own, like a job of a shell. Dropping it kills the group.
-struct Running {
-    child: Child,
-    stdout: Receiver<String>,
-    stderr: Receiver<String>,
-}
-
-impl Running {
-    fn start(mut command: Command) -> Self {
-        command.process_group(0).stdin(Stdio::piped());
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap();
-        Self {
-            stdout: lines_of(child.stdout.take().unwrap()),
-            stderr: lines_of(child.stderr.take().unwrap()),
-            child,
-        }
-    }
-
-    #[track_caller]
-    fn line(&self) -> String {
-        match self.stdout.recv_timeout(TIMEOUT) {
-            Ok(line) => line,
-            Err(error) => panic!("{error}: {:?}", Vec::from_iter(self.stderr.try_iter())),
-        }
-    }
-
-    #[track_caller]
-    fn pid_in_line(&self) -> Pid {
-        Pid::from_raw(self.line().parse().unwrap()).unwrap()
-    }
-
-    fn pid(&self) -> Pid {
-        Pid::from_child(&self.child)
-    }
-
-    fn signal(&self, signal: Signal) {
-        send_signal(&self.child, signal);
-    }
-
-    fn signal_group(&self, signal: Signal) {
-        kill_process_group(self.pid(), signal).unwrap();
-    }
-
-    fn close_stdin(&mut self) {
-        self.child.stdin = None;
-    }
-
-    fn exit_code(&mut self) -> Option<i32> {
-        eventually("the command exits", || {
-            self.child.try_wait().unwrap().is_some()
-        });
-        self.child.try_wait().unwrap().unwrap().code()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        if let Ok(None) = self.child.try_wait() {
-            let _ = kill_process_group(self.pid(), Signal::KILL);
-            let _ = self.child.wait();
-        }
-    }
-}
-
-fn lines_of(output: impl Read + Send + 'static) -> Receiver<String> {
-    let (sender, lines) = bounded(1_000);
-    let forward = move || {
-        for line in BufReader::new(output).lines().map_while(Result::ok) {
-            let _ = sender.send(line);
-        }
-    };
-    thread::Builder::new().spawn(forward).unwrap();
-    lines
 }
 
 /// Returns the state and the parent of a process, unless it is gone.
@@ -175,7 +96,7 @@ fn the_command_runs_as_it_would_without_lock() {
 
     let shell = ["sh", "-c", "echo input | \"$@\" 7>&1", "sh"];
     let args = ["lock", "job", "--", "./script", "two words"];
-    let mut job = Running::start(node.command_within(&shell, &args));
+    let mut job = Running::job(node.command_within(&shell, &args));
     assert_eq!(job.line(), "input two words");
     assert_eq!(job.exit_code(), Some(9));
     assert!(site.path("late").exists());
@@ -205,12 +126,12 @@ fn children_that_lock_inherits_from_a_shell_are_left_alone() {
     let script = "exec 7<&0; (read line <&7; echo survived) & exec \"$@\" </dev/null";
     let shell = ["sh", "-c", script, "sh"];
 
-    let mut finished = Running::start(node.command_within(&shell, &lock("true")));
+    let mut finished = Running::job(node.command_within(&shell, &lock("true")));
     assert_eq!(finished.exit_code(), Some(0));
     finished.close_stdin();
     assert_eq!(finished.line(), "survived");
 
-    let mut killed = Running::start(node.command_within(&shell, &lock(STUBBORN)));
+    let mut killed = Running::job(node.command_within(&shell, &lock(STUBBORN)));
     let job = killed.pid_in_line();
     kill_process(parent_of(job), Signal::KILL).unwrap();
     assert_eq!(killed.exit_code(), Some(137));
@@ -226,12 +147,12 @@ fn a_job_outside_the_process_group_dies_with_any_process_of_lock() {
 
     for victim in ["group", "lock", "keeper", "guard", "guard after Ctrl-Z"] {
         let args = ["lock", "job", "--", "setsid", "sh", "-c", STUBBORN];
-        let running = Running::start(node.command(&args));
+        let running = Running::job(node.command(&args));
         let job = running.pid_in_line();
         let keeper = parent_of(job);
         let guard = parent_of(keeper);
         let next = format!("test ! -e /proc/{job}");
-        let mut next = Running::start(node.command(&lock(&next)));
+        let mut next = Running::job(node.command(&lock(&next)));
 
         match victim {
             "group" => running.signal_group(Signal::KILL),
@@ -253,7 +174,7 @@ fn ctrl_z_keeps_the_lease_and_the_job_still_ends_with_it() {
     let site = Site::new(crate::PROGRAM, "lock-ctrl-z");
     let mut node = voting(lone_voter(&site));
     let args = ["lock", "job", "--", "setsid", "sh", "-c", STUBBORN];
-    let mut running = Running::start(node.command(&args));
+    let mut running = Running::job(node.command(&args));
     let job = running.pid_in_line();
 
     running.signal_group(Signal::TSTP);
@@ -270,15 +191,15 @@ fn ctrl_z_keeps_the_lease_and_the_job_still_ends_with_it() {
 fn a_suspended_waiter_lets_others_pass_and_is_guarded_when_it_continues() {
     let site = Site::new(crate::PROGRAM, "lock-suspended");
     let node = voting(lone_voter(&site));
-    let mut first = Running::start(node.command(&lock(WAITS)));
+    let mut first = Running::job(node.command(&lock(WAITS)));
     first.line();
-    let mut suspended = Running::start(node.command(&lock(STUBBORN)));
+    let mut suspended = Running::job(node.command(&lock(STUBBORN)));
     await_clients(&node, 2);
     suspended.signal(Signal::STOP);
     assert!(is_held(&node));
 
     first.close_stdin();
-    let mut third = Running::start(node.command(&lock("true")));
+    let mut third = Running::job(node.command(&lock("true")));
     assert_eq!(third.exit_code(), Some(0));
     assert!(suspended.stdout.is_empty());
 
@@ -298,7 +219,7 @@ fn nothing_that_a_job_writes_gives_its_lease_away() {
     let shell = ["bash", "-c", "exec \"$@\" 3>&- 150>&-", "bash"];
     let script = "for fd in 3 150; do echo starting >&$fd && echo $fd; done; cat";
     let args = ["lock", "job", "--", "bash", "-c", script];
-    let running = Running::start(node.command_within(&shell, &args));
+    let running = Running::job(node.command_within(&shell, &args));
 
     assert_eq!(running.line(), "150");
     assert!(is_held(&node));
@@ -309,7 +230,7 @@ fn a_job_keeps_its_lease_if_all_processes_of_lock_are_killed_at_once() {
     let site = Site::new(crate::PROGRAM, "lock-orphan");
     let node = voting(lone_voter(&site));
     let args = ["lock", "job", "--", "setsid", "sh", "-c", WAITS];
-    let mut running = Running::start(node.command(&args));
+    let mut running = Running::job(node.command(&args));
     let keeper = parent_of(running.pid_in_line());
     let guard = parent_of(keeper);
 
@@ -347,7 +268,7 @@ fn each_signal_reaches_the_job_once() {
         // A test that runs in the background inherits ignored signals.
         let defaults = ["env", "--default-signal"];
         let args = ["lock", "job", "--", prefix, "sh", "-c", script];
-        let running = Running::start(node.command_within(&defaults, &args));
+        let running = Running::job(node.command_within(&defaults, &args));
         assert_eq!(running.line(), "ready");
 
         for (signal, name) in signals {
@@ -366,7 +287,7 @@ fn each_signal_reaches_the_job_once() {
 fn sigterm_also_ends_what_a_shell_leaves_behind() {
     let site = Site::new(crate::PROGRAM, "lock-term");
     let node = voting(lone_voter(&site));
-    let mut running = Running::start(node.command(&lock("sleep 1000 & echo $!; wait")));
+    let mut running = Running::job(node.command(&lock("sleep 1000 & echo $!; wait")));
     let orphan = running.pid_in_line();
 
     running.signal(Signal::TERM);
@@ -379,7 +300,7 @@ fn a_job_that_a_signal_cuts_short_after_its_command_is_no_success() {
     let site = Site::new(crate::PROGRAM, "lock-late-signal");
     let node = voting(lone_voter(&site));
     for send in [Running::signal, Running::signal_group] {
-        let mut running = Running::start(node.command(&lock("sleep 600 & echo $$")));
+        let mut running = Running::job(node.command(&lock("sleep 600 & echo $$")));
         let command = running.pid_in_line();
         eventually("the command is reaped", || stat(command).is_none());
         send(&running, Signal::TERM);
@@ -395,7 +316,7 @@ fn a_waiter_whose_node_stops_exits_with_3() {
     let site = Site::new(crate::PROGRAM, "lock-stopped");
     let mut node = lone_voter(&site).flags(&["--lease-time", "10m"]);
     node.start();
-    let mut waiter = Running::start(node.command(&lock("true")));
+    let mut waiter = Running::job(node.command(&lock("true")));
     await_clients(&node, 1);
     node.signal(Signal::TERM);
     assert_eq!(waiter.exit_code(), Some(3));
@@ -424,7 +345,7 @@ fn lock_exits_only_when_the_voters_know_of_the_release_or_the_node_has_given_up(
     holder.text(&lock("true"));
     assert!(!is_held(&voter));
 
-    let mut running = Running::start(holder.command(&lock(WAITS)));
+    let mut running = Running::job(holder.command(&lock(WAITS)));
     running.pid_in_line();
     voter.signal(Signal::STOP);
     let stopped_at = uptime();
@@ -450,7 +371,7 @@ fn has_logged(node: &Node<'_>, text: &str) -> bool {
 fn a_node_that_stops_together_with_lock_waits_for_the_job_and_releases_its_lease() {
     let site = Site::new(crate::PROGRAM, "lock-together");
     let [_voter, mut node] = voter_and_holder(&site, "10m");
-    let mut running = Running::start(node.command(&lock(DRAINS)));
+    let mut running = Running::job(node.command(&lock(DRAINS)));
     assert_eq!(running.line(), "ready");
 
     running.signal(Signal::TERM);
@@ -471,9 +392,9 @@ fn a_node_that_stops_together_with_lock_waits_for_the_job_and_releases_its_lease
 fn a_node_that_stops_alone_terminates_its_job_and_starts_no_other() {
     let site = Site::new(crate::PROGRAM, "lock-node-stops");
     let [_voter, mut node] = voter_and_holder(&site, "10m");
-    let mut running = Running::start(node.command(&lock(DRAINS)));
+    let mut running = Running::job(node.command(&lock(DRAINS)));
     assert_eq!(running.line(), "ready");
-    let mut waiter = Running::start(node.command(&lock("true")));
+    let mut waiter = Running::job(node.command(&lock("true")));
     await_clients(&node, 2);
 
     node.signal(Signal::TERM);
@@ -498,7 +419,7 @@ fn a_node_that_stops_alone_terminates_its_job_and_starts_no_other() {
 fn a_node_does_not_release_the_lease_of_a_job_that_outlasts_the_leave_timeout() {
     let site = Site::new(crate::PROGRAM, "lock-outlasts");
     let [_voter, mut node] = voter_and_holder(&site, "500ms");
-    let mut running = Running::start(node.command(&lock(STUBBORN)));
+    let mut running = Running::job(node.command(&lock(STUBBORN)));
     let job = running.pid_in_line();
 
     node.signal(Signal::TERM);
@@ -513,7 +434,7 @@ fn a_node_does_not_release_the_lease_of_a_job_that_outlasts_the_leave_timeout() 
 fn a_signal_that_nohup_ignores_stays_ignored() {
     let site = Site::new(crate::PROGRAM, "lock-nohup");
     let node = voting(lone_voter(&site));
-    let mut running = Running::start(node.command_within(&["nohup"], &lock(WAITS)));
+    let mut running = Running::job(node.command_within(&["nohup"], &lock(WAITS)));
     running.line();
 
     running.signal_group(Signal::HUP);
@@ -537,12 +458,12 @@ fn node_and_lock_need_no_common_clock() {
     let site = Site::new(crate::PROGRAM, "lock-clocks");
 
     let node = voting(lone_voter(&site));
-    let mut running = Running::start(node.command_within(&ahead, &lock("sleep 0.3")));
+    let mut running = Running::job(node.command_within(&ahead, &lock("sleep 0.3")));
     assert_eq!(running.exit_code(), Some(0));
     drop(node);
 
     let node = voting(lone_voter(&site).within(&ahead));
-    let mut running = Running::start(node.command(&lock(WAITS)));
+    let mut running = Running::job(node.command(&lock(WAITS)));
     running.line();
     node.signal(Signal::STOP);
     assert_eq!(running.exit_code(), Some(69));
@@ -559,7 +480,7 @@ fn a_job_that_cannot_be_signalled_is_reported() {
     let site = Site::new(crate::PROGRAM, "lock-user");
     let mut node = voting(lone_voter(&site));
     let args = [&["lock", "job", "--"], &as_nobody[..], &["sh", "-c", WAITS]].concat();
-    let mut running = Running::start(node.command_within(&without_kill, &args));
+    let mut running = Running::job(node.command_within(&without_kill, &args));
     let job = running.pid_in_line();
 
     node.kill();
@@ -575,13 +496,13 @@ fn a_job_that_cannot_be_signalled_is_reported() {
 fn seventy_waiters_all_get_their_turn_and_shut_nobody_out() {
     let site = Site::new(crate::PROGRAM, "lock-many");
     let node = voting(lone_voter(&site).flags(&["--lease-time", "4s"]));
-    let mut first = Running::start(node.command(&lock(WAITS)));
+    let mut first = Running::job(node.command(&lock(WAITS)));
     first.line();
 
     let mut waiters = Vec::new();
     for _ in 0..70 {
         let alone = lock("mkdir busy && rmdir busy");
-        waiters.push(Running::start(node.command(&alone)));
+        waiters.push(Running::job(node.command(&alone)));
     }
     await_clients(&node, 71);
     node.text(&["status"]);
@@ -596,14 +517,14 @@ fn seventy_waiters_all_get_their_turn_and_shut_nobody_out() {
 fn a_waiter_keeps_its_place_however_long_it_waits() {
     let site = Site::new(crate::PROGRAM, "lock-queue");
     let node = voting(lone_voter(&site));
-    let mut first = Running::start(node.command(&lock(WAITS)));
+    let mut first = Running::job(node.command(&lock(WAITS)));
     first.line();
 
     // The waits span several lease times, so that claims are renewed in between.
     let mut waiters = Vec::new();
     for name in ["second", "third"] {
         let script = format!("echo {name} >>order");
-        waiters.push(Running::start(node.command(&lock(&script))));
+        waiters.push(Running::job(node.command(&lock(&script))));
         await_clients(&node, 1 + waiters.len());
         for_a_while(Duration::from_millis(5_500));
     }
@@ -621,7 +542,7 @@ fn on_a_terminal(node: &Node<'_>, script: &str) -> Running {
     let terminal =
         "NODOSUM=$1 SHELL=/bin/bash exec script --quiet --return --command \"$2\" /dev/null";
     let shell = ["env", "--default-signal", "sh", "-c", terminal, "sh"];
-    Running::start(node.command_within(&shell, &[script]))
+    Running::job(node.command_within(&shell, &[script]))
 }
 
 #[test]
@@ -635,9 +556,9 @@ fn a_terminal_is_told_what_lock_waits_for() {
     drop(node);
 
     let node = voting(lone_voter(&site));
-    let holder = Running::start(node.command(&lock(WAITS)));
+    let holder = Running::job(node.command(&lock(WAITS)));
     holder.line();
-    let mut quiet = Running::start(node.command(&lock("true")));
+    let mut quiet = Running::job(node.command(&lock("true")));
     let line = on_a_terminal(&node, "\"$NODOSUM\" lock job -- true").line();
     assert_eq!(line.trim_end(), "waiting for job: n1 holds the lease");
 
@@ -681,7 +602,7 @@ fn as_process_1_every_command_that_waits_exits_at_sigterm() {
     }
     let site = Site::new(crate::PROGRAM, "init-term");
     let node = voting(lone_voter(&site));
-    let leader = Running::start(node.command(&lock(WAITS)));
+    let leader = Running::job(node.command(&lock(WAITS)));
     leader.line();
 
     let commands: [&[&str]; 5] = [
@@ -693,7 +614,7 @@ fn as_process_1_every_command_that_waits_exits_at_sigterm() {
     ];
     for args in commands {
         await_clients(&node, 1);
-        let mut container = Running::start(node.command_within(&CONTAINER, args));
+        let mut container = Running::job(node.command_within(&CONTAINER, args));
         await_clients(&node, 2);
         kill_process(process_1_of(&container), Signal::TERM).unwrap();
         assert_eq!(container.exit_code(), Some(143), "{args:?}");
@@ -716,7 +637,7 @@ fn a_job_logs_through_process_1_and_finds_no_secret_there() {
     let script = r"tr '\0' '\n' < /proc/1/environ | grep ^NODOSUM_SECRET > /proc/1/fd/1";
     let mut command = node.command_within(&within, &lock(script));
     command.env("NODOSUM_SECRET", "hidden");
-    assert_eq!(Running::start(command).line().trim_end(), "NODOSUM_SECRET=");
+    assert_eq!(Running::job(command).line().trim_end(), "NODOSUM_SECRET=");
 }
 
 #[test]
@@ -730,7 +651,7 @@ fn a_sigterm_for_each_process_of_a_container_counts_once_and_a_further_one_count
         .flags(&["--leave-timeout", "5m"]);
     node.spawn();
     node.text(&["wait", "--voting", "--timeout", "60s"]);
-    let job = Running::start(node.command(&lock(DRAINS)));
+    let job = Running::job(node.command(&lock(DRAINS)));
     assert_eq!(job.line(), "ready");
 
     let first = children_of(Pid::from_raw(node.pid().cast_signed()).unwrap())[0];
@@ -753,7 +674,7 @@ fn a_scheduled_job_waits_for_voters_that_start_but_not_for_dead_ones() {
         .node("n2")
         .flags(&["--profile", "local", "--voter", "n1"]);
     node.start();
-    let mut early = Running::start(node.command(&SCHEDULED));
+    let mut early = Running::job(node.command(&SCHEDULED));
     assert_eq!(
         node.exit_code(&[
             "lock",
@@ -773,10 +694,7 @@ fn a_scheduled_job_waits_for_voters_that_start_but_not_for_dead_ones() {
     assert_eq!(early.exit_code(), Some(0));
 
     voter.kill();
-    assert_eq!(
-        Running::start(node.command(&SCHEDULED)).exit_code(),
-        Some(69)
-    );
+    assert_eq!(Running::job(node.command(&SCHEDULED)).exit_code(), Some(69));
 }
 
 #[test]
@@ -791,7 +709,7 @@ fn as_process_1_a_command_leaves_no_zombies() {
     // The inner shell exits at once, and leaves an orphan.
     let script = "sh -c 'sleep 600 &'; echo ready";
     let args = ["watch", "--", "sh", "-c", script];
-    let mut container = Running::start(node.command_within(&CONTAINER, &args));
+    let mut container = Running::job(node.command_within(&CONTAINER, &args));
     assert_eq!(container.line(), "ready");
 
     let first = process_1_of(&container);
@@ -817,7 +735,7 @@ fn as_process_1_lock_passes_on_input_signals_and_the_exit_code() {
     }
     let site = Site::new(crate::PROGRAM, "init-job");
     let node = voting(lone_voter(&site));
-    let mut container = Running::start(node.command_within(&CONTAINER, &lock(DRAINS)));
+    let mut container = Running::job(node.command_within(&CONTAINER, &lock(DRAINS)));
     assert_eq!(container.line(), "ready");
 
     for (signal, name) in [(Signal::TERM, "TERM"), (Signal::WINCH, "WINCH")] {
@@ -872,7 +790,7 @@ fn skip_if_held_hides_nothing_but_a_lease_that_is_held() {
 
     let node = voting(lone_voter(&site));
     assert_eq!(node.exit_code(&skip), 75);
-    let holder = Running::start(node.command(&lock(WAITS)));
+    let holder = Running::job(node.command(&lock(WAITS)));
     holder.line();
     let output = node.client(&skip);
     assert!(output.status.success(), "{output:?}");
@@ -908,7 +826,7 @@ fn accept(listener: &UnixListener) -> (UnixStream, Value) {
 fn lock_works_with_a_node_of_an_earlier_version() {
     let site = Site::new(crate::PROGRAM, "lock-old-node");
     let listener = UnixListener::bind(site.short_path("n1.sock")).unwrap();
-    let mut running = Running::start(site.node("n1").command(&lock("echo $NODOSUM_FENCE; cat")));
+    let mut running = Running::job(site.node("n1").command(&lock("echo $NODOSUM_FENCE; cat")));
     let (mut stream, request) = accept(&listener);
     assert_eq!(request["command"], "lock");
 
@@ -958,10 +876,10 @@ fn leases_prints_the_holder_and_follows_it() {
     });
     let free = n1.client(&["leases", "job"]);
     assert_eq!((free.status.code(), free.stdout.len()), (Some(4), 0));
-    let mut follower = Running::start(n1.command(&["leases", "job", "--follow"]));
+    let mut follower = Running::job(n1.command(&["leases", "job", "--follow"]));
     assert_eq!(follower.line(), "-");
 
-    let mut holder = Running::start(n2.command(&lock("echo $NODOSUM_FENCE; cat")));
+    let mut holder = Running::job(n2.command(&lock("echo $NODOSUM_FENCE; cat")));
     let fence: u64 = holder.line().parse().unwrap();
     assert_eq!(follower.line(), "n2");
     assert_eq!(n1.text(&["leases", "job"]), "n2\n");
@@ -1028,7 +946,7 @@ fn wait_voting_returns_when_a_voter_votes_and_at_once_on_other_nodes() {
 fn wait_voting_does_not_trust_a_node_that_ignores_the_condition() {
     let site = Site::new(crate::PROGRAM, "lock-old-wait");
     let listener = UnixListener::bind(site.short_path("n1.sock")).unwrap();
-    let mut running = Running::start(site.node("n1").command(&["wait", "--voting"]));
+    let mut running = Running::job(site.node("n1").command(&["wait", "--voting"]));
 
     for problem in [json!("it has just started, and votes in 1 s"), Value::Null] {
         let voters = json!([{ "node": "n1", "problem": problem }]);

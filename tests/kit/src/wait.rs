@@ -34,6 +34,19 @@ pub fn within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) {
     assert!(waited.is_ok(), "not within {limit:?}: {what}");
 }
 
+/// Like [`eventually`], for a condition that takes many seconds, and starts a process for each look. The long pauses
+/// leave the CPUs to the other tests.
+#[track_caller]
+pub fn poll(what: &str, mut holds: impl FnMut() -> bool) {
+    within(2 * TIMEOUT, what, || {
+        let is_true = holds();
+        if !is_true {
+            thread::sleep(Duration::from_millis(300));
+        }
+        is_true
+    });
+}
+
 /// Repeats `attempt` until it takes less than `limit`, and returns its result.
 ///
 /// A busy host can delay any one attempt, but code that waits too long delays all of them. So the limit can stay tight.

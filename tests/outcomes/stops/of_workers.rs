@@ -5,15 +5,10 @@ use std::{fs, process::Stdio, thread, time::Instant};
 use rustix::process::Signal;
 
 use super::{STOP_TIMEOUT, Stop};
-use crate::{
-    PROGRAM,
-    processes::{Running, poll},
-    state::State,
-    table::Table,
-};
+use crate::{PROGRAM, state::State, table::Table};
 use kit::{
-    processes::{Node, Site},
-    wait::TIMEOUT,
+    processes::{Node, Process, Site},
+    wait::{TIMEOUT, poll},
 };
 
 /// `await FILE` gives up after a minute, so that a failed test leaves nothing behind.
@@ -122,7 +117,7 @@ fn play_row(row: &Row, caller: &str, others: &str) -> Stop {
         "1m",
         "",
     ]);
-    let mut call = Running(
+    let mut call = Process(
         call.stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
@@ -141,7 +136,7 @@ fn play_row(row: &Row, caller: &str, others: &str) -> Stop {
     let took = began.elapsed();
 
     let handled = usize::from(site.path("handled").exists());
-    let code = call.0.wait().unwrap().code().unwrap();
+    let code = call.wait().unwrap().code().unwrap();
     let confirmed = usize::from(code == 0);
     Stop {
         result: format!("exit {code}"),
@@ -158,7 +153,7 @@ fn is_report_of_rest(line: &serde_json::Value) -> bool {
     text.contains("unfinished work") || text.contains("jobs still run")
 }
 
-fn start_worker(node: &Node<'_>, program: &str, worker: &str, app: &str, script: &str) -> Running {
+fn start_worker(node: &Node<'_>, program: &str, worker: &str, app: &str, script: &str) -> Process {
     let script = format!("{PRELUDE}{script}");
     let child = node
         .command(&[
@@ -176,11 +171,11 @@ fn start_worker(node: &Node<'_>, program: &str, worker: &str, app: &str, script:
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    Running(child.unwrap())
+    Process(child.unwrap())
 }
 
 /// Returns the worker from which the service descends.
-fn start_service(site: &Site, node: &Node<'_>, program: &str) -> Running {
+fn start_service(site: &Site, node: &Node<'_>, program: &str) -> Process {
     fs::write(site.path("run"), format!("{PRELUDE}{SERVICE}")).unwrap();
     let script = "setsid sh -c 'sh run </dev/null >/dev/null 2>&1 &'";
     let worker = start_worker(node, program, "answer", "deploy", script);

@@ -12,13 +12,13 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::actions::running::{
-    GATE, LONG, Running, await_exit_of, await_file, cluster, error_of, open_gate, program, restart,
+    GATE, LONG, await_exit_of, await_file, cluster, error_of, open_gate, program, restart,
     with_input,
 };
 use kit::{
     path::Path,
     ports::free_addr,
-    processes::{Node, Site},
+    processes::{Node, Running, Site},
     wait::{TIMEOUT, eventually, for_a_while},
 };
 

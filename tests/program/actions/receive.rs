@@ -6,11 +6,9 @@ use nodosum::SendErrorKind;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::actions::running::{
-    GATE, LONG, Running, cluster, open_gate, program, restart, with_input,
-};
+use crate::actions::running::{GATE, LONG, cluster, open_gate, program, restart, with_input};
 use kit::{
-    processes::{Node, Site},
+    processes::{Node, Running, Site},
     wait::{TIMEOUT, for_a_while},
 };
 

@@ -23,12 +23,10 @@ use crossbeam_channel::RecvTimeoutError;
 use nodosum::RequestError;
 use rustix::process::Signal;
 
-use crate::actions::running::{
-    GATE, Running, await_file, cluster, error_of, open_gate, program, restart,
-};
+use crate::actions::running::{GATE, await_file, cluster, error_of, open_gate, program, restart};
 use kit::{
     ports::free_addr,
-    processes::{Node, Site},
+    processes::{Node, Running, Site},
     tools::find,
     wait::{TIMEOUT, eventually, for_a_while},
     web,

@@ -1,21 +1,17 @@
-//! Commands that run until they are stopped, and the clusters on which they act.
+//! The clusters on which the commands act, and the files through which a test talks to their scripts.
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Read, Write as _},
-    process::{Child, Command, Output, Stdio},
-    thread,
-    time::Instant,
+    io::Write as _,
+    process::{Command, Output, Stdio},
 };
 
-use crossbeam_channel::{Receiver, unbounded};
 use nodosum::Identity;
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
-use serde_json::Value;
+use rustix::process::{Pid, Signal, test_kill_process};
 
 use kit::{
     ports::free_addr,
-    processes::{Node, Site, meshed, send_signal},
+    processes::{Node, Site, meshed},
     wait::{TIMEOUT, eventually},
 };
 
@@ -101,118 +97,4 @@ pub(crate) fn await_file(site: &Site, name: &str) -> String {
         text.ends_with('\n')
     });
     text.trim_end().to_owned()
-}
-
-/// A process whose output can be read while it runs. Dropping it stops the process.
-pub(crate) struct Running {
-    child: Child,
-    stdout: Receiver<String>,
-    stderr: Receiver<String>,
-}
-
-impl Running {
-    pub(crate) fn start(mut command: Command) -> Self {
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap();
-        Self {
-            stdout: lines_of(child.stdout.take().unwrap()),
-            stderr: lines_of(child.stderr.take().unwrap()),
-            child,
-        }
-    }
-
-    /// Starts `nodosum ARGS -- sh -c SCRIPT`.
-    pub(crate) fn script(node: &Node<'_>, args: &[&str], script: &str) -> Self {
-        Self::start(node.command(&[args, &["--", "sh", "-c", script]].concat()))
-    }
-
-    pub(crate) fn ready(self) -> Self {
-        self.await_note("ready for");
-        self
-    }
-
-    #[track_caller]
-    pub(crate) fn line(&self) -> String {
-        match self.stdout.recv_timeout(TIMEOUT) {
-            Ok(line) => line,
-            Err(error) => panic!("{error}: {:?}", Vec::from_iter(self.stderr.try_iter())),
-        }
-    }
-
-    #[track_caller]
-    pub(crate) fn json(&self) -> Value {
-        serde_json::from_str(&self.line()).unwrap()
-    }
-
-    /// Skips lines of JSON until one is wanted.
-    #[track_caller]
-    pub(crate) fn await_json(&self, is_wanted: impl Fn(&Value) -> bool) -> Value {
-        loop {
-            let object = self.json();
-            if is_wanted(&object) {
-                return object;
-            }
-        }
-    }
-
-    /// Skips lines of standard error until one contains `text`.
-    #[track_caller]
-    pub(crate) fn await_note(&self, text: &str) -> String {
-        let deadline = Instant::now() + TIMEOUT;
-        let mut skipped = Vec::new();
-        while let Ok(line) = self.stderr.recv_deadline(deadline) {
-            if line.contains(text) {
-                return line;
-            }
-            skipped.push(line);
-        }
-        panic!("no {text:?} in {skipped:#?}");
-    }
-
-    pub(crate) fn signal(&self, signal: Signal) {
-        send_signal(&self.child, signal);
-    }
-
-    /// Waits for the exit. Returns `None` if a signal has killed the process.
-    pub(crate) fn exit_code(&mut self) -> Option<i32> {
-        eventually("the command exits", || {
-            self.child.try_wait().unwrap().is_some()
-        });
-        self.child.wait().unwrap().code()
-    }
-
-    pub(crate) fn stop(&mut self) -> Option<i32> {
-        self.signal(Signal::TERM);
-        self.exit_code()
-    }
-
-    /// Returns the output that is left after the exit.
-    pub(crate) fn rest(&self) -> Vec<String> {
-        self.stdout.iter().collect()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // Repeats SIGTERM, because the second one also ends the scripts. SIGKILL would leave them behind.
-        let deadline = Instant::now() + TIMEOUT;
-        while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < deadline {
-            let pid = Pid::from_child(&self.child);
-            let _ = kill_process(pid, Signal::TERM);
-            let _ = kill_process(pid, Signal::CONT);
-            thread::park_timeout(std::time::Duration::from_millis(20));
-        }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn lines_of(pipe: impl Read + Send + 'static) -> Receiver<String> {
-    let (sender, lines) = unbounded();
-    thread::spawn(move || {
-        for line in BufReader::new(pipe).lines().map_while(Result::ok) {
-            let _ = sender.send(line);
-        }
-    });
-    lines
 }

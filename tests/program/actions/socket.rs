@@ -7,9 +7,9 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::actions::running::{LONG, Running, cluster};
+use crate::actions::running::{LONG, cluster};
 use kit::{
-    processes::Site,
+    processes::{Running, Site},
     wait::{TIMEOUT, eventually},
 };
 

@@ -5,10 +5,10 @@ use std::{fs, process::Command};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::actions::running::{Running, cluster, error_of, open_gate, restart, with_input};
+use crate::actions::running::{cluster, error_of, open_gate, restart, with_input};
 use kit::{
     ports::free_addr,
-    processes::{Node, Site},
+    processes::{Node, Running, Site},
     wait::eventually,
 };
 

@@ -12,10 +12,10 @@ use nodosum::RequestError;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::actions::running::{GATE, Running, await_file, error_of, open_gate, program};
+use crate::actions::running::{GATE, await_file, error_of, open_gate, program};
 use kit::{
     nodes::id,
-    processes::{Node, Site},
+    processes::{Node, Running, Site},
     wait::{TIMEOUT, eventually, for_a_while},
     web,
 };

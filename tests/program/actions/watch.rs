@@ -8,11 +8,9 @@ use std::{
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::actions::running::{
-    GATE, LONG, Running, await_file, cluster, open_gate, program, restart,
-};
+use crate::actions::running::{GATE, LONG, await_file, cluster, open_gate, program, restart};
 use kit::{
-    processes::Site,
+    processes::{Running, Site},
     wait::{eventually, for_a_while},
 };
 

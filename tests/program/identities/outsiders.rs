@@ -1,12 +1,12 @@
 //! Who is locked out stays out.
 
-use std::process::{Child, Command};
+use std::process::Command;
 
 use nodosum::{EnrollError, Enrollment, IssuerRefusal, Ready, StartError};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use super::*;
-use kit::wait::TIMEOUT;
+use kit::{processes::Process, wait::TIMEOUT};
 
 #[test]
 fn a_removed_ca_counts_neither_at_an_issuer_nor_in_its_tokens() {
@@ -239,16 +239,6 @@ fn the_log_names_the_user_and_the_process_behind_a_change() {
     }
 }
 
-/// A process that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn a_node_without_a_directory_stops_trusting_a_removed_secret() {
     let site = Site::new(crate::PROGRAM, "no-directory");
@@ -262,12 +252,12 @@ fn a_node_without_a_directory_stops_trusting_a_removed_secret() {
         "run --config web.toml --token-file token --bind 127.0.0.1:0 --log off --seed {}",
         issuer.quic
     );
-    let process = Running(web.command(&words(&line)).spawn().unwrap());
+    let process = Process(web.command(&words(&line)).spawn().unwrap());
     web.wait(2, 1, TIMEOUT);
     assert_eq!(web.json(&["status"])["trusts_secret"], true);
 
     write(&site, "web.toml", "");
-    kill_process(Pid::from_child(&process.0), Signal::HUP).unwrap();
+    kill_process(Pid::from_child(&process), Signal::HUP).unwrap();
     eventually("the secret is no longer trusted", || {
         web.json(&["status"])["trusts_secret"] == false
     });

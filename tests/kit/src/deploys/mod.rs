@@ -10,7 +10,7 @@ use std::{
     fs,
     io::{Read as _, Write as _},
     path::PathBuf,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
     thread,
     time::Duration,
@@ -27,7 +27,7 @@ pub use self::{
 use crate::{
     path::Path,
     ports::free_addr,
-    processes::{Site, send_signal},
+    processes::{Process, Site, send_signal},
     wait::{TIMEOUT, eventually},
 };
 
@@ -125,7 +125,7 @@ impl Shop {
             .spawn();
         let replica = Replica {
             name: name.parse().unwrap(),
-            child: child.unwrap(),
+            child: Process(child.unwrap()),
         };
         eventually("the replica is listed", || {
             self.app.members().contains(&replica.name)
@@ -218,27 +218,17 @@ impl Shop {
 
 struct Replica {
     name: NodeId,
-    child: Child,
+    child: Process,
 }
 
 impl Replica {
     fn await_exit(mut self, report: &mut Report) {
-        eventually("the replica exits", || {
-            self.child.try_wait().unwrap().is_some()
-        });
-        let status = self.child.wait().unwrap();
+        let status = self.child.await_exit();
         if !status.success() {
             report
                 .faults
                 .push(format!("{} ended with {status}", self.name));
         }
-    }
-}
-
-impl Drop for Replica {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

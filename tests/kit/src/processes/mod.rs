@@ -6,6 +6,8 @@
 mod checks;
 mod client;
 mod node;
+mod process;
+mod running;
 mod signals;
 mod site;
 
@@ -20,6 +22,8 @@ use serde_json::Value;
 pub use self::{
     checks::{meshed, nothing_alarming, one_connection_per_pair},
     node::Node,
+    process::Process,
+    running::{Running, lines_of},
     signals::send_signal,
     site::{Program, Site},
 };

@@ -2,14 +2,14 @@
 
 use std::{
     fs,
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Command, ExitStatus, Stdio},
     time::Duration,
 };
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::{Site, send_signal};
+use super::{Process, Site, send_signal};
 use crate::{
     ports::free_addr,
     wait::{eventually, retry},
@@ -29,7 +29,7 @@ pub struct Node<'site> {
     gossip_bind: Option<String>,
     flags: Vec<String>,
     filter: Option<String>,
-    child: Option<Child>,
+    child: Option<Process>,
     pub quic: String,
     pub gossip: String,
 }
@@ -94,7 +94,7 @@ impl<'site> Node<'site> {
             .open(self.site.path(&self.file("log")))
             .unwrap();
         let child = self.run_command().stdout(Stdio::null()).stderr(log).spawn();
-        self.child = Some(child.unwrap());
+        self.child = Some(Process(child.unwrap()));
     }
 
     fn run_command(&self) -> Command {
@@ -215,14 +215,5 @@ impl<'site> Node<'site> {
             .filter(|line| line["peer"] == peer || line["node"] == peer)
             .filter(|line| line["level"] != "DEBUG")
             .count()
-    }
-}
-
-impl Drop for Node<'_> {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }
