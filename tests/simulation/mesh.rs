@@ -42,12 +42,15 @@ fn nobody_notices_that_the_dials_of_nodes_that_start_together_cross() {
     assert!(drains > 0, "no dials crossed");
 }
 
-/// `n1` has no seed but itself. So after its restart, only `n2` can dial.
 #[test]
 fn a_node_that_restarts_again_and_again_is_connected_within_eight_seconds() {
     for seed in 0..SEEDS {
         let victim = 1 + seed % 2;
         let mut acts = String::from("0ms start n1 via n1\n0ms start n2 via n1\n");
+        if seed % 4 < 2 {
+            // Without seeds, only the survivor knows whom to dial.
+            acts += "900ms.. no-names\n";
+        }
         let mut at = 1_000 * (1 + seed % 60);
         for _ in 0..=seed % 5 {
             let back_at = at + 100;
