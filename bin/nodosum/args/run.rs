@@ -56,7 +56,7 @@ pub(crate) struct Run {
     /// Validity of what this issuer signs
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = validity)]
     pub(crate) cert_lifetime: Duration,
-    /// How long this issuer still renews an expired certificate
+    /// How long after expiry a renewal is granted
     #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = validity)]
     pub(crate) renewal_grace: Duration,
     /// File with the certificates and nodes to refuse
@@ -97,7 +97,7 @@ pub(crate) struct Run {
     /// Without a majority, stop counting a missing member after this time [default: never]
     #[arg(long, value_name = "DURATION", value_parser = validity)]
     pub(crate) give_up_after: Option<Duration>,
-    /// Threads that all connections share; 0 = one for each
+    /// Threads for all connections; 0 = one for each
     #[arg(long, value_name = "N", default_value = "0")]
     #[arg(value_parser = value_parser!(u16).range(0..=256))]
     pub(crate) workers: u16,
