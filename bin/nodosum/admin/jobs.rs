@@ -41,8 +41,6 @@ pub(super) struct Jobs {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin {
     ancestry: Ancestry,
-    /// True if the client's own process is a worker. It then needs to name no ancestors.
-    is_worker: bool,
     /// When the client has asked, if a worker was busy at that time.
     busy_at: Option<Instant>,
 }
@@ -52,12 +50,20 @@ enum Ancestry {
     Standalone,
     /// A worker is among the client's ancestors.
     Worker,
+    /// The client shares its process ids with the node, but has named no ancestors, as a program does that uses the socket itself.
+    Unnamed,
+    /// The node cannot match the process ids of the client, as for one in another container.
     Unknown,
 }
 
 impl Origin {
-    pub(super) fn is_known_worker(self) -> bool {
-        self.is_worker || matches!(self.ancestry, Ancestry::Worker)
+    /// A client in another container never counts, because it may be a script that waits for this node's successor.
+    pub(super) fn counts_as_worker(self) -> bool {
+        match self.ancestry {
+            Ancestry::Worker => true,
+            Ancestry::Unnamed => self.busy_at.is_some(),
+            Ancestry::Standalone | Ancestry::Unknown => false,
+        }
     }
 }
 
@@ -90,7 +96,7 @@ impl State {
         match origin.ancestry {
             Ancestry::Standalone => self.phase,
             Ancestry::Worker => self.phase_of_workers,
-            Ancestry::Unknown => self.phase_since(origin.busy_at),
+            Ancestry::Unnamed | Ancestry::Unknown => self.phase_since(origin.busy_at),
         }
     }
 
@@ -116,19 +122,16 @@ impl Jobs {
         let busy_at = node.has_work().then(now);
         let state = self.state.lock();
         let mut workers = state.workers.iter().flatten();
-        let ancestry = if !is_lineage_of(client, lineage) {
+        let ancestry = if lineage.is_empty() && pid_of(client).is_some() {
+            Ancestry::Unnamed
+        } else if !is_lineage_of(client, lineage) {
             Ancestry::Unknown
         } else if workers.any(|pid| lineage.contains(pid)) {
             Ancestry::Worker
         } else {
             Ancestry::Standalone
         };
-        let is_worker = pid_of(client).is_some_and(|pid| state.workers.contains(&Some(pid)));
-        Origin {
-            ancestry,
-            is_worker,
-            busy_at,
-        }
+        Origin { ancestry, busy_at }
     }
 
     /// Spares each job that may have started `client`. A job that calls `nodosum leave` waits for the node, so the node must

@@ -49,7 +49,7 @@ fn missing(node: &Node, origin: Origin, wanted: &Conditions) -> Vec<String> {
     let mut missing = Vec::new();
     // The stop waits for the worker, so for the worker the node stays. Any other client may be a script that waits for this
     // node's successor, and would then stop the next voter.
-    let is_exempt = status.leaving && origin.is_known_worker() && node.has_work();
+    let is_exempt = status.leaving && origin.counts_as_worker() && node.has_work();
 
     if let Some(count) = wanted.members {
         let mut members = node.members();

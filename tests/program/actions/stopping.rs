@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, BufRead as _, BufReader, Write as _},
+    io::{self, Write as _},
     os::unix::net::UnixStream,
     process::{self, Command},
     time::Duration,
@@ -10,7 +10,7 @@ use std::{
 
 use nodosum::RequestError;
 use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::actions::running::{GATE, await_file, error_of, open_gate, program};
 use kit::{
@@ -251,27 +251,21 @@ fn a_stopping_node_passes_the_checks_of_its_workers() {
 }
 
 #[test]
-fn a_stopping_node_passes_the_wait_that_a_worker_sends_itself() {
-    let site = Site::new(crate::PROGRAM, "stopping-itself");
+fn a_stopping_node_with_a_busy_worker_passes_the_wait_of_a_client_that_names_no_ancestors() {
+    let site = Site::new(crate::PROGRAM, "stopping-unnamed");
     let mut n1 = patient_voter(&site);
     n1.text(&["wait", "--voting", "--timeout", "1m"]);
     let _receive = keep_busy(&site, &n1, "true");
-    let ask = |request: Value| {
-        let mut client = UnixStream::connect(site.short_path("n1.sock")).unwrap();
-        writeln!(client, "{request}").unwrap();
-        let mut reply = String::new();
-        BufReader::new(&client).read_line(&mut reply).unwrap();
-        assert!(!reply.contains("error"), "{reply}");
-        client
-    };
-    let _registered =
-        ask(json!({"version": 1, "command": "register", "app": "own", "accept": ["requests"]}));
 
     terminate(&n1);
 
-    ask(
-        json!({"version": 1, "command": "wait", "timeout_seconds": 5, "ready": false, "voting": true}),
-    );
+    let mut client = UnixStream::connect(site.short_path("n1.sock")).unwrap();
+    let request = json!({
+        "version": 1, "command": "wait", "timeout_seconds": 5, "ready": false, "voting": true
+    });
+    writeln!(client, "{request}").unwrap();
+    let reply = io::read_to_string(client).unwrap();
+    assert!(!reply.is_empty() && !reply.contains("error"), "{reply}");
     open_gate(&site);
     assert!(n1.ended(TIMEOUT).success());
 }
