@@ -263,6 +263,7 @@ fn unusable(error: IdentityError) -> Failure {
 fn explain(conflict: Conflict, run: &Run) -> Failure {
     // The usual hints for these would give a node that has enrolled another identity.
     if matches!(conflict, Conflict::NoSource | Conflict::Enroll(_))
+        && run.tls_dir.is_none()
         && let Some(failure) = hidden_certificate(run)
     {
         return failure;
