@@ -136,7 +136,7 @@ impl Wire {
     fn work(&self, now: Instant) {
         loop {
             let mut socket = self.socket.lock();
-            while !socket.is_over && !(socket.is_watched && !socket.replies.is_empty()) {
+            while !socket.is_over && (!socket.is_watched || socket.replies.is_empty()) {
                 self.changed.wait(&mut socket);
             }
             if socket.is_over {
