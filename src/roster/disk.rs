@@ -53,7 +53,7 @@ impl StateDir {
             .map_err(|error| refuse(path, format!("cannot create it: {error}")))?;
         let metadata = fs::metadata(path)
             .map_err(|error| refuse(path, format!("cannot read its metadata: {error}")))?;
-        files::ensure_private_dir(path, &metadata).map_err(|why| refuse(path, why))?;
+        files::ensure_private_dir(path, &metadata, LOCK).map_err(|why| refuse(path, why))?;
 
         let lock = files::lock(&path.join(LOCK)).map_err(|error| match error {
             LockError::Open(error) => {

@@ -29,11 +29,13 @@ pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Makes sure that no other user can replace the files in a directory. The error gives the reason why one can.
-pub(crate) fn ensure_private_dir(path: &Path, dir: &Metadata) -> Result<(), String> {
+/// Makes sure that no other user can replace the files in a directory. The error gives the reason why one can. `marker`
+/// names a file that the directory has if a node has run there.
+pub(crate) fn ensure_private_dir(path: &Path, dir: &Metadata, marker: &str) -> Result<(), String> {
     // Volumes often belong to root. This is no additional risk, because root can write to every directory.
     if dir.uid() != 0 && dir.uid() != geteuid().as_raw() {
-        return Err(advise_on_owner(path, dir.uid()));
+        let advice = explain_denial(path, &path.join(marker));
+        return Err(advice.unwrap_or_else(|| format!("it belongs to user {}", dir.uid())));
     }
 
     // The `setgid` bit shows that somebody gave the directory to the group on purpose.
@@ -64,19 +66,17 @@ pub(crate) fn explain_denial(dir: &Path, file: &Path) -> Option<String> {
         }
         Err(_) => return None,
     };
-    if owner == geteuid().as_raw() {
+    let user = geteuid().as_raw();
+    if owner == user {
         return None;
     }
-    Some(advise_on_owner(dir, owner))
-}
 
-fn advise_on_owner(dir: &Path, owner: u32) -> String {
-    let user = geteuid().as_raw();
-    format!(
-        "it belongs to user {owner}; start the node as that user, or if it should run as user {user} from now on, run: \
-         chown -R {user} {}",
-        dir.display()
-    )
+    // A hidden directory may also be somebody's home, so the advice has a condition.
+    let quoted = dir.display().to_string().replace('\'', r"'\''");
+    Some(format!(
+        "it belongs to user {owner}; start the node as that user, or if the directory holds nothing but this node's files, \
+         run: chown -R {user} '{quoted}'"
+    ))
 }
 
 /// Takes write access to an empty directory from its group, and returns whether it did. A plain `mkdir` gives that access

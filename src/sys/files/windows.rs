@@ -23,7 +23,11 @@ pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)
 }
 
-pub(crate) fn ensure_private_dir(_path: &Path, _dir: &Metadata) -> Result<(), String> {
+pub(crate) fn ensure_private_dir(
+    _path: &Path,
+    _dir: &Metadata,
+    _marker: &str,
+) -> Result<(), String> {
     Ok(())
 }
 

@@ -202,7 +202,7 @@ fn a_node_that_was_first_tried_as_root_is_told_how_to_keep_its_identity() {
         printed(&output)
     };
     let assert_advises = |said: String, file: &str| {
-        for part in [file, "belongs to user 0;", "run: chown -R 4711 "] {
+        for part in [file, "belongs to user 0;", "run: chown -R 4711 '"] {
             assert!(said.contains(part), "no {part:?} in {said}");
         }
     };
@@ -221,6 +221,14 @@ fn a_node_that_was_first_tried_as_root_is_told_how_to_keep_its_identity() {
         said.contains("state/lock") && !said.contains("chown"),
         "{said}"
     );
+
+    chown(site.path("state"), Some(USER + 1), None).unwrap();
+    let said = refused(flags);
+    assert!(
+        said.contains("belongs to user 4712") && !said.contains("chown"),
+        "{said}"
+    );
+    chown(site.path("state"), Some(0), None).unwrap();
 
     fs::set_permissions(site.path("state"), fs::Permissions::from_mode(0o700)).unwrap();
     let files = ["state/lock", "state/roster", "state/denied-keys"];
