@@ -211,6 +211,11 @@ pub(in crate::ask) fn lineage() -> Lineage {
         next = parent.and_then(|it| it.parse().ok());
     }
 
+    // Without /proc, the node would take a lone worker's id for that of another container.
+    if lineage.ids.is_empty() {
+        return lineage;
+    }
+
     // A process between this one and its worker may be hidden, or have exited.
     let worker = std::env::var("NODOSUM_WORKER_PID").unwrap_or_default();
     lineage.ids.extend(worker.parse::<i32>());
