@@ -472,7 +472,10 @@ fn dials_of_black_holes_follow_the_backoff() {
         });
 
         assert_idle();
-        assert!(logs::alarms().is_empty(), "{:#?}", logs::alarms());
+        // The pauses are random, so the test can last until the lone node warns that it is alone.
+        let mut alarms = logs::alarms();
+        alarms.retain(|line| !line.text.starts_with("alone: "));
+        assert!(alarms.is_empty(), "{alarms:#?}");
         for name in ["n1", "n2"] {
             let told = logs::lines(|line| {
                 line.level == Level::Info
