@@ -254,13 +254,15 @@ impl Node {
     /// Events can arrive in any order. If the order matters, sort them by their Lamport times. If a payload is large or
     /// must arrive, use [`App::send`] instead.
     ///
-    /// A job that joins, emits an event and stops must first wait for [`Ready::FullMesh`](crate::Ready::FullMesh). Otherwise,
+    /// A job that joins, emits an event and stops must first wait for [`Ready::Joined`](crate::Ready::Joined), so that it knows the
+    /// members, and then for [`Ready::FullMesh`](crate::Ready::FullMesh). Otherwise,
     /// perhaps only its seed gets the event, even if the report of the stop is clean.
     ///
     /// ```no_run
     /// # use std::time::Duration;
     /// # use nodosum::{Identity, Node, Ready};
     /// # let node = Node::builder(Identity::from_dir("/etc/nodosum/tls")?).start()?;
+    /// node.wait_ready(Ready::Joined, Duration::from_secs(30))?;
     /// node.wait_ready(Ready::FullMesh, Duration::from_secs(30))?;
     /// node.emit_event("deploy", "1.4.2")?;
     /// node.shutdown(Duration::from_secs(5));
