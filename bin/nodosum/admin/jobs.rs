@@ -50,14 +50,15 @@ enum Ancestry {
     Standalone,
     /// A worker is among the client's ancestors.
     Worker,
-    /// The client shares its process ids with the node, but has named no ancestors, as a program does that uses the socket itself.
+    /// The node sees the client's process, but the client has named no ancestors. Programs that use the socket themselves name none.
     Unnamed,
     /// The node cannot match the process ids of the client, as for one in another container.
     Unknown,
 }
 
 impl Origin {
-    /// A client in another container never counts, because it may be a script that waits for this node's successor.
+    /// `nodosum wait` in another container does not count, because its script may wait for this node's successor. A client
+    /// without named ancestors counts while a worker is busy, because it may be that worker or its child.
     pub(super) fn counts_as_worker(self) -> bool {
         match self.ancestry {
             Ancestry::Worker => true,
