@@ -147,18 +147,27 @@ fn check_connections(member: &Member) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until every connection that a rebind has broken is gone, so that the next round begins without one.
+/// Returns how many handshakes have timed out so far, at either end.
+fn handshake_timeouts(members: &[Member]) -> u64 {
+    let errors = members.iter().map(|it| it.node.stats().connections.errors);
+    errors
+        .filter_map(|errors| errors.get("handshake_timeout").copied())
+        .sum()
+}
+
+/// Waits until every broken connection is gone, so that the next round begins without one.
 fn await_repair(members: &[Member]) {
     let repaired = retry(TIMEOUT, || members.iter().try_for_each(check_connections));
     assert_eq!(repaired, Ok(()));
 
-    // No ping reaches a connection that broke while it was being evicted. It ends only after some seconds of silence,
-    // and the gap that it then reports belongs to this round.
-    eventually("no connection drains", || {
+    // No ping reaches a connection that broke during its handshake or its eviction. It ends only after some seconds of
+    // silence, and the gap that it then reports belongs to this round.
+    let changing = [ConnectionState::Handshaking, ConnectionState::Draining];
+    eventually("no connection opens or drains", || {
         members
             .iter()
             .flat_map(|member| member.node.connections())
-            .all(|connection| connection.state != ConnectionState::Draining)
+            .all(|connection| !changing.contains(&connection.state))
     });
 }
 
@@ -176,11 +185,21 @@ fn the_guarantees_hold_under_loss_eviction_aborts_timeouts_and_slow_readers() {
 
         let began = Instant::now();
         let mut heaps = Vec::new();
+        let mut unbroken_rounds = 0;
         while heaps.len() < MIN_ROUNDS || began.elapsed() < duration {
             let breaks = heaps.len() % 3 == 1;
+            let timeouts_before = handshake_timeouts(&members);
             play_round(&members, &paths, breaks, &mut rng);
             await_repair(&members);
-            books.close_round(&members, breaks);
+
+            // Loss alone can break a connection too. At 5 %, about one handshake in a thousand misses its deadline, and
+            // the acceptor cannot know whether the dialler has already sent messages.
+            let has_broken = breaks || handshake_timeouts(&members) > timeouts_before;
+            books.close_round(&members, has_broken);
+            if !has_broken {
+                unbroken_rounds += 1;
+            }
+
             eventually("the cluster is at rest", || members.iter().all(is_at_rest));
             heaps.push(heap_bytes());
         }
@@ -205,6 +224,10 @@ fn the_guarantees_hold_under_loss_eviction_aborts_timeouts_and_slow_readers() {
 
         totals.assert_everything_happened();
         assert!(closed("evicted") > 0);
+        assert!(
+            unbroken_rounds >= heaps.len() / 3,
+            "handshakes time out so often that only {unbroken_rounds} rounds had to be free of losses"
+        );
         assert!(late < early + MAX_GROWTH_BYTES, "{heaps:?}");
         members.into_iter().for_each(Member::shut_down);
     });
