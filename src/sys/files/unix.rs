@@ -71,8 +71,10 @@ pub(crate) fn explain_denial(dir: &Path, file: &Path) -> Option<String> {
         return None;
     }
 
+    // Without the final slash, `chown -R` would not follow a symbolic link to the directory.
+    let quoted = dir.join("").display().to_string().replace('\'', r"'\''");
+
     // A hidden directory may also be somebody's home, so the advice has a condition.
-    let quoted = dir.display().to_string().replace('\'', r"'\''");
     Some(format!(
         "it belongs to user {owner}; start the node as that user, or if the directory holds nothing but this node's files, \
          run: chown -R {user} '{quoted}'"

@@ -1,7 +1,10 @@
 //! What the operator hears from a reload, a check and the list of problems is what the node really does.
 
 use std::{
-    os::unix::{fs::chown, process::CommandExt as _},
+    os::unix::{
+        fs::{MetadataExt as _, chown, symlink},
+        process::CommandExt as _,
+    },
     process::Command,
 };
 
@@ -249,6 +252,16 @@ fn a_node_that_was_first_tried_as_root_is_told_how_to_keep_its_identity() {
         said.contains("belongs to user 4711; start the node as that user"),
         "{said}"
     );
+
+    // The advice works as typed, even if the path is a symbolic link.
+    symlink("state", site.path("link")).unwrap();
+    chown(site.path("state/lock"), Some(0), None).unwrap();
+    let said = refused("--node n1 --secret-file secret --state-dir link");
+    let (_, advice) = said.split_once("run: ").unwrap();
+    let mut shell = Command::new("sh");
+    shell.args(["-c", advice.lines().next().unwrap()]);
+    assert!(shell.current_dir(site.path("")).status().unwrap().success());
+    assert_eq!(fs::metadata(site.path("state/lock")).unwrap().uid(), USER);
 }
 
 #[test]
