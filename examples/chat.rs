@@ -60,7 +60,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let lines = stdin_lines()?;
     println!("{} at {}", node.id(), node.quic_addr());
     // A broadcast goes only to the members that this node knows.
-    if let Err(error) = node.wait_ready(Ready::FullMesh, Duration::from_secs(30)) {
+    let timeout = Duration::from_secs(30);
+    let ready = node
+        .wait_ready(Ready::Joined, timeout)
+        .and_then(|()| node.wait_ready(Ready::FullMesh, timeout));
+    if let Err(error) = ready {
         eprintln!("some may miss your lines: {error}");
     }
     println!("type, or end with Ctrl-D");
