@@ -154,7 +154,8 @@ impl App {
     /// barrier. That holds for eight requests on their way to one node, with at most 16 MiB together by default. A further
     /// request can overtake them. A request can also overtake a larger one, or one whose connection is replaced meanwhile,
     /// which is likely in a connection's first seconds on a busy host. It may then use up its caller's share. If its reply
-    /// waits for the older request, both time out. To rule that out, send each large request after the reply to the one before.
+    /// waits for the older request, both can fail, with a timeout or as overloaded. To rule that out, send each large request
+    /// after the reply to the one before.
     ///
     /// ```
     /// # use std::time::Duration;
