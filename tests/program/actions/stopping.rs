@@ -251,6 +251,31 @@ fn a_stopping_node_passes_the_checks_of_its_workers() {
 }
 
 #[test]
+fn a_stopping_node_passes_the_checks_of_a_worker_without_proc() {
+    let hide = "mount -t tmpfs none /proc";
+    let probe = Command::new("unshare")
+        .args(["--mount", "sh", "-c", hide])
+        .output();
+    if !probe.is_ok_and(|it| it.status.success()) {
+        return kit::skip("this host does not let a test hide /proc");
+    }
+
+    let site = Site::new(crate::PROGRAM, "stopping-no-proc");
+    let mut n1 = patient_voter(&site);
+    n1.text(&["wait", "--voting", "--timeout", "1m"]);
+    let check = format!(
+        "unshare --mount sh -c '{hide} && \"$@\"' sh '{PROGRAM}' wait --voting --timeout 5s"
+    );
+    let receive = keep_busy(&site, &n1, &format!("{check}; echo $?"));
+
+    terminate(&n1);
+
+    open_gate(&site);
+    assert_eq!(receive.line(), "0");
+    assert!(n1.ended(TIMEOUT).success());
+}
+
+#[test]
 fn a_stopping_node_with_a_busy_worker_passes_the_wait_of_a_client_that_names_no_ancestors() {
     let site = Site::new(crate::PROGRAM, "stopping-unnamed");
     let mut n1 = patient_voter(&site);
