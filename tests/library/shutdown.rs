@@ -465,7 +465,10 @@ fn the_wait_for_a_blocked_sender_does_not_count_as_a_standstill_of_its_messages(
     let (cluster, [producer, consumer]) = pair();
     let node = cluster.node("n2");
     let blocker = block(&producer, &consumer);
-    overfill(&producer, "n2");
+    // These are one more than the inbox takes. Behind the blocker, the queue and the window may have no room for 15.
+    for mark in 0..11 {
+        producer.send(&id("n2"), record(mark), TIMEOUT).unwrap();
+    }
 
     let timeout = 18 * SECOND;
     let report = thread::scope(|scope| {
