@@ -348,6 +348,8 @@ pub mod explain {
 /// the library can change them.
 #[doc(hidden)]
 pub mod unversioned {
+    #[cfg(all(unix, feature = "testing"))]
+    pub use crate::sys::clock::simulate_lease_clocks;
     pub use crate::{
         cluster, credentials, lease, membership, mesh, roster, schedule, state, transport, trust,
         wire,

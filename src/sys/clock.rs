@@ -54,7 +54,21 @@ pub(crate) fn wall() -> Duration {
     std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
+#[cfg(all(unix, feature = "testing"))]
+static SIMULATED: std::sync::OnceLock<fn() -> Duration> = std::sync::OnceLock::new();
+
+/// Replaces both clocks for the rest of the process. The simulator replaces all others in the C
+/// library, which rustix bypasses.
+#[cfg(all(unix, feature = "testing"))]
+pub fn simulate_lease_clocks(clock: fn() -> Duration) {
+    SIMULATED.get_or_init(|| clock);
+}
+
 #[cfg(unix)]
 fn read(clock: ClockId) -> Duration {
+    #[cfg(feature = "testing")]
+    if let Some(simulated) = SIMULATED.get() {
+        return simulated();
+    }
     Duration::try_from(clock_gettime(clock)).unwrap_or_default()
 }

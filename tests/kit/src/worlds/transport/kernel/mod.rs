@@ -19,7 +19,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use nodosum::unversioned::Rng;
+use nodosum::unversioned::{Rng, simulate_lease_clocks};
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
 use self::{network::Network, sockets::Sockets, threads::Scheduler};
@@ -73,6 +73,7 @@ pub fn run(seed: u64, body: impl FnOnce()) {
         "a process has one simulation"
     );
 
+    simulate_lease_clocks(|| EPOCH + now());
     let _first = threads::First::enter();
     assert_eq!(
         SystemTime::now(),
