@@ -409,7 +409,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`RequestError::NotConnected`] if there is no connection in time, or if the connection ends before the answer.
+    /// [`RequestError::NotConnected`] if there is no connection in time, if the connection breaks before the answer, or if 64
+    /// later pings to this peer are unanswered too.
     /// [`RequestError::Timeout`], [`RequestError::Stopped`], [`RequestError::ToItself`] or
     /// [`RequestError::WouldDeadlock`].
     pub fn ping(&self, node: &NodeId, timeout: Duration) -> Result<Duration, RequestError> {

@@ -138,6 +138,37 @@ fn a_replaced_connection_takes_no_message_even_before_it_drains() {
     assert!(second.send(&app, b"sold", deadline).is_ok());
 }
 
+/// A dial is in this state if its approval and its deadline come together.
+#[test]
+fn a_message_waits_for_the_next_connection_if_the_present_one_is_about_to_close() {
+    let nodes = connected(2);
+    let receiver = nodes[1].register("orders").unwrap();
+    let sender = nodes[0].client("orders").unwrap();
+    let connection = nodes[0].shared().snapshot.peer(nodes[1].id()).unwrap();
+
+    connection.decide_to_close(CloseCode::Overloaded);
+    sender
+        .send_confirmed(nodes[1].id(), "sold", TIMEOUT)
+        .unwrap();
+
+    assert_eq!(receiver.messages().len(), 1);
+}
+
+#[test]
+fn a_ping_that_has_timed_out_is_no_work_in_flight() {
+    let nodes = connected(2);
+    let near = nodes[0].shared().snapshot.peer(nodes[1].id()).unwrap();
+    let far = nodes[1].shared().snapshot.peer(nodes[0].id()).unwrap();
+    eventually("the connection is idle", || near.check_unused());
+
+    let _standstill = far.hold();
+    let outcome = nodes[0].ping(nodes[1].id(), Duration::from_millis(50));
+
+    assert!(matches!(outcome, Err(RequestError::Timeout { .. })));
+    eventually("the connection is idle again", || near.check_unused());
+    assert_eq!(nodes[0].peers().len(), 1, "it is the same connection");
+}
+
 /// The stream races with the receiver's reactor, so one pair of nodes would show little.
 #[test]
 fn a_datagram_can_answer_the_first_stream_of_a_peer() {

@@ -80,7 +80,8 @@ impl Connection {
     ) -> Result<(T, Guard<'_>), Rejected<E>> {
         let taken = self.await_session(deadline, |session| match session.phase {
             Phase::InUse if self.is_replaced() => Some(Err(Rejected::Gone)),
-            Phase::InUse if session.is_paused() => None,
+            // A connection that closes would lose the data, and perhaps not even tell the peer.
+            Phase::InUse if session.is_paused() || session.is_closing() => None,
             Phase::InUse => take(&mut session.outbox).transpose(),
             Phase::Ended(_) if must_not_wait() => Some(Err(E::from(self.lost(session, "")).into())),
             Phase::Draining(_) | Phase::Ended(_) => Some(Err(Rejected::Gone)),
@@ -339,13 +340,13 @@ impl Connection {
         let mut state = State::enter(&self.state).ok_or_else(|| self.late())?;
         let _waiter = state.session.await_confirmations(clock());
 
-        let mut awaited = None;
+        // Waits only for the messages that have been sent by now. Otherwise, other threads could
+        // prolong the wait by sending more.
+        let (acknowledged, awaited) = state.session.outbox.messages_of(app);
+        let must_wait = acknowledged < awaited;
+
         let outcome = self.send_and_await_session(state, deadline, |session| {
             let (acknowledged, sent) = session.outbox.messages_of(app);
-
-            // Waits only for the messages that had been sent when this closure first ran. Otherwise, other
-            // threads could prolong the wait by sending more.
-            let awaited = *awaited.get_or_insert(sent);
             if let Some(loss) = losses.lock().get_mut(app)
                 && loss.messages > reported
             {
@@ -358,7 +359,9 @@ impl Connection {
                 }));
             }
 
-            if session.phase.has_ended() {
+            // A refusal that comes with the awaited confirmation concerns only later messages. It
+            // stays for the next call.
+            if session.phase.has_ended() || (must_wait && acknowledged >= awaited) {
                 return Some(Ok(()));
             }
 
@@ -383,13 +386,21 @@ impl Connection {
         let ((), mut state) = self.await_open(deadline, late, |_| Ok(Some(())))?;
         let (answer, answered) = crossbeam_channel::bounded(1);
         let now = clock();
-        state.session.ping(now, Some(answer));
+        let id = state.session.ping(now, Some(answer));
         self.note_use();
         self.send_now(state, now);
 
         match yielding::receive(&answered, Some(deadline)) {
             Ok(round_trip) => Ok(round_trip),
-            Err(RecvTimeoutError::Timeout) => Err(late(self.peer_name()).into()),
+            Err(RecvTimeoutError::Timeout) => {
+                self.await_condition(deadline, |session| {
+                    session.cancel_ping(id);
+                    true
+                });
+                // A drain may have waited only for this ping.
+                self.wake();
+                Err(late(self.peer_name()).into())
+            }
             Err(RecvTimeoutError::Disconnected) => {
                 Err(RequestError::NotConnected(self.peer_name()).into())
             }

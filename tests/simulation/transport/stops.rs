@@ -120,6 +120,51 @@ fn a_message_is_confirmed_although_its_application_is_dropped_right_after_the_ta
     });
 }
 
+/// Three threads wait behind a full inbox. The reader makes room for one order, and then closes.
+#[test]
+fn a_flush_confirms_a_handled_order_although_later_ones_are_refused_with_it() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let pair = &Pair::start(Link::default());
+            let to = pair.nodes[1].id();
+            let order = |number: u8| vec![number; 100_000];
+            for _ in 0..10 {
+                pair.client.send_confirmed(to, order(0), LONG).unwrap();
+            }
+
+            thread::scope(|scope| {
+                let flushes = [1, 2, 3].map(|number| {
+                    thread::sleep(JOB);
+                    scope.spawn(move || {
+                        pair.client.send(to, order(number), LONG).unwrap();
+                        pair.client.flush(to, LONG)
+                    })
+                });
+                let job = pair.server.messages().recv().unwrap();
+                thread::sleep(JOB);
+                scope.spawn(|| pair.stop());
+                thread::sleep(2 * JOB);
+                drop(job);
+                thread::sleep(2 * JOB);
+
+                pair.server.close();
+                let mut last_handled = 0;
+                for message in pair.server.messages() {
+                    last_handled = message.payload[0];
+                    thread::sleep(JOB / 3);
+                }
+                assert_eq!(last_handled, 1);
+
+                let [first, later @ ..] = flushes.map(|it| it.join().unwrap());
+                assert_eq!(first, Ok(()));
+                for outcome in later {
+                    assert!(matches!(outcome, Err(SendErrorKind::NoApplication { .. })));
+                }
+            });
+        });
+    });
+}
+
 #[test]
 fn a_stop_delivers_a_large_reply_on_a_replaced_connection() {
     kit::alone(|| kernel::run(1, || check_reply(far(), 2_000_000, true)));

@@ -132,11 +132,13 @@ impl Session {
             || self
                 .incoming()
                 .any(|(_, it)| it.is_unfinished() || it.holds_confirmations())
-            || self.life.health.is_awaited()
     }
 
     fn has_finished_own_work(&self) -> bool {
-        self.outbox.is_written_out() && self.outbox.has_answered() && !self.has_raws()
+        self.outbox.is_written_out()
+            && self.outbox.has_answered()
+            && !self.has_raws()
+            && !self.life.health.is_awaited()
     }
 
     #[cold]

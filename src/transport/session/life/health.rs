@@ -300,9 +300,10 @@ impl Session {
         }
     }
 
-    /// Sends a health ping. When the peer answers, `waiter` gets the round-trip time.
+    /// Sends a health ping, and returns its id. When the peer answers, `waiter` gets the round-trip
+    /// time.
     #[cold]
-    pub(crate) fn ping(&mut self, now: Instant, waiter: Option<Sender<Duration>>) {
+    pub(crate) fn ping(&mut self, now: Instant, waiter: Option<Sender<Duration>>) -> u64 {
         // Sends READY, the last frame of the handshake, if it is still due. The peer would close the
         // connection if the ping came first.
         self.accept(now);
@@ -324,6 +325,12 @@ impl Session {
             self.life.health.pings.pop_first();
         }
         self.outbox.push_control(Control::Ping(Ping { id }));
+        id
+    }
+
+    /// Forgets a ping whose caller has stopped waiting, so that it holds up no drain or eviction.
+    pub(crate) fn cancel_ping(&mut self, id: u64) {
+        self.life.health.pings.remove(&id);
     }
 
     #[cold]
