@@ -109,11 +109,16 @@ impl Mesh {
 
     /// Handles the frame DRAINED, with which the peer says that it starts no new work on this connection.
     pub fn handle_drained(&mut self, now: Instant, connection: ConnectionId) {
-        // A peer with a lower id has chosen another connection. Its USE is probably on the way, and will drain this one.
-        if self
-            .link(connection)
-            .is_some_and(|link| self.me < link.node)
-        {
+        let Some(link) = self.link(connection) else {
+            return;
+        };
+
+        // A peer with a lower id has chosen another connection. If its USE there is still on the way,
+        // that will drain this one. Otherwise, nothing else will, and this link would keep the node
+        // from dialling once the winner is evicted.
+        let is_loser =
+            self.peers[&link.node].announced && self.current(&link.node) != Some(connection);
+        if self.me < link.node || is_loser {
             self.handle_abandoned(now, connection);
         }
     }
@@ -260,7 +265,6 @@ impl Mesh {
 
         let peer = self.peer_mut(&node);
         peer.needs_redial = false;
-        peer.has_evicted = false;
         let contact = peer.contact_mut();
         contact.asked_until = None;
         contact.is_full = false;
@@ -345,6 +349,11 @@ impl Mesh {
     /// A peer that has left the cluster may still accept a connection, but closes it at once. So for
     /// such a peer, it emits `Unannounced`, and `Connected` waits until `member_up` reports that the peer is back.
     pub(super) fn announce(&mut self, node: &NodeId, connection: ConnectionId) {
+        // An earlier end of the eviction would show a healthy peer as down until its USE arrives.
+        if std::mem::take(&mut self.peer_mut(node).has_evicted) {
+            self.changed.insert(node.clone());
+        }
+
         let peer = self.peer_mut(node);
         if !peer.announced && peer.kind == PeerKind::Gone && peer.has_left {
             let node = node.clone();

@@ -158,8 +158,13 @@ impl Mesh {
         let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
             return;
         };
-        if self.links(&node) == [connection] {
-            self.peer_mut(&node).has_evicted = matches!(reason, CloseReason::Peer(_));
+
+        // Another link changes nothing as long as it is not in use. It may be the loser of two dials.
+        if self.current(&node).is_none_or(|it| it == connection) {
+            let peer = self.peer_mut(&node);
+            peer.has_evicted = matches!(reason, CloseReason::Peer(_));
+            // The connection has worked to its end, so earlier failures say nothing about the next dial.
+            peer.failures = 0;
         }
         self.drain_without_successor(now, &node, connection, reason);
     }

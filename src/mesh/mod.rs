@@ -267,6 +267,8 @@ pub struct PeerView {
     /// When this node will dial the peer. The time can be in the past, because a dial must wait while this node has too
     /// many other dials or connections.
     pub next_dial: Option<Instant>,
+    /// True if a connection is up and not drained. Applications may not be using it yet.
+    pub has_link: bool,
     /// True if there is no connection, because the last one was lost or a dial has failed.
     pub is_failing: bool,
     /// True if the peer has refused the last dial, because it is at its hard limit of connections.
@@ -620,6 +622,7 @@ impl Mesh {
             dials: contact.dials,
             last_error: contact.last_error.clone(),
             next_dial: peer.due,
+            has_link: peer.is_connected(),
             is_failing: peer.is_failing(),
             is_full: contact.is_full,
         })

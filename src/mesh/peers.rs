@@ -74,7 +74,7 @@ pub(super) struct Peer {
     /// chance to dial first.
     pub(super) grace_until: Option<Instant>,
     /// True if the peer had too many connections and therefore closed its connection to this node. This node then dials
-    /// the peer only when an application needs it.
+    /// the peer only when an application needs it. It holds until another connection is in use.
     pub(super) has_evicted: bool,
     /// `None` until the first call of `contact_mut`. This saves memory, because this node
     /// never dials most members of a large cluster.

@@ -619,6 +619,51 @@ fn a_drained_that_overtakes_the_use_of_the_successor_disconnects_nobody() {
 }
 
 #[test]
+fn the_loser_of_two_dials_is_drained_without_an_event() {
+    let mut story = Story::new();
+    story.member("a", 1);
+    let loser = story.dial_within(5 * SECOND);
+    let winner = story.accept("a", 1);
+    story.used(winner);
+    story.up(loser, "a", 1, Side::Dialed);
+    story.events();
+
+    story.mesh.handle_drained(story.now, loser);
+
+    assert_eq!(story.actions(), [Action::Drain { connection: loser }]);
+    assert_eq!(story.events(), []);
+    assert_eq!(story.mesh.links(&id("a")), [winner]);
+}
+
+#[test]
+fn a_peer_that_has_evicted_this_node_stays_on_demand_until_another_connection_is_in_use() {
+    let mut story = Story::new();
+    let evicted = story.connect("a");
+    let next = story.accept("a", 1);
+
+    story.mesh.evict_link(story.now, evicted, FULL_THERE);
+    let another = story.accept("a", 1);
+    story.mesh.handle_drained(story.now, another);
+    assert!(!story.mesh.peer(&id("a")).unwrap().is_kept);
+
+    story.used(next);
+    assert!(story.mesh.peer(&id("a")).unwrap().is_kept);
+}
+
+#[test]
+fn a_loser_whose_winner_is_still_on_its_way_causes_no_further_dial() {
+    let mut story = Story::new();
+    story.member("a", 1);
+    let loser = story.dial_within(5 * SECOND);
+    story.up(loser, "a", 1, Side::Dialed);
+
+    story.mesh.handle_drained(story.now, loser);
+    story.pass(SECOND / 2);
+
+    assert_eq!((story.actions(), story.events()), (vec![], vec![]));
+}
+
+#[test]
 fn the_higher_id_gives_up_a_drained_connection_whose_successor_never_comes() {
     let mut story = Story::new();
     let connection = story.connect("a");
