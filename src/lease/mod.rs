@@ -178,6 +178,22 @@ impl Core {
         self.observer.watch(now, name, &mut self.out)
     }
 
+    /// Returns true if the voters that have reported to a watch make a quorum together with those that
+    /// are `reachable`, and not known to refuse.
+    pub fn watch_expects_quorum(
+        &self,
+        now: Now,
+        id: WatchId,
+        reachable: impl Fn(&NodeId) -> bool,
+    ) -> bool {
+        let possible = self.config.voters.iter().filter(|voter| {
+            let state = self.voter_state(now, voter);
+            let may_vote = matches!(state, VoterState::Voting | VoterState::NoAnswer);
+            self.observer.has_report(id, voter) || (may_vote && reachable(voter))
+        });
+        possible.count() >= self.config.quorum()
+    }
+
     /// Ends a watch.
     pub fn unwatch(&mut self, id: WatchId) {
         self.observer.unwatch(id);

@@ -78,6 +78,11 @@ impl Observer {
         });
     }
 
+    pub(super) fn has_report(&self, id: WatchId, voter: &NodeId) -> bool {
+        let mut watches = self.watches.values().flatten();
+        watches.any(|watch| watch.id == id && watch.reports.contains_key(voter))
+    }
+
     pub(super) fn voters_without(&self, id: WatchId, name: &str, fence: Fence) -> Vec<&NodeId> {
         let mut watches = self.watches.get(name).into_iter().flatten();
         let Some(watch) = watches.find(|watch| watch.id == id) else {

@@ -98,7 +98,8 @@ impl Node {
         Campaign::begin(self.lease_service()?, name)
     }
 
-    /// Asks the voters who holds the lease `name`, without competing for it. That takes one round trip. Without a quorum,
+    /// Asks the voters who holds the lease `name`, without competing for it. That takes one round trip, after
+    /// a handshake if the voters are dialled [on demand](crate::Builder::max_connections). Without a quorum,
     /// the answer is [`LeaseState::Unknown`], after `timeout` at the latest. Do not call this function in an inline handler.
     ///
     /// # Errors

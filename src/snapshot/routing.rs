@@ -224,6 +224,20 @@ impl Snapshot {
         })
     }
 
+    /// Returns true if it is no fault that a call cannot send to `node` at once: its connection is
+    /// busy, is changing, or must first be dialled on demand.
+    pub(crate) fn is_linked_or_on_demand(&self, node: &NodeId) -> bool {
+        self.row(node).is_some_and(|row| {
+            row.is_on_demand() || row.peer.as_ref().is_some_and(|peer| peer.has_link)
+        })
+    }
+
+    /// Returns true if `node` has no connection, because the last one was lost or a dial has failed.
+    pub(crate) fn is_failing(&self, node: &NodeId) -> bool {
+        self.row(node)
+            .is_some_and(|row| row.peer.as_ref().is_some_and(|peer| peer.is_failing))
+    }
+
     /// Asks the reactor to dial `to`, if `to` is an on-demand member without a connection. Returns true in that case.
     pub(crate) fn ask(&self, to: &NodeId, timeout: Duration) -> bool {
         if self.peers.read().contains_key(to) || !self.is_on_demand(to) {

@@ -1,13 +1,19 @@
 //! Following the holder of a lease.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError};
 use parking_lot::Mutex;
 
 use super::{LeaseState, Leases, Phase, check_name, clocks};
 use crate::{
     lease::{VoterState, WatchId, error::LeaseError},
+    names::{ConnectionId, NodeId},
     sys::{
         fork::{self, ParentReceiver},
         waker::{deadline_after, now},
@@ -108,9 +114,11 @@ impl LeaseWatch {
     /// See [`Node::lease_state`](crate::Node::lease_state).
     pub(crate) fn first_answer(&self, timeout: Duration) -> Result<LeaseState, LeaseError> {
         let deadline = deadline_after(now(), timeout);
+        let connections = self.connections_to_voters();
         loop {
             match self.changes.recv_deadline(deadline) {
                 Ok(LeaseState::Unknown) if self.may_get_more_answers() => {}
+                Ok(LeaseState::Unknown) => return self.await_dials(&connections, deadline),
                 Ok(state) => return Ok(state),
                 Err(RecvTimeoutError::Timeout) => return Ok(LeaseState::Unknown),
                 Err(RecvTimeoutError::Disconnected) => return Err(LeaseError::Stopped),
@@ -124,6 +132,47 @@ impl LeaseWatch {
             .voters
             .iter()
             .any(|voter| core.voter_state(clocks(), voter) == VoterState::NoAnswer)
+    }
+
+    fn connections_to_voters(&self) -> BTreeMap<NodeId, ConnectionId> {
+        let snapshot = &self.leases.context().snapshot;
+        let state = self.leases.state.lock();
+        let voters = state.core.config().voters.iter();
+        voters
+            .filter_map(|voter| Some((voter.clone(), snapshot.peer(voter)?.id)))
+            .collect()
+    }
+
+    /// Waits for voters that have answered an earlier question, but had to be dialled for this one.
+    /// `earlier` has the connections with which the call began.
+    fn await_dials(
+        &self,
+        earlier: &BTreeMap<NodeId, ConnectionId>,
+        deadline: Instant,
+    ) -> Result<LeaseState, LeaseError> {
+        let snapshot = &self.leases.context().snapshot;
+        let is_dialled = |voter: &NodeId| match snapshot.peer(voter) {
+            Some(connection) => earlier.get(voter) != Some(&connection.id),
+            None => snapshot.is_linked_or_on_demand(voter) && !snapshot.is_failing(voter),
+        };
+
+        // Each tick ends the wait, so it also notices a dial that has failed.
+        let mut state = self.leases.state.lock();
+        while self.changes.is_empty()
+            && state.phase != Phase::Stopped
+            && now() < deadline
+            && state
+                .core
+                .watch_expects_quorum(clocks(), self.id, is_dialled)
+        {
+            self.leases.changed.wait_until(&mut state, deadline);
+        }
+
+        match self.changes.try_recv() {
+            Ok(state) => Ok(state),
+            Err(TryRecvError::Empty) => Ok(LeaseState::Unknown),
+            Err(TryRecvError::Disconnected) => Err(LeaseError::Stopped),
+        }
     }
 }
 
