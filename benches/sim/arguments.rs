@@ -12,6 +12,7 @@ usage: ./run bench sim [OPTIONS]
   --credentials   play years of certificates instead of membership
   --load          play overloaded services, links and replicas instead of membership
   --transport     play messages, requests and streams over real QUIC instead of membership
+  --healthy       play all kinds of calls among dials and evictions, without any fault
   --aftermath     play membership with and without churn, and compare what remains
   --seeds N       seeds to play (default 2000)
   --from SEED     the first of them (default 1)
@@ -41,6 +42,7 @@ pub(crate) enum WorldName {
     Credentials,
     Load,
     Transport,
+    Healthy,
     Aftermath,
 }
 
@@ -72,6 +74,7 @@ impl Arguments {
                 "--state" => arguments.choose(WorldName::State)?,
                 "--load" => arguments.choose(WorldName::Load)?,
                 "--transport" => arguments.choose(WorldName::Transport)?,
+                "--healthy" => arguments.choose(WorldName::Healthy)?,
                 "--aftermath" => arguments.choose(WorldName::Aftermath)?,
                 "--credentials" => arguments.choose(WorldName::Credentials)?,
                 "--seeds" => arguments.seeds = Some(number(&value()?)?),
@@ -99,7 +102,7 @@ impl Arguments {
     fn choose(&mut self, world: WorldName) -> Result<(), String> {
         if self.world != WorldName::Cluster {
             return Err(
-                "choose one of --leases, --state, --credentials, --load, --transport and --aftermath".into(),
+                "choose one of --leases, --state, --credentials, --load, --transport, --healthy and --aftermath".into(),
             );
         }
         self.world = world;
@@ -138,6 +141,7 @@ impl Arguments {
             (WorldName::State, _) => " --state".into(),
             (WorldName::Load, _) => " --load".into(),
             (WorldName::Transport, _) => " --transport".into(),
+            (WorldName::Healthy, _) => " --healthy".into(),
             (WorldName::Aftermath, _) => " --aftermath".into(),
             (WorldName::Credentials, _) => " --credentials".into(),
         };

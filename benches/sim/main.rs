@@ -85,14 +85,24 @@ fn run(arguments: &Arguments) -> Result<ExitCode, String> {
             let world = kit::worlds::transport::TransportWorld::new(&["--transport"]);
             drive(&world, arguments)
         }
+        #[cfg(all(
+            target_os = "linux",
+            target_env = "gnu",
+            target_pointer_width = "64",
+            not(feature = "portable")
+        ))]
+        WorldName::Healthy => {
+            let world = kit::worlds::transport::HealthyWorld::new(&["--healthy"]);
+            drive(&world, arguments)
+        }
         #[cfg(not(all(
             target_os = "linux",
             target_env = "gnu",
             target_pointer_width = "64",
             not(feature = "portable")
         )))]
-        WorldName::Transport => {
-            Err("--transport needs 64-bit Linux with glibc, without the feature `portable`".into())
+        WorldName::Transport | WorldName::Healthy => {
+            Err("this world needs 64-bit Linux with glibc, without the feature `portable`".into())
         }
     }
 }

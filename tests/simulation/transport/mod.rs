@@ -6,6 +6,7 @@
 )]
 
 mod announcements;
+mod healthy;
 #[path = "../../../benches/sim/interpose.rs"]
 mod interpose;
 mod large_messages;
@@ -13,6 +14,7 @@ mod large_requests;
 mod order_of_requests;
 mod paused_readers;
 mod problem_log;
+mod slow_joiner;
 mod stops;
 
 use std::{

@@ -58,6 +58,9 @@ impl Planted {
         if self.name.starts_with("aftermath-") {
             return Some("--aftermath");
         }
+        if self.name.starts_with("healthy-") {
+            return Some("--healthy");
+        }
         // Completeness and what a watch keeps depend on the real membership.
         if self.file.ends_with("completeness.rs") || self.file.ends_with("keeper.rs") {
             return None;

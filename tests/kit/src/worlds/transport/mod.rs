@@ -5,12 +5,15 @@
 //! ended, the nodes must be [as good as new](aftermath). Last, new nodes must reach the [`capacity`] of a path,
 //! complete requests with [`dependencies`] at any size, and keep the promises of their [`stops`].
 //!
+//! [`HealthyWorld`] plays the same nodes on the same kernel, without a hub and without faults.
+//!
 //! Each run has a [`process`] of its own, because the library and its dependencies have static variables.
 
 mod aftermath;
 mod capacity;
 mod dependencies;
 mod faults;
+mod healthy;
 pub mod kernel;
 pub mod nodes;
 mod process;
@@ -23,6 +26,7 @@ use std::thread;
 
 use nodosum::unversioned::Rng;
 
+pub use self::healthy::HealthyWorld;
 use self::{faults::Fault, scene::Scene, setup::Setup};
 use crate::sim::{Coverage, Group, Outcome, Seeded, World};
 

@@ -1,0 +1,165 @@
+//! Each kind of call that has a timeout or waits for a connection, and what counts as its failure.
+
+use std::{
+    error::Error,
+    io::{Read as _, Write as _},
+    sync::atomic::Ordering::Relaxed,
+    time::Duration,
+};
+
+use nodosum::{LeaseState, NodeId, QueryFilter, VoterState, unversioned::Rng};
+
+use super::cluster::{Cluster, Member, QUERY};
+use crate::{
+    sim::Group,
+    worlds::{
+        random::Draw as _,
+        transport::{kernel::now, process::count},
+    },
+};
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+const PAYLOAD: &[u8] = b"payload";
+
+/// Such a request gets a stream of its own.
+const LARGE_BYTES: usize = 70_000;
+
+type Checked = Result<(), Box<dyn Error>>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Call {
+    name: &'static str,
+    make: fn(&Cluster, &Member, &NodeId) -> Checked,
+}
+
+impl Call {
+    const ALL: [Self; 15] = [
+        Self::new("ping", ping),
+        Self::new("ping", ping),
+        Self::new("send", send),
+        Self::new("flush", flush),
+        Self::new("send_confirmed", send_confirmed),
+        Self::new("broadcast", broadcast),
+        Self::new("request", request),
+        Self::new("large request", large_request),
+        Self::new("request_async", request_async),
+        Self::new("stream", stream),
+        Self::new("query", query),
+        Self::new("lease", lease),
+        Self::new("lease_state", lease_state),
+        Self::new("lease_state", lease_state),
+        Self::new("list_leases", list_leases),
+    ];
+
+    const fn new(name: &'static str, make: fn(&Cluster, &Member, &NodeId) -> Checked) -> Self {
+        Self { name, make }
+    }
+
+    pub(super) fn draw(rng: &mut Rng) -> Self {
+        rng.pick(&Self::ALL)
+    }
+
+    pub(super) fn check(self, cluster: &Cluster, from: usize, to: usize) {
+        let name = self.name;
+        let began_at = now();
+        log::info!("n{from} calls {name} for n{to}");
+
+        let to = cluster.members[to].node.id();
+        if let Err(error) = (self.make)(cluster, &cluster.members[from], to) {
+            let took = now() - began_at;
+            panic!("a call fails: {name} of n{from}, after {took:.1?}: {error}");
+        }
+        count(Group::Applied, name);
+    }
+}
+
+fn ping(_: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    from.node.ping(to, TIMEOUT)?;
+    Ok(())
+}
+
+fn send(cluster: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    from.app.send(to, PAYLOAD, TIMEOUT)?;
+    cluster.sent.fetch_add(1, Relaxed);
+    Ok(())
+}
+
+fn flush(cluster: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    send(cluster, from, to)?;
+    Ok(from.app.flush(to, TIMEOUT)?)
+}
+
+fn send_confirmed(cluster: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    from.app.send_confirmed(to, PAYLOAD, TIMEOUT)?;
+    cluster.sent.fetch_add(1, Relaxed);
+    Ok(())
+}
+
+fn broadcast(cluster: &Cluster, from: &Member, _: &NodeId) -> Checked {
+    let delivery = from.app.broadcast(PAYLOAD, TIMEOUT);
+    cluster.sent.fetch_add(delivery.ok.len(), Relaxed);
+    if delivery.ok.len() != cluster.members.len() - 1 {
+        return Err(format!("{delivery:?}").into());
+    }
+    Ok(())
+}
+
+fn request(_: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    assert_eq!(from.app.request(to, PAYLOAD, TIMEOUT)?, PAYLOAD);
+    Ok(())
+}
+
+fn large_request(_: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    let reply = from.app.request(to, vec![0; LARGE_BYTES], TIMEOUT)?;
+    assert_eq!(reply.len(), LARGE_BYTES);
+    Ok(())
+}
+
+fn request_async(_: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    let reply = from.app.request_async(to, PAYLOAD, TIMEOUT)?;
+    assert_eq!(reply.wait()?, PAYLOAD);
+    Ok(())
+}
+
+fn stream(_: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    let mut stream = from.app.open_stream(to, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT));
+    stream.write_all(PAYLOAD)?;
+    stream.finish();
+
+    let mut echo = Vec::new();
+    stream.read_to_end(&mut echo)?;
+    assert_eq!(echo, PAYLOAD);
+    Ok(())
+}
+
+fn query(cluster: &Cluster, from: &Member, _: &NodeId) -> Checked {
+    let filter = QueryFilter::all();
+    let mut answers = from.node.query(QUERY, PAYLOAD, filter, TIMEOUT)?;
+    if answers.by_ref().count() != cluster.members.len() {
+        return Err(format!("{:?}", answers.report()).into());
+    }
+    Ok(())
+}
+
+/// Each call has a lease of its own, because a long queue could outlast any timeout.
+fn lease(_: &Cluster, from: &Member, _: &NodeId) -> Checked {
+    let name = format!("job-{}", now().as_nanos());
+    Ok(from.node.lease(&name, TIMEOUT)?.release(TIMEOUT)?)
+}
+
+fn lease_state(_: &Cluster, from: &Member, _: &NodeId) -> Checked {
+    match from.node.lease_state("unused", TIMEOUT)? {
+        LeaseState::Free => Ok(()),
+        state => Err(state.to_string().into()),
+    }
+}
+
+fn list_leases(_: &Cluster, from: &Member, _: &NodeId) -> Checked {
+    let voters = from.node.list_leases(TIMEOUT)?.voters;
+    if voters.values().any(|it| *it != VoterState::Voting) {
+        return Err(format!("{voters:?}").into());
+    }
+    Ok(())
+}

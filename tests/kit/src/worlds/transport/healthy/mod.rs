@@ -1,0 +1,111 @@
+//! Checks that a healthy cluster fails no call.
+//!
+//! No node and no link has a fault here. What gets in the way of a call is the cluster's own work:
+//! dials that cross, connections that replace each other, and evictions. So a seed draws a
+//! [`cluster`] that is mostly larger than `max_connections`, and a script is a series of *meetings*.
+//! In each, two nodes begin to make [`calls`] at about the same time, mostly to each other.
+
+mod calls;
+mod cluster;
+
+use std::{thread, time::Duration};
+
+use nodosum::unversioned::Rng;
+
+use self::{calls::Call, cluster::Cluster};
+use super::process;
+use crate::{
+    sim::{Coverage, Group, Outcome, Seeded, World},
+    worlds::random::Draw as _,
+};
+
+const MEETINGS: usize = 10;
+
+/// The threads that call on each of the two nodes, and the calls that each makes in a row.
+const MAX_THREADS: usize = 3;
+const MAX_CALLS: usize = 5;
+
+pub struct HealthyWorld {
+    arguments: Vec<String>,
+}
+
+impl HealthyWorld {
+    /// See [`TransportWorld::new`](super::TransportWorld::new).
+    pub fn new(arguments: &[&str]) -> Self {
+        process::serve_if_child(play);
+        Self {
+            arguments: arguments.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+impl World for HealthyWorld {
+    type Script = Seeded;
+
+    const NAME: &'static str = "healthy";
+    const COVERAGE: Coverage = Coverage {
+        min_seeds: 40,
+        required: &[
+            (Group::Transitions, &["duplicate", "evicted"]),
+            (Group::Counts, &["full mesh", "one limit", "mixed limits"]),
+        ],
+    };
+
+    fn generate(&self, seed: u64) -> Seeded {
+        Seeded::new(seed, MEETINGS)
+    }
+
+    fn run(&self, script: &Seeded, verbose: bool) -> Outcome {
+        process::play_in_child(&self.arguments, script, verbose)
+    }
+}
+
+fn play(script: &Seeded) {
+    let mut rng = Rng::new(script.seed);
+    let cluster = &Cluster::start(&mut rng);
+
+    // Some runs have one meeting at a time, and others are so busy that few connections are idle.
+    let span = cluster.round_trip * MEETINGS as u32 * rng.pick(&[2, 6, 15]);
+    thread::scope(|scope| {
+        let mut meetings = Vec::new();
+        for number in 0..MEETINGS {
+            if let Some(mut rng) = script.fault_rng(number) {
+                meetings.push(scope.spawn(move || {
+                    thread::sleep(rng.up_to(span));
+                    meet(cluster, &mut rng);
+                }));
+            }
+        }
+        cluster.watch_until(|| meetings.iter().all(|it| it.is_finished()));
+    });
+    cluster.check_aftermath();
+}
+
+fn meet(cluster: &Cluster, rng: &mut Rng) {
+    let one = rng.index(cluster.members.len());
+    let other = cluster.draw_unconnected(one, rng);
+
+    thread::scope(|scope| {
+        for (from, partner) in [(one, other), (other, one)] {
+            for _ in 0..=rng.index(MAX_THREADS) {
+                let mut rng = Rng::new(rng.u64());
+                scope.spawn(move || call_in_a_row(cluster, from, partner, &mut rng));
+            }
+        }
+    });
+}
+
+fn call_in_a_row(cluster: &Cluster, from: usize, partner: usize, rng: &mut Rng) {
+    for _ in 0..=rng.index(MAX_CALLS) {
+        // A handshake takes two round trips, and an eviction one.
+        let pause = rng.pick(&[Duration::ZERO, cluster.round_trip, 3 * cluster.round_trip]);
+        thread::sleep(rng.up_to(pause));
+
+        let to = if rng.one_in(4) {
+            cluster.draw_unconnected(from, rng)
+        } else {
+            partner
+        };
+        Call::draw(rng).check(cluster, from, to);
+    }
+}
