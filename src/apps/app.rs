@@ -136,6 +136,7 @@ impl fmt::Debug for App {
     }
 }
 
+/// # Name, members and closing
 impl App {
     fn new(context: &Arc<AppContext>, inbox: Arc<Inbox>) -> Self {
         let context = Arc::clone(context);
@@ -306,7 +307,10 @@ impl App {
             timeout,
         )
     }
+}
 
+/// # Messages
+impl App {
     /// Sends a message to the application with the same name on the node `to`, which can also be this node itself. If
     /// the receiver reads too slowly, this call waits until there is room for the message, but not longer than
     /// `timeout`. Calls that wait get room in the order in which they came. It also waits for a connection; see [`App`].
@@ -506,6 +510,27 @@ impl App {
         })
     }
 
+    /// Returns the channel with the received messages. Call `recv` on the channel, or use it in
+    /// `crossbeam_channel::select!`.
+    ///
+    /// On a host whose CPUs are busy, prefer [`on_message`](Self::on_message). The channel's `recv` yields before it
+    /// sleeps, which there delays a message by milliseconds.
+    ///
+    /// If you clone the receiver, each message goes to only one of the clones. A message takes up room in the inbox
+    /// until you drop it. The channel ends when the node stops or when you close the application.
+    pub fn messages(&self) -> &Receiver<Message> {
+        self.inbox().lend_channel();
+        &self.0.messages
+    }
+
+    /// Returns the number of bytes that messages take up in the inbox. A message counts until the application drops it.
+    pub fn inbox_bytes(&self) -> usize {
+        self.inbox().message_budget.held()
+    }
+}
+
+/// # Requests
+impl App {
     /// Sends a request (RPC) to the application with the same name on the node `to`, which can also be this node itself.
     /// Waits for the reply. This call also waits for a connection; see [`App`]. But it never sends the request twice:
     /// if the connection ends before the reply, it returns [`RequestError::Disconnected`].
@@ -696,7 +721,10 @@ impl App {
             Ok(())
         })
     }
+}
 
+/// # Streams
+impl App {
     /// Opens a byte stream to the application with the same name on the node `to`.
     ///
     /// The peer's application gets the stream from [`streams`](Self::streams), even before you have written to it.
@@ -739,7 +767,10 @@ impl App {
     pub fn streams(&self) -> &Receiver<Stream> {
         &self.0.streams
     }
+}
 
+/// # Datagrams
+impl App {
     /// Sends a datagram to the application with the same name on the node `to`. This call does not
     /// wait. A datagram can be lost, and datagrams can arrive in any order (RFC 9221). No datagram
     /// arrives twice. If there is no connection yet, this call fails, but the node starts to connect,
@@ -796,24 +827,6 @@ impl App {
     /// Returns how many received datagrams the node has dropped because this application reads too slowly.
     pub fn dropped_datagrams(&self) -> u64 {
         self.inbox().dropped_datagrams.load(Relaxed)
-    }
-
-    /// Returns the channel with the received messages. Call `recv` on the channel, or use it in
-    /// `crossbeam_channel::select!`.
-    ///
-    /// On a host whose CPUs are busy, prefer [`on_message`](Self::on_message). The channel's `recv` yields before it
-    /// sleeps, which there delays a message by milliseconds.
-    ///
-    /// If you clone the receiver, each message goes to only one of the clones. A message takes up room in the inbox
-    /// until you drop it. The channel ends when the node stops or when you close the application.
-    pub fn messages(&self) -> &Receiver<Message> {
-        self.inbox().lend_channel();
-        &self.0.messages
-    }
-
-    /// Returns the number of bytes that messages take up in the inbox. A message counts until the application drops it.
-    pub fn inbox_bytes(&self) -> usize {
-        self.inbox().message_budget.held()
     }
 }
 

@@ -58,6 +58,7 @@ struct Fanout<'a> {
     outcomes: BTreeMap<usize, Outcome>,
 }
 
+/// # Messages to several nodes
 impl App {
     /// Sends a message to several nodes, and returns the result for each node. To reach all nodes that run this
     /// application, including this one, pass [`members`](Self::members).

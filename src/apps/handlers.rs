@@ -26,6 +26,7 @@ use crate::{
 /// The maximum number of threads that run one handler of an application.
 const MAX_WORKERS: usize = 256;
 
+/// # Handlers and their limits
 impl App {
     /// Starts `workers` threads that call `handler` for each received message. With more than one thread, messages from
     /// the same peer can be handled at the same time.

@@ -18,6 +18,7 @@ use crate::{
     transport::{Callback, run_inline},
 };
 
+/// # Requests from async code
 impl App {
     /// Begins a request, and returns a future for its reply. This call never waits, so use it in async code. The future
     /// needs no particular runtime.

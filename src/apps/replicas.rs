@@ -32,6 +32,7 @@ enum Failover {
     Always,
 }
 
+/// # Load balancing and failover
 impl App {
     /// Returns the `candidates` in the order in which they will probably answer soonest. This call never waits. Call it
     /// for each request, and pass the result to [`request_any`](Self::request_any). Async code asks the nodes in this

@@ -115,6 +115,7 @@ impl Drop for Unstarted {
     }
 }
 
+/// # Addresses and seeds
 impl Builder {
     /// Sets the local address for QUIC connections. With port 0, the system chooses a free port. Default:
     /// `127.0.0.1:0`.
@@ -177,7 +178,10 @@ impl Builder {
         self.seeds.extend(seeds.into_iter().map(Into::into));
         self
     }
+}
 
+/// # Membership
+impl Builder {
     /// Adds a tag: a key and a value that every member of the cluster can read. The tags of a node can have 512 bytes
     /// in total. Each tag counts as the length of its key and its value, plus six bytes.
     pub fn tag(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
@@ -256,7 +260,10 @@ impl Builder {
         self.mesh.give_up_after = Some(duration);
         self
     }
+}
 
+/// # Connections
+impl Builder {
     /// Lets open [streams](crate::Stream) wait this long for a silent peer, as TCP connections do. They then survive a
     /// switch that restarts, or a process that pauses. **Both nodes need the setting.** A value above one day counts as one
     /// day. Default: streams fail a few seconds after their peer has fallen silent, when it is declared dead.
@@ -299,6 +306,38 @@ impl Builder {
         self
     }
 
+    /// Sets the number of threads that all connections share, up to 256. With 0, each connection that applications use
+    /// has its own thread, and all other connections share two threads. Default: 0.
+    ///
+    /// Keep the default for up to about eight busy peers. With dozens of busy peers, set `workers` to 1 or to the number
+    /// of CPUs, which saves memory and context switches. It does not reliably raise the rate, and can raise the tail
+    /// latency, so measure both with `nodosum bench`. A handler from
+    /// [`App::on_inline_request`](crate::App::on_inline_request) then also delays all connections that share its thread.
+    pub fn workers(mut self, workers: usize) -> Self {
+        self.transport.workers = workers;
+        self
+    }
+
+    /// Sets whether the node uses the post-quantum key exchange X25519MLKEM768 for its connections. It protects against
+    /// somebody who records a connection now and decrypts it with a quantum computer later.
+    ///
+    /// With `false`, the node uses only X25519, which needs less CPU time. Two nodes with different settings also
+    /// use only X25519. Default: true.
+    pub fn post_quantum(mut self, enabled: bool) -> Self {
+        self.transport.post_quantum = enabled;
+        self
+    }
+
+    /// Replaces all settings of the QUIC transport. Tests use this function to reach the limits of the transport.
+    #[doc(hidden)]
+    pub fn transport(mut self, config: transport::Config) -> Self {
+        self.transport = config;
+        self
+    }
+}
+
+/// # Certificates
+impl Builder {
     /// Sets the node name that you expect in the certificate. The node does not start if the certificate contains
     /// another name.
     pub fn expect_node(mut self, name: impl Into<String>) -> Self {
@@ -359,7 +398,10 @@ impl Builder {
         self.policy.grace = grace;
         self
     }
+}
 
+/// # Leases
+impl Builder {
     /// Sets the voters: the nodes that decide together who holds a [lease](Node::lease). A quorum, more than half of
     /// them, must be alive, so name three or five. Default: none, and then there are no leases.
     ///
@@ -377,6 +419,14 @@ impl Builder {
         self
     }
 
+    pub(super) fn parse_voters(&self) -> Result<BTreeSet<NodeId>, StartError> {
+        self.voters
+            .iter()
+            .map(|voter| NodeId::new(voter))
+            .collect::<Result<_, _>>()
+            .map_err(|error| StartError::Config(format!("voter {error}")))
+    }
+
     /// Sets how long a lease lasts unless this node renews it. If a holder crashes, other nodes must wait this long for
     /// the lease. All nodes of the cluster must use the same value. A value below 0.5 s counts as 0.5 s, and one above
     /// 10 min as 10 min. Default: 10 s, and 2 s with [`Profile::Local`].
@@ -384,7 +434,11 @@ impl Builder {
         self.lease_time = Some(time);
         self
     }
+}
 
+/// # Status page, metrics and health checks
+#[cfg(feature = "http")]
+impl Builder {
     /// Starts an HTTP server at this address. The server provides the page `/debug/quic`, metrics at `/metrics`, and
     /// health checks. With port 0, the system chooses a free port. Default: no HTTP server.
     ///
@@ -392,7 +446,6 @@ impl Builder {
     /// loopback address, or a network that only operators can reach.
     ///
     /// With an HTTP server, the node also measures how long the requests of applications take.
-    #[cfg(feature = "http")]
     pub fn http(mut self, addr: SocketAddr) -> Self {
         self.addresses.http = Some(addr);
         self
@@ -401,12 +454,14 @@ impl Builder {
     /// Adds a host name under which clients can reach the HTTP server. The server refuses a request that names any host
     /// other than an added name, an IP address or `localhost`. This check protects against DNS rebinding, in which a
     /// web site reaches the server through a visitor's browser.
-    #[cfg(feature = "http")]
     pub fn http_name(mut self, name: impl Into<String>) -> Self {
         self.http_names.push(name.into());
         self
     }
+}
 
+/// # Applications, events and shared state
+impl Builder {
     /// Subscribes to all events from the start of the node, including those before [`start`](Self::start) returns.
     /// [`Node::events`] misses these early events. If the node does not start, the subscription ends.
     pub fn events(&self) -> Events {
@@ -463,43 +518,6 @@ impl Builder {
     pub fn state_capacity(mut self, bytes: usize) -> Self {
         self.state_capacity = bytes;
         self
-    }
-
-    /// Sets the number of threads that all connections share, up to 256. With 0, each connection that applications use
-    /// has its own thread, and all other connections share two threads. Default: 0.
-    ///
-    /// Keep the default for up to about eight busy peers. With dozens of busy peers, set `workers` to 1 or to the number
-    /// of CPUs, which saves memory and context switches. It does not reliably raise the rate, and can raise the tail
-    /// latency, so measure both with `nodosum bench`. A handler from
-    /// [`App::on_inline_request`](crate::App::on_inline_request) then also delays all connections that share its thread.
-    pub fn workers(mut self, workers: usize) -> Self {
-        self.transport.workers = workers;
-        self
-    }
-
-    /// Sets whether the node uses the post-quantum key exchange X25519MLKEM768 for its connections. It protects against
-    /// somebody who records a connection now and decrypts it with a quantum computer later.
-    ///
-    /// With `false`, the node uses only X25519, which needs less CPU time. Two nodes with different settings also
-    /// use only X25519. Default: true.
-    pub fn post_quantum(mut self, enabled: bool) -> Self {
-        self.transport.post_quantum = enabled;
-        self
-    }
-
-    /// Replaces all settings of the QUIC transport. Tests use this function to reach the limits of the transport.
-    #[doc(hidden)]
-    pub fn transport(mut self, config: transport::Config) -> Self {
-        self.transport = config;
-        self
-    }
-
-    pub(super) fn parse_voters(&self) -> Result<BTreeSet<NodeId>, StartError> {
-        self.voters
-            .iter()
-            .map(|voter| NodeId::new(voter))
-            .collect::<Result<_, _>>()
-            .map_err(|error| StartError::Config(format!("voter {error}")))
     }
 }
 

@@ -19,6 +19,7 @@ pub(super) struct ExpectedNames {
     pub(super) cluster: Option<String>,
 }
 
+/// # Checking the settings
 impl Builder {
     /// Checks the settings without opening a file or a socket. [`start`](Self::start) begins with the same checks.
     ///

@@ -264,6 +264,7 @@ fn members_to_ask(image: &Image) -> Vec<String> {
         .collect()
 }
 
+/// # Renewing an expired certificate
 impl Builder {
     /// Makes sure that the node has a valid certificate, if issuers can provide one. [`start`](Self::start) calls this
     /// with a timeout of 30 s. Call it yourself to wait longer, or in steps.

@@ -67,6 +67,7 @@ const MAX_LEASE_TIME: Duration = Duration::from_secs(600);
 /// How long the start waits for the renewal of an expired certificate. Issuers that start at the same time need less.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// # Starting
 impl Builder {
     /// Starts the node. This call checks the settings, opens the sockets and starts the threads of the node. The call
     /// does not wait until the node has joined the cluster. Call [`Node::wait_ready`] to wait for that. It only waits if the
