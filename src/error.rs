@@ -426,6 +426,9 @@ pub enum SendErrorKind {
 impl SendErrorKind {
     /// Returns false if the message of a failed [`send_confirmed`](crate::App::send_confirmed) has certainly not reached
     /// the peer's inbox. You can then send it to another node without making a duplicate.
+    ///
+    /// Do not rely on it after a [`flush`](crate::App::flush): earlier messages of the batch may
+    /// have been handled although it returns false.
     pub fn may_have_arrived(&self) -> bool {
         match self {
             Self::Timeout(_) | Self::Disconnected { .. } | Self::WouldDeadlock(_) => true,

@@ -111,9 +111,20 @@
 //!
 //! # The host program
 //!
-//! Fork first, and then set handlers and start the node. In a child that was forked later, every call fails at once, drops do
-//! nothing, and no other node can start. Block signals for `sigwait` or `signalfd` just as early. The section "The host program" in
-//! `docs/PROGRAMS.md` has the details.
+//! Fork first, and then set handlers and start the node. In a child that was forked later:
+//!
+//! - Calls on any handle of the node fail at once, with an error that names the fork. The log gets
+//!   one line about it.
+//! - The lists of members and the shared state are empty, [`Lease::is_held`] returns false, and
+//!   dropping a handle does nothing.
+//! - If a handler has forked, the child exits when it returns from that handler.
+//! - No other node can start, because at the fork, a thread of the parent may have held a lock that
+//!   every node needs.
+//! - Do not read a `Receiver` that you have cloned before the fork. That clone is your own, so the
+//!   library cannot guard it.
+//!
+//! Block signals for `sigwait` or `signalfd` just as early. `docs/HOST-PROGRAM.md` has more on
+//! signals, stacks and `exec`.
 //!
 //! # Conventions
 //!

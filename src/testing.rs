@@ -2,6 +2,8 @@
 //!
 //! The nodes are real, and talk over loopback. They need no root, no files and no fixed ports, so tests can run in
 //! parallel. Their failure detector is four times as fast as usual.
+//! So members are declared dead within about three seconds, whereas a short partition goes
+//! unnoticed in production. To test with network delay and packet loss, use network namespaces.
 //!
 //! ```
 //! use nodosum::testing::Cluster;
@@ -26,6 +28,7 @@
 //! A node takes 5 file descriptors on Linux, and 2 or 3 more for each peer. So three nodes take about 30, and ten take
 //! 230 to 320. Many systems allow a process only 1,024, which all parallel tests share. So a cluster raises the soft limit
 //! of its process to the hard limit, which `ulimit -Hn` shows.
+//! If that is low too, run fewer tests at once with `--test-threads`.
 //!
 //! Like an assertion, every function here panics with a reason if it fails.
 

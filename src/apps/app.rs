@@ -49,6 +49,19 @@ use crate::{
 ///
 /// In an inline handler or a callback of [`request_then`](Self::request_then), a call that would have to wait fails at
 /// once. Waiting could block the thread that reads from the peer. To try again, pass the work to another thread.
+///
+/// **Replaced connections.** Calls that cannot wait for a few round trips can fail while the node
+/// replaces a healthy connection. It does that in these cases:
+///
+/// - The connection has carried 17 GB in one direction. An AES key may encrypt only a limited
+///   amount of data, and only a new connection has new keys. While streams are open, the node puts
+///   this off until about 275 GB. A connection that uses ChaCha20 has no such limit.
+/// - The connection is about 4 s old, and has the wrong congestion control. When a node dials, it
+///   measures the round trip, and chooses the congestion control for a near or a far peer. A busy
+///   host or a lost packet can make a near peer look far.
+/// - The connection leads to a [seed](crate::Builder::seed) whose node advertises another address,
+///   and has been idle for about 4 s.
+/// - Certain changes of certificates need a new handshake, for example when you replace the CA.
 #[derive(Clone)]
 #[must_use = "the application and its handlers end when the last `App` is dropped"]
 pub struct App(Arc<ParentOwned<Registration>>);
@@ -287,6 +300,9 @@ impl App {
     /// Unlike [`members`](Self::members), it leaves out a peer whose applications are unknown. A member announces an
     /// application when it registers it, which can be before it sets a handler; [`Builder::register`](crate::Builder::register)
     /// closes that gap.
+    ///
+    /// In a cluster above [`max_connections`](crate::Builder::max_connections), the applications of
+    /// a member without a connection are known only if their names have at most 200 bytes together.
     ///
     /// # Errors
     ///

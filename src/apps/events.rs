@@ -97,6 +97,10 @@ pub enum EventKind {
     /// flight, or the peer had considered this node dead and has left it out. If the two nodes keep each other up to
     /// date by messages, they must resynchronise, in both directions.
     ///
+    /// This event alone is not enough for that. It often comes while the peer is still unreachable,
+    /// and does not come again when the peer is back. A node that has restarted gets none.
+    /// `docs/TOPICS.md` shows how a receiver catches up.
+    ///
     /// The event can come after the first messages of a new connection, and can come more than once for one outage. An
     /// evicted or replaced connection that has finished its work causes none.
     ///

@@ -115,6 +115,11 @@ impl App {
     /// Sends a message to all other members that are alive or suspect, and to all connected peers. Each of them is in
     /// one of the two lists of the result, except for a [stopping](crate::MemberInfo::stopping) member that takes no more
     /// messages. See [`send_many`](Self::send_many) for how long the call waits.
+    ///
+    /// For a member that lacks the application, about every other call fails with
+    /// [`NoApplication`](SendErrorKind::NoApplication), because it reports that the member has
+    /// refused the message before. So unless all members run the application, use
+    /// `send_many(&app.members(), …)`.
     pub fn broadcast(&self, payload: &[u8], timeout: Duration) -> Delivery {
         // The lock lets the reactor see every broadcast that has left out a member which then comes back.
         let snapshot = &self.context().snapshot;

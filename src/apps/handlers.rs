@@ -82,6 +82,8 @@ impl App {
     ///
     /// Two or more threads answer faster than one, even for a single caller. While one of them is idle, another may read
     /// the next request from the connection itself, and replies may share a datagram.
+    /// If all other threads become busy meanwhile, a request of another peer can wait up to 20 ms
+    /// for the one that reads.
     ///
     /// The handler returns the reply. If it returns an `Err` or panics, the requester gets [`RequestError::Remote`],
     /// and must assume that the request may have been executed. A handler that has done nothing, and wants another
@@ -114,8 +116,11 @@ impl App {
     ///   calls another service should pass on what is left of it, less a margin.
     /// - Calling nodes take turns, and the requests of each node start in their order. Only requests above 64 KiB can
     ///   be overtaken on their way.
-    /// - A batch is served whole if each of its timeouts covers the whole batch. Large requests of many callers arrive
-    ///   side by side, so on a link that is too slow for all of them, they time out together.
+    /// - A batch of up to 1,024 open requests is served whole if each of its timeouts covers the
+    ///   whole batch. [`on_request_later`](Self::on_request_later) also has a limit in bytes.
+    /// - Large requests of many callers arrive side by side, so on a link that is too slow for all
+    ///   of them, they time out together. When memory is short they take turns, and slow uploads
+    ///   can take all turns. So give slow senders an application of their own.
     /// - A quick request waits behind the slow ones from the same caller, so give the two kinds different applications.
     ///   A request that expires behind slow ones, or while all handlers hang, gets [`RequestError::Timeout`].
     ///

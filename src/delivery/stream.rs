@@ -114,6 +114,11 @@ pub(crate) fn write_after_end() -> io::Error {
 /// nothing more. If a panic drops an unfinished stream, the node resets it instead, so that the peer does not take a
 /// part of the data for all of it. It also resets a stream that you drop with unread bytes, unless you have written to it
 /// or finished it. So the peer does not take a receiver that has failed for one that has everything.
+/// The code of that reset is 4.
+///
+/// If you stop reading in the middle of a fast transfer, the bytes on their way still arrive, and
+/// stay in memory. With dozens of such streams, the node shrinks the flow-control windows of the
+/// others, usually to no less than 512 KiB.
 ///
 /// The following events change the results of reads and writes on this node. [`StreamError::of`]
 /// tells them apart.

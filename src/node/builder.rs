@@ -128,6 +128,29 @@ impl Builder {
     /// With the address `[::]`, the node accepts both IPv4 and IPv6. But the node can advertise only one address. If
     /// the advertised address is an IPv6 address, nodes with only IPv4 cannot dial this node. So this node must be able
     /// to dial them.
+    ///
+    /// # How a node chooses its addresses
+    ///
+    /// Unless you set [`advertise`](Self::advertise), everything follows from this address:
+    ///
+    /// | `addr` | listens on | dials from | advertises |
+    /// |---|---|---|---|
+    /// | an address of the host | that address | that address | that address |
+    /// | `0.0.0.0` | all IPv4 addresses | the address that the system chooses, which can even be an IPv6 address | the IPv4 address from which it reaches its peers |
+    /// | `[::]` | all addresses | the address that the system chooses | the address from which it reaches its peers |
+    /// | `127.0.0.1` | loopback | the address that the system chooses | loopback |
+    ///
+    /// A peer may have no route back to `addr`. So if a dial from there fails, or gets no answer
+    /// within 250 ms, the node dials a second time, from the address that the system chooses. It
+    /// keeps the connection that is up first. If the peer uses the other IP version, or the host
+    /// has lost `addr`, the node uses the system's choice at once. A node that asks for a
+    /// certificate, with a join token or an expired certificate, tries the system's choice first.
+    ///
+    /// A node on `0.0.0.0` or `[::]` may reach its peers from several of its addresses. It then
+    /// prefers to advertise the one that leads to its seeds, and after that the one that leads to
+    /// the most peers. It advertises an address on a container network such as `docker0` only while
+    /// it has met no peer elsewhere. Among IPv6 addresses, it takes a stable one instead of a
+    /// temporary one.
     pub fn bind(mut self, addr: SocketAddr) -> Self {
         self.addresses.bind = addr;
         self
@@ -169,6 +192,19 @@ impl Builder {
     ///
     /// With the feature `srv`, a seed can also be the name of DNS SRV records, such as `_nodosum._udp.example.org`.
     /// These records contain the hosts and the ports.
+    ///
+    /// Unless an SRV name ends with a dot, the node also tries it in each search domain, as
+    /// `search` and `ndots` in `/etc/resolv.conf` say. It reads only that file, and not the
+    /// environment variables `RES_OPTIONS` and `LOCALDOMAIN`. Of more than 16 records, each lookup
+    /// takes the best 8 by priority and weight, and 8 of the others at random. So the node finds
+    /// the other hosts even if the best ones are all down.
+    ///
+    /// If the member behind a seed advertises another address, the node dials that one once, and
+    /// replaces the old connection. It first waits until neither side has sent a message, request
+    /// or datagram for about 4 s, and no request or stream is open. It keeps the old connection if
+    /// the dial fails, as it can behind NAT. A node on `0.0.0.0` or `[::]` without
+    /// [`advertise`](Self::advertise) also keeps it if the new one would start from another address
+    /// than the one that it advertises.
     pub fn seed(self, seed: impl Into<String>) -> Self {
         self.seeds([seed])
     }
@@ -270,6 +306,12 @@ impl Builder {
     ///
     /// Nothing else waits. The peer is declared dead as usual, its leases expire, requests fail, and messages in flight are
     /// reported as lost. A stream also fails at once if the peer has restarted, or if its host says that the port is closed.
+    /// So it does if the peer is forced out of the cluster. `open_stream` fails while the peer is
+    /// dead.
+    ///
+    /// After an outage, the streams that have waited stay on their old connection, while new work
+    /// gets a new one. A node keeps at most 16 old connections to a peer. If it would have to keep
+    /// a 17th, it closes the oldest, and the streams on that one fail.
     ///
     /// The price: a read or a write without a timeout blocks for `duration` if the peer's host is gone for good, and the
     /// connection keeps its thread and its socket for as long.
@@ -291,6 +333,13 @@ impl Builder {
     /// `count`, up to a *hard limit* of twice `count`, but at least 64. At the hard limit, a call that needs another
     /// connection waits until one becomes idle. At its timeout, it fails with
     /// [`TooManyConnections`](crate::SendErrorKind::TooManyConnections).
+    ///
+    /// A node closes no connection while it has fewer than `count`, so a cluster that has grown
+    /// past that number keeps its old connections.
+    ///
+    /// A node dials at most `count` members at once, but this limit is at least 32 and at most 256.
+    /// If more members than that do not answer, the dials to them delay calls to other members,
+    /// until the silent ones are declared dead.
     ///
     /// Connections to nodes that speak protocol version 1 do not count towards the limit, because those nodes
     /// insist on a connection to every member.

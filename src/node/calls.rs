@@ -111,6 +111,8 @@ impl Node {
     /// The node goes on dialling these seeds. It forgets one that has not answered for
     /// [`remember_for`](crate::Builder::remember_for), unless it has no peer. [`edit_seeds`](Self::edit_seeds) removes one at
     /// once, and adds seeds for good.
+    /// If the member at such an address dies, the node reports only the dead member, and no
+    /// unreachable seed.
     ///
     /// # Errors
     ///
@@ -279,6 +281,7 @@ impl Node {
 
     /// Sends a question to all nodes that match `filter`. If this node matches, it also gets the question. Returns an
     /// iterator over the answers. The iterator ends after `timeout`, or earlier if all nodes have answered.
+    /// If a node dies before it answers, the iterator waits for the whole `timeout`.
     ///
     /// The question spreads like an [event](Self::emit_event). Each answer arrives over the connection between this
     /// node and the node that answers.

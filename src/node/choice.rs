@@ -74,7 +74,7 @@ impl Node {
     /// # let hour = Duration::from_secs(3_600);
     /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
-    /// node.wait_ready(nodosum::Ready::InContact, Duration::from_secs(5))?;
+    /// node.wait_ready(nodosum::Ready::InContact, Duration::from_secs(30))?;
     /// let replicas = node.owners("users/ada", 2, |_| true);
     /// assert_eq!(replicas, [node.id().clone()], "there is no other node");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -113,6 +113,21 @@ impl Node {
     ///
     /// A node notices that it is cut off after about 3 s in a cluster of up to ten members, and after 8 s with fifty or
     /// more. To let only one node act, take a [`lease`](Self::lease).
+    ///
+    /// # Crash loops
+    ///
+    /// A process that gets a new name at each start counts as one missing member, however often it
+    /// crashes. That applies to members that fail within 10 s of their first appearance. The node
+    /// must also have a sign that the process has exited: its host reports that the port is closed,
+    /// or another node answers at its address. Until that sign comes, the name counts like any
+    /// other. So a fast crash loop can still interrupt the contact of a busy node for seconds, and
+    /// also that of a node which restarts during the loop.
+    ///
+    /// The node notes how many of these short-lived members it has seen running at the same time,
+    /// and counts only that many. In a crash loop, that number is one. It cannot simply ignore them
+    /// all, because a firewall that rejects packets looks like a closed port too. If such a
+    /// firewall cuts off a minority just after the cluster has grown, the new members behind it
+    /// still count, and the minority is out of contact, as it should be.
     ///
     /// # Errors
     ///

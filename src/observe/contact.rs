@@ -28,6 +28,8 @@ pub enum NoContact {
     /// Another process has this node's name, and the members talk to that one.
     Displaced,
     /// The node has not run for some seconds, for example because its process was suspended.
+    /// It does not notice that its whole host has slept, and then trusts its old view for some
+    /// seconds.
     Stalled,
     /// The node is leaving the cluster, has left it, or has stopped. Or this process is a [forked child](crate#the-host-program).
     Left,

@@ -13,6 +13,7 @@ mod elections;
 #[cfg(target_os = "linux")]
 mod eviction;
 mod forgetting;
+mod guide;
 mod hostile;
 mod isolation;
 mod keys;

@@ -33,7 +33,7 @@ fn place(orders: &App, shop: &NodeId, order: &Order) -> Result<String, Box<dyn E
 
 #[test]
 fn the_typed_request_of_the_manual_is_answered() {
-    let manual = include_str!("../../docs/PROGRAMS.md");
+    let manual = include_str!("../../docs/CALLS.md");
     let (_, rest) = manual.split_once("```rust\n#[derive").unwrap();
     let (code, _) = rest.split_once("```").unwrap();
     assert!(include_str!("payloads.rs").contains(code));

@@ -68,21 +68,37 @@ fn run_shards(
     stop: &AtomicBool,
     work_a_little: impl Fn(&Lease) + Sync,
 ) -> Result<(), LeaseError> {
-    let outcome = thread::scope(|scope| {
+    let outcomes: Vec<_> = thread::scope(|scope| {
         let mut threads = Vec::new();
         for shard in shards {
-            threads.push(scope.spawn(|| run_shard(node, shard, stop, &work_a_little)));
+            threads.push(scope.spawn(|| {
+                let _guard = StopOnDrop(stop);
+                run_shard(node, shard, stop, &work_a_little)
+            }));
         }
-        threads.into_iter().try_for_each(|it| it.join().unwrap())
+        threads.into_iter().map(|it| it.join()).collect()
     });
     node.shutdown(TIMEOUT);
-    outcome
+    outcomes
+        .into_iter()
+        .try_for_each(|it| it.expect("a step has panicked"))
+}
+
+/// Stops all shards when one fails or panics, because no other node would take that one over.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
 }
 
 /// A store that refuses a write with a lower fencing token than the highest that it has seen.
 #[derive(Default)]
 struct Store {
     last_writes: Mutex<BTreeMap<String, Write>>,
+    /// The node whose next write panics.
+    doomed: Mutex<Option<NodeId>>,
 }
 
 struct Write {
@@ -92,6 +108,9 @@ struct Write {
 
 impl Store {
     fn write(&self, shard: &str, write: Write) {
+        let doomed = self.doomed.lock().take_if(|node| *node == write.node);
+        assert!(doomed.is_none(), "no space left on device");
+
         let mut last_writes = self.last_writes.lock();
         let last = last_writes.get(shard);
         if last.is_none_or(|last| last.fencing_token <= write.fencing_token) {
@@ -139,9 +158,13 @@ impl Worker {
     }
 
     fn join(&self) -> Result<(), LeaseError> {
+        self.try_join().unwrap()
+    }
+
+    fn try_join(&self) -> thread::Result<Result<(), LeaseError>> {
         let thread = self.thread.lock().take().unwrap();
         eventually("the recipe returns", || thread.is_finished());
-        thread.join().unwrap()
+        thread.join()
     }
 
     fn stop(&self) {
@@ -227,4 +250,15 @@ fn a_node_gives_its_shards_away_for_a_tag_and_takes_them_back() {
 
     node.set_tags(BTreeMap::new()).unwrap();
     await_spread(&cluster, &store, &["n1", "n2", "n3"]);
+}
+
+#[test]
+fn a_node_whose_step_panics_hands_its_shards_over_and_fails() {
+    let store = Arc::default();
+    let cluster = start_three(&store);
+
+    *store.doomed.lock() = Some(cluster.node("n3").id().clone());
+
+    await_spread(&cluster, &store, &["n1", "n2"]);
+    assert!(cluster.program("n3").try_join().is_err());
 }

@@ -6,11 +6,9 @@
 use std::{
     error::Error,
     fs::{self, File},
-    io::{self, Read, Write as _},
+    io::{self, ErrorKind, Read, Write as _},
     path::{Path, PathBuf},
-    process,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-    thread,
+    process, thread,
     time::Duration,
 };
 
@@ -35,12 +33,9 @@ fn upload(files: &App, to: &NodeId, mut file: impl Read) -> Result<(), Box<dyn E
 }
 
 fn receive(files: &App, dir: PathBuf) -> Result<(), RegisterError> {
-    static UPLOADS: AtomicU64 = AtomicU64::new(0);
     files.on_stream(4, move |stream| {
         stream.set_read_timeout(Some(TIMEOUT));
-        // Uploads run side by side, so each needs a partial file of its own.
-        let partial = dir.join(format!("{}.part", UPLOADS.fetch_add(1, Relaxed)));
-        let mut file = File::create(&partial)?;
+        let (mut file, partial) = create_partial(&dir)?;
         let stored = io::copy(stream, &mut file)
             .and_then(|_| file.sync_all())
             .and_then(|()| fs::rename(&partial, dir.join(stream.peer().as_str())));
@@ -49,6 +44,19 @@ fn receive(files: &App, dir: PathBuf) -> Result<(), RegisterError> {
         }
         stored
     })
+}
+
+/// Creates a file that no other upload uses, even on a replica that shares the directory.
+fn create_partial(dir: &Path) -> io::Result<(File, PathBuf)> {
+    let mut number = 0;
+    loop {
+        let path = dir.join(format!("{number}.part"));
+        match File::create_new(&path) {
+            Ok(file) => return Ok((file, path)),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
+            Err(error) => return Err(error),
+        }
+    }
 }
 
 fn upload_to_any(files: &App, file: &[u8]) -> Result<(), Box<dyn Error>> {
@@ -80,10 +88,13 @@ fn transfer(mut stream: Stream, file: &[u8]) -> io::Result<()> {
 
 #[test]
 fn the_manual_shows_the_uploads_that_are_tested() {
-    let manual = include_str!("../../docs/PROGRAMS.md");
-    for beginning in ["fn upload(", "fn upload_to_any("] {
-        assert_shown(manual, beginning, include_str!("uploads.rs"));
-    }
+    let test = include_str!("uploads.rs");
+    assert_shown(include_str!("../../docs/STREAMS.md"), "fn upload(", test);
+    assert_shown(
+        include_str!("../../docs/STOPPING.md"),
+        "fn upload_to_any(",
+        test,
+    );
 }
 
 /// A client, and a node that stores its uploads.
@@ -170,6 +181,30 @@ fn two_uploads_at_once_do_not_mix() {
         .unwrap();
 
     assert_eq!(fs::read_to_string(pair.stored()).unwrap(), "the first file");
+}
+
+/// Runs alone, so that this is the first upload of the process, as it is for the other replica.
+#[test]
+fn an_upload_spares_the_partial_file_of_a_replica_that_shares_the_directory() {
+    kit::alone(|| {
+        let pair = Pair::start("uploads-shared");
+        let (mut file, partial) = create_partial(&pair.dir).unwrap();
+        file.write_all(b"for the other replica").unwrap();
+
+        pair.upload(&b"a file"[..]).unwrap();
+
+        assert_eq!(fs::read(pair.stored()).unwrap(), b"a file");
+        assert_eq!(fs::read(partial).unwrap(), b"for the other replica");
+    });
+}
+
+#[test]
+fn an_upload_fails_if_no_partial_file_can_be_created() {
+    let pair = Pair::start("uploads-no-directory");
+    fs::remove_dir(&pair.dir).unwrap();
+    let error = pair.upload(&b"a file"[..]).unwrap_err();
+    let kind = error.downcast_ref::<io::Error>().unwrap().kind();
+    assert_ne!(kind, ErrorKind::TimedOut);
 }
 
 #[test]

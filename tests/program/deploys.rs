@@ -64,7 +64,7 @@ fn deploy(network: Network, restarts: usize) {
 
 #[test]
 fn the_manual_shows_the_code_of_these_callers() {
-    let manual = include_str!("../../docs/PROGRAMS.md");
+    let manual = include_str!("../../docs/STOPPING.md");
     let (_, rest) = manual.split_once("```rust\nfn send_to_any").unwrap();
     let (code, _) = rest.split_once("```").unwrap();
     assert!(include_str!("../kit/src/deploys/callers.rs").contains(code));

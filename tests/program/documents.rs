@@ -130,7 +130,7 @@ fn the_index_lists_every_page_under_its_title() {
 }
 
 /// Runs a script as a reader would type it, in an empty directory and with the program in the path.
-fn typed(name: &str, script: &str) -> Output {
+pub(crate) fn typed(name: &str, script: &str) -> Output {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
     let _ = fs::remove_dir_all(&dir);
     fs::create_dir_all(&dir).unwrap();
@@ -264,8 +264,15 @@ fn what_the_manual_says_to_ask_a_node_is_answered() {
     let site = Site::new(crate::PROGRAM, "manual");
     let nodes = site.three("local");
     let mut answered = 0;
-    for name in ["docs/OPERATING.md", "docs/JSON.md", "docs/MONITORING.md"] {
-        let text = fs::read_to_string(root().join(name)).unwrap();
+    for name in [
+        "OPERATING.md",
+        "TROUBLESHOOTING.md",
+        "ADDRESSES.md",
+        "SETTINGS.md",
+        "JSON.md",
+        "MONITORING.md",
+    ] {
+        let text = fs::read_to_string(root().join("docs").join(name)).unwrap();
         for words in whole_commands(&text) {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             if ELSEWHERE.contains(&words[0]) {

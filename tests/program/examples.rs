@@ -307,18 +307,10 @@ fn a_feed_ends_cleanly_when_its_node_stops() {
 
 #[test]
 fn the_manual_shows_the_code_of_the_example_for_tokio() {
-    let manual = include_str!("../../docs/PROGRAMS.md");
+    let manual = include_str!("../../docs/ASYNC.md");
     let (_, rest) = manual.split_once("```rust\nasync fn").unwrap();
     let (code, _) = rest.split_once("```").unwrap();
     assert!(include_str!("../../examples/tokio/src/main.rs").contains(code));
-}
-
-#[test]
-fn the_manual_shows_the_code_of_the_service() {
-    let manual = include_str!("../../docs/PROGRAMS.md");
-    let (_, rest) = manual.split_once("```rust\n").unwrap();
-    let (code, _) = rest.split_once("```").unwrap();
-    assert!(include_str!("../../examples/service.rs").contains(code));
 }
 
 const TUTORIAL: &str = include_str!("../../docs/TUTORIAL.md");

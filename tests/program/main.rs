@@ -10,6 +10,7 @@ mod deploys;
 mod documents;
 mod enrollment;
 mod examples;
+mod guide;
 mod http;
 mod identities;
 mod leases;

@@ -765,12 +765,14 @@ fn the_procedures_of_the_manual_work_one_after_the_other() {
     };
     let replace = [begin, "issuers=\n", first, by_hand, third, end].concat();
     let upgrade = typed_under(&manual, "Upgrading")[0];
-    let rotate = typed_under(&manual, "Rotating gossip keys")[0];
+    let rotate = typed_under(&identities, "Rotating gossip keys")[0];
     // The next two procedures contain placeholders. A reader of the manual replaces each placeholder with a value from
     // the output of the previous command.
     let deny = typed_under(&identities, "Locking a node out")[0]
         .replace("-o wide", "-o wide | grep -o '[0-9a-f]\\{64\\}$' > hash")
         .replace("HASH", "$(cat hash)");
+    // The machine with the CA has no node that could answer.
+    let deny = format!("mv sock no-sock\n{deny}mv no-sock sock");
     let previous = "$(nodosum keys list | grep -A 1 ' yes ' | tail -n 1 | cut -d' ' -f1)";
     let rotate = rotate.replace("PREVIOUS-KEY", previous);
     let renew_denied = renew.replace("n2", "n3");

@@ -2,6 +2,16 @@
 //!
 //! The event loop sends each message and each reply by itself. It needs no queue and no thread for a peer, because
 //! nodosum has the queues, keeps the connections, and packs what is sent in a burst.
+//!
+//! - Appends, votes and heartbeats are messages with a timeout of zero. So a slow replica never
+//!   stops the loop, and Raft repeats what is dropped.
+//! - A snapshot is a stream, on a thread of its own, because it can be larger than a message, and
+//!   heartbeats must not wait behind it.
+//! - The commands of clients are requests to `on_request_later`, so that the loop can reply after
+//!   the commit. A follower replies with the name of the leader.
+//!
+//! Only a reply can block the loop: if the send queues are full, `Responder::reply` waits for room,
+//! for at most the request's timeout.
 
 use std::{
     io::{Read as _, Write as _},

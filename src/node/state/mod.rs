@@ -48,9 +48,11 @@ const MAX_REASONS: usize = 8;
 /// let state = node.state();
 /// state.set("services/orders", "10.0.0.7:8080")?;
 ///
-/// state.wait_synced(Duration::from_secs(10))?;
+/// // After a restart, the node waits 10 s or more for a member that has died meanwhile.
+/// state.wait_synced(Duration::from_secs(30))?;
 /// for entry in state.scan("services/") {
-///     println!("{} has {} at {:?}", entry.node, entry.key, entry.text());
+///     let address = entry.text().unwrap_or("?");
+///     println!("{} has {} at {address}", entry.node, entry.key);
 /// }
 /// # assert_eq!(state.scan("services/").len(), 1);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -375,6 +377,8 @@ impl State {
     /// anything from a missing key.
     ///
     /// A seed that does not answer at all can delay the call by 5 s, unless a peer knows the member at its address.
+    /// After a restart, a member that has died meanwhile delays it by 10 s, and by 1 s more for
+    /// each 50 members.
     ///
     /// # Errors
     ///

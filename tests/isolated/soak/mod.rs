@@ -1,4 +1,4 @@
-//! Mixes everything that can go wrong on real connections, and checks the guarantees of `docs/PROGRAMS.md`.
+//! Mixes everything that can go wrong on real connections, and checks the guarantees of the crate's page.
 //!
 //! Seven nodes with three connections each talk through paths that delay and lose datagrams, and whose MTU shrinks.
 //! Connections are evicted and replaced all the time. Readers pause, callers give up, and writers abort. In each round, one

@@ -5,6 +5,7 @@
 
 mod completeness;
 mod missing;
+mod recipe;
 mod replication;
 mod testing;
 mod writing;

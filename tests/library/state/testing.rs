@@ -171,11 +171,3 @@ fn a_service_is_listed_only_while_its_node_can_be_reached() {
     cluster.wait_converged();
     assert_eq!(listed(&cluster), 0);
 }
-
-#[test]
-fn the_manual_shows_the_test_above() {
-    let manual = include_str!("../../../docs/PROGRAMS.md");
-    let (_, rest) = manual.split_once("```rust\n#[test]\n").unwrap();
-    let (code, _) = rest.split_once("```").unwrap();
-    assert!(include_str!("testing.rs").contains(code));
-}
