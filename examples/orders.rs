@@ -1,12 +1,17 @@
 //! The program of `docs/PROGRAMS.md`, which also shows how to run and deploy it. Without an
 //! argument, it takes orders until SIGTERM. With one, it places that order and exits.
 
-#![expect(clippy::print_stdout, reason = "it prints its results")]
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "it prints its results"
+)]
 
 use std::{
     env,
     error::Error,
     io::{self, Write},
+    process::ExitCode,
     time::Duration,
 };
 
@@ -18,9 +23,16 @@ use signal_hook::{
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> ExitCode {
     env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
+    if let Err(error) = run() {
+        eprintln!("error: {error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
 
+fn run() -> Result<(), Box<dyn Error>> {
     let secret = setting("NODOSUM_SECRET")?.parse()?;
     let identity = Identity::from_secret(&secret, &setting("NODE")?.parse()?)?;
     let builder = Node::builder(identity)

@@ -64,7 +64,7 @@ fn serve_until_sigterm(builder: Builder) -> Result<(), Box<dyn Error>> {
     let report = node.shutdown(Duration::from_secs(20));
     let lost = LOST.load(Relaxed) + orders.handler_panics();
     if lost > 0 || !report.unfinished.is_empty() || !report.threads_stuck.is_empty() {
-        return Err(format!("{lost} orders have failed; {report:?}").into());
+        return Err(format!("failed orders: {lost}; {report:?}").into());
     }
     Ok(())
 }
@@ -138,7 +138,7 @@ fn the_service_of_the_manual_stops_and_fails_if_it_cannot_store_an_order() {
         let shop = Shop::start();
         shop.send("orders", "too much");
         let error = shop.await_exit().unwrap_err();
-        assert!(error.starts_with("1 orders have failed"), "{error}");
+        assert!(error.starts_with("failed orders: 1;"), "{error}");
     });
 }
 
@@ -149,6 +149,6 @@ fn the_service_of_the_manual_fails_if_its_handler_has_panicked() {
         shop.send("orders", "poison");
         raise(SIGTERM).unwrap();
         let error = shop.await_exit().unwrap_err();
-        assert!(error.starts_with("1 orders have failed"), "{error}");
+        assert!(error.starts_with("failed orders: 1;"), "{error}");
     });
 }
