@@ -530,7 +530,7 @@ impl App {
     /// `crossbeam_channel::select!`.
     ///
     /// On a host whose CPUs are busy, prefer [`on_message`](Self::on_message). The channel's `recv` yields before it
-    /// sleeps, which there delays a message by milliseconds.
+    /// sleeps, which there delays a message by milliseconds. A `select!` of several channels does not.
     ///
     /// If you clone the receiver, each message goes to only one of the clones. A message takes up room in the inbox
     /// until you drop it. The channel ends when the node stops or when you close the application.
