@@ -20,6 +20,7 @@ mod operating;
 mod page;
 mod processes;
 mod references;
+mod topics;
 mod voters;
 
 const PROGRAM: kit::processes::Program = kit::processes::Program {

@@ -151,7 +151,7 @@ impl Network {
         ip(&["netns", "exec", &namespace, "nft", &rules]);
     }
 
-    fn cut(&self, left: &[u8], right: &[u8]) {
+    pub(crate) fn cut(&self, left: &[u8], right: &[u8]) {
         for one in left {
             for other in right {
                 self.deafen(&format!("n{one}"), &address(*other));
@@ -160,7 +160,7 @@ impl Network {
         }
     }
 
-    fn heal(&self) {
+    pub(crate) fn heal(&self) {
         for host in self.hosts.iter().filter(|host| *host != "switch") {
             let namespace = self.namespace(host);
             // Deleting a table that does not exist would fail, so this creates it first.
