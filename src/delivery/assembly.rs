@@ -7,6 +7,10 @@
 //! Units then take turns. Each application has separate turns for each kind, because one of them may have to arrive before
 //! the program takes another. A message or reply keeps its turn until its inbox has room.
 //!
+//! Requests take turns later than the others, because a turn can mean a wait for slow senders. A
+//! request needs one only if it has outgrown an equal share of the budget, and its application's
+//! requests together hold more than the whole budget beyond their first windows.
+//!
 //! A running request may wait for that of any other caller, so the turn of a request must never wait for the program. It asks
 //! for one only while the inbox has room for it, and **the turn keeps that room**: the request is read to its end, and enters
 //! even an inbox that has filled meanwhile. So whoever waits for a turn waits only for the network, and no deadlock can form.

@@ -3,9 +3,9 @@
 //! Such a seed may be a virtual address or a load balancer, and the connection would break when that moves on. So this node
 //! dials the advertised address once. Behind NAT that dial can fail, and the detour then stays.
 //!
-//! It also stays while programs use it. Calls that cannot wait, such as those of inline handlers, fail while a connection is
-//! being replaced, and this node cannot know whether the peer makes such calls. And work that is in flight would remain on the
-//! old connection, where a stop does not wait for replies to arrive.
+//! It also stays while programs use it. Calls that cannot wait, such as those of inline handlers,
+//! fail while a connection is being replaced, and this node cannot know whether the peer makes such
+//! calls.
 
 use std::{
     collections::VecDeque,

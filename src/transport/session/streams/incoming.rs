@@ -482,7 +482,7 @@ impl Session {
                 return incoming.judge_end(id);
             }
 
-            if self.is_crowded(id) || self.must_hold_up(cycle, id, incoming)? {
+            if self.is_crowded(id) || self.throttle_partial_unit(cycle, id, incoming)? {
                 return Ok(Reading::Stalled);
             }
 

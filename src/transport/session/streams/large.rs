@@ -66,8 +66,10 @@ impl Incoming {
 }
 
 impl Session {
-    /// Returns true if the rest of a partial unit must stay unread for now.
-    pub(super) fn must_hold_up(
+    /// Charges a partial unit to the budget, and lets it take or leave its place in the queue for
+    /// turns. Discards it if it is a request that is refused. Returns true if its rest must stay
+    /// unread for now.
+    pub(super) fn throttle_partial_unit(
         &mut self,
         cycle: &mut Cycle<'_>,
         id: u64,
