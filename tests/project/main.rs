@@ -4,6 +4,7 @@ mod architecture;
 mod dependencies;
 mod import_graph;
 mod interposition;
+mod line_endings;
 mod links;
 mod report;
 mod run_script;
