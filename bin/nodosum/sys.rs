@@ -23,6 +23,9 @@ pub(crate) use self::other::*;
 /// True if `/proc` describes processes and their threads.
 pub(crate) const HAS_PROC: bool = cfg!(target_os = "linux");
 
+/// True if the system can tell which process is at the other end of a Unix socket.
+pub(crate) const NAMES_PEER_PROCESS: bool = cfg!(target_os = "linux");
+
 /// Returns the signals that people and service managers send to a job, except for those that this process ignores. A
 /// child inherits an ignored signal but not a handler, so a handler for SIGHUP would undo `nohup`.
 pub(crate) fn forwarded_signals() -> io::Result<Vec<i32>> {

@@ -13,7 +13,10 @@ use std::{
 use nodosum::{Node, unversioned::peer_of};
 use parking_lot::Mutex;
 
-use crate::print::{Deadline, clock::now, duration};
+use crate::{
+    print::{Deadline, clock::now, duration},
+    sys,
+};
 
 /// How long the jobs are left alone, at most. When a pod is deleted or a host shuts down, `nodosum lock` gets a SIGTERM
 /// of its own at about the same time as the node. Many programs take a second one as the order to exit at once.
@@ -50,10 +53,51 @@ enum Ancestry {
     Standalone,
     /// A worker is among the client's ancestors.
     Worker,
-    /// The node sees the client's process, but the client has named no ancestors. Programs that use the socket themselves name none.
+    /// The client has named no ancestors, and nothing says that it is in another container.
+    /// Programs that use the socket themselves name none, and on macOS nobody does.
     Unnamed,
     /// The node cannot match the process ids of the client, as for one in another container.
     Unknown,
+}
+
+/// What the system says about the process of a client.
+#[derive(Debug, Clone, Copy)]
+enum Process {
+    Visible(i32),
+    /// It is in another container.
+    Hidden,
+    /// This system names no client's process.
+    NeverNamed,
+}
+
+impl Process {
+    fn of(client: &UnixStream) -> Self {
+        match pid_of(client) {
+            Some(pid) => Self::Visible(pid),
+            None if sys::NAMES_PEER_PROCESS => Self::Hidden,
+            None => Self::NeverNamed,
+        }
+    }
+}
+
+impl Ancestry {
+    fn of(process: Process, lineage: &[i32], workers: &[Option<i32>]) -> Self {
+        let pid = match process {
+            Process::Visible(pid) => pid,
+            Process::Hidden => return Self::Unknown,
+            Process::NeverNamed => return Self::Unnamed,
+        };
+
+        if lineage.is_empty() {
+            Self::Unnamed
+        } else if lineage[0] != pid {
+            Self::Unknown
+        } else if workers.iter().flatten().any(|it| lineage.contains(it)) {
+            Self::Worker
+        } else {
+            Self::Standalone
+        }
+    }
 }
 
 impl Origin {
@@ -121,17 +165,7 @@ impl Jobs {
     /// The client names its `lineage`, because a service manager may hide the processes of other users from the node.
     pub(super) fn origin_of(&self, node: &Node, client: &UnixStream, lineage: &[i32]) -> Origin {
         let busy_at = node.has_work().then(now);
-        let state = self.state.lock();
-        let mut workers = state.workers.iter().flatten();
-        let ancestry = if lineage.is_empty() && pid_of(client).is_some() {
-            Ancestry::Unnamed
-        } else if !is_lineage_of(client, lineage) {
-            Ancestry::Unknown
-        } else if workers.any(|pid| lineage.contains(pid)) {
-            Ancestry::Worker
-        } else {
-            Ancestry::Standalone
-        };
+        let ancestry = Ancestry::of(Process::of(client), lineage, &self.state.lock().workers);
         Origin { ancestry, busy_at }
     }
 
@@ -273,4 +307,25 @@ fn is_lineage_of(client: &UnixStream, lineage: &[i32]) -> bool {
 
 fn pid_of(client: &UnixStream) -> Option<i32> {
     peer_of(client).ok()?.pid
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn counts_as_worker(process: Process, busy_at: Option<Instant>) -> bool {
+        let ancestry = Ancestry::of(process, &[], &[None]);
+        Origin { ancestry, busy_at }.counts_as_worker()
+    }
+
+    #[test]
+    fn where_the_system_names_no_process_a_client_counts_as_a_worker_while_one_is_busy() {
+        assert!(counts_as_worker(Process::NeverNamed, Some(now())));
+        assert!(!counts_as_worker(Process::NeverNamed, None));
+    }
+
+    #[test]
+    fn a_client_in_another_container_does_not_count_as_a_worker() {
+        assert!(!counts_as_worker(Process::Hidden, Some(now())));
+    }
 }
