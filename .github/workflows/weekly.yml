@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 360
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
       - run: ./run bench sim --planted
 
@@ -29,7 +29,7 @@ jobs:
       matrix:
         cpus: ["", "--busy"]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
       - run: ./run test --repeat 90m ${{ matrix.cpus }}
 
@@ -41,7 +41,7 @@ jobs:
       matrix:
         command: [lint-packages, fallbacks, fuzz, tsan]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
         with:
           key: ${{ matrix.command }}
@@ -51,7 +51,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0
       - uses: ./.github/actions/rust
@@ -62,7 +62,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
       - run: cargo update
       - run: ./run check
@@ -72,7 +72,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
       - run: RUSTC_BOOTSTRAP=1 cargo update -Zdirect-minimal-versions
       # serde works only with the macros of its own version, but accepts later ones.
@@ -85,6 +85,6 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: cargo install --locked cargo-deny
       - run: cargo deny --all-features check advisories
