@@ -643,7 +643,7 @@ pub enum RequestError {
     /// The peer has refused the request, because it gets more than it can answer in time or keep in memory, or because of its
     /// [`limit_queue_time`](crate::App::limit_queue_time). Or its handler has [refused](crate::Request::refuse) the request
     /// without doing anything. Ask another node, or try again later.
-    #[error("{0} is overloaded, and did not run the request")]
+    #[error("{0} is overloaded or its handler refused, so it did not run the request")]
     Overloaded(NodeId),
     /// The parent of this [forked child](crate#the-host-program) has sent the request, and only it gets the reply.
     #[error("the parent has sent this request: {}", fork::EXPLANATION)]

@@ -207,6 +207,11 @@ fn a_client_among_the_candidates_does_not_hide_an_overload() {
     assert!(matches!(error, RequestError::NoHandler { .. }), "{error}");
 
     server.on_request(1, Request::refuse).unwrap();
+    let error = client.request(&id("n1"), "", TIMEOUT).unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "n1 is overloaded or its handler refused, so it did not run the request"
+    );
     let overloaded = Err(RequestError::Overloaded(id("n1")));
     for order in [["n1", "n2"], ["n2", "n1"]] {
         let order = order.map(id);
