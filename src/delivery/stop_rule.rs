@@ -45,7 +45,8 @@ pub(crate) struct Sender {
     pub(crate) has_recalled: bool,
     /// True if this node's program awaits its reply, or reads a stream that it has opened to it during the stop.
     pub(crate) owes_reply: bool,
-    /// True if a thread of this node's program waits for its answer to a query, for its lease, or for it to read.
+    /// True if a thread of this node's program waits, or did lately, for its answer to a query, for
+    /// its lease, or for it to read.
     pub(crate) holds_up_a_thread: bool,
 }
 
@@ -84,7 +85,7 @@ pub(crate) enum WhyRefuse {
 }
 
 /// Each reason says what would happen without it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WhyConfirm {
     /// A caller that flushes the messages of its request would wait for a program that takes them only when it replies.
     ReplyMayDependOnIt,

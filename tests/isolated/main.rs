@@ -4,6 +4,7 @@
 mod alone;
 mod closing;
 mod cluster;
+mod confirmations;
 mod endurance;
 #[cfg(target_os = "linux")]
 mod forks;

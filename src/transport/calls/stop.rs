@@ -11,6 +11,7 @@ use crate::{
         stop_rule::{Sender, Stop},
         work::{Arrivals, LocalWork, OutputPosition, Scope, SentWork},
     },
+    sys::threads::log_safely,
     transport::{
         connection::{Connection, Guard, clock},
         session::Phase,
@@ -91,12 +92,19 @@ impl Connection {
             holds_up_a_thread,
         };
         let now = clock();
-        let is_interrupted = session.settle_late_messages(stop, &sender, now);
+        let settled = session.settle_late_messages(stop, &sender, now);
 
         self.send_now(state, now);
         // A stream that has waited for room may be refused now, and only the worker reads on.
         self.wake();
-        is_interrupted
+
+        for ((app, reason), messages) in settled.confirmed_early {
+            log_safely(|| {
+                log::debug!(target: "transport", peer:% = self.peer_name(), app:%, messages, reason:?;
+                    "the stop has confirmed messages that the program has not taken yet");
+            });
+        }
+        settled.is_interrupted
     }
 
     fn lock_if_open(&self, deadline: Instant) -> Option<Guard<'_>> {

@@ -4,14 +4,18 @@
 //! A stream has one count of confirmed messages, and its refusal covers all the others. So it can be refused only when each
 //! of its late messages is taken or withdrawn. Until then, it drops what still comes.
 
-use std::{collections::VecDeque, sync::Arc, time::Instant};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Instant,
+};
 
 use super::incoming::Incoming;
 use crate::{
     delivery::{
         inbox::Inbox,
         late::{Fate, Ticket},
-        stop_rule::{self, Decision, LateMessage, Sender, Stop},
+        stop_rule::{self, Decision, LateMessage, Sender, Stop, WhyConfirm},
     },
     transport::session::Session,
 };
@@ -23,6 +27,16 @@ pub(super) struct Unconfirmed {
     confirmed: u64,
     tickets: VecDeque<Ticket>,
     is_recalled: bool,
+}
+
+/// What [`Session::settle_late_messages`] has done.
+#[derive(Default)]
+pub(crate) struct Settled {
+    /// True if it has refused messages that the peer had not recalled itself.
+    pub(crate) is_interrupted: bool,
+    /// The number of messages that it has confirmed before the program took them, by application
+    /// and reason.
+    pub(crate) confirmed_early: BTreeMap<(Arc<str>, WhyConfirm), u64>,
 }
 
 impl Incoming {
@@ -55,7 +69,14 @@ impl Incoming {
 
 impl Unconfirmed {
     /// Follows the rule from the oldest message on, because a confirmation covers all earlier ones.
-    fn settle(&mut self, stop: &Stop, sender: &Sender, is_stream_refused: bool, now: Instant) {
+    fn settle(
+        &mut self,
+        stop: &Stop,
+        sender: &Sender,
+        is_stream_refused: bool,
+        now: Instant,
+        settled: &mut Settled,
+    ) {
         let mut message = LateMessage {
             newer_messages: 0,
             is_stream_refused,
@@ -72,7 +93,13 @@ impl Unconfirmed {
                     self.withdraw(stop.gives_up_after(message.standstill));
                     break;
                 }
-                Decision::Confirm(_) => self.confirm_oldest(),
+                Decision::Confirm(why) => {
+                    if self.tickets[0].fate() != Fate::Taken {
+                        let key = (Arc::clone(&self.inbox.name), why);
+                        *settled.confirmed_early.entry(key).or_default() += 1;
+                    }
+                    self.confirm_oldest();
+                }
             }
         }
 
@@ -100,15 +127,15 @@ impl Unconfirmed {
 }
 
 impl Session {
-    /// Confirms and refuses what it can. Returns true if it has refused messages that the peer had not recalled itself.
+    /// Confirms and refuses what it can.
     #[cold]
     pub(crate) fn settle_late_messages(
         &mut self,
         stop: &Stop,
         sender: &Sender,
         now: Instant,
-    ) -> bool {
-        let mut is_interrupted = false;
+    ) -> Settled {
+        let mut settled = Settled::default();
         let mut advanced = Vec::new();
 
         for (id, stream) in &mut self.inbound.streams {
@@ -119,7 +146,7 @@ impl Session {
                 continue;
             };
             let confirmed_before = late.confirmed;
-            late.settle(stop, sender, stream.refused, now);
+            late.settle(stop, sender, stream.refused, now, &mut settled);
             if late.confirmed > confirmed_before {
                 advanced.push(*id);
             }
@@ -135,7 +162,7 @@ impl Session {
                 stream.delivered = late.confirmed;
                 stream.drop_rest();
                 if !sender.has_recalled {
-                    is_interrupted = true;
+                    settled.is_interrupted = true;
                 }
             }
             if stream.refused {
@@ -147,6 +174,6 @@ impl Session {
             self.note_delivered(id, now);
             self.confirm();
         }
-        is_interrupted
+        settled
     }
 }
