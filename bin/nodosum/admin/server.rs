@@ -116,6 +116,7 @@ impl Server {
 fn accept(node: &Arc<Node>, shared: &Arc<Common>, mut bound: Bound, stopped: &UnixStream) {
     let interval = Timespec::try_from(PLACE_INTERVAL).ok();
     let seats = Arc::new(Seats::default());
+    let mut next_warning = Deadline::after(Duration::ZERO);
     loop {
         let mut waiting = [
             PollFd::new(&bound.listener, PollFlags::IN),
@@ -139,7 +140,7 @@ fn accept(node: &Arc<Node>, shared: &Arc<Common>, mut bound: Bound, stopped: &Un
         match bound
             .listener
             .accept()
-            .and_then(|(stream, _)| admit(node, &seats, shared, stream))
+            .and_then(|(stream, _)| admit(node, &seats, shared, stream, &mut next_warning))
         {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -153,11 +154,16 @@ fn accept(node: &Arc<Node>, shared: &Arc<Common>, mut bound: Bound, stopped: &Un
     }
 }
 
+/// The least time between two warnings about threads, so that a client that retries at once cannot
+/// flood the log.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
 fn admit(
     node: &Arc<Node>,
     seats: &Arc<Seats>,
     shared: &Arc<Common>,
     stream: UnixStream,
+    next_warning: &mut Deadline,
 ) -> io::Result<()> {
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
@@ -174,10 +180,17 @@ fn admit(
     };
     let node = Arc::clone(node);
     let shared = Arc::clone(shared);
-    spawn_for_app("nd-admin-client", move || {
+    let started = spawn_for_app("nd-admin-client", move || {
         serve(&node, &shared, &stream, seat)
-    })
-    .map(drop)
+    });
+    if let Err(error) = started
+        && next_warning.is_over()
+    {
+        *next_warning = Deadline::after(WARNING_INTERVAL);
+        log::warn!(target: "admin", error:% = error;
+            "cannot start a thread for a client; raise the limit on threads (TasksMax, ulimit -u)");
+    }
+    Ok(())
 }
 
 /// Runs in the thread of one client. Reads the request and writes the answer.
