@@ -1,4 +1,5 @@
-//! Reads from `/proc/net` what the choice of an advertised address must know about this host's network interfaces.
+//! Reads from `/proc/self/net` what the choice of an advertised address must know about this host's
+//! network interfaces. The shorter path `/proc/net` is missing in a unit with `ProcSubset=pid`.
 
 use std::{
     fs,
@@ -36,7 +37,7 @@ struct Ipv6Entry {
 }
 
 pub(super) fn routes() -> Vec<Route> {
-    let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let table = fs::read_to_string("/proc/self/net/route").unwrap_or_default();
     table.lines().filter_map(parse_route).collect()
 }
 
@@ -60,7 +61,7 @@ fn parse_ipv4(digits: &str) -> Option<Ipv4Addr> {
 }
 
 fn ipv6_entries() -> Vec<Ipv6Entry> {
-    let table = fs::read_to_string("/proc/net/if_inet6").unwrap_or_default();
+    let table = fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
     table.lines().filter_map(parse_ipv6_entry).collect()
 }
 

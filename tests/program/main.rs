@@ -6,6 +6,7 @@ mod bench;
 mod churn;
 mod cli;
 mod commands;
+mod confined;
 mod deploys;
 mod documents;
 mod enrollment;

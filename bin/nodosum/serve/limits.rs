@@ -1,11 +1,14 @@
 //! The limits that Linux sets for a process. A running node reports its own, because those of the shell in which
 //! somebody types `nodosum doctor` differ from those of a service or a container.
 
-use std::fs;
+use std::{fs, io};
 
 use nodosum::unversioned::{group, transport::Offload};
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
+use socket2::{Domain, Socket, Type};
+
+use crate::sys;
 
 /// `None` means that there is no limit, unless a field says otherwise.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -34,8 +37,10 @@ impl Limits {
         let cpu_stats = group::read_with_parents("cpu", "cpu.stat");
 
         Self {
-            receive_buffer_bytes: number_in("/proc/sys/net/core/rmem_max"),
-            send_buffer_bytes: number_in("/proc/sys/net/core/wmem_max"),
+            receive_buffer_bytes: number_in("/proc/sys/net/core/rmem_max")
+                .or_else(|| largest_buffer(Socket::set_recv_buffer_size, Socket::recv_buffer_size)),
+            send_buffer_bytes: number_in("/proc/sys/net/core/wmem_max")
+                .or_else(|| largest_buffer(Socket::set_send_buffer_size, Socket::send_buffer_size)),
             gso: offload.gso,
             gro: offload.gro,
             // A node raises its soft limit to the hard limit.
@@ -52,6 +57,22 @@ impl Limits {
 
 fn number_in(path: &str) -> Option<u64> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
+}
+
+/// Finds the limit for a socket's buffer by asking for more, because a unit with `ProcSubset=pid`
+/// hides `/proc/sys`.
+fn largest_buffer(
+    set: fn(&Socket, usize) -> io::Result<()>,
+    get: fn(&Socket) -> io::Result<usize>,
+) -> Option<u64> {
+    if !sys::HAS_PROC {
+        return None;
+    }
+
+    let socket = Socket::new(Domain::UNIX, Type::DGRAM, None).ok()?;
+    set(&socket, i32::MAX as usize).ok()?;
+    // Linux doubles what it grants, to make room for its bookkeeping.
+    Some(get(&socket).ok()? as u64 / 2)
 }
 
 /// Reads a file `cpu.stat`. Returns `None` if the group has no quota.

@@ -24,12 +24,13 @@
 //! arrived (`IP_PKTINFO`), and the node answers from that address. The code calls this address `asked`.
 
 use std::{
-    fs, io,
+    io,
     mem::MaybeUninit,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, UdpSocket},
     os::fd::AsRawFd as _,
 };
 
+use rustix::system::uname;
 use socket2::{Domain, MsgHdr, Protocol, SockAddr, SockAddrStorage, SockRef, Socket, Type};
 
 use crate::{
@@ -46,8 +47,9 @@ use crate::{
 pub(crate) const CAN_SHARE_PORTS: bool = true;
 
 pub(crate) fn has_gso() -> bool {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    is_sound(&release) && accepts_option(libc::UDP_SEGMENT, 1_200)
+    // A service manager may hide `/proc/sys`, which has the version too.
+    let system = uname();
+    is_sound(&system.release().to_string_lossy()) && accepts_option(libc::UDP_SEGMENT, 1_200)
 }
 
 pub(crate) fn has_gro() -> bool {
