@@ -17,7 +17,10 @@ const CHECKOUT: &str = env!("CARGO_MANIFEST_DIR");
 
 #[test]
 fn every_link_of_the_manual_holds() {
-    assert_eq!(broken_links(Path::new(CHECKOUT)), [""; 0]);
+    let checkout = Path::new(CHECKOUT);
+    let mut pages = pages(checkout);
+    pages.push(checkout.join("tests/README.md"));
+    assert_eq!(broken_links(pages), [""; 0]);
 }
 
 #[test]
@@ -42,7 +45,7 @@ fn every_link_holds_in_the_crate() {
     }
 
     assert_eq!(pages(&copy).len(), pages(checkout).len());
-    assert_eq!(broken_links(&copy), [""; 0]);
+    assert_eq!(broken_links(pages(&copy)), [""; 0]);
     fs::remove_dir_all(copy).unwrap();
 }
 
@@ -58,7 +61,7 @@ fn every_link_holds_in_the_copy_for_packages() {
     assert!(Command::new(script).arg(&copy).status().unwrap().success());
 
     assert_eq!(pages(&copy).len(), pages(checkout).len());
-    assert_eq!(broken_links(&copy), [""; 0]);
+    assert_eq!(broken_links(pages(&copy)), [""; 0]);
     fs::remove_dir_all(copy).unwrap();
 }
 
@@ -71,10 +74,10 @@ fn pages(root: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-fn broken_links(root: &Path) -> Vec<String> {
+fn broken_links(pages: Vec<PathBuf>) -> Vec<String> {
     let mut broken = Vec::new();
     let mut checked = 0;
-    for page in pages(root) {
+    for page in pages {
         for rest in prose(&page).split("](").skip(1) {
             let (link, _) = rest.split_once(')').unwrap();
             if link.contains("://") {

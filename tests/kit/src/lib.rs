@@ -1,4 +1,4 @@
-//! What the tests and benchmarks of nodosum share. The section "Tests" of docs/internals/ARCHITECTURE.md says where a test belongs.
+//! What the tests and benchmarks of nodosum share. tests/README.md says where a test belongs.
 //!
 //! Only what they use is `pub`, so the compiler finds dead code. Cargo tells the path of the program only to the
 //! package `nodosum`, so its tests pass that path in.
