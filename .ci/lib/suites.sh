@@ -1,5 +1,7 @@
 # shellcheck shell=sh
 # A part of ./run: runs the suites of `./run test` side by side, and sums up their logs.
+#
+# The schedule here has all suites, for --thorough and --repeat. quick.sh has the one for a run without options.
 
 # run_tests [--thorough] [--repeat DURATION [--busy]]
 run_tests() {
@@ -20,18 +22,32 @@ run_tests() {
     logs=${CARGO_TARGET_DIR:-target}/test-logs
     rm -f "$logs"/*.log
     collect_skips
-    export USERS_RUSTC_WRAPPER="${RUSTC_WRAPPER:-}"
-    export RUSTC_WRAPPER="$PWD/.ci/lib/rustc-for-tests"
 
     suites=
     failures=
+    flaky=
     left_out=
-    if ! build_tests; then
-        summarise_tests
-    elif [ -n "$repeat_for" ]; then
-        repeat_suites
+    if [ -n "$thorough$repeat_for" ]; then
+        build_tests || failures=" build$failures"
     else
-        run_suites
+        build_quick_tests || failures=" build"
+    fi
+    case $failures in
+        " build"*)
+            summarise_tests
+            return
+            ;;
+    esac
+    say "== built after $(($(now) - begun)) s; the suites write to $logs"
+
+    if [ -n "$repeat_for" ]; then
+        repeat_suites
+    elif [ -n "$thorough" ]; then
+        with_progress run_suites
+        summarise_tests
+    else
+        with_progress run_quick_suites
+        repeat_failed_tests
         summarise_tests
     fi
 }
@@ -56,23 +72,20 @@ read_test_options() {
 }
 
 build_tests() {
+    export USERS_RUSTC_WRAPPER="${RUSTC_WRAPPER:-}"
+    export RUSTC_WRAPPER="$PWD/.ci/lib/rustc-for-tests"
+
     # The build begins with the library, which keeps only one CPU busy.
     in_background model cargo run --quiet --locked --manifest-path tests/model/Cargo.toml \
         --target-dir "${CARGO_TARGET_DIR:-target}/model"
     say "== build: cargo test --locked --no-run"
-    cargo test --locked --no-run </dev/null || failures=" build"
+    cargo test --locked --no-run </dev/null
+    built=$?
     await_suites model
-    case $failures in
-        " build"*) return 1 ;;
-    esac
-    say "== built after $(($(now) - begun)) s; the suites write to $logs"
+    return $built
 }
 
 run_suites() {
-    report_progress &
-    reporter=$!
-    running="$running $reporter"
-
     # Suites with real nodes mostly wait, so they run at once, and the simulations get the CPU time that they leave.
     in_background simulation nice -n 19 cargo test --locked --test simulation
     in_background library cargo test --locked --test library -- --skip hostile:: --test-threads=3
@@ -97,6 +110,14 @@ run_suites() {
     await_suites soak
     in_background chaos cargo test --locked --test chaos
     await_suites chaos simulation
+}
+
+# with_progress FUNCTION
+with_progress() {
+    report_progress &
+    reporter=$!
+    running="$running $reporter"
+    "$1"
     end_limited "$reporter"
 }
 
@@ -152,7 +173,7 @@ run_round() {
         done
     fi
 
-    run_suites
+    with_progress run_suites
     for spinner in $spinners; do
         end_limited "$spinner"
     done
@@ -219,7 +240,8 @@ summarise_tests() {
     skipped=$(awk -F ': ' '!seen[$1]++ { count++ } END { print count + 0 }' "$KIT_SKIPS_FILE")
     passed=$(($(count_results passed) + $(count_results ignored) - skipped))
     [ "$passed" -ge 0 ] || passed=0
-    failed=$(count_results failed)
+    flaky_count=$(printf %s "$flaky" | grep -c '')
+    failed=$(($(count_results failed) - flaky_count))
     for suite in $failures; do
         # What crashes, hangs or does not compile reports no failed test.
         grep -qs '^test result: FAILED' "$logs/$suite.log" || failed=$((failed + 1))
@@ -227,7 +249,7 @@ summarise_tests() {
 
     say ""
     say "took $(($(now) - begun)) s"
-    [ -n "$thorough" ] || say "The simulated worlds played a quarter of the seeds of ./run test --thorough."
+    [ -n "$thorough" ] || report_left_out
     report_skips
 
     # Other skips fail no run, because no machine runs all tests: some need root, and one needs another user.
@@ -240,11 +262,10 @@ summarise_tests() {
         fi
     done
 
-    if [ -n "$failures" ]; then
-        keep_logs
-        say "FAILED:$failures"
-    fi
-    echo "tests: $passed passed, $failed failed, $skipped skipped"
+    [ -z "$failures$flaky" ] || keep_logs
+    [ -z "$flaky" ] || report_flaky_tests "$kept"
+    [ -z "$failures" ] || say "FAILED:$failures"
+    echo "tests: $passed passed, $failed failed, $skipped skipped${flaky:+, $flaky_count flaky}"
     [ -z "$failures" ]
 }
 

@@ -1,7 +1,7 @@
 //! Tests the node's web page in a real browser without a window. The page must work without scripts, refresh itself,
 //! have a filter, cause no errors, and show dangerous texts as plain text. The tests use 0, 3 and 50 peers.
 //!
-//! This needs Chromium, which `./run test` installs. Without it, the tests print that they were skipped.
+//! This needs Chromium, which `./run test --thorough` installs. Without it, the tests print that they were skipped.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]

@@ -8,6 +8,7 @@
     reason = "a test that cannot set its scene has failed"
 )]
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -254,7 +255,7 @@ fn a_failing_suite_is_named_at_the_end_and_the_others_still_run() {
          *soak::) echo crashed; exit 101 ;;
          *'--test chaos') echo planted; echo 'test result: ok. 4 passed; 0 failed; 0 ignored' ;;",
     );
-    let run = machine.run(&["test"]);
+    let run = machine.without_installing().run(&["test", "--thorough"]);
     assert_eq!(run.code, 1, "{}", run.said);
     assert!(run.said.ends_with("FAILED: program soak\n"), "{}", run.said);
     assert!(
@@ -265,10 +266,137 @@ fn a_failing_suite_is_named_at_the_end_and_the_others_still_run() {
     assert_eq!(run.stdout, "tests: 9 passed, 3 failed, 0 skipped\n");
 }
 
+/// The arms for [`Machine::suites`] of a suite `program` in which these tests fail. Alone, those
+/// with `once` in their names pass.
+fn failing_tests(names: &[&str]) -> String {
+    let count = names.len();
+    let list: String = names.iter().map(|name| format!("    {name}\n")).collect();
+    format!(
+        r#"*'--test program -- '*--exact)
+               echo "$*" >>"$JOURNAL"
+               case $* in *once*) ;; *) exit 101 ;; esac
+               echo 'test result: ok. 1 passed; 0 failed; 0 ignored' ;;
+           *'--test program -- '*)
+               printf '%s\n' 'running 9 tests' failures: '    the reason' failures: '{list}'
+               echo 'test result: FAILED. 5 passed; {count} failed; 0 ignored'
+               exit 101 ;;"#
+    )
+}
+
+#[test]
+fn up_to_three_tests_that_fail_once_are_reported_as_flaky_with_their_log() {
+    let machine = Machine::complete("flaky");
+    machine.suites(&failing_tests(&["a::once", "b::once", "c::once"]));
+
+    let run = machine.without_installing().run(&["test"]);
+
+    assert_eq!(run.code, 0, "{}", run.said);
+    assert_eq!(
+        run.stdout,
+        "tests: 5 passed, 0 failed, 0 skipped, 3 flaky\n"
+    );
+    assert_eq!(machine.journal().lines().count(), 3);
+    let (_, report) = run.said.split_once("FLAKY").unwrap();
+    let (_, rest) = report.split_once("  program b::once\n").unwrap();
+    let log = rest.lines().next().unwrap().trim();
+
+    machine.suites("");
+    assert_eq!(machine.without_installing().run(&["test"]).code, 0);
+    let log = fs::read_to_string(machine.root.join("checkout").join(log)).unwrap();
+    assert!(log.contains("the reason"), "{log}");
+}
+
+#[test]
+fn a_test_that_always_fails_runs_twice_and_fails_the_run() {
+    let machine = Machine::complete("broken");
+    machine.suites(&failing_tests(&["a::always", "b::once"]));
+
+    let run = machine.without_installing().run(&["test"]);
+
+    assert_eq!(run.code, 1, "{}", run.said);
+    assert_eq!(
+        run.stdout,
+        "tests: 5 passed, 1 failed, 0 skipped, 1 flaky\n"
+    );
+    assert!(run.said.ends_with("FAILED: program\n"), "{}", run.said);
+    assert_eq!(
+        machine.journal(),
+        "test --locked --profile dev --test program -- a::always --exact\n\
+         test --locked --profile dev --test program -- b::once --exact\n"
+    );
+}
+
+#[test]
+fn a_second_run_that_finds_no_test_is_no_success() {
+    let machine = Machine::complete("no-match");
+    let arms = failing_tests(&["a::once"]).replace("ok. 1 passed", "ok. 0 passed");
+    machine.suites(&arms);
+
+    assert_eq!(machine.without_installing().run(&["test"]).code, 1);
+}
+
+#[test]
+fn four_failures_a_crash_and_a_hang_get_no_second_run() {
+    let four = failing_tests(&["a::once", "b::once", "c::once", "d::once"]);
+    // With several test programs in a suite, one can report its failures and the next one not.
+    let one = failing_tests(&["a::once"]);
+    let ending =
+        |lines: &str| one.replace("\n               exit 101 ;;", &format!("\n{lines} ;;"));
+    let crash = ending("echo \"  process didn't exit successfully: (signal: 11)\"; exit 101");
+    let hang = ending("echo 'running 2 tests'; exit 124");
+
+    for arms in [four, crash, hang] {
+        let machine = Machine::complete("no-second-run");
+        machine.suites(&arms);
+        let run = machine.without_installing().run(&["test"]);
+        assert_eq!(run.code, 1, "{arms}: {}", run.said);
+        assert_eq!(machine.journal(), "", "{arms}");
+    }
+}
+
+#[test]
+fn thorough_and_repeated_runs_give_no_test_a_second_run() {
+    for arguments in [&["test", "--thorough"][..], &["test", "--repeat", "0s"]] {
+        let machine = Machine::complete("strict");
+        machine.suites(&failing_tests(&["a::once"]));
+        let run = machine.without_installing().run(arguments);
+        assert_eq!(run.code, 1, "{arguments:?}: {}", run.said);
+        assert_eq!(machine.journal(), "", "{arguments:?}");
+    }
+}
+
+#[test]
+fn a_plain_run_names_each_suite_that_only_a_thorough_run_has() {
+    let machine = Machine::complete("left-out");
+    machine.suites(r#"*) echo "$*" >>"$JOURNAL" ;;"#);
+    let suites_of = |arguments: &[&str]| {
+        fs::write(machine.root.join("journal"), "").unwrap();
+        let run = machine.without_installing().run(arguments);
+        let suites: BTreeSet<String> = machine
+            .journal()
+            .split("--test ")
+            .skip(1)
+            .map(|rest| rest.split_whitespace().next().unwrap().to_owned())
+            .collect();
+        (suites, run.said)
+    };
+
+    let (all, said) = suites_of(&["test", "--thorough"]);
+    assert!(!said.contains("LEFT OUT"), "{said}");
+
+    let (some, said) = suites_of(&["test"]);
+    assert!(some.contains("library") && some.contains("program"));
+    assert!(some.len() < all.len(), "{all:?}");
+    let (_, left_out) = said.split_once("LEFT OUT").unwrap();
+    for suite in all.difference(&some) {
+        assert!(left_out.contains(suite), "{suite} is not in {left_out}");
+    }
+}
+
 #[test]
 fn the_logs_of_a_failed_run_outlast_the_next_run() {
     let machine = Machine::complete("kept");
-    machine.suites("*soak::) echo crashed; exit 101 ;;");
+    machine.suites("*'--test program -- '*) echo crashed; exit 101 ;;");
     assert_eq!(machine.run(&["test"]).code, 1);
     machine.suites("");
     assert_eq!(machine.run(&["test"]).code, 0);
@@ -277,7 +405,7 @@ fn the_logs_of_a_failed_run_outlast_the_next_run() {
     let paths = logs.map(|entry| entry.unwrap().path());
     let kept: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
     assert_eq!(kept.len(), 1, "{kept:?}");
-    let log = fs::read_to_string(kept[0].join("soak.log")).unwrap();
+    let log = fs::read_to_string(kept[0].join("program.log")).unwrap();
     assert!(log.contains("crashed"), "{log}");
 }
 
@@ -384,7 +512,7 @@ fn a_test_without_its_tool_is_skipped_with_a_hint_and_fails_a_thorough_run() {
     let machine = Machine::complete("no-tool");
     for tool in ["chromium", "promtool", "nginx"] {
         machine.suites(&format!(
-            r#"*'--test program'*) echo 'a::b: {tool} is not installed' >>"$KIT_SKIPS_FILE" ;;"#
+            r#"*'--test program -- '*) echo 'a::b: {tool} is not installed' >>"$KIT_SKIPS_FILE" ;;"#
         ));
         let run = machine
             .without_installing()
@@ -409,10 +537,10 @@ fn a_test_without_its_tool_is_skipped_with_a_hint_and_fails_a_thorough_run() {
 fn the_summary_counts_the_tests_and_has_a_line_for_each_reason_of_a_skip() {
     let machine = Machine::complete("skips");
     machine.suites(
-        r#"*'--test program'*)
+        r#"*'--test program -- '*)
                printf '%s\n' 'netns::heals: needs root' 'a::b: no IPv6' 'a::b: no IPv6' >>"$KIT_SKIPS_FILE"
                echo 'test result: ok. 9 passed; 0 failed; 0 ignored; 0 measured' ;;
-           *'--test chaos')
+           *'--doc'*)
                echo 'chaos::crash: needs root' >>"$KIT_SKIPS_FILE"
                echo 'test result: ok. 0 passed; 0 failed; 1 ignored' ;;"#,
     );
@@ -524,6 +652,8 @@ fn anything_else_is_a_usage_error() {
         &["nonsense"][..],
         &[],
         &["setup", "extra"],
+        &["help", "nonsense"],
+        &["nonsense", "--help"],
         &["test", "extra"],
         &["test", "--busy"],
         &["test", "--repeat"],
@@ -538,6 +668,39 @@ fn anything_else_is_a_usage_error() {
         "{}",
         run.stdout
     );
+}
+
+#[test]
+fn the_help_fits_a_screen_and_each_command_has_its_own() {
+    let machine = Machine::complete("help");
+    let overview = machine.run(&["help"]).stdout;
+    assert!(overview.lines().count() <= 40, "{overview}");
+    assert!(overview.lines().all(|line| line.len() <= 80), "{overview}");
+
+    // The script ends with a `case` that has an arm for each command.
+    let (_, arms) = include_str!("../../run")
+        .rsplit_once("\ncase $command in\n")
+        .unwrap();
+    let commands: Vec<&str> = arms
+        .lines()
+        .filter_map(|line| line.strip_prefix("    ")?.strip_suffix(')'))
+        .filter(|arm| !arm.contains([' ', '*']))
+        .collect();
+    assert!(commands.len() > 20, "{commands:?}");
+
+    for command in commands {
+        let mut words = overview.split([' ', ',', '\n']);
+        assert!(words.any(|word| word == command), "{command}");
+
+        let help = machine.run(&["help", command]).stdout;
+        assert!(
+            help.starts_with(&format!("usage: ./run {command}")),
+            "{command}: {help}"
+        );
+        assert!(help.lines().all(|line| line.len() <= 80), "{help}");
+        assert_eq!(machine.run(&[command, "--help"]).stdout, help);
+    }
+    assert_eq!(machine.journal(), "");
 }
 
 /// A directory that simulates a machine: `bin` is its PATH, and `home` is its HOME.
@@ -587,7 +750,9 @@ impl Machine {
         let source = Path::new(env!("CARGO_MANIFEST_DIR"));
         for file in [
             "run",
+            ".ci/lib/help.sh",
             ".ci/lib/install.sh",
+            ".ci/lib/quick.sh",
             ".ci/lib/suites.sh",
             "Cargo.toml",
         ] {

@@ -19,16 +19,19 @@ use kit::{
 
 const CLUSTERS: ClusterWorld = ClusterWorld { nodes: None };
 
-/// Returns how many of a test's seeds to play: all of them in `./run test --thorough`, and otherwise a quarter.
+/// Returns how many of a test's seeds to play: all of them in `./run test --thorough`, a few in the
+/// unoptimised build of a plain `./run test`, and otherwise a quarter.
 fn share_of(seeds: u64) -> u64 {
     if env::var_os("KIT_ALL_SEEDS").is_some() {
         seeds
+    } else if env::var_os("KIT_FEW_SEEDS").is_some() {
+        seeds.div_ceil(200)
     } else {
         seeds / 4
     }
 }
 
-/// `option` selects the world in `./run bench sim`. A quarter of the seeds may be too few to tell what never happens, and
+/// `option` selects the world in `./run bench sim`. A share of the seeds may be too few to tell what never happens, and
 /// the campaign then checks only the invariants.
 #[track_caller]
 fn assert_campaign_passes<W: World>(world: &W, seeds: u64, option: &str) {

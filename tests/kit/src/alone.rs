@@ -48,6 +48,8 @@ pub fn alone_within(timeout: Duration, test: impl FnOnce()) {
     loop {
         match lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(line) if line.starts_with(ONE_PASSED) => has_passed = true,
+            // `./run test` would take these for the beginning and the result of another suite.
+            Ok(line) if line == "running 1 test" || line.starts_with("test result: ") => {}
             Ok(line) => println!("{line}"),
             Err(RecvTimeoutError::Disconnected) => break,
             Err(RecvTimeoutError::Timeout) => {

@@ -1,5 +1,5 @@
 //! Puts the nodes of a test into a cluster that is larger than their `max_connections`, so that they connect to each
-//! other only on demand. The other members are the bystanders. `./run test` runs the tests of applications a second
+//! other only on demand. The other members are the bystanders. `./run test --thorough` runs the tests of applications a second
 //! time in this way.
 
 use std::{cell::RefCell, env, time::Instant};
