@@ -1,10 +1,5 @@
 //! Tests what the log of a stopping node says about the messages that it confirms.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
-
 use std::thread;
 
 use kit::{
