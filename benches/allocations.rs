@@ -1,8 +1,9 @@
 //! Counts how often the memory allocator is called for each message: `./run bench allocations`.
 //!
-//! Two connected nodes run in this process. For each row of the table, the program sends many messages after a warm-up.
-//! The figures are what both nodes and the application allocate for one message, less what idle nodes allocate in the
-//! same time. A reply and a payload reach the application as a `Vec`, so each costs at least one allocation.
+//! Two connected nodes run in this process. For each row of the table, the program sends many
+//! messages after a warm-up. The figures are what both nodes and the application allocate for one
+//! message, less what idle nodes allocate in the same time. A reply and a payload reach the
+//! application as a `Vec`, so each costs at least one allocation.
 
 #![expect(
     clippy::print_stdout,
@@ -323,7 +324,8 @@ fn messages(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
     let inbox = pair.server.messages().clone();
     let receiver = thread::spawn(move || (0..count).all(|_| inbox.recv_timeout(TIMEOUT).is_ok()));
     for _ in 0..count {
-        // `send` takes the payload by value, so this call copies `payload`. That is one of the counted allocations.
+        // `send` takes the payload by value, so this call copies `payload`. That is one of the
+        // counted allocations.
         pair.client.send(&pair.server_id, payload, TIMEOUT)?;
     }
 
@@ -334,7 +336,8 @@ fn messages(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
     Ok(())
 }
 
-/// Sends each datagram only after the previous datagram has arrived, because a full queue would drop datagrams.
+/// Sends each datagram only after the previous datagram has arrived, because a full queue would
+/// drop datagrams.
 fn datagrams(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
     for _ in 0..count {
         pair.client.send_datagram(&pair.server_id, payload)?;

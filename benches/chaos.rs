@@ -1,8 +1,8 @@
 //! Runs clusters of real processes and causes faults in them: `./run bench chaos`.
 //!
-//! `--matrix` runs one test for each kind of fault, and prints a table of what was required and what happened. Each
-//! test is called a *row*, because its result is one row of this table. The exit code is 1 if a requirement was not
-//! met, and 5 if this system does not allow such runs.
+//! `--matrix` runs one test for each kind of fault, and prints a table of what was required and
+//! what happened. Each test is called a *row*, because its result is one row of this table. The
+//! exit code is 1 if a requirement was not met, and 5 if this system does not allow such runs.
 
 #![expect(
     clippy::print_stdout,
@@ -55,8 +55,8 @@ system lacks something.
 example: ./run bench chaos --row loss-5 --for 10m
 ";
 
-/// Causes many random faults in one long run. This test is not part of the matrix. But it is also a `Row`, so that the
-/// program can print its result in the same way.
+/// Causes many random faults in one long run. This test is not part of the matrix. But it is also a
+/// `Row`, so that the program can print its result in the same way.
 static NEMESIS: Row = Row {
     name: "nemesis",
     fault: "one fault after the other",
@@ -198,7 +198,8 @@ fn play(arguments: &Arguments) -> ExitCode {
     code
 }
 
-/// Plays the rows in their order, `jobs` of them at the same time, and reports each row when it ends.
+/// Plays the rows in their order, `jobs` of them at the same time, and reports each row when it
+/// ends.
 fn play_rows(arguments: &Arguments) -> Report {
     let next = AtomicUsize::new(0);
     let report = Mutex::new(Report::default());

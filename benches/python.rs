@@ -1,7 +1,7 @@
 //! Measures how many requests of a Rust program `examples/worker.py` answers: `./run bench python`.
 //!
-//! This process is one node. It asks a second one, `nodosum run`, over loopback. That node passes each request to the
-//! Python process, all on one connection to its admin socket.
+//! This process is one node. It asks a second one, `nodosum run`, over loopback. That node passes
+//! each request to the Python process, all on one connection to its admin socket.
 
 #![expect(clippy::print_stdout, reason = "a program for people")]
 #![expect(

@@ -1,5 +1,6 @@
-//! A chat between several terminals. Lines travel as messages, and who is there is shared state. It shows how a program
-//! waits for both at the same time. Type `/me at lunch` to change what the others see of you.
+//! A chat between several terminals. Lines travel as messages, and who is there is shared state. It
+//! shows how a program waits for both at the same time. Type `/me at lunch` to change what the
+//! others see of you.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own terminal:
@@ -9,8 +10,8 @@
 //! NODOSUM_SECRET=$(cat target/secret) cargo run --example chat -- n2 127.0.0.1:7956 127.0.0.1:7946
 //! ```
 //!
-//! The first argument is the name of this node, and the second its address. All others are the addresses of nodes that
-//! are already running.
+//! The first argument is the name of this node, and the second its address. All others are the
+//! addresses of nodes that are already running.
 
 #![expect(
     clippy::print_stdout,

@@ -1,7 +1,8 @@
 //! Each node serves an endless feed of ticks on a stream, and follows the feed of another node.
 //!
-//! A stop waits for streams that move, so a feed would use up the whole timeout. Here, both ends close at the event
-//! `Leaving`. The node then stops at once, and its subscribers go on with another one.
+//! A stop waits for streams that move, so a feed would use up the whole timeout. Here, both ends
+//! close at the event `Leaving`. The node then stops at once, and its subscribers go on with
+//! another one.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own terminal, and stop one with Ctrl-C:

@@ -1,5 +1,5 @@
-//! The program of `docs/TUTORIAL.md`. Each node answers greetings, and sends the lines that you type to the first node
-//! that can answer.
+//! The program of `docs/TUTORIAL.md`. Each node answers greetings, and sends the lines that you
+//! type to the first node that can answer.
 
 #![expect(
     clippy::print_stderr,

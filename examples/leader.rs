@@ -1,5 +1,5 @@
-//! Leader election. All nodes run the same program and want serial numbers, but only the leader counts. The others
-//! forward their requests to it. If it stops, another node goes on.
+//! Leader election. All nodes run the same program and want serial numbers, but only the leader
+//! counts. The others forward their requests to it. If it stops, another node goes on.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own
@@ -119,8 +119,8 @@ fn next_number(app: &App, leader: &LeaseWatch) -> Result<String, Box<dyn Error>>
 
 /// Adds one to the number in the store, and returns it.
 ///
-/// A leader can be stopped after `is_held` and before this function. Another one then leads. So the store also keeps
-/// the highest fencing token, and refuses leaders with a lower one.
+/// A leader can be stopped after `is_held` and before this function. Another one then leads. So the
+/// store also keeps the highest fencing token, and refuses leaders with a lower one.
 fn count(store: &Path, token: u64) -> io::Result<u64> {
     let mut file = File::options()
         .read(true)

@@ -1,6 +1,7 @@
-//! A service registry. Each node publishes the services of its host, and a client follows the instances of `orders`.
-//! An instance disappears when its node withdraws it, begins to stop, or is declared dead.
-//! A client that is itself cut off keeps the instances that it cannot hear, and deaths alone never leave it without any.
+//! A service registry. Each node publishes the services of its host, and a client follows the
+//! instances of `orders`. An instance disappears when its node withdraws it, begins to stop, or is
+//! declared dead. A client that is itself cut off keeps the instances that it cannot hear, and
+//! deaths alone never leave it without any.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own terminal:
@@ -119,7 +120,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
 
-    // A stopping node keeps its entries until it has left, but its services should get no new clients.
+    // A stopping node keeps its entries until it has left, but its services should get no new
+    // clients.
     state.update(|own| own.remove_prefix(&key("")))?;
     node.shutdown(Duration::from_secs(5));
     follower

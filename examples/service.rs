@@ -1,6 +1,6 @@
-//! A service as it would run in production. It remembers the cluster across restarts, serves health checks and
-//! metrics, reloads its certificate at SIGHUP, and leaves gracefully at SIGTERM.
-//! Its own work is small: each instance answers greetings, and greets another instance once a second.
+//! A service as it would run in production. It remembers the cluster across restarts, serves health
+//! checks and metrics, reloads its certificate at SIGHUP, and leaves gracefully at SIGTERM. Its own
+//! work is small: each instance answers greetings, and greets another instance once a second.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own terminal:
@@ -150,7 +150,8 @@ fn start(config: &Config) -> Result<(Node, App), Box<dyn Error>> {
     Ok((node, greeter))
 }
 
-/// Greets the least loaded other instance. A greeting may run twice, so any error leads to the next instance.
+/// Greets the least loaded other instance. A greeting may run twice, so any error leads to the next
+/// instance.
 fn greet(node: &Node, greeter: &App) {
     let mut others = greeter.members();
     others.retain(|other| other != node.id());

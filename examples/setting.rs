@@ -1,8 +1,9 @@
 //! One setting for the whole cluster, which outlives the node that has changed it.
 //!
-//! Shared state dies with its writer, and a key has only one writer. So a node that changes the setting becomes the
-//! leader for a moment: it takes a lease, and publishes the value with the fencing token as its version. Every node
-//! republishes the highest version that it sees. The setting then lives as long as any node does.
+//! Shared state dies with its writer, and a key has only one writer. So a node that changes the
+//! setting becomes the leader for a moment: it takes a lease, and publishes the value with the
+//! fencing token as its version. Every node republishes the highest version that it sees. The
+//! setting then lives as long as any node does.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own terminal, and type
@@ -67,7 +68,8 @@ impl Versioned {
 /// Starts a node that keeps the setting.
 pub(crate) fn start(builder: Builder) -> Result<Node, Box<dyn Error>> {
     let state = builder.state();
-    // A writer may leave before the thread below has looked. The grace period keeps its value until then.
+    // A writer may leave before the thread below has looked. The grace period keeps its value until
+    // then.
     let watch = state.watch(KEY).with_grace(TIMEOUT);
     let node = builder.voters(["n1", "n2", "n3"]).start()?;
 
@@ -85,7 +87,8 @@ pub(crate) fn start(builder: Builder) -> Result<Node, Box<dyn Error>> {
     Ok(node)
 }
 
-/// Returns the setting as this node knows it. `None` means that there is none only after `wait_synced`.
+/// Returns the setting as this node knows it. `None` means that there is none only after
+/// `wait_synced`.
 pub(crate) fn get(node: &Node) -> Option<String> {
     // The value of another member may have arrived, and not be republished yet.
     let entries = node.state().scan(KEY);
@@ -96,7 +99,8 @@ pub(crate) fn get(node: &Node) -> Option<String> {
     Some(latest.value)
 }
 
-/// Changes the setting. This needs a quorum of the voters. After `Ok`, the value survives the end of this node.
+/// Changes the setting. This needs a quorum of the voters. After `Ok`, the value survives the end
+/// of this node.
 pub(crate) fn set(node: &Node, value: &str) -> Result<(), Box<dyn Error>> {
     let lease = node.lease(KEY, TIMEOUT)?;
     let new = Versioned {

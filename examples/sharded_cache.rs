@@ -1,7 +1,8 @@
 //! A cache that is spread over all nodes. Two nodes keep each value, so one of them may die.
 //!
-//! An owner that is away during a write keeps its old value, and serves it when it is back. So values expire, after a
-//! minute or after `MAX_AGE_SECONDS`, and a read can be out of date for that long. Nothing limits the number of keys.
+//! An owner that is away during a write keeps its old value, and serves it when it is back. So
+//! values expire, after a minute or after `MAX_AGE_SECONDS`, and a read can be out of date for that
+//! long. Nothing limits the number of keys.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own terminal. Type
@@ -121,7 +122,8 @@ fn put(node: &Node, cache: &App, key: &str, line: &str) {
     println!("{key}: {copies} copies");
 }
 
-/// Asks the owners of the key, one after the other. An owner that is new does not have the value yet.
+/// Asks the owners of the key, one after the other. An owner that is new does not have the value
+/// yet.
 fn get(node: &Node, cache: &App, key: &str) {
     for owner in node.owners(key, REPLICAS, |_| true) {
         match cache.request(&owner, key, TIMEOUT) {

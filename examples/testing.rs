@@ -1,4 +1,5 @@
-//! Tests three of the examples under restarts and partitions, with `nodosum::testing`: `cargo test --example testing`.
+//! Tests three of the examples under restarts and partitions, with `nodosum::testing`:
+//! `cargo test --example testing`.
 
 #![cfg(test)]
 #![allow(

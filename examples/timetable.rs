@@ -1,5 +1,5 @@
-//! A timetable of jobs. Every node knows it, but only the holder of a job's lease runs that job. If this node dies,
-//! another one gets the lease. Jobs run as long as two of the three nodes do.
+//! A timetable of jobs. Every node knows it, but only the holder of a job's lease runs that job. If
+//! this node dies, another one gets the lease. Jobs run as long as two of the three nodes do.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own
@@ -85,9 +85,9 @@ struct Job {
 }
 
 impl Job {
-    /// A lease keeps two nodes from running the job at the same time. It does not record that the job has run, so a new
-    /// holder can repeat the last run. A job that must not be repeated notes each run in its data store, with the
-    /// fencing token; `leader.rs` shows such a store.
+    /// A lease keeps two nodes from running the job at the same time. It does not record that the
+    /// job has run, so a new holder can repeat the last run. A job that must not be repeated notes
+    /// each run in its data store, with the fencing token; `leader.rs` shows such a store.
     fn run_if_mine(&mut self) {
         for event in self.campaign.receiver().try_iter() {
             match event {

@@ -1,6 +1,6 @@
 //! A work queue. Every node does jobs, and every node dispatches the jobs that it reads from its
-//! standard input. If a worker dies, another one does its job. Stop a node with Ctrl-C; it exits with an error if a
-//! job that it has read is not done.
+//! standard input. If a worker dies, another one does its job. Stop a node with Ctrl-C; it exits
+//! with an error if a job that it has read is not done.
 //!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own terminal, and type
@@ -130,7 +130,8 @@ fn dispatch(jobs: &App, job: &str, round: usize) {
     // The candidates share the timeout, so many would leave each too little time.
     workers.truncate(MAX_TRIES);
 
-    // If a worker dies, nobody knows whether it has done the job. But it does no harm to do this job twice.
+    // If a worker dies, nobody knows whether it has done the job. But it does no harm to do this
+    // job twice.
     match jobs.request_any_idempotent(&workers, job, Duration::from_secs(60)) {
         Ok((worker, result)) => {
             println!("{job}: {} by {worker}", String::from_utf8_lossy(&result));

@@ -1,22 +1,23 @@
 //! The certificate authority (CA) of a cluster. This module creates and loads CAs. A CA issues the
 //! certificates of the nodes.
 //!
-//! A CA issues certificates for only one cluster. Its certificate is a self-signed root certificate.
-//! A new CA can sign certificates of nodes, but not certificates of other CAs (path length 0). A
-//! critical name constraint limits the CA to names under `<cluster>.nodosum`. Certificates for other
-//! names are invalid. The common name of the root certificate is the cluster's name. So a loaded CA
-//! knows its cluster.
+//! A CA issues certificates for only one cluster. Its certificate is a self-signed root
+//! certificate. A new CA can sign certificates of nodes, but not certificates of other CAs (path
+//! length 0). A critical name constraint limits the CA to names under `<cluster>.nodosum`.
+//! Certificates for other names are invalid. The common name of the root certificate is the
+//! cluster's name. So a loaded CA knows its cluster.
 //!
-//! A node's certificate has exactly one name, `<node>.<cluster>.nodosum`. The node can use it as a TLS client
-//! and as a TLS server. All keys are ECDSA P-256, because such keys make small certificates and fast
-//! handshakes.
+//! A node's certificate has exactly one name, `<node>.<cluster>.nodosum`. The node can use it as a
+//! TLS client and as a TLS server. All keys are ECDSA P-256, because such keys make small
+//! certificates and fast handshakes.
 //!
-//! When this module loads a CA, it first tests the CA with two new certificates. The
-//! certificate for a name inside the cluster must be valid. The certificate for a name outside the cluster
-//! must be invalid. This test detects a root certificate that has expired, has no name constraint, or does
-//! not belong to a CA.
+//! When this module loads a CA, it first tests the CA with two new certificates. The certificate
+//! for a name inside the cluster must be valid. The certificate for a name outside the cluster must
+//! be invalid. This test detects a root certificate that has expired, has no name constraint, or
+//! does not belong to a CA.
 //!
-//! Keep the CA's key on the operator's machine, and on the nodes that are [issuers](crate::Builder::issuer).
+//! Keep the CA's key on the operator's machine, and on the nodes that are
+//! [issuers](crate::Builder::issuer).
 
 use std::{
     collections::BTreeSet,
@@ -43,8 +44,8 @@ use crate::{
     wire::enrollment::{Reply, Request},
 };
 
-/// The validity of a new certificate starts a few minutes before its creation. Otherwise, a node with a slow
-/// clock would refuse the certificate.
+/// The validity of a new certificate starts a few minutes before its creation. Otherwise, a node
+/// with a slow clock would refuse the certificate.
 const BACKDATED: Duration = Duration::from_secs(5 * 60);
 
 /// The last second that an X.509 time can represent: 9999-12-31T23:59:59Z (RFC 5280 §4.1.2.5).
@@ -101,8 +102,8 @@ impl fmt::Debug for Issued {
     }
 }
 
-/// The certificate authority of one cluster, with its key. All clones share the same data, so a clone needs
-/// little memory.
+/// The certificate authority of one cluster, with its key. All clones share the same data, so a
+/// clone needs little memory.
 #[derive(Debug, Clone)]
 pub struct CertificateAuthority {
     cluster: ClusterName,
@@ -120,8 +121,8 @@ impl CertificateAuthority {
     ///
     /// # Errors
     ///
-    /// [`CaError::Validity`] if `valid_for` is zero or ends after the year 9999. [`CaError::Crypto`] if the
-    /// system cannot provide random numbers.
+    /// [`CaError::Validity`] if `valid_for` is zero or ends after the year 9999.
+    /// [`CaError::Crypto`] if the system cannot provide random numbers.
     pub fn new(cluster: &ClusterName, valid_for: Duration) -> Result<Self, CaError> {
         let (not_before, not_after) = validity(valid_for)?;
 
@@ -149,13 +150,13 @@ impl CertificateAuthority {
     }
 
     /// Loads a CA from its certificate and its key, both in PEM. The certificates of other CAs may
-    /// follow the first certificate. [`certificate_pem`](Self::certificate_pem) returns them too, so that nodes also
-    /// trust those CAs.
+    /// follow the first certificate. [`certificate_pem`](Self::certificate_pem) returns them too,
+    /// so that nodes also trust those CAs.
     ///
     /// # Errors
     ///
-    /// [`CaError::Malformed`] if the certificate or the key is not readable. [`CaError::NotAnAuthority`] in
-    /// these cases:
+    /// [`CaError::Malformed`] if the certificate or the key is not readable.
+    /// [`CaError::NotAnAuthority`] in these cases:
     ///
     /// - The key does not belong to the certificate.
     /// - The certificate is not valid now.
@@ -165,7 +166,8 @@ impl CertificateAuthority {
         Self::load(certificate_pem, key_pem, Some(not_before + BACKDATED))
     }
 
-    /// Loads the CA of an issuer, whatever its dates are. The node decides what an expired one means for it.
+    /// Loads the CA of an issuer, whatever its dates are. The node decides what an expired one
+    /// means for it.
     #[doc(hidden)]
     pub fn issuer_from_pem(certificate_pem: &str, key_pem: &str) -> Result<trust::Issuer, CaError> {
         Self::load(certificate_pem, key_pem, None)?
@@ -214,14 +216,14 @@ impl CertificateAuthority {
         self.certificate_pem.to_string()
     }
 
-    /// Returns the key of the CA in PEM (PKCS #8). It is a secret. Anyone who has this key can create
-    /// a certificate for any node of the cluster.
+    /// Returns the key of the CA in PEM (PKCS #8). It is a secret. Anyone who has this key can
+    /// create a certificate for any node of the cluster.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// Issues a certificate to `node` and returns the node's identity. This function writes no files. Use it
-    /// in tests, in examples, and in programs that contain their own CA.
+    /// Issues a certificate to `node` and returns the node's identity. This function writes no
+    /// files. Use it in tests, in examples, and in programs that contain their own CA.
     ///
     /// # Errors
     ///
@@ -237,21 +239,22 @@ impl CertificateAuthority {
         .map_err(crypto)
     }
 
-    /// Issues a certificate with a new key to `node`. The certificate expires after `valid_for`. If the
-    /// CA expires earlier, the certificate expires at the same time as the CA.
+    /// Issues a certificate with a new key to `node`. The certificate expires after `valid_for`. If
+    /// the CA expires earlier, the certificate expires at the same time as the CA.
     ///
     /// # Errors
     ///
-    /// [`CaError::Validity`] if `valid_for` is zero or ends after the year 9999. [`CaError::Crypto`] if the
-    /// system cannot provide random numbers.
+    /// [`CaError::Validity`] if `valid_for` is zero or ends after the year 9999.
+    /// [`CaError::Crypto`] if the system cannot provide random numbers.
     pub fn issue(&self, node: &NodeId, valid_for: Duration) -> Result<Issued, CaError> {
         let params = self.params(node.as_str(), self.cluster.as_str(), valid_for)?;
         self.sign(&params)
     }
 
-    /// Creates a token with which new nodes get their certificates from the cluster's [issuers](crate::Builder::issuer).
-    /// The token expires after `valid_for`, or with the CA. It contains the CAs of
-    /// [`certificate_pem`](Self::certificate_pem). A new node trusts those of them that its issuer trusts too.
+    /// Creates a token with which new nodes get their certificates from the cluster's
+    /// [issuers](crate::Builder::issuer). The token expires after `valid_for`, or with the CA. It
+    /// contains the CAs of [`certificate_pem`](Self::certificate_pem). A new node trusts those of
+    /// them that its issuer trusts too.
     ///
     /// # Errors
     ///
@@ -274,7 +277,8 @@ impl CertificateAuthority {
             .map_err(crypto)
     }
 
-    /// Answers a request for a certificate as an issuer with default settings does. The fuzzer uses this function.
+    /// Answers a request for a certificate as an issuer with default settings does. The fuzzer uses
+    /// this function.
     #[doc(hidden)]
     pub fn answer(&self, request: &[u8]) -> Reply {
         let (Ok(issuer), Ok(request), Ok((now, _))) = (
@@ -332,8 +336,8 @@ impl CertificateAuthority {
         })
     }
 
-    /// Tests the CA with two new certificates. The one for a name inside the cluster must be valid. The one for
-    /// a name outside the cluster must be invalid.
+    /// Tests the CA with two new certificates. The one for a name inside the cluster must be valid.
+    /// The one for a name outside the cluster must be invalid.
     fn self_test(&self, certificate: &X509, now: Option<SystemTime>) -> Result<(), CaError> {
         const MINUTE: Duration = Duration::from_secs(60);
         let cluster = &self.cluster;
@@ -368,7 +372,8 @@ fn malformed(what: &'static str, why: impl fmt::Display) -> CaError {
     }
 }
 
-/// Returns the start and the end of a new certificate's validity. Both are whole seconds, as in the certificate.
+/// Returns the start and the end of a new certificate's validity. Both are whole seconds, as in the
+/// certificate.
 fn validity(valid_for: Duration) -> Result<(SystemTime, SystemTime), CaError> {
     if valid_for.is_zero() {
         return Err(CaError::Validity(

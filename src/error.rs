@@ -1,8 +1,8 @@
 //! The errors of the library, with one type for each operation. Each variant says what went wrong
 //! and, if possible, what you can do.
 //!
-//! Its text includes the cause. So `Error::source` does not return that, or a report of the chain would show it twice.
-//! For this reason, such a field is written `r#source`, and has no `#[from]`.
+//! Its text includes the cause. So `Error::source` does not return that, or a report of the chain
+//! would show it twice. For this reason, such a field is written `r#source`, and has no `#[from]`.
 
 use std::{fmt, io, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -25,8 +25,8 @@ pub enum StartError {
     /// [`IdentityError`].
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The node could not open a socket. For example, the port is still in use after a second, or the
-    /// address does not belong to this host.
+    /// The node could not open a socket. For example, the port is still in use after a second, or
+    /// the address does not belong to this host.
     #[error("cannot bind {purpose} socket to {addr}: {source}")]
     Bind {
         /// What the socket is for: `QUIC`, `gossip` or `HTTP`.
@@ -57,7 +57,8 @@ pub enum StartError {
     /// The operating system refused a resource, such as a thread or a file descriptor.
     #[error("cannot start: {0}")]
     System(io::Error),
-    /// This process is a [forked child](crate#the-host-program) of one that had a node. Fork first, or call `exec`.
+    /// This process is a [forked child](crate#the-host-program) of one that had a node. Fork first,
+    /// or call `exec`.
     #[error("cannot start: {}", fork::EXPLANATION)]
     Forked,
 }
@@ -127,8 +128,8 @@ pub enum IdentityError {
         /// The name in the certificate.
         name: String,
     },
-    /// The given certificate authority did not issue the certificate. Or the certificate is only for
-    /// TLS clients or only for TLS servers, but a node must act as both.
+    /// The given certificate authority did not issue the certificate. Or the certificate is only
+    /// for TLS clients or only for TLS servers, but a node must act as both.
     #[error("certificate of {name} does not lead to the given CA: {why}")]
     Untrusted {
         /// The name in the certificate.
@@ -162,8 +163,8 @@ pub enum IdentityError {
     DeniedCa(CaId),
 }
 
-/// The reason why a text is no [`Secret`](crate::Secret) or [`JoinToken`](crate::JoinToken). It never repeats the text.
-/// In each variant, `what` is `secret` or `token`.
+/// The reason why a text is no [`Secret`](crate::Secret) or [`JoinToken`](crate::JoinToken). It
+/// never repeats the text. In each variant, `what` is `secret` or `token`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the fields are the same in all variants")]
@@ -274,7 +275,8 @@ pub enum StateError {
         /// [`MAX_STATE_KEYS`](crate::MAX_STATE_KEYS).
         max: usize,
     },
-    /// This node's state would be too large. Publish only a reference to large data, and send it on a stream.
+    /// This node's state would be too large. Publish only a reference to large data, and send it on
+    /// a stream.
     #[error("this node's state would have {bytes} bytes, and the limit is {max}")]
     TooLarge {
         /// The size after the write.
@@ -290,24 +292,26 @@ pub enum StateError {
         /// The first things that are missing, one sentence for each.
         missing: Vec<String>,
     },
-    /// The node has all state that fits into its [`state_capacity`](crate::Builder::state_capacity), but there is more.
+    /// The node has all state that fits into its
+    /// [`state_capacity`](crate::Builder::state_capacity), but there is more.
     #[error("the state of {} of the members does not fit; raise state_capacity", omitted.len())]
     Incomplete {
         /// The members whose state is missing.
         omitted: Vec<NodeId>,
     },
-    /// These living members have not confirmed in time that they have this node's state. They may still get it.
+    /// These living members have not confirmed in time that they have this node's state. They may
+    /// still get it.
     #[error("this node's state is not confirmed by {}", some_names(members))]
     Unconfirmed {
-        /// The members, ordered by name. They lack the version, do not answer, or run a version of nodosum that cannot
-        /// confirm it.
+        /// The members, ordered by name. They lack the version, do not answer, or run a version of
+        /// nodosum that cannot confirm it.
         members: Vec<NodeId>,
     },
     /// The node cannot tell who is alive, and so not whether all living members have its state.
     #[error("this node's state may not have reached everybody: {0}")]
     MembersUnknown(crate::observe::contact::Incomplete),
-    /// The node has announced that it leaves the cluster, so no member would see the write. Until then, a node that is
-    /// shutting down can still write.
+    /// The node has announced that it leaves the cluster, so no member would see the write. Until
+    /// then, a node that is shutting down can still write.
     #[error("this node has left the cluster")]
     Left,
     /// The node has stopped, or this process is a [forked child](crate#the-host-program).
@@ -367,8 +371,8 @@ pub enum SendErrorKind {
     /// [`App::flush`](crate::App::flush) returns this error, at least one message was not
     /// acknowledged.
     ///
-    /// An inline handler also gets this error if the connection ended before the call, because the handler cannot wait
-    /// for a reconnect. In that case, the node has not sent the message.
+    /// An inline handler also gets this error if the connection ended before the call, because the
+    /// handler cannot wait for a reconnect. In that case, the node has not sent the message.
     #[error("connection to {peer} ended: {reason}")]
     Disconnected {
         /// The peer.
@@ -386,8 +390,9 @@ pub enum SendErrorKind {
         /// The name of the application.
         app: String,
     },
-    /// The application has too many streams to the peer, and none has ended within the timeout. A stream counts until
-    /// this node has dropped it, and the peer has dropped it or read it to its end.
+    /// The application has too many streams to the peer, and none has ended within the timeout. A
+    /// stream counts until this node has dropped it, and the peer has dropped it or read it to its
+    /// end.
     #[error("{max} streams to {peer} are already open")]
     TooManyStreams {
         /// The peer.
@@ -395,9 +400,9 @@ pub enum SendErrorKind {
         /// The maximum number of open streams.
         max: usize,
     },
-    /// This node could not open a connection to the peer in time, because all its connections have work in flight, and
-    /// their number is at the hard limit; see [`Builder::max_connections`](crate::Builder::max_connections). The node
-    /// has sent nothing.
+    /// This node could not open a connection to the peer in time, because all its connections have
+    /// work in flight, and their number is at the hard limit; see
+    /// [`Builder::max_connections`](crate::Builder::max_connections). The node has sent nothing.
     #[error(
         "no connection to {peer}: this node is at its hard limit of {max} busy connections; raise max_connections"
     )]
@@ -407,8 +412,8 @@ pub enum SendErrorKind {
         /// The hard limit.
         max: usize,
     },
-    /// The peer has refused a connection, because it is at its hard limit of busy connections. The node has sent
-    /// nothing.
+    /// The peer has refused a connection, because it is at its hard limit of busy connections. The
+    /// node has sent nothing.
     #[error(
         "no connection to {0}: it is at its hard limit of busy connections; raise its max_connections"
     )]
@@ -424,8 +429,9 @@ pub enum SendErrorKind {
 }
 
 impl SendErrorKind {
-    /// Returns false if the message of a failed [`send_confirmed`](crate::App::send_confirmed) has certainly not reached
-    /// the peer's inbox. You can then send it to another node without making a duplicate.
+    /// Returns false if the message of a failed [`send_confirmed`](crate::App::send_confirmed) has
+    /// certainly not reached the peer's inbox. You can then send it to another node without making
+    /// a duplicate.
     ///
     /// Do not rely on it after a [`flush`](crate::App::flush): earlier messages of the batch may
     /// have been handled although it returns false.
@@ -451,7 +457,8 @@ impl SendErrorKind {
     }
 }
 
-/// The reason why a call of a [`Stream`](crate::Stream) failed. It travels inside the [`io::Error`].
+/// The reason why a call of a [`Stream`](crate::Stream) failed. It travels inside the
+/// [`io::Error`].
 ///
 /// ```
 /// # use std::{io::Read, time::Duration};
@@ -470,15 +477,15 @@ impl SendErrorKind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StreamError {
-    /// The peer has no application with this name, is stopping, or the application ended before it took the stream. Nothing
-    /// was read.
+    /// The peer has no application with this name, is stopping, or the application ended before it
+    /// took the stream. Nothing was read.
     #[error("the peer has no application {app:?}")]
     NoApplication {
         /// The name of the application.
         app: String,
     },
-    /// The peer's application has left so many streams of earlier connections waiting that its node takes no more.
-    /// Nothing was read. Try again later, or ask another node.
+    /// The peer's application has left so many streams of earlier connections waiting that its node
+    /// takes no more. Nothing was read. Try again later, or ask another node.
     #[error("the peer's application {app:?} is overloaded, and has not taken the stream")]
     Overloaded {
         /// The name of the application.
@@ -487,9 +494,10 @@ pub enum StreamError {
     /// The peer has aborted its direction of the stream.
     #[error("the peer reset the stream{}", code.map(|it| format!(" with code {it}")).unwrap_or_default())]
     Reset {
-        /// What the peer has passed to [`reset`](crate::Stream::reset). It is 3 after a panic, and 4 if the peer has
-        /// dropped the stream with unread bytes and without an answer. A peer of version 0.1.2
-        /// or older also sends 1 if it refuses the stream, and the code of an old peer can get lost.
+        /// What the peer has passed to [`reset`](crate::Stream::reset). It is 3 after a panic, and
+        /// 4 if the peer has dropped the stream with unread bytes and without an answer. A peer of
+        /// version 0.1.2 or older also sends 1 if it refuses the stream, and the code of an old
+        /// peer can get lost.
         code: Option<u64>,
     },
     /// The peer has stopped reading, or has dropped the stream.
@@ -503,17 +511,19 @@ pub enum StreamError {
         /// The reason why the connection ended.
         reason: CloseReason,
     },
-    /// The peer has version 0.1.2 or older, and does not say what it has read. The stream is finished, and may still arrive.
+    /// The peer has version 0.1.2 or older, and does not say what it has read. The stream is
+    /// finished, and may still arrive.
     #[error("the peer is too old to confirm a stream")]
     Unconfirmable,
-    /// The node is shut down, and the stream is to itself. Or this process is a [forked child](crate#the-host-program).
+    /// The node is shut down, and the stream is to itself. Or this process is a
+    /// [forked child](crate#the-host-program).
     #[error("{}", why_stopped())]
     Stopped,
 }
 
 impl StreamError {
-    /// Returns the reason inside an error of a stream. Returns `None` for a timeout, and for a write after this end has
-    /// finished.
+    /// Returns the reason inside an error of a stream. Returns `None` for a timeout, and for a
+    /// write after this end has finished.
     pub fn of(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
     }
@@ -577,7 +587,8 @@ pub enum DatagramError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// There is no connection to the peer, or the peer is stopping. No handler has seen the request.
+    /// There is no connection to the peer, or the peer is stopping. No handler has seen the
+    /// request.
     #[error("no connection to {0}")]
     NotConnected(NodeId),
     /// No reply came before the timeout. The peer has possibly executed the request.
@@ -634,23 +645,26 @@ pub enum RequestError {
     /// has possibly executed the request.
     #[error("waiting for {0} here would deadlock: this thread reads what peers send")]
     WouldDeadlock(NodeId),
-    /// Too many requests of this application to the peer are already waiting for a reply. Or the send queue is full,
-    /// and the caller cannot wait for room: an inline handler, or
-    /// [`App::try_request`](crate::App::try_request). Or the network is so slow that requests time out in that queue, and this
-    /// one was dropped to shorten it. The node did not send the request.
+    /// Too many requests of this application to the peer are already waiting for a reply. Or the
+    /// send queue is full, and the caller cannot wait for room: an inline handler, or
+    /// [`App::try_request`](crate::App::try_request). Or the network is so slow that requests time
+    /// out in that queue, and this one was dropped to shorten it. The node did not send the
+    /// request.
     #[error("too many requests to {0} are in flight")]
     Busy(NodeId),
-    /// The peer has refused the request, because it gets more than it can answer in time or keep in memory, or because of its
-    /// [`limit_queue_time`](crate::App::limit_queue_time). Or its handler has [refused](crate::Request::refuse) the request
-    /// without doing anything. Ask another node, or try again later.
+    /// The peer has refused the request, because it gets more than it can answer in time or keep in
+    /// memory, or because of its [`limit_queue_time`](crate::App::limit_queue_time). Or its handler
+    /// has [refused](crate::Request::refuse) the request without doing anything. Ask another node,
+    /// or try again later.
     #[error("{0} is overloaded or its handler refused, so it did not run the request")]
     Overloaded(NodeId),
-    /// The parent of this [forked child](crate#the-host-program) has sent the request, and only it gets the reply.
+    /// The parent of this [forked child](crate#the-host-program) has sent the request, and only it
+    /// gets the reply.
     #[error("the parent has sent this request: {}", fork::EXPLANATION)]
     Inherited,
-    /// This node could not open a connection to the peer in time, because all its connections have work in flight, and
-    /// their number is at the hard limit; see [`Builder::max_connections`](crate::Builder::max_connections). The node
-    /// has sent nothing.
+    /// This node could not open a connection to the peer in time, because all its connections have
+    /// work in flight, and their number is at the hard limit; see
+    /// [`Builder::max_connections`](crate::Builder::max_connections). The node has sent nothing.
     #[error(
         "no connection to {peer}: this node is at its hard limit of {max} busy connections; raise max_connections"
     )]
@@ -660,14 +674,15 @@ pub enum RequestError {
         /// The hard limit.
         max: usize,
     },
-    /// The peer has refused a connection, because it is at its hard limit of busy connections. The node has sent
-    /// nothing.
+    /// The peer has refused a connection, because it is at its hard limit of busy connections. The
+    /// node has sent nothing.
     #[error(
         "no connection to {0}: it is at its hard limit of busy connections; raise its max_connections"
     )]
     PeerFull(NodeId),
-    /// [`App::request_any`](crate::App::request_any) got an empty list of candidates. Right after a start, the node may
-    /// not know a replica yet; [`App::wait_for_members`](crate::App::wait_for_members) waits for one.
+    /// [`App::request_any`](crate::App::request_any) got an empty list of candidates. Right after a
+    /// start, the node may not know a replica yet;
+    /// [`App::wait_for_members`](crate::App::wait_for_members) waits for one.
     #[error("the list of candidates is empty")]
     NoCandidate,
     /// [`Node::ping`](crate::Node::ping) was called with the name of this node. A node cannot ping
@@ -680,12 +695,14 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Returns true if the peer has possibly executed the request. If this function returns false, no handler
-    /// has seen the request, or one has [refused](crate::Request::refuse) it. So you can safely send it to another node.
+    /// Returns true if the peer has possibly executed the request. If this function returns false,
+    /// no handler has seen the request, or one has [refused](crate::Request::refuse) it. So you can
+    /// safely send it to another node.
     ///
-    /// The result is also true for [`Remote`](Self::Remote), because the peer's handler may have done a part of its
-    /// work before the error. The result is always true for [`WouldDeadlock`](Self::WouldDeadlock), because this
-    /// error does not show whether the node has sent the request.
+    /// The result is also true for [`Remote`](Self::Remote), because the peer's handler may have
+    /// done a part of its work before the error. The result is always true for
+    /// [`WouldDeadlock`](Self::WouldDeadlock), because this error does not show whether the node
+    /// has sent the request.
     pub fn may_have_run(&self) -> bool {
         match self {
             Self::Timeout { .. }
@@ -722,7 +739,8 @@ pub enum RegisterError {
     /// messages, requests or streams.
     #[error("application {0:?} already has a handler of this kind")]
     HasHandler(String),
-    /// The [`App`](crate::App) is a [client](crate::Node::client), so a handler would never be called.
+    /// The [`App`](crate::App) is a [client](crate::Node::client), so a handler would never be
+    /// called.
     #[error("a client of {0:?} cannot have a handler; register the application instead")]
     Client(String),
     /// The node already has the maximum number of applications or query handlers.
@@ -760,8 +778,8 @@ impl From<SendErrorKind> for RequestError {
     }
 }
 
-/// The reason why a call to a running node failed, for example [`Node::join_cluster`](crate::Node::join_cluster) or
-/// [`Node::set_tags`](crate::Node::set_tags).
+/// The reason why a call to a running node failed, for example
+/// [`Node::join_cluster`](crate::Node::join_cluster) or [`Node::set_tags`](crate::Node::set_tags).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError {
@@ -779,8 +797,8 @@ pub enum CommandError {
     /// A seed, which is the address of another node, does not have the form `HOST:PORT`.
     #[error("{0:?} is not HOST:PORT")]
     InvalidSeed(String),
-    /// The call would exceed the maximum number of seeds (addresses of other nodes). The node keeps its
-    /// old seeds.
+    /// The call would exceed the maximum number of seeds (addresses of other nodes). The node keeps
+    /// its old seeds.
     #[error("more than {0} seeds")]
     TooManySeeds(usize),
     /// No seed answered. A seed is the address of another node. The list says why each seed failed.
@@ -796,8 +814,9 @@ pub enum CommandError {
     /// This node has no key with this id. The keys encrypt the gossip between nodes.
     #[error("no gossip key {0}")]
     UnknownKey(KeyId),
-    /// The node still encrypts gossip with this key. [`Node::remove_key`](crate::Node::remove_key) can remove neither
-    /// this key nor a newer one, because removing a key also removes all older keys.
+    /// The node still encrypts gossip with this key. [`Node::remove_key`](crate::Node::remove_key)
+    /// can remove neither this key nor a newer one, because removing a key also removes all older
+    /// keys.
     ///
     /// First call [`Node::rotate_key`](crate::Node::rotate_key), and wait until all members have
     /// the new key. Then remove the old keys.
@@ -818,16 +837,16 @@ pub enum CommandError {
     /// The node is shut down, or this process is a [forked child](crate#the-host-program).
     #[error("{}", why_stopped())]
     Stopped,
-    /// The deny-list names a CA that the node trusts, or that is above its own certificate or above a CA that it trusts.
-    /// First give the node an identity without those CAs.
+    /// The deny-list names a CA that the node trusts, or that is above its own certificate or above
+    /// a CA that it trusts. First give the node an identity without those CAs.
     #[error(
         "the deny-list names the CA {0}, which this node trusts or depends on; first take it and all CAs below it out of ca.pem"
     )]
     DeniedCa(CaId),
 }
 
-/// The reason why replacing a node's certificate failed. The node keeps its old certificate, unless the error is a
-/// timeout. After a timeout, the node may use either certificate.
+/// The reason why replacing a node's certificate failed. The node keeps its old certificate, unless
+/// the error is a timeout. After a timeout, the node may use either certificate.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RenewError {
@@ -862,8 +881,9 @@ pub enum EventError {
         /// The maximum size in bytes.
         max: usize,
     },
-    /// The query's filter, which selects the members to ask, is too large. Use a simpler filter, even if it selects too
-    /// many members. A member that should not answer can return `None` from its query handler.
+    /// The query's filter, which selects the members to ask, is too large. Use a simpler filter,
+    /// even if it selects too many members. A member that should not answer can return `None` from
+    /// its query handler.
     #[error("the filter takes {bytes} bytes, more than {max}")]
     FilterTooLarge {
         /// The encoded size of the filter. Each node name counts as its length plus two bytes. Each
@@ -872,7 +892,8 @@ pub enum EventError {
         /// The maximum size in bytes.
         max: usize,
     },
-    /// The query's timeout is shorter than 1 ms or longer than the maximum. The value is the maximum.
+    /// The query's timeout is shorter than 1 ms or longer than the maximum. The value is the
+    /// maximum.
     #[error("the timeout of a query must be between 1 ms and {0:?}")]
     InvalidTimeout(Duration),
     /// Too many earlier events of this node are waiting to be sent. Try again later.

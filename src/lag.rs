@@ -4,23 +4,24 @@
 //! is more work, which makes the host even busier. To break this cycle, a busy node starts fewer
 //! dials and handshakes at once, pings less often, and waits longer for answers.
 //!
-//! The measure is the *scheduling lag*: the longest delay with which a timer has fired recently. Every
-//! node has timers, so the measurement costs nothing.
+//! The measure is the *scheduling lag*: the longest delay with which a timer has fired recently.
+//! Every node has timers, so the measurement costs nothing.
 
 use std::time::{Duration, Instant};
 
-/// Timer delays are measured in periods of this length. The lag is the longest delay of a timer in the current
-/// period and the previous one.
+/// Timer delays are measured in periods of this length. The lag is the longest delay of a timer in
+/// the current period and the previous one.
 ///
-/// `PERIOD` is also the maximum lag. If a timer is even later, the process was probably paused. A pause tells little
-/// about the next seconds, so its exact length does not matter.
+/// `PERIOD` is also the maximum lag. If a timer is even later, the process was probably paused. A
+/// pause tells little about the next seconds, so its exact length does not matter.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// The timer delay at which a node slows down by a factor of two. It then dials half as many peers
 /// at the same time, for example. On a host that is not busy, the delay is below 5 ms.
 const HIGH_LAG: Duration = Duration::from_millis(50);
 
-/// The maximum slowdown. Even on a very busy host, a node does at least one eighth of its usual work.
+/// The maximum slowdown. Even on a very busy host, a node does at least one eighth of its usual
+/// work.
 const MAX_SLOWDOWN: u32 = 8;
 
 /// Measures how overloaded this node's host is, by how late this node's timers fire.
@@ -64,7 +65,8 @@ impl SchedulingLag {
         self.current.max(self.previous)
     }
 
-    /// Returns true if the host is so busy that this node slows itself down by a factor of two or more.
+    /// Returns true if the host is so busy that this node slows itself down by a factor of two or
+    /// more.
     pub fn is_high(&self) -> bool {
         self.delay() >= HIGH_LAG
     }

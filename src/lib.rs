@@ -1,12 +1,14 @@
 //! nodosum turns several processes into one cluster, from blocking Rust without an async runtime.
 //!
-//! Each process runs a *node*. Nodes find each other and detect failures by SWIM gossip. They talk over QUIC with mutual
-//! TLS, so each knows who is at the other end. Your program gets messages, requests, byte streams, shared state,
-//! distributed locks and leader election, and needs no separate server for them. nodosum keeps none of your data on disk.
+//! Each process runs a *node*. Nodes find each other and detect failures by SWIM gossip. They talk
+//! over QUIC with mutual TLS, so each knows who is at the other end. Your program gets messages,
+//! requests, byte streams, shared state, distributed locks and leader election, and needs no
+//! separate server for them. nodosum keeps none of your data on disk.
 //!
 //! # Two nodes that talk
 //!
-//! One node answers requests, and another joins it and asks. Here they share a process, so that you can run this as it is:
+//! One node answers requests, and another joins it and asks. Here they share a process, so that you
+//! can run this as it is:
 //!
 //! ```
 //! use std::time::Duration;
@@ -34,14 +36,16 @@
 //! }
 //! ```
 //!
-//! - An [`Identity`] proves the name of a node, which must be unique. These two come from the [`Secret`] of the cluster
-//!   `demo`. To pass it to another process, [`expose`](Secret::expose) it as text, and `parse` it there.
-//! - A *seed* is the QUIC address of any other node. Through it, a [`Node`] learns of all [members](Node::members), and
-//!   from then on its [events](Node::events) say who comes and goes.
-//! - Nodes talk under the name of an *application*, here `shout`. An [`App`] is your handle to it. One from `register` can
-//!   answer and ask, and one from `client` only asks.
-//! - A node listens on loopback by default. For a cluster of several hosts, [`bind`](Builder::bind) it to an address such as
-//!   `0.0.0.0:7946`. It uses that UDP port for QUIC, and the next one for gossip.
+//! - An [`Identity`] proves the name of a node, which must be unique. These two come from the
+//!   [`Secret`] of the cluster `demo`. To pass it to another process, [`expose`](Secret::expose) it
+//!   as text, and `parse` it there.
+//! - A *seed* is the QUIC address of any other node. Through it, a [`Node`] learns of all
+//!   [members](Node::members), and from then on its [events](Node::events) say who comes and goes.
+//! - Nodes talk under the name of an *application*, here `shout`. An [`App`] is your handle to it.
+//!   One from `register` can answer and ask, and one from `client` only asks.
+//! - A node listens on loopback by default. For a cluster of several hosts, [`bind`](Builder::bind)
+//!   it to an address such as `0.0.0.0:7946`. It uses that UDP port for QUIC, and the next one for
+//!   gossip.
 //!
 //! # Which way to talk
 //!
@@ -67,17 +71,19 @@
 //!
 //! # Stopping
 //!
-//! Call [`Node::shutdown`] before `main` ends, and keep your `App`s until then, because dropping one ends its application.
-//! The node refuses new work, works on what it has accepted, and then tells the others that it leaves. It gives up work that
-//! stalls or outlasts the timeout, and counts that in its [report](ShutdownReport). If `main` itself reads the messages of an
+//! Call [`Node::shutdown`] before `main` ends, and keep your `App`s until then, because dropping
+//! one ends its application. The node refuses new work, works on what it has accepted, and then
+//! tells the others that it leaves. It gives up work that stalls or outlasts the timeout, and
+//! counts that in its [report](ShutdownReport). If `main` itself reads the messages of an
 //! application, call [`App::close`] first, and read the rest of its channel.
 //!
-//! A process that just exits loses the messages that it has not sent yet, and the others need seconds to declare it dead.
-//! The library installs no signal handler, so catch SIGTERM yourself.
+//! A process that just exits loses the messages that it has not sent yet, and the others need
+//! seconds to declare it dead. The library installs no signal handler, so catch SIGTERM yourself.
 //!
 //! # Whom a node trusts
 //!
-//! A node accepts the peers that have a certificate from its cluster's certificate authority (CA). There are three ways to get one:
+//! A node accepts the peers that have a certificate from its cluster's certificate authority (CA).
+//! There are three ways to get one:
 //!
 //! | way | use | an intruder on one node |
 //! |---|---|---|
@@ -85,29 +91,33 @@
 //! | you give each node its files | [`Identity::from_dir`] | is that node, until you [deny it](Node::set_denied) |
 //! | some nodes issue and renew certificates | [`Enrollment`] | is that node too; on one that issues, can be any node |
 //!
-//! Every member may call every application. To restrict one, check [`Request::from`] in its handler.
-//! **Nobody outside the project has reviewed nodosum's security.**
+//! Every member may call every application. To restrict one, check [`Request::from`] in its
+//! handler. **Nobody outside the project has reviewed nodosum's security.**
 //!
 //! # Building, and supported systems
 //!
-//! QUIC comes from quiche, whose TLS library, BoringSSL, is compiled from source. So besides Rust 1.88 or newer, the build
-//! needs a C++ compiler, cmake 3.22 or newer, libclang and git. On Debian and Ubuntu:
+//! QUIC comes from quiche, whose TLS library, BoringSSL, is compiled from source. So besides Rust
+//! 1.88 or newer, the build needs a C++ compiler, cmake 3.22 or newer, libclang and git. On Debian
+//! and Ubuntu:
 //!
 //! ```sh
 //! apt-get install build-essential cmake libclang-dev git
 //! ```
 //!
-//! BoringSSL clashes with OpenSSL. If your program links both, for example through `native-tls`, the link fails with an
-//! error that says what to do. The simplest way out is to use rustls in place of OpenSSL.
+//! BoringSSL clashes with OpenSSL. If your program links both, for example through `native-tls`,
+//! the link fails with an error that says what to do. The simplest way out is to use rustls in
+//! place of OpenSSL.
 //!
-//! Use Linux in production. All tests run on x86-64, and a few on emulated aarch64. macOS and Windows get a slower back end
-//! that is meant for development, and has not run on a real Mac or on real Windows yet. The BSDs are not supported.
+//! Use Linux in production. All tests run on x86-64, and a few on emulated aarch64. macOS and
+//! Windows get a slower back end that is meant for development, and has not run on a real Mac or on
+//! real Windows yet. The BSDs are not supported.
 //!
 //! # Threads
 //!
-//! One thread, the *reactor*, runs membership. Each connection that applications use has a thread of its own, which blocks on its
-//! socket, and handlers run on further threads. [`Builder::workers`] lets a few threads serve all connections instead. The
-//! command `nodosum bench` measures both models on your machine, with 1 to 1,024 connections.
+//! One thread, the *reactor*, runs membership. Each connection that applications use has a thread
+//! of its own, which blocks on its socket, and handlers run on further threads.
+//! [`Builder::workers`] lets a few threads serve all connections instead. The command
+//! `nodosum bench` measures both models on your machine, with 1 to 1,024 connections.
 //!
 //! # The host program
 //!
@@ -128,24 +138,28 @@
 //!
 //! # Conventions
 //!
-//! Instead of setting a handler, you can read [`App::messages`], [`App::streams`] and [`App::datagrams`] on threads of your own.
-//! They are channels of the crate `crossbeam_channel`, so `select!` waits for several. A subscription, such as [`Events`],
-//! has its channel in `receiver()`.
+//! Instead of setting a handler, you can read [`App::messages`], [`App::streams`] and
+//! [`App::datagrams`] on threads of your own. They are channels of the crate `crossbeam_channel`,
+//! so `select!` waits for several. A subscription, such as [`Events`], has its channel in
+//! `receiver()`.
 //!
-//! The [modules](#modules) group the types that calls take and return. Apart from `ca`, `explain` and `testing`, you can also
-//! import their items from the root: `nodosum::RequestError` is `nodosum::errors::RequestError`.
+//! The [modules](#modules) group the types that calls take and return. Apart from `ca`, `explain`
+//! and `testing`, you can also import their items from the root: `nodosum::RequestError` is
+//! `nodosum::errors::RequestError`.
 //!
-//! Every function of [`Node`] or [`App`] that blocks has a timeout. Every queue has a maximum size. If a queue is
-//! full, the sender waits or gets an error, or the node drops the item and counts the loss.
+//! Every function of [`Node`] or [`App`] that blocks has a timeout. Every queue has a maximum size.
+//! If a queue is full, the sender waits or gets an error, or the node drops the item and counts the
+//! loss.
 //!
-//! The library prints nothing and sets no logger. It logs through the crate `log`, with
-//! key-value pairs. The log targets are `swim`, `mesh`, `transport`, `reactor`, `node`, `lease`, `state` and `http`.
-//! They have no prefix, so a filter for `env_logger` looks like `RUST_LOG=warn,swim=debug`.
+//! The library prints nothing and sets no logger. It logs through the crate `log`, with key-value
+//! pairs. The log targets are `swim`, `mesh`, `transport`, `reactor`, `node`, `lease`, `state` and
+//! `http`. They have no prefix, so a filter for `env_logger` looks like `RUST_LOG=warn,swim=debug`.
 //!
 //! # Features
 //!
-//! - `node` (default): the program `nodosum` with `srv`, `ca`, `serde` and `http`. Set `default-features = false` if you need
-//!   only the library, which includes secrets and the renewal of certificates.
+//! - `node` (default): the program `nodosum` with `srv`, `ca`, `serde` and `http`. Set
+//!   `default-features = false` if you need only the library, which includes secrets and the
+//!   renewal of certificates.
 //! - `srv`: finds seeds through DNS SRV records.
 //! - `ca`: creates CAs, certificates and join tokens, in [`ca`], and lets a node be an issuer.
 //! - `serde`: implements `Serialize` and `Deserialize` for [`NodeId`] and [`ClusterName`].
@@ -174,7 +188,8 @@ pub mod ca;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-// Import these through `unversioned`. They are public here because existing programs use these paths.
+// Import these through `unversioned`. They are public here because existing programs use these
+// paths.
 #[doc(hidden)]
 pub mod cluster;
 #[doc(hidden)]
@@ -200,8 +215,8 @@ pub mod wire;
 
 pub use apps::{app::App, leases::Lease};
 pub use bytes::Bytes;
-/// The crate whose channels deliver events, messages and streams. Use `nodosum::crossbeam_channel::select!` to wait for
-/// several channels at the same time.
+/// The crate whose channels deliver events, messages and streams. Use
+/// `nodosum::crossbeam_channel::select!` to wait for several channels at the same time.
 pub use crossbeam_channel;
 pub use delivery::{inbox::Message, request::Request, stream::Stream};
 pub use names::NodeId;
@@ -355,8 +370,8 @@ pub mod explain {
     pub use crate::membership::{Accused, Case, Doubt, Ending, Verdict};
 }
 
-/// The one entrance to the internals, for the program `nodosum`, tests, simulations and benchmarks. Any new version of
-/// the library can change them.
+/// The one entrance to the internals, for the program `nodosum`, tests, simulations and benchmarks.
+/// Any new version of the library can change them.
 #[doc(hidden)]
 pub mod unversioned {
     #[cfg(all(unix, feature = "testing"))]

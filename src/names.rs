@@ -22,8 +22,9 @@ pub(crate) fn full_name(node: &NodeId, cluster: &ClusterName) -> String {
     format!("{node}.{cluster}.{NAME_SUFFIX}")
 }
 
-/// Gives an address the one form in which it can be compared. An IPv4-mapped IPv6 address, such as `::ffff:192.0.2.1`,
-/// becomes the IPv4 address. Only a link-local address keeps its scope id, because the system reports none for other senders.
+/// Gives an address the one form in which it can be compared. An IPv4-mapped IPv6 address, such as
+/// `::ffff:192.0.2.1`, becomes the IPv4 address. Only a link-local address keeps its scope id,
+/// because the system reports none for other senders.
 pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     match addr.ip().to_canonical() {
         IpAddr::V6(ip) if ip.is_unicast_link_local() => addr,
@@ -248,8 +249,8 @@ impl fmt::Display for Fingerprint {
 
 debug_as_display!(Fingerprint);
 
-/// Identifies a CA: the first eight bytes of its key identifier. The CAs of one cluster all have the same name, so
-/// people tell them apart by this id.
+/// Identifies a CA: the first eight bytes of its key identifier. The CAs of one cluster all have
+/// the same name, so people tell them apart by this id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CaId(pub [u8; 8]);
 

@@ -1,9 +1,9 @@
 //! Runs a cluster inside a test, with partitions, pauses and crashes.
 //!
-//! The nodes are real, and talk over loopback. They need no root, no files and no fixed ports, so tests can run in
-//! parallel. Their failure detector is four times as fast as usual.
-//! So members are declared dead within about three seconds, whereas a short partition goes
-//! unnoticed in production. To test with network delay and packet loss, use network namespaces.
+//! The nodes are real, and talk over loopback. They need no root, no files and no fixed ports, so
+//! tests can run in parallel. Their failure detector is four times as fast as usual. So members are
+//! declared dead within about three seconds, whereas a short partition goes unnoticed in
+//! production. To test with network delay and packet loss, use network namespaces.
 //!
 //! ```
 //! use nodosum::testing::Cluster;
@@ -25,10 +25,10 @@
 //! assert_eq!(known_to_n1(&cluster), 0);
 //! ```
 //!
-//! A node takes 5 file descriptors on Linux, and 2 or 3 more for each peer. So three nodes take about 30, and ten take
-//! 230 to 320. Many systems allow a process only 1,024, which all parallel tests share. So a cluster raises the soft limit
-//! of its process to the hard limit, which `ulimit -Hn` shows.
-//! If that is low too, run fewer tests at once with `--test-threads`.
+//! A node takes 5 file descriptors on Linux, and 2 or 3 more for each peer. So three nodes take
+//! about 30, and ten take 230 to 320. Many systems allow a process only 1,024, which all parallel
+//! tests share. So a cluster raises the soft limit of its process to the hard limit, which
+//! `ulimit -Hn` shows. If that is low too, run fewer tests at once with `--test-threads`.
 //!
 //! Like an assertion, every function here panics with a reason if it fails.
 
@@ -54,7 +54,8 @@ use crate::{
     transport::socket::gate::Network,
 };
 
-/// The limit for every wait. A cluster normally converges within seconds, but the hosts of CI services can be slow.
+/// The limit for every wait. A cluster normally converges within seconds, but the hosts of CI
+/// services can be slow.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a node that stops waits for streams and channels on which nothing moves.
@@ -74,8 +75,9 @@ type Start<P> = dyn FnMut(&NodeId, Builder) -> Result<(Node, P), Box<dyn Error>>
 ///
 /// `P` is what your program keeps for each node; see [`run`](Self::run).
 ///
-/// Threads can share a cluster by reference, as in [`std::thread::scope`], if they can share `P`. So clients can work
-/// while another thread causes partitions and pauses. To crash a node meanwhile, call [`Node::abort`].
+/// Threads can share a cluster by reference, as in [`std::thread::scope`], if they can share `P`.
+/// So clients can work while another thread causes partitions and pauses. To crash a node
+/// meanwhile, call [`Node::abort`].
 #[must_use = "the nodes stop when the cluster is dropped"]
 pub struct Cluster<P = ()> {
     authority: CertificateAuthority,
@@ -101,9 +103,11 @@ impl Cluster {
         Self::start_with(count, |_, builder| builder)
     }
 
-    /// Like [`start`](Self::start), but `configure` can change the builder of each node, also at a restart.
+    /// Like [`start`](Self::start), but `configure` can change the builder of each node, also at a
+    /// restart.
     ///
-    /// The builder has its identity, address and seeds already. [`Builder::profile`] brings back the usual timers.
+    /// The builder has its identity, address and seeds already. [`Builder::profile`] brings back
+    /// the usual timers.
     #[track_caller]
     pub fn start_with(
         count: usize,
@@ -118,9 +122,9 @@ impl Cluster {
 impl<P> Cluster<P> {
     /// Starts your program `count` times, and waits until the nodes have converged.
     ///
-    /// `start` does what `main` would do with the builder: it registers applications, starts the node, and returns it
-    /// with whatever must stay alive. It runs again at each restart. The programs start one after the other, so
-    /// `start` must not wait for later ones.
+    /// `start` does what `main` would do with the builder: it registers applications, starts the
+    /// node, and returns it with whatever must stay alive. It runs again at each restart. The
+    /// programs start one after the other, so `start` must not wait for later ones.
     ///
     /// ```
     /// use nodosum::testing::{Cluster, TIMEOUT};
@@ -180,8 +184,8 @@ impl<P> Cluster<P> {
         self.processes().map(|process| &process.program)
     }
 
-    /// Starts one more node, with the next name. Does not wait until it has joined. During a partition, the node is
-    /// with those that were not cut off.
+    /// Starts one more node, with the next name. Does not wait until it has joined. During a
+    /// partition, the node is with those that were not cut off.
     #[track_caller]
     pub fn add(&mut self) -> &Node {
         let name = format!("n{}", self.hosts.len() + 1);
@@ -192,10 +196,11 @@ impl<P> Cluster<P> {
         self.restart(&name)
     }
 
-    /// Cuts these nodes off from all others. They still reach each other. Each call makes one more side.
+    /// Cuts these nodes off from all others. They still reach each other. Each call makes one more
+    /// side.
     ///
-    /// Datagrams between the sides vanish without an error, so the nodes need a moment to notice. A node stays on its
-    /// side when it restarts.
+    /// Datagrams between the sides vanish without an error, so the nodes need a moment to notice. A
+    /// node stays on its side when it restarts.
     #[track_caller]
     pub fn partition(&self, names: &[&str]) {
         let mut nodes = Vec::new();
@@ -207,8 +212,8 @@ impl<P> Cluster<P> {
 
     /// Makes the datagrams from one node to another vanish. The other direction still works.
     ///
-    /// No connection between the two survives that. But they stay members for each other as long as a third node reaches
-    /// both.
+    /// No connection between the two survives that. But they stay members for each other as long as
+    /// a third node reaches both.
     #[track_caller]
     pub fn cut(&self, from: &str, to: &str) {
         let from = self.hosts[self.index(from)].name.clone();
@@ -216,7 +221,8 @@ impl<P> Cluster<P> {
         self.network.cut(from, to);
     }
 
-    /// Ends all partitions and cuts. The nodes dial each other at once, instead of after their backoff.
+    /// Ends all partitions and cuts. The nodes dial each other at once, instead of after their
+    /// backoff.
     pub fn heal(&self) {
         self.network.heal();
         for node in self.nodes() {
@@ -224,11 +230,12 @@ impl<P> Cluster<P> {
         }
     }
 
-    /// Pauses a node, much as SIGSTOP or the migration of a virtual machine does. It sends and receives nothing, and
-    /// its view of the members stands still. The others declare it dead, and its leases expire.
+    /// Pauses a node, much as SIGSTOP or the migration of a virtual machine does. It sends and
+    /// receives nothing, and its view of the members stands still. The others declare it dead, and
+    /// its leases expire.
     ///
-    /// The threads of your program keep running, so they can act on that old view. Calls that need the node's own
-    /// thread, such as [`Node::set_tags`], time out.
+    /// The threads of your program keep running, so they can act on that old view. Calls that need
+    /// the node's own thread, such as [`Node::set_tags`], time out.
     #[track_caller]
     pub fn pause(&self, name: &str) {
         self.network.pause(self.node(name).id().clone());
@@ -256,8 +263,8 @@ impl<P> Cluster<P> {
         self.remove_process(name);
     }
 
-    /// Lets a node leave the cluster and shut down. Then drops its program. Streams and channels on which nothing
-    /// moves are given up after 6 s.
+    /// Lets a node leave the cluster and shut down. Then drops its program. Streams and channels on
+    /// which nothing moves are given up after 6 s.
     #[track_caller]
     pub fn stop(&mut self, name: &str) {
         let node = self.node(name);
@@ -266,8 +273,8 @@ impl<P> Cluster<P> {
         self.remove_process(name);
     }
 
-    /// Starts a node again, as a new process with new ports. Crashes it first if it runs, so that the others have no
-    /// time to declare it dead. Does not wait until it has joined.
+    /// Starts a node again, as a new process with new ports. Crashes it first if it runs, so that
+    /// the others have no time to declare it dead. Does not wait until it has joined.
     #[track_caller]
     pub fn restart(&mut self, name: &str) -> &Node {
         let index = self.index(name);
@@ -289,13 +296,16 @@ impl<P> Cluster<P> {
 
     /// Waits until each running node sees the cluster as it is:
     ///
-    /// - The running nodes on its side are alive and reachable, and it has their tags and their shared state.
+    /// - The running nodes on its side are alive and reachable, and it has their tags and their
+    ///   shared state.
     /// - All other nodes are dead or have left. That includes the paused ones.
     ///
-    /// It ignores the view of a paused node, and what the two ends of a [`cut`](Self::cut) think of each other.
+    /// It ignores the view of a paused node, and what the two ends of a [`cut`](Self::cut) think of
+    /// each other.
     ///
-    /// What your program does in reaction can come later; wait for that with [`eventually`]. State that changes all the
-    /// time need not stand still: this call waits for what was written before it.
+    /// What your program does in reaction can come later; wait for that with [`eventually`]. State
+    /// that changes all the time need not stand still: this call waits for what was written before
+    /// it.
     #[track_caller]
     pub fn wait_converged(&self) {
         let written: Vec<Written<'_>> = self.nodes().map(Written::of).collect();

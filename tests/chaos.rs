@@ -1,10 +1,12 @@
-//! Runs short versions of some fault tests at the same time. Each starts a cluster of real processes in its own network
-//! namespaces. `./run bench chaos --matrix` runs all fault tests in full length.
+//! Runs short versions of some fault tests at the same time. Each starts a cluster of real
+//! processes in its own network namespaces. `./run bench chaos --matrix` runs all fault tests in
+//! full length.
 //!
 //! This test needs root and the program `ip`. Without them, it prints that it was skipped.
 //!
-//! This file has its own `main`, because the program has two roles. Normally, it runs the tests. But the tests also
-//! start the same program on each simulated host. There, the program is an application that uses nodosum.
+//! This file has its own `main`, because the program has two roles. Normally, it runs the tests.
+//! But the tests also start the same program on each simulated host. There, the program is an
+//! application that uses nodosum.
 
 #![expect(clippy::print_stderr, reason = "what was seen is worth reading")]
 

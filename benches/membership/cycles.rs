@@ -1,13 +1,14 @@
-//! Measures the longest cycle of a real node's reactor. The *reactor* is the thread that makes a node's decisions. A
-//! *cycle* is a time in which the reactor computes without a pause. Cycles must stay short, even when thousands of
-//! members come or go at once.
+//! Measures the longest cycle of a real node's reactor. The *reactor* is the thread that makes a
+//! node's decisions. A *cycle* is a time in which the reactor computes without a pause. Cycles must
+//! stay short, even when thousands of members come or go at once.
 //!
-//! One peer tells the node about all these members, as a seed does for a node that joins. Their certificates are real.
-//! Their addresses are on loopback, and nobody answers there, so the node dials them and begins to suspect them. Then
-//! the node is told to reject all their certificates.
+//! One peer tells the node about all these members, as a seed does for a node that joins. Their
+//! certificates are real. Their addresses are on loopback, and nobody answers there, so the node
+//! dials them and begins to suspect them. Then the node is told to reject all their certificates.
 //!
-//! Meanwhile another thread asks the node a cheap question again and again, and measures how much CPU time the reactor
-//! uses before each answer. The largest value is the longest cycle. CPU time leaves out what else the machine does.
+//! Meanwhile another thread asks the node a cheap question again and again, and measures how much
+//! CPU time the reactor uses before each answer. The largest value is the longest cycle. CPU time
+//! leaves out what else the machine does.
 
 use std::{
     collections::BTreeMap,

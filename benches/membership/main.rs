@@ -1,7 +1,8 @@
 //! Runs the experiments of docs/internals/GOSSIP-BENCHMARKS.md: `./run bench membership`.
 //!
-//! Time is simulated, so a busy machine changes no figure, and the same seeds give the same figures. Only E15 runs a
-//! real node against the real clock. `./run bench serf` compares real nodes with Serf.
+//! Time is simulated, so a busy machine changes no figure, and the same seeds give the same
+//! figures. Only E15 runs a real node against the real clock. `./run bench serf` compares real
+//! nodes with Serf.
 
 #![expect(
     clippy::print_stdout,

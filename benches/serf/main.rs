@@ -1,7 +1,8 @@
 //! Compares real nodes with real agents of HashiCorp's Serf: `./run bench serf`.
 //!
-//! Both clusters run on loopback, one after the other, with encrypted gossip and the profile `lan`. Each time runs from
-//! the start of a command, or from a signal, until the last process has printed a line about it.
+//! Both clusters run on loopback, one after the other, with encrypted gossip and the profile `lan`.
+//! Each time runs from the start of a command, or from a signal, until the last process has printed
+//! a line about it.
 
 #![expect(
     clippy::print_stdout,

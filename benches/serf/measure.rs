@@ -87,7 +87,8 @@ impl Bench<'_> {
         Ok(ended - began)
     }
 
-    /// Sends a signal to the last running node, and measures the time until the others have declared it dead.
+    /// Sends a signal to the last running node, and measures the time until the others have
+    /// declared it dead.
     fn time_failure(&mut self, signal: Signal) -> Outcome<Duration> {
         self.running -= 1;
         let victim = self.running;

@@ -1,4 +1,5 @@
-//! Counts what a cluster sends, by the counters of the loopback device. So nothing else should use that meanwhile.
+//! Counts what a cluster sends, by the counters of the loopback device. So nothing else should use
+//! that meanwhile.
 
 use std::fs;
 

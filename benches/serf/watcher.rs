@@ -13,8 +13,9 @@ use rustix::process::Pid;
 
 use crate::Outcome;
 
-/// The longest wait for all processes to report something. Serf's slowest verdict takes half a minute.
-/// An agent of Serf that has missed a join learns of it only at a periodic sync, which can take minutes among 100.
+/// The longest wait for all processes to report something. Serf's slowest verdict takes half a
+/// minute. An agent of Serf that has missed a join learns of it only at a periodic sync, which can
+/// take minutes among 100.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 
 struct Line {
@@ -73,7 +74,8 @@ impl Watcher {
         while self.lines.try_recv().is_ok() {}
     }
 
-    /// Waits until each of `nodes` has printed `count` lines that contain `text`. Returns the time of the last.
+    /// Waits until each of `nodes` has printed `count` lines that contain `text`. Returns the time
+    /// of the last.
     pub(crate) fn await_lines(
         &self,
         nodes: impl Iterator<Item = usize>,

@@ -19,7 +19,8 @@ use crate::{
     watcher::{TIMEOUT, Watcher},
 };
 
-/// Below the range from which the kernel picks ports, so that no agent takes one before its owner has started.
+/// Below the range from which the kernel picks ports, so that no agent takes one before its owner
+/// has started.
 const PORTS: Range<u16> = 21_000..30_000;
 
 struct Agents {

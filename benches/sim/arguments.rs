@@ -109,7 +109,8 @@ impl Arguments {
         Ok(())
     }
 
-    /// Refuses options that would have no effect, because the run would then pass without the test that was asked for.
+    /// Refuses options that would have no effect, because the run would then pass without the test
+    /// that was asked for.
     fn check(&self) -> Result<(), &'static str> {
         let plays_one = self.seed.is_some() || self.script.is_some();
         if self.plan().seeds.is_empty() {

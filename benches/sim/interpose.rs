@@ -1,10 +1,11 @@
-//! Defines functions of the C library, so that simulated threads reach the [`kernel`] of the transport's world.
+//! Defines functions of the C library, so that simulated threads reach the [`kernel`] of the
+//! transport's world.
 //!
-//! The linker prefers these definitions for all code in the program: nodosum, quiche, BoringSSL and `std`. Threads that are
-//! not simulated get the real functions.
+//! The linker prefers these definitions for all code in the program: nodosum, quiche, BoringSSL and
+//! `std`. Threads that are not simulated get the real functions.
 //!
-//! **A program with this file has predictable keys.** So it is no part of the library or the kit, and only the simulator and
-//! its tests include it. `tests/project/interposition.rs` checks that.
+//! **A program with this file has predictable keys.** So it is no part of the library or the kit,
+//! and only the simulator and its tests include it. `tests/project/interposition.rs` checks that.
 
 #![expect(unsafe_code, reason = "these functions take the raw pointers of C")]
 
@@ -29,8 +30,8 @@ use kit::worlds::transport::kernel::{
 use libc::{pthread_t, sockaddr_in, socklen_t, timespec};
 use rustix::io::{Errno, Result};
 
-/// Defines each function. Its body runs only on simulated threads, and can call the real function by the same name. An error
-/// becomes `errno` and the result -1.
+/// Defines each function. Its body runs only on simulated threads, and can call the real function
+/// by the same name. An error becomes `errno` and the result -1.
 macro_rules! interpose {
     ($(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty $body:block)*) => {$(
         #[unsafe(no_mangle)]
@@ -39,8 +40,9 @@ macro_rules! interpose {
             // A `OnceLock` could wait, and so call one of these functions.
             static REAL: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
 
-            // SAFETY: Each signature is that of the C library, and callers keep its contract. A body uses a pointer or a
-            // descriptor only as the real function would, and only until it returns.
+            // SAFETY: Each signature is that of the C library, and callers keep its contract. A
+            // body uses a pointer or a descriptor only as the real function would, and only until
+            // it returns.
             unsafe {
                 if REAL.load(Relaxed).is_null() {
                     let name = concat!(stringify!($name), "\0");
@@ -93,9 +95,11 @@ struct Start {
 }
 
 unsafe extern "C" fn start_thread(start: *mut c_void) -> *mut c_void {
-    // SAFETY: `pthread_create` has made the box for this call, from a routine and the argument that belongs to it.
+    // SAFETY: `pthread_create` has made the box for this call, from a routine and the argument that
+    // belongs to it.
     unsafe {
-        // Otherwise a thread would preempt the one that has chosen it, which is about to sleep anyway.
+        // Otherwise a thread would preempt the one that has chosen it, which is about to sleep
+        // anyway.
         libc::sched_setscheduler(0, libc::SCHED_BATCH, &mem::zeroed());
         let start = Box::from_raw(start.cast::<Start>());
         start.thread.run(|| {

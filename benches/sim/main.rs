@@ -1,10 +1,11 @@
 //! Simulates many clusters and looks for bugs: `./run bench sim`.
 //!
-//! It plays many random scripts, or one script from a seed or a file. A script describes a cluster and what goes wrong in
-//! it. With `--shrink`, the program looks for a shorter script that still breaks an invariant.
+//! It plays many random scripts, or one script from a seed or a file. A script describes a cluster
+//! and what goes wrong in it. With `--shrink`, the program looks for a shorter script that still
+//! breaks an invariant.
 //!
-//! The exit code is 1 if an invariant was broken. It is also 1 if the random scripts never caused a situation that they
-//! should test.
+//! The exit code is 1 if an invariant was broken. It is also 1 if the random scripts never caused a
+//! situation that they should test.
 
 #![expect(
     clippy::print_stdout,

@@ -83,7 +83,8 @@ fn seeds_in_words(seeds: Option<u64>) -> String {
     seeds.map_or_else(|| "none".to_owned(), |seeds| seeds.to_string())
 }
 
-/// Returns how many seeds, counted from `from`, were needed to find the bug. Returns `None` if no seed found it.
+/// Returns how many seeds, counted from `from`, were needed to find the bug. Returns `None` if no
+/// seed found it.
 fn seeds_to_catch(plant: &Planted, from: u64, seeds: u64) -> Result<Option<u64>, String> {
     let mut with_bug = simulation(plant, from, seeds);
     with_bug.env(planted::SWITCH, &plant.name);
@@ -132,8 +133,8 @@ fn copy() -> PathBuf {
     Path::new(ROOT).join("target/planted")
 }
 
-/// Copies a folder of the checkout, with the content in `changed` for those files. Writes only what differs, because
-/// cargo builds again what was written.
+/// Copies a folder of the checkout, with the content in `changed` for those files. Writes only what
+/// differs, because cargo builds again what was written.
 fn copy_source(folder: &Path, changed: &BTreeMap<PathBuf, String>) -> io::Result<()> {
     fs::create_dir_all(copy().join(folder))?;
     for entry in fs::read_dir(Path::new(ROOT).join(folder))? {

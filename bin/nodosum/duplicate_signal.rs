@@ -1,7 +1,8 @@
 //! Recognises the second copy of one SIGTERM.
 //!
-//! systemd stops a container by signalling each of its processes. The child of the container's init then gets SIGTERM
-//! twice: directly, and passed on. It must not take that for the second signal with which a person demands haste.
+//! systemd stops a container by signalling each of its processes. The child of the container's init
+//! then gets SIGTERM twice: directly, and passed on. It must not take that for the second signal
+//! with which a person demands haste.
 
 use std::{os::unix::process::parent_id, time::Duration};
 

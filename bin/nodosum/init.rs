@@ -1,10 +1,12 @@
 //! Makes every command a good process 1, as which it runs in a container.
 //!
-//! Process 1 differs from all others in two ways. The kernel drops each signal for which it has no handler, so SIGTERM
-//! would not end a command that waits. And it inherits all orphans, which stay zombies until it reaps them.
+//! Process 1 differs from all others in two ways. The kernel drops each signal for which it has no
+//! handler, so SIGTERM would not end a command that waits. And it inherits all orphans, which stay
+//! zombies until it reaps them.
 //!
-//! So no command runs as process 1. That process starts the program again, and serves as its init under the name
-//! `nd-init`: it passes signals on, reaps all children, and exits when the command does.
+//! So no command runs as process 1. That process starts the program again, and serves as its init
+//! under the name `nd-init`: it passes signals on, reaps all children, and exits when the command
+//! does.
 
 use std::{
     env,
@@ -29,7 +31,8 @@ use crate::{
     sys,
 };
 
-/// The longest sleep. It matters only if the caller has blocked SIGCHLD, so that the exit of a child wakes nobody.
+/// The longest sleep. It matters only if the caller has blocked SIGCHLD, so that the exit of a
+/// child wakes nobody.
 const MAX_SLEEP: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
@@ -39,8 +42,8 @@ type Signals = SignalDelivery<UnixStream, WithRawSiginfo>;
 
 /// Returns true if this process must be the init of its command.
 pub(crate) fn is_needed() -> bool {
-    // systemd takes the notifications of a service only from the process that it has started. And without `/proc`, the
-    // program cannot find its own file.
+    // systemd takes the notifications of a service only from the process that it has started. And
+    // without `/proc`, the program cannot find its own file.
     process::id() == 1 && env::var_os("NOTIFY_SOCKET").is_none() && env::current_exe().is_ok()
 }
 
@@ -55,7 +58,8 @@ fn supervise() -> io::Result<Exit> {
     let (read, write) = UnixStream::pair()?;
     let mut signals = Signals::with_pipe(read, write, WithRawSiginfo, caught)?;
 
-    // The environment may have a secret, which no job may read in `/proc`. Like the node, this goes on after an error.
+    // The environment may have a secret, which no job may read in `/proc`. Like the node, this goes
+    // on after an error.
     let _ = sys::forbid_core_dumps();
     let command = spawn()?;
     // `pkill nodosum` must not signal both processes.
@@ -87,8 +91,8 @@ fn spawn() -> io::Result<Pid> {
     }
     command.args(words);
 
-    // In a process group of its own, the command gets a signal for our group only once, from us. But a terminal lets
-    // only our group read.
+    // In a process group of its own, the command gets a signal for our group only once, from us.
+    // But a terminal lets only our group read.
     if File::open("/dev/tty").is_err() {
         command.process_group(0);
     }
@@ -97,7 +101,8 @@ fn spawn() -> io::Result<Pid> {
 
 fn forward(signals: &mut Signals, command: Pid) {
     for info in signals.pending() {
-        // A terminal sends Ctrl-C and its like to the whole group, but a hangup only to the leader of the session.
+        // A terminal sends Ctrl-C and its like to the whole group, but a hangup only to the leader
+        // of the session.
         let has_reached_command = sys::is_sent_by_kernel(info.si_code) && info.si_signo != SIGHUP;
         if info.si_signo == SIGCHLD || has_reached_command {
             continue;

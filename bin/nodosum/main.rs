@@ -1,13 +1,15 @@
-//! The program `nodosum`. It runs a node, sends commands to running nodes, creates certificates and demonstrates a
-//! cluster.
+//! The program `nodosum`. It runs a node, sends commands to running nodes, creates certificates and
+//! demonstrates a cluster.
 //!
-//! [`args`] defines the command line. `main` calls the function for the command that the user has typed. The commands
-//! in [`ask`] connect to the [`admin`] socket of a running node. The commands `run`, `demo` and `bench` start new
-//! nodes. As process 1 of a container, the program runs its command in a child; see [`init`].
+//! [`args`] defines the command line. `main` calls the function for the command that the user has
+//! typed. The commands in [`ask`] connect to the [`admin`] socket of a running node. The commands
+//! `run`, `demo` and `bench` start new nodes. As process 1 of a container, the program runs its
+//! command in a child; see [`init`].
 //!
-//! The commands do not end the process themselves. They return an [`Exit`], and `main` converts it to the exit code.
-//! There are two exceptions. If a second SIGTERM or SIGINT signal arrives, [`signals`](serve::signals) ends the process
-//! immediately. And [`lock`] dies of the Ctrl-C that has killed its command.
+//! The commands do not end the process themselves. They return an [`Exit`], and `main` converts it
+//! to the exit code. There are two exceptions. If a second SIGTERM or SIGINT signal arrives,
+//! [`signals`](serve::signals) ends the process immediately. And [`lock`] dies of the Ctrl-C that
+//! has killed its command.
 
 // Parts of the admin client and of the clock serve only `nodosum lock`, which needs Linux.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
@@ -85,7 +87,8 @@ fn parse(mut command: clap::Command) -> Result<Cli, clap::Error> {
 
 /// Prints the failure of a command, if it has failed, and returns its exit code.
 fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
-    // Flushes the buffered log lines before the error message is printed, because they often explain the error.
+    // Flushes the buffered log lines before the error message is printed, because they often
+    // explain the error.
     log::logger().flush();
     let exit = outcome.unwrap_or_else(|failure| {
         report(&failure);
@@ -109,8 +112,8 @@ fn report(failure: &Failure) {
         LogFormat::Text => failure.painted(Paint::stderr()),
         LogFormat::Json | LogFormat::Container => failure.to_string(),
     };
-    // An empty message means that the reader of standard output has closed the pipe, as `head` does. That is not an
-    // error, so nothing is printed.
+    // An empty message means that the reader of standard output has closed the pipe, as `head`
+    // does. That is not an error, so nothing is printed.
     if !text.is_empty() {
         // Somebody may have typed a secret in the place of a file name.
         let text = nodosum::unversioned::trust::redact(&text);
@@ -120,8 +123,8 @@ fn report(failure: &Failure) {
     }
 }
 
-/// Changes an error message from clap to the format of all other nodosum errors. In this format, advice follows the
-/// word `hint:` on a separate line.
+/// Changes an error message from clap to the format of all other nodosum errors. In this format,
+/// advice follows the word `hint:` on a separate line.
 fn in_our_words(text: &str) -> String {
     let text = text
         .strip_prefix("error: ")

@@ -1,7 +1,7 @@
 //! Remembers what came from a pipe, such as `--denied-file <(cat denied.d/*)`.
 //!
-//! A node reads its files several times: to check them, to start, and at each reload. A pipe is empty the second time,
-//! and an empty deny-list admits everybody.
+//! A node reads its files several times: to check them, to start, and at each reload. A pipe is
+//! empty the second time, and an empty deny-list admits everybody.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,8 @@ use std::{
 use nodosum::unversioned::{text_file, trust::identity::read_file};
 use parking_lot::Mutex;
 
-/// An error stays too, because a second attempt would get only the rest of the text. Settings name few paths.
+/// An error stays too, because a second attempt would get only the rest of the text. Settings name
+/// few paths.
 static READ: Mutex<BTreeMap<PathBuf, Result<Vec<u8>, String>>> = Mutex::new(BTreeMap::new());
 
 /// Returns whether `path` can be read only once. That includes terminals and sockets.

@@ -26,8 +26,9 @@ pub(crate) const HAS_PROC: bool = cfg!(target_os = "linux");
 /// True if the system can tell which process is at the other end of a Unix socket.
 pub(crate) const NAMES_PEER_PROCESS: bool = cfg!(target_os = "linux");
 
-/// Returns the signals that people and service managers send to a job, except for those that this process ignores. A
-/// child inherits an ignored signal but not a handler, so a handler for SIGHUP would undo `nohup`.
+/// Returns the signals that people and service managers send to a job, except for those that this
+/// process ignores. A child inherits an ignored signal but not a handler, so a handler for SIGHUP
+/// would undo `nohup`.
 pub(crate) fn forwarded_signals() -> io::Result<Vec<i32>> {
     let mut forwarded = Vec::new();
     for signal in [
@@ -75,17 +76,20 @@ mod linux {
         SocketAddr::from_abstract_name(name)
     }
 
-    /// `RLIMIT_CORE` is not enough, because the kernel ignores that limit if it pipes core dumps to a program.
+    /// `RLIMIT_CORE` is not enough, because the kernel ignores that limit if it pipes core dumps to
+    /// a program.
     pub(crate) fn forbid_core_dumps() -> io::Result<()> {
         Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
     }
 
-    /// Undoes [`forbid_core_dumps`], which also closes this process's directory in `/proc` to others.
+    /// Undoes [`forbid_core_dumps`], which also closes this process's directory in `/proc` to
+    /// others.
     pub(crate) fn allow_inspection() {
         let _ = set_dumpable_behavior(DumpableBehavior::Dumpable);
     }
 
-    /// Returns those of `files` that another user may not read. A thread becomes that user, so the kernel decides.
+    /// Returns those of `files` that another user may not read. A thread becomes that user, so the
+    /// kernel decides.
     pub(crate) fn unreadable_for(
         uid: u32,
         gid: u32,
@@ -109,12 +113,14 @@ mod linux {
         let _ = rustix::thread::set_name(name);
     }
 
-    /// Returns true if a signal with this `si_code` comes from no process, such as the one for Ctrl-C.
+    /// Returns true if a signal with this `si_code` comes from no process, such as the one for
+    /// Ctrl-C.
     pub(crate) fn is_sent_by_kernel(code: i32) -> bool {
         code == libc::SI_KERNEL
     }
 
-    /// Reads the mask of ignored signals, whose lowest bit stands for signal 1; see `proc_pid_status(5)`.
+    /// Reads the mask of ignored signals, whose lowest bit stands for signal 1; see
+    /// `proc_pid_status(5)`.
     pub(super) fn is_ignored(signal: i32) -> io::Result<bool> {
         let status = fs::read("/proc/self/status")?;
         let status = String::from_utf8_lossy(&status);
@@ -180,7 +186,8 @@ mod other {
         false
     }
 
-    /// Recognises only `nohup`, by its other effect: it leads stdout and stderr away from the terminal.
+    /// Recognises only `nohup`, by its other effect: it leads stdout and stderr away from the
+    /// terminal.
     #[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
     pub(super) fn is_ignored(signal: i32) -> io::Result<bool> {
         Ok(signal == SIGHUP && !io::stdout().is_terminal() && !io::stderr().is_terminal())

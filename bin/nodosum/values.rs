@@ -16,19 +16,19 @@ use nodosum::{ConnectionState, MemberStatus, NodeId, Profile};
 
 use crate::print::{self, Failure};
 
-/// The maximum timeout is one day. This limit prevents an overflow when the program adds a timeout to the current
-/// time.
+/// The maximum timeout is one day. This limit prevents an overflow when the program adds a timeout
+/// to the current time.
 pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The maximum value of `--leave-timeout` is one hour. If a node needed more time to stop, users would think that the
-/// node hangs.
+/// The maximum value of `--leave-timeout` is one hour. If a node needed more time to stop, users
+/// would think that the node hangs.
 const MAX_LEAVE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// The maximum validity of a certificate is 100 years.
 const MAX_VALIDITY: Duration = Duration::from_secs(36_500 * 24 * 60 * 60);
 
-/// Parses a duration such as `250ms`, `30s`, `1h 30m` or `90d`. One day (`1d`) is always 24 hours. Returns an error if
-/// the duration is longer than `longest`.
+/// Parses a duration such as `250ms`, `30s`, `1h 30m` or `90d`. One day (`1d`) is always 24 hours.
+/// Returns an error if the duration is longer than `longest`.
 fn duration(text: &str, longest: Duration) -> Result<Duration, String> {
     let example = "write it with a unit, such as 250ms, 30s or 90d";
     let span = text
@@ -49,7 +49,8 @@ pub(crate) fn timeout(text: &str) -> Result<Duration, String> {
     duration(text, MAX_TIMEOUT)
 }
 
-/// Parses the time that a command may run. Other tools read 0 as "no limit"; here it would end every run at once.
+/// Parses the time that a command may run. Other tools read 0 as "no limit"; here it would end
+/// every run at once.
 pub(crate) fn run_timeout(text: &str) -> Result<Duration, String> {
     let limit = timeout(text)?;
     if limit.is_zero() {
@@ -65,7 +66,8 @@ pub(crate) fn event_name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Parses the name that a node gives itself. A dot becomes `-`, so that the name of any pod in Kubernetes will do.
+/// Parses the name that a node gives itself. A dot becomes `-`, so that the name of any pod in
+/// Kubernetes will do.
 pub(crate) fn own_name(text: &str) -> Result<NodeId, String> {
     NodeId::new(&text.replace('.', "-")).map_err(|error| error.to_string())
 }
@@ -78,8 +80,8 @@ pub(crate) fn validity(text: &str) -> Result<Duration, String> {
     duration(text, MAX_VALIDITY)
 }
 
-/// Parses the time between two updates of the output: a number of seconds such as `2`, or a duration such as `500ms`.
-/// The minimum is 0.1 seconds, because nobody can read faster updates.
+/// Parses the time between two updates of the output: a number of seconds such as `2`, or a
+/// duration such as `500ms`. The minimum is 0.1 seconds, because nobody can read faster updates.
 pub(crate) fn watch_interval(text: &str) -> Result<Duration, String> {
     let interval = match text.parse::<f64>() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())?,
@@ -93,8 +95,9 @@ pub(crate) fn watch_interval(text: &str) -> Result<Duration, String> {
 
 /// Parses an IP address with a port, such as `10.0.0.1:7946` or `[fd00::1]:7946`.
 ///
-/// An IPv4 address can have brackets too. So the text `[$(POD_IP)]:7946` in a Kubernetes file works for IPv4 and for
-/// IPv6. An IPv6 address can contain the name of a network interface, such as `eth0` in `[fe80::1%eth0]:7946`.
+/// An IPv4 address can have brackets too. So the text `[$(POD_IP)]:7946` in a Kubernetes file works
+/// for IPv4 and for IPv6. An IPv6 address can contain the name of a network interface, such as
+/// `eth0` in `[fe80::1%eth0]:7946`.
 pub(crate) fn addr(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim();
     text.parse()
@@ -105,7 +108,8 @@ pub(crate) fn addr(text: &str) -> Result<SocketAddr, String> {
         })
 }
 
-/// Parses the forms that only [`addr`] knows: an IPv4 address in brackets, or an IPv6 address with an interface name.
+/// Parses the forms that only [`addr`] knows: an IPv4 address in brackets, or an IPv6 address with
+/// an interface name.
 fn in_brackets(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.strip_prefix('[')?.rsplit_once("]:")?;
     let is_ip = match host.split_once('%') {
@@ -186,15 +190,15 @@ pub(crate) fn check_tags(tags: &[(String, String)]) -> Result<(), Failure> {
     }
 }
 
-/// The targets of nodosum's own log records. A target names the part of the program that wrote the record. In a filter,
-/// `nodosum` stands for all of them.
+/// The targets of nodosum's own log records. A target names the part of the program that wrote the
+/// record. In a filter, `nodosum` stands for all of them.
 pub(crate) const LOG_TARGETS: &str =
     "swim, mesh, transport, reactor, node, lease, state, admin, http";
 
 const LOG_LEVELS: &str = "off, error, warn, info, debug and trace";
 
-/// Checks a log filter from the command line, and returns it if it is valid. Returns an error if the syntax is wrong or
-/// a target is unknown.
+/// Checks a log filter from the command line, and returns it if it is valid. Returns an error if
+/// the syntax is wrong or a target is unknown.
 pub(crate) fn log_filter(filter: &str) -> Result<String, String> {
     if filter.split(',').all(|part| part.trim().is_empty()) {
         return Err("an empty filter; 'off' logs nothing".to_owned());
@@ -203,13 +207,13 @@ pub(crate) fn log_filter(filter: &str) -> Result<String, String> {
         .try_parse(filter)
         .map_err(|error| format!("{error}; levels are {LOG_LEVELS}"))?;
 
-    // A filter can have two parts with a slash between them. The first part contains levels and targets. The second
-    // part selects records by their message.
+    // A filter can have two parts with a slash between them. The first part contains levels and
+    // targets. The second part selects records by their message.
     let directives = filter.split('/').next().unwrap_or_default().split(',');
     let mut targets = directives.filter_map(|directive| match directive.trim().split_once('=') {
         Some((target, _)) => Some(target.trim()),
-        // A directive without `=` is a level such as `info`, or a target such as `mesh`. A target without a level
-        // selects all levels.
+        // A directive without `=` is a level such as `info`, or a target such as `mesh`. A target
+        // without a level selects all levels.
         None => Some(directive.trim()).filter(|word| word.parse::<LevelFilter>().is_err()),
     });
     match targets.find(|target| !is_target(target)) {
@@ -221,8 +225,8 @@ pub(crate) fn log_filter(filter: &str) -> Result<String, String> {
     }
 }
 
-/// Returns true if `name`, a target in a filter, matches at least one known log target. Filters match by prefix, so
-/// `me` matches `mesh`.
+/// Returns true if `name`, a target in a filter, matches at least one known log target. Filters
+/// match by prefix, so `me` matches `mesh`.
 fn is_target(name: &str) -> bool {
     let mut targets = LOG_TARGETS.split(", ").chain(["nodosum", "quiche"]);
     name.starts_with("quiche::") || targets.any(|target| target.starts_with(name))

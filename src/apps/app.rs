@@ -36,19 +36,21 @@ use crate::{
 /// An application on a node. [`Node::register`](crate::Node::register) returns it, and
 /// [`Node::client`](crate::Node::client) one that only calls others.
 ///
-/// Applications with the same name on different nodes can send each other messages, requests, datagrams and streams.
-/// Cloning is cheap, and all clones refer to the same application.
+/// Applications with the same name on different nodes can send each other messages, requests,
+/// datagrams and streams. Cloning is cheap, and all clones refer to the same application.
 ///
-/// Received messages wait in an inbox of 1 MiB. If the inbox is full, the node reads no more messages for this
-/// application, so the senders must wait. A full inbox does not delay requests or other applications.
+/// Received messages wait in an inbox of 1 MiB. If the inbox is full, the node reads no more
+/// messages for this application, so the senders must wait. A full inbox does not delay requests or
+/// other applications.
 ///
-/// **Missing connections.** If a member is alive but not connected, a call with a timeout waits while the node dials
-/// that member. If the member is dead, has left or is unknown, the call fails at once. In a large cluster, the node
-/// connects to most members only when you send something to them; see
-/// [`max_connections`](crate::Builder::max_connections).
+/// **Missing connections.** If a member is alive but not connected, a call with a timeout waits
+/// while the node dials that member. If the member is dead, has left or is unknown, the call fails
+/// at once. In a large cluster, the node connects to most members only when you send something to
+/// them; see [`max_connections`](crate::Builder::max_connections).
 ///
-/// In an inline handler or a callback of [`request_then`](Self::request_then), a call that would have to wait fails at
-/// once. Waiting could block the thread that reads from the peer. To try again, pass the work to another thread.
+/// In an inline handler or a callback of [`request_then`](Self::request_then), a call that would
+/// have to wait fails at once. Waiting could block the thread that reads from the peer. To try
+/// again, pass the work to another thread.
 ///
 /// **Replaced connections.** Calls that cannot wait for a few round trips can fail while the node
 /// replaces a healthy connection. It does that in these cases:
@@ -76,7 +78,8 @@ struct Registration {
 }
 
 impl Registration {
-    /// Ends the application, and returns false if it had ended before. Its handler threads notice that their inbox is closed.
+    /// Ends the application, and returns false if it had ended before. Its handler threads notice
+    /// that their inbox is closed.
     fn end(&self) -> bool {
         let was_registered = self.context.snapshot.registry.unregister(&self.inbox);
         if was_registered {
@@ -115,7 +118,8 @@ impl Drop for Registration {
         if snapshot.is_stopped() {
             let messages = self.inbox.discard_messages();
             if was_registered {
-                // A stop warns of what is left in the registered applications, and may still be counting.
+                // A stop warns of what is left in the registered applications, and may still be
+                // counting.
                 let discarded = &snapshot.registry.discarded_messages;
                 discarded.fetch_add(messages as u64, Relaxed);
             } else {
@@ -167,8 +171,8 @@ impl App {
         check_name(context.here(), name)?;
         let app = Self::new(context, context.snapshot.registry.register(name)?);
         if context.snapshot.is_stopped() {
-            // The node has stopped since `check_name` saw it running. It may have closed all inboxes before
-            // `register` added this one. Dropping `app` closes the new inbox.
+            // The node has stopped since `check_name` saw it running. It may have closed all
+            // inboxes before `register` added this one. Dropping `app` closes the new inbox.
             return Err(RegisterError::Stopped);
         }
 
@@ -201,7 +205,8 @@ impl App {
         )
     }
 
-    /// Returns an application that only sends. It gets no data, and other nodes do not learn about it.
+    /// Returns an application that only sends. It gets no data, and other nodes do not learn about
+    /// it.
     pub(crate) fn client(context: &Arc<AppContext>, name: &str) -> Result<Self, RegisterError> {
         check_name(context.here(), name)?;
         let inbox = context.snapshot.registry.inbox(name, Owner::Client);
@@ -225,10 +230,12 @@ impl App {
         &self.0.inbox.name
     }
 
-    /// Unregisters the application and stops its handlers. Clones of this `App` can still send messages afterwards.
+    /// Unregisters the application and stops its handlers. Clones of this `App` can still send
+    /// messages afterwards.
     ///
-    /// Dropping the last clone also unregisters the application. But if one of its handlers contains a clone, you must
-    /// call `close`. Otherwise, that clone keeps the application registered until the node stops.
+    /// Dropping the last clone also unregisters the application. But if one of its handlers
+    /// contains a clone, you must call `close`. Otherwise, that clone keeps the application
+    /// registered until the node stops.
     pub fn close(&self) {
         if fork::refuses() {
             return;
@@ -236,9 +243,10 @@ impl App {
         self.0.end();
     }
 
-    /// Returns the reachable nodes that have registered an application with this name, including this node. The list is
-    /// sorted by node name. Another node drops out as soon as it begins to stop. Right after a start, the list can be
-    /// empty, so call [`wait_for_members`](Self::wait_for_members) first.
+    /// Returns the reachable nodes that have registered an application with this name, including
+    /// this node. The list is sorted by node name. Another node drops out as soon as it begins to
+    /// stop. Right after a start, the list can be empty, so call
+    /// [`wait_for_members`](Self::wait_for_members) first.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -251,10 +259,10 @@ impl App {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// The result also contains the peers that have not announced their applications, because they may have this one. A
-    /// peer announces its applications shortly after it has connected. A peer that speaks protocol version 1
-    /// never announces them. If a listed peer does not have the application, a request to it returns
-    /// [`RequestError::NoHandler`].
+    /// The result also contains the peers that have not announced their applications, because they
+    /// may have this one. A peer announces its applications shortly after it has connected. A peer
+    /// that speaks protocol version 1 never announces them. If a listed peer does not have the
+    /// application, a request to it returns [`RequestError::NoHandler`].
     pub fn members(&self) -> Vec<NodeId> {
         let members = self.context().snapshot.view();
         let name = self.name();
@@ -274,12 +282,13 @@ impl App {
         nodes
     }
 
-    /// Waits until this node can reach at least `count` members that have announced this application. Returns all such
-    /// members, sorted by name. This node counts too if it has registered the application, but not if it is only a
-    /// [client](crate::Node::client).
+    /// Waits until this node can reach at least `count` members that have announced this
+    /// application. Returns all such members, sorted by name. This node counts too if it has
+    /// registered the application, but not if it is only a [client](crate::Node::client).
     ///
-    /// Call this function before the first request after a start. A node that is [in contact](crate::Ready::InContact) may
-    /// not have reached a replica yet, or heard of its applications.
+    /// Call this function before the first request after a start. A node that is
+    /// [in contact](crate::Ready::InContact) may not have reached a replica yet, or heard of its
+    /// applications.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -297,9 +306,9 @@ impl App {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// Unlike [`members`](Self::members), it leaves out a peer whose applications are unknown. A member announces an
-    /// application when it registers it, which can be before it sets a handler; [`Builder::register`](crate::Builder::register)
-    /// closes that gap.
+    /// Unlike [`members`](Self::members), it leaves out a peer whose applications are unknown. A
+    /// member announces an application when it registers it, which can be before it sets a handler;
+    /// [`Builder::register`](crate::Builder::register) closes that gap.
     ///
     /// In a cluster above [`max_connections`](crate::Builder::max_connections), the applications of
     /// a member without a connection are known only if their names have at most 200 bytes together.
@@ -327,17 +336,20 @@ impl App {
 
 /// # Messages
 impl App {
-    /// Sends a message to the application with the same name on the node `to`, which can also be this node itself. If
-    /// the receiver reads too slowly, this call waits until there is room for the message, but not longer than
-    /// `timeout`. Calls that wait get room in the order in which they came. It also waits for a connection; see [`App`].
+    /// Sends a message to the application with the same name on the node `to`, which can also be
+    /// this node itself. If the receiver reads too slowly, this call waits until there is room for
+    /// the message, but not longer than `timeout`. Calls that wait get room in the order in which
+    /// they came. It also waits for a connection; see [`App`].
     ///
-    /// `Ok` means that the message is waiting to be sent. It does not mean that the peer has received the message. Call
-    /// [`flush`](Self::flush) to wait until the peer has received all messages. Before the process ends, call
-    /// [`Node::shutdown`](crate::Node::shutdown), because messages that are still waiting would be lost.
+    /// `Ok` means that the message is waiting to be sent. It does not mean that the peer has
+    /// received the message. Call [`flush`](Self::flush) to wait until the peer has received all
+    /// messages. Before the process ends, call [`Node::shutdown`](crate::Node::shutdown), because
+    /// messages that are still waiting would be lost.
     ///
-    /// While the connection is open, the peer gets the messages of this application in order. No message arrives twice.
-    /// If the connection ends, some messages can be lost. The event [`Disconnected`](crate::EventKind::Disconnected)
-    /// contains the number of messages that the peer has not acknowledged, and the peer gets the event
+    /// While the connection is open, the peer gets the messages of this application in order. No
+    /// message arrives twice. If the connection ends, some messages can be lost. The event
+    /// [`Disconnected`](crate::EventKind::Disconnected) contains the number of messages that the
+    /// peer has not acknowledged, and the peer gets the event
     /// [`MessagesMissed`](crate::EventKind::MessagesMissed).
     ///
     /// # Errors
@@ -389,8 +401,9 @@ impl App {
         }
     }
 
-    /// Sends a message and increments the application's `sent` counter. If `to` is a peer, calls `send`
-    /// with the connection to it. If `to` is this node, puts the message directly into the inbox.
+    /// Sends a message and increments the application's `sent` counter. If `to` is a peer, calls
+    /// `send` with the connection to it. If `to` is this node, puts the message directly into the
+    /// inbox.
     pub(super) fn send_bytes(
         &self,
         to: &NodeId,
@@ -416,12 +429,13 @@ impl App {
         Ok(())
     }
 
-    /// Sends a message, and waits until it is in the inbox of the receiving application. For many messages, it is
-    /// faster to call `send` for each, and then to wait for all of them with one [`flush`](Self::flush).
+    /// Sends a message, and waits until it is in the inbox of the receiving application. For many
+    /// messages, it is faster to call `send` for each, and then to wait for all of them with one
+    /// [`flush`](Self::flush).
     ///
-    /// A receiver that has begun to stop refuses the message with [`SendErrorKind::NotConnected`], unless its program has taken
-    /// it. If that program reads a channel, the refusal waits for its backlog, so let `timeout` cover that.
-    /// [`flush`](Self::flush) has the details.
+    /// A receiver that has begun to stop refuses the message with [`SendErrorKind::NotConnected`],
+    /// unless its program has taken it. If that program reads a channel, the refusal waits for its
+    /// backlog, so let `timeout` cover that. [`flush`](Self::flush) has the details.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -438,8 +452,8 @@ impl App {
     /// # Errors
     ///
     /// [`SendError`]. After [`SendErrorKind::Timeout`], [`SendErrorKind::Disconnected`] and
-    /// [`SendErrorKind::WouldDeadlock`], the message may have arrived all the same. After any other error, it has not
-    /// arrived.
+    /// [`SendErrorKind::WouldDeadlock`], the message may have arrived all the same. After any other
+    /// error, it has not arrived.
     pub fn send_confirmed(
         &self,
         to: &NodeId,
@@ -460,50 +474,60 @@ impl App {
         .map_err(|kind| SendError { kind, payload })
     }
 
-    /// Waits until the node `to` has received all messages that this application has sent to it before this call. A
-    /// message is received when it is in the inbox of the peer's application. If it arrives while the peer stops, the
-    /// program there must also have taken it. If the connection was lost, this call waits for a new connection; see [`App`].
+    /// Waits until the node `to` has received all messages that this application has sent to it
+    /// before this call. A message is received when it is in the inbox of the peer's application.
+    /// If it arrives while the peer stops, the program there must also have taken it. If the
+    /// connection was lost, this call waits for a new connection; see [`App`].
     ///
     /// # Errors
     ///
     /// - [`SendErrorKind::Timeout`] if the peer did not receive all messages in time.
     /// - [`SendErrorKind::NotConnected`] if there was no connection to the peer in time.
-    /// - [`SendErrorKind::NoApplication`] if the peer has no application with this name, or its handler has stopped before them.
+    /// - [`SendErrorKind::NoApplication`] if the peer has no application with this name, or its
+    ///   handler has stopped before them.
     /// - [`SendErrorKind::Disconnected`] if messages were lost because their connection ended.
     /// - [`SendErrorKind::WouldDeadlock`] in an inline handler, if messages are still in flight.
     ///
-    /// A `flush` that is waiting when messages are lost reports the loss. If no `flush` is waiting, the first `flush`
-    /// after the peer has reconnected reports it. Later calls do not report the same loss again.
+    /// A `flush` that is waiting when messages are lost reports the loss. If no `flush` is waiting,
+    /// the first `flush` after the peer has reconnected reports it. Later calls do not report the
+    /// same loss again.
     ///
-    /// The local node may remove the peer from its list of members before the peer reconnects. Then `flush` does not
-    /// report the loss. Only the event [`Disconnected`](crate::EventKind::Disconnected) reports it.
+    /// The local node may remove the peer from its list of members before the peer reconnects. Then
+    /// `flush` does not report the loss. Only the event
+    /// [`Disconnected`](crate::EventKind::Disconnected) reports it.
     ///
     /// # While the peer stops
     ///
-    /// A message that arrives during a stop is confirmed when the program has taken it from its channel, or its handler has
-    /// begun. So `flush` can wait for that program's whole backlog, and fails if the stop ends first. What a handler has not
-    /// begun by then is refused. What waits in a channel stays readable, and the peer's report counts it, so the error says
-    /// that it may have arrived.
+    /// A message that arrives during a stop is confirmed when the program has taken it from its
+    /// channel, or its handler has begun. So `flush` can wait for that program's whole backlog, and
+    /// fails if the stop ends first. What a handler has not begun by then is refused. What waits in
+    /// a channel stays readable, and the peer's report counts it, so the error says that it may
+    /// have arrived.
     ///
-    /// If the peer's job needs something that you do only after `flush`, both sides wait until a timeout. Where the peer sees
-    /// such a dependency, it confirms without waiting for its program:
+    /// If the peer's job needs something that you do only after `flush`, both sides wait until a
+    /// timeout. Where the peer sees such a dependency, it confirms without waiting for its program:
     ///
     /// - while it [takes new messages for a reply](crate::Node::shutdown);
-    /// - while it lacks a reply of this node, or reads a stream that it has opened to this node during the stop;
+    /// - while it lacks a reply of this node, or reads a stream that it has opened to this node
+    ///   during the stop;
     /// - if this node is stopping too;
-    /// - if its program has taken no message for 100 ms, and waits for this node's answer to a query or for a lease that this
-    ///   node holds, or has sent something that this node has left unread for a second.
+    /// - if its program has taken no message for 100 ms, and waits for this node's answer to a
+    ///   query or for a lease that this node holds, or has sent something that this node has left
+    ///   unread for a second.
     ///
-    /// It cannot see other dependencies, such as a lock in a database, a watch of a lease or of shared state, or an answer on
-    /// an older stream. Do such a step before you call `flush`.
+    /// It cannot see other dependencies, such as a lock in a database, a watch of a lease or of
+    /// shared state, or an answer on an older stream. Do such a step before you call `flush`.
     ///
-    /// The peer also confirms at once on a connection that is being replaced or evicted. And of a sender's backlog for an
-    /// application, only the newest 1,024 messages wait for their confirmation.
+    /// The peer also confirms at once on a connection that is being replaced or evicted. And of a
+    /// sender's backlog for an application, only the newest 1,024 messages wait for their
+    /// confirmation.
     ///
-    /// The message of a [`send_confirmed`](Self::send_confirmed) is refused as soon as the peer can take it out of its inbox.
-    /// With a handler, that is at once. In a channel, it is when the reader has taken the messages before it, or has taken none
-    /// for a third of the stop's timeout. If the call times out before that, the message may still be handled, or be dropped.
-    /// While this node has unconfirmed messages of a plain `send` for that peer, the call waits as `flush` does.
+    /// The message of a [`send_confirmed`](Self::send_confirmed) is refused as soon as the peer can
+    /// take it out of its inbox. With a handler, that is at once. In a channel, it is when the
+    /// reader has taken the messages before it, or has taken none for a third of the stop's
+    /// timeout. If the call times out before that, the message may still be handled, or be dropped.
+    /// While this node has unconfirmed messages of a plain `send` for that peer, the call waits as
+    /// `flush` does.
     pub fn flush(&self, to: &NodeId, timeout: Duration) -> Result<(), SendErrorKind> {
         if *to == self.context().node {
             // Messages to this node itself are in the inbox at once.
@@ -529,17 +553,20 @@ impl App {
     /// Returns the channel with the received messages. Call `recv` on the channel, or use it in
     /// `crossbeam_channel::select!`.
     ///
-    /// On a host whose CPUs are busy, prefer [`on_message`](Self::on_message). The channel's `recv` yields before it
-    /// sleeps, which there delays a message by milliseconds. A `select!` of several channels does not.
+    /// On a host whose CPUs are busy, prefer [`on_message`](Self::on_message). The channel's `recv`
+    /// yields before it sleeps, which there delays a message by milliseconds. A `select!` of
+    /// several channels does not.
     ///
-    /// If you clone the receiver, each message goes to only one of the clones. A message takes up room in the inbox
-    /// until you drop it. The channel ends when the node stops or when you close the application.
+    /// If you clone the receiver, each message goes to only one of the clones. A message takes up
+    /// room in the inbox until you drop it. The channel ends when the node stops or when you close
+    /// the application.
     pub fn messages(&self) -> &Receiver<Message> {
         self.inbox().lend_channel();
         &self.0.messages
     }
 
-    /// Returns the number of bytes that messages take up in the inbox. A message counts until the application drops it.
+    /// Returns the number of bytes that messages take up in the inbox. A message counts until the
+    /// application drops it.
     pub fn inbox_bytes(&self) -> usize {
         self.inbox().message_budget.held()
     }
@@ -547,24 +574,27 @@ impl App {
 
 /// # Requests
 impl App {
-    /// Sends a request (RPC) to the application with the same name on the node `to`, which can also be this node itself.
-    /// Waits for the reply. This call also waits for a connection; see [`App`]. But it never sends the request twice:
-    /// if the connection ends before the reply, it returns [`RequestError::Disconnected`].
+    /// Sends a request (RPC) to the application with the same name on the node `to`, which can also
+    /// be this node itself. Waits for the reply. This call also waits for a connection; see
+    /// [`App`]. But it never sends the request twice: if the connection ends before the reply, it
+    /// returns [`RequestError::Disconnected`].
     ///
     /// # On an overloaded network
     ///
-    /// On a full connection, leases go first. The messages, requests, replies and streams of each application get equal
-    /// shares.
+    /// On a full connection, leases go first. The messages, requests, replies and streams of each
+    /// application get equal shares.
     ///
-    /// If requests time out in the caller's send queue, the calling node begins to fail those that have waited there
-    /// for a quarter of their timeout, with [`RequestError::Busy`]. That ends when the network keeps up, and at the
-    /// latest after 16 timeouts. Replies have no such protection: if they are too large for the network, limit the
-    /// requests that you have in flight.
+    /// If requests time out in the caller's send queue, the calling node begins to fail those that
+    /// have waited there for a quarter of their timeout, with [`RequestError::Busy`]. That ends
+    /// when the network keeps up, and at the latest after 16 timeouts. Replies have no such
+    /// protection: if they are too large for the network, limit the requests that you have in
+    /// flight.
     ///
     /// # Errors
     ///
-    /// [`RequestError`], for example [`RequestError::NotConnected`] if there was no connection in time. After some
-    /// errors, the peer may have executed the request; see [`RequestError::may_have_run`].
+    /// [`RequestError`], for example [`RequestError::NotConnected`] if there was no connection in
+    /// time. After some errors, the peer may have executed the request; see
+    /// [`RequestError::may_have_run`].
     ///
     /// # Examples
     ///
@@ -602,8 +632,8 @@ impl App {
         })
     }
 
-    /// Starts the timeout of a request, and lets `send` pass the request on. Every request begins here, so that each
-    /// failure is counted.
+    /// Starts the timeout of a request, and lets `send` pass the request on. Every request begins
+    /// here, so that each failure is counted.
     pub(super) fn call<T>(
         &self,
         to: &NodeId,
@@ -620,8 +650,8 @@ impl App {
         outcome.inspect_err(|error| options.note_failure(error))
     }
 
-    /// Sends a request and waits for the reply until `options.deadline`. If there is no connection to
-    /// `to`, waits for one only until `connect_by`.
+    /// Sends a request and waits for the reply until `options.deadline`. If there is no connection
+    /// to `to`, waits for one only until `connect_by`.
     pub(super) fn ask(
         &self,
         to: &NodeId,
@@ -644,13 +674,15 @@ impl App {
             })?
     }
 
-    /// Sends a request, but does not wait for the reply. To get the reply, call [`PendingReply::wait`] on the returned
-    /// value. This call may wait for room in the send queue, and for the peer to reconnect; see [`App`].
-    /// In async code, use [`try_request`](Self::try_request), which never waits.
+    /// Sends a request, but does not wait for the reply. To get the reply, call
+    /// [`PendingReply::wait`] on the returned value. This call may wait for room in the send queue,
+    /// and for the peer to reconnect; see [`App`]. In async code, use
+    /// [`try_request`](Self::try_request), which never waits.
     ///
     /// # Errors
     ///
-    /// [`RequestError`] if the node could not send the request. [`PendingReply::wait`] returns all later errors.
+    /// [`RequestError`] if the node could not send the request. [`PendingReply::wait`] returns all
+    /// later errors.
     pub fn request_async(
         &self,
         to: &NodeId,
@@ -682,22 +714,27 @@ impl App {
         })
     }
 
-    /// Sends a request, but does not wait for the reply. If this function returns `Ok`, the node later calls `callback`
-    /// once, with the reply or with an error. This call may wait for room in the send queue, and for the peer to
-    /// reconnect; see [`App`]. [`try_request_then`](Self::try_request_then) never waits.
+    /// Sends a request, but does not wait for the reply. If this function returns `Ok`, the node
+    /// later calls `callback` once, with the reply or with an error. This call may wait for room in
+    /// the send queue, and for the peer to reconnect; see [`App`].
+    /// [`try_request_then`](Self::try_request_then) never waits.
     ///
-    /// Normally, `callback` runs on the thread that reads from the peer. While `callback` is running, the node reads nothing
-    /// else from this peer. So `callback` must not block; see [`on_inline_request`](Self::on_inline_request).
+    /// Normally, `callback` runs on the thread that reads from the peer. While `callback` is
+    /// running, the node reads nothing else from this peer. So `callback` must not block; see
+    /// [`on_inline_request`](Self::on_inline_request).
     ///
-    /// `callback` can send messages and requests, but it cannot wait for a reply. If `callback` calls
-    /// [`request`](Self::request), that call returns the error [`WouldDeadlock`](RequestError::WouldDeadlock).
+    /// `callback` can send messages and requests, but it cannot wait for a reply. If `callback`
+    /// calls [`request`](Self::request), that call returns the error
+    /// [`WouldDeadlock`](RequestError::WouldDeadlock).
     ///
-    /// Several replies from a peer can arrive together. The node then calls several callbacks, one after the
-    /// other. Afterwards, it sends all messages and requests of these callbacks to the peer together. This saves time.
+    /// Several replies from a peer can arrive together. The node then calls several callbacks, one
+    /// after the other. Afterwards, it sends all messages and requests of these callbacks to the
+    /// peer together. This saves time.
     ///
     /// # Errors
     ///
-    /// [`RequestError`] if the node could not send the request. In this case, the node does not call `callback`.
+    /// [`RequestError`] if the node could not send the request. In this case, the node does not
+    /// call `callback`.
     pub fn request_then(
         &self,
         to: &NodeId,
@@ -743,20 +780,22 @@ impl App {
 impl App {
     /// Opens a byte stream to the application with the same name on the node `to`.
     ///
-    /// The peer's application gets the stream from [`streams`](Self::streams), even before you have written to it.
+    /// The peer's application gets the stream from [`streams`](Self::streams), even before you have
+    /// written to it.
     ///
-    /// An application can have 1,024 streams to each peer. A stream counts until this node has dropped it, and the peer
-    /// has dropped it or read it to its end. At the limit, this call waits, so a slow receiver slows its senders down. It
-    /// also waits for a connection; see [`App`]. Reads and writes have their own timeouts.
+    /// An application can have 1,024 streams to each peer. A stream counts until this node has
+    /// dropped it, and the peer has dropped it or read it to its end. At the limit, this call
+    /// waits, so a slow receiver slows its senders down. It also waits for a connection; see
+    /// [`App`]. Reads and writes have their own timeouts.
     ///
     /// # Errors
     ///
-    /// [`SendErrorKind::TooManyStreams`] if no stream has ended within `timeout`, or another [`SendErrorKind`] if there
-    /// is no connection.
+    /// [`SendErrorKind::TooManyStreams`] if no stream has ended within `timeout`, or another
+    /// [`SendErrorKind`] if there is no connection.
     ///
-    /// This call does not wait for an answer of the peer. If the peer has no such application, later calls of the stream
-    /// fail with a [`StreamError`](crate::StreamError), and the node reports the event
-    /// [`StreamsLost`](crate::EventKind::StreamsLost).
+    /// This call does not wait for an answer of the peer. If the peer has no such application,
+    /// later calls of the stream fail with a [`StreamError`](crate::StreamError), and the node
+    /// reports the event [`StreamsLost`](crate::EventKind::StreamsLost).
     pub fn open_stream(&self, to: &NodeId, timeout: Duration) -> Result<Stream, SendErrorKind> {
         let deadline = deadline_after(now(), timeout);
         let context = self.context();
@@ -777,9 +816,10 @@ impl App {
         opened.inspect_err(|kind| self.count_timeout(kind))
     }
 
-    /// Returns the channel with the streams that peers have opened to this application. Call `recv` on the channel, or
-    /// use it in `crossbeam_channel::select!`. Streams wait here for as long as it takes, up to 1,024 of each peer. If a
-    /// peer opens several streams at once, they can arrive in any order.
+    /// Returns the channel with the streams that peers have opened to this application. Call `recv`
+    /// on the channel, or use it in `crossbeam_channel::select!`. Streams wait here for as long as
+    /// it takes, up to 1,024 of each peer. If a peer opens several streams at once, they can arrive
+    /// in any order.
     pub fn streams(&self) -> &Receiver<Stream> {
         &self.0.streams
     }
@@ -789,13 +829,14 @@ impl App {
 impl App {
     /// Sends a datagram to the application with the same name on the node `to`. This call does not
     /// wait. A datagram can be lost, and datagrams can arrive in any order (RFC 9221). No datagram
-    /// arrives twice. If there is no connection yet, this call fails, but the node starts to connect,
-    /// so that a later call can succeed.
+    /// arrives twice. If there is no connection yet, this call fails, but the node starts to
+    /// connect, so that a later call can succeed.
     ///
     /// # Errors
     ///
-    /// [`DatagramError`] if the node could not send the datagram. `Ok` does not guarantee delivery: the
-    /// network can lose the datagram, and the peer drops it if its application reads too slowly.
+    /// [`DatagramError`] if the node could not send the datagram. `Ok` does not guarantee delivery:
+    /// the network can lose the datagram, and the peer drops it if its application reads too
+    /// slowly.
     pub fn send_datagram(&self, to: &NodeId, payload: &[u8]) -> Result<(), DatagramError> {
         let name = &self.inbox().name;
         if *to == self.context().node {
@@ -808,9 +849,9 @@ impl App {
         Ok(())
     }
 
-    /// Returns the maximum size in bytes of a datagram to the node `to`. This is at least 1,100 bytes. With the default
-    /// settings, the size soon grows to about 1,400 bytes where the network allows it. It can change while the nodes
-    /// are connected.
+    /// Returns the maximum size in bytes of a datagram to the node `to`. This is at least 1,100
+    /// bytes. With the default settings, the size soon grows to about 1,400 bytes where the network
+    /// allows it. It can change while the nodes are connected.
     ///
     /// # Errors
     ///
@@ -834,20 +875,21 @@ impl App {
     }
 
     /// Returns the channel with the received datagrams. Call `recv` on the channel, or use it in
-    /// `crossbeam_channel::select!`. The channel has room for 1,024 datagrams. If it is full, the node drops new
-    /// datagrams; see [`dropped_datagrams`](Self::dropped_datagrams).
+    /// `crossbeam_channel::select!`. The channel has room for 1,024 datagrams. If it is full, the
+    /// node drops new datagrams; see [`dropped_datagrams`](Self::dropped_datagrams).
     pub fn datagrams(&self) -> &Receiver<Datagram> {
         &self.0.datagrams
     }
 
-    /// Returns how many received datagrams the node has dropped because this application reads too slowly.
+    /// Returns how many received datagrams the node has dropped because this application reads too
+    /// slowly.
     pub fn dropped_datagrams(&self) -> u64 {
         self.inbox().dropped_datagrams.load(Relaxed)
     }
 }
 
-/// A reply that you have not read yet. If you drop this value, the node no longer waits for the reply. The peer may
-/// still execute the request.
+/// A reply that you have not read yet. If you drop this value, the node no longer waits for the
+/// reply. The peer may still execute the request.
 #[must_use = "nobody waits for the reply after this value is dropped"]
 pub struct PendingReply(ParentOwned<Pending>);
 
@@ -867,7 +909,8 @@ impl fmt::Debug for PendingReply {
 }
 
 impl PendingReply {
-    /// Waits for the reply until the request times out. The timeout started when you called [`App::request_async`].
+    /// Waits for the reply until the request times out. The timeout started when you called
+    /// [`App::request_async`].
     ///
     /// # Errors
     ///
@@ -880,9 +923,10 @@ impl PendingReply {
         }
     }
 
-    /// Waits for at most `timeout`, and returns true as soon as the request has a reply, has failed or has timed out.
-    /// Then call [`wait`](Self::wait) for the outcome. After false, you can wait again, or drop this value to withdraw
-    /// the request. In an inline handler, this call does not wait.
+    /// Waits for at most `timeout`, and returns true as soon as the request has a reply, has failed
+    /// or has timed out. Then call [`wait`](Self::wait) for the outcome. After false, you can wait
+    /// again, or drop this value to withdraw the request. In an inline handler, this call does not
+    /// wait.
     pub fn wait_ready(&self, timeout: Duration) -> bool {
         if must_not_wait() || fork::is_child() {
             return self.is_ready();
@@ -896,7 +940,8 @@ impl PendingReply {
         }
     }
 
-    /// Returns true if the reply or an error has arrived. [`wait`](Self::wait) then returns immediately.
+    /// Returns true if the reply or an error has arrived. [`wait`](Self::wait) then returns
+    /// immediately.
     pub fn is_ready(&self) -> bool {
         if fork::refuses() {
             return true;
@@ -909,7 +954,8 @@ impl PendingReply {
     }
 }
 
-/// Returns an error if the name is invalid or reserved for this library, or if the node has stopped.
+/// Returns an error if the name is invalid or reserved for this library, or if the node has
+/// stopped.
 fn check_name(context: &AppContext, name: &str) -> Result<(), RegisterError> {
     if !is_app_name(name) {
         return Err(RegisterError::Invalid(name.chars().take(80).collect()));

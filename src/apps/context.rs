@@ -12,8 +12,8 @@ use crate::{
     sys::fork,
 };
 
-/// The state that all applications of a node share. It exists before the node starts, so that applications can set
-/// their handlers before the first data arrives.
+/// The state that all applications of a node share. It exists before the node starts, so that
+/// applications can set their handlers before the first data arrives.
 pub(crate) struct AppContext {
     pub(crate) node: NodeId,
     pub(crate) snapshot: Arc<Snapshot>,
@@ -44,7 +44,8 @@ impl AppContext {
         })
     }
 
-    /// Returns what a forked child uses in place of the context of any node: that of one which has stopped.
+    /// Returns what a forked child uses in place of the context of any node: that of one which has
+    /// stopped.
     #[cold]
     pub(crate) fn stand_in() -> &'static Arc<Self> {
         static STAND_IN: LazyLock<Arc<AppContext>> = LazyLock::new(|| {
@@ -64,8 +65,8 @@ impl AppContext {
         self
     }
 
-    /// Wakes all connections and the reactor, so that they announce this node's current list of applications to other
-    /// nodes.
+    /// Wakes all connections and the reactor, so that they announce this node's current list of
+    /// applications to other nodes.
     pub(crate) fn advertise_apps(&self) {
         for connection in self.snapshot.links() {
             connection.wake();

@@ -1,11 +1,13 @@
 //! Keeps requests that cannot be sent yet, so that their callers need not wait.
 //!
-//! In a large cluster, a node connects to most members only when an application needs that. `request_async` and
-//! `request_then` do not wait for such a connection, but put the request into a list. One thread sends each request in
-//! the list as soon as its connection is there. So a program can ask thousands of members at the same time.
+//! In a large cluster, a node connects to most members only when an application needs that.
+//! `request_async` and `request_then` do not wait for such a connection, but put the request into a
+//! list. One thread sends each request in the list as soon as its connection is there. So a program
+//! can ask thousands of members at the same time.
 //!
-//! `try_request` and the answers to queries never wait, so the list also takes them if a connection has no room. Each
-//! pair of peer and application, a *lane*, gets only a share of the list, so that a slow one does not use it up.
+//! `try_request` and the answers to queries never wait, so the list also takes them if a connection
+//! has no room. Each pair of peer and application, a *lane*, gets only a share of the list, so that
+//! a slow one does not use it up.
 
 use std::{
     cell::Cell,
@@ -34,12 +36,14 @@ use crate::{
     },
 };
 
-/// The maximum memory for all requests that wait for a connection. At this limit, a new request is not queued. Instead,
-/// its caller blocks until the connection is up, or gets `Busy` if it must not wait.
+/// The maximum memory for all requests that wait for a connection. At this limit, a new request is
+/// not queued. Instead, its caller blocks until the connection is up, or gets `Busy` if it must not
+/// wait.
 const MAX_BYTES: usize = 64 << 20;
 
-/// The memory from which a lane takes no more requests of callers that must not wait; they get `Busy`. It has room for a
-/// burst of four times a connection's send queue, and it takes 16 slow lanes to fill the list.
+/// The memory from which a lane takes no more requests of callers that must not wait; they get
+/// `Busy`. It has room for a burst of four times a connection's send queue, and it takes 16 slow
+/// lanes to fill the list.
 const MAX_LANE_BYTES: usize = 4 << 20;
 
 /// The memory that a waiting request needs beside its payload, rounded up.
@@ -49,7 +53,8 @@ const OVERHEAD_BYTES: usize = 1_024;
 /// not block on one connection, because its thread sends the requests to all other members too.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 
-/// How often at most `serve` looks for expired and withdrawn requests behind the first one of each lane.
+/// How often at most `serve` looks for expired and withdrawn requests behind the first one of each
+/// lane.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A peer and the name of an application.
@@ -69,7 +74,8 @@ struct Backlog {
     requests: usize,
     /// The part of `requests` that the library itself has made, such as the answers to queries.
     requests_of_library: usize,
-    /// The bytes of memory that all waiting requests use. The sending thread runs while this number is not 0.
+    /// The bytes of memory that all waiting requests use. The sending thread runs while this number
+    /// is not 0.
     bytes: usize,
     /// The part of `bytes` that each lane uses. It has no entries of 0.
     lanes: BTreeMap<Lane, usize>,
@@ -133,7 +139,8 @@ pub(super) enum Caller {
     Pending(Sender<Result<SentRequest, RequestError>>),
 }
 
-/// The reply to a request that may still wait for its connection. Dropping this value withdraws the request.
+/// The reply to a request that may still wait for its connection. Dropping this value withdraws the
+/// request.
 pub(super) struct DeferredReply {
     peer: NodeId,
     handover: Receiver<Result<SentRequest, RequestError>>,
@@ -249,8 +256,9 @@ impl DeferredRequests {
         })
     }
 
-    /// Returns true if a request to `to` should wait in the list. That is the case if `to` is an on-demand member
-    /// without a connection, and the list has room. Asks the reactor to dial such a member, even if the list is full.
+    /// Returns true if a request to `to` should wait in the list. That is the case if `to` is an
+    /// on-demand member without a connection, and the list has room. Asks the reactor to dial such
+    /// a member, even if the list is full.
     ///
     /// On a thread that must not wait, returns false and does nothing.
     pub(super) fn should_defer(&self, to: &NodeId, timeout: Duration) -> bool {
@@ -265,8 +273,8 @@ impl DeferredRequests {
         self.backlog.lock().bytes < MAX_BYTES
     }
 
-    /// Sends a request to a peer without ever waiting, neither for a connection nor for room. After `Ok`, `caller` gets the
-    /// outcome.
+    /// Sends a request to a peer without ever waiting, neither for a connection nor for room. After
+    /// `Ok`, `caller` gets the outcome.
     pub(super) fn try_request(
         self: &Arc<Self>,
         inbox: &Arc<Inbox>,
@@ -282,7 +290,8 @@ impl DeferredRequests {
         if is_first {
             let mut outcome = Ok(());
             run_inline(|| {
-                // With the present time as its deadline, `on_current` does not wait for the successor of a connection.
+                // With the present time as its deadline, `on_current` does not wait for the
+                // successor of a connection.
                 outcome =
                     self.snapshot
                         .offer_to_current(to, None, options.started_at, |connection| {
@@ -442,8 +451,8 @@ impl Waiting {
         now >= self.deadline || self.caller.has_withdrawn()
     }
 
-    /// Tries to send the request. The request keeps waiting if the connection is missing or busy. It
-    /// fails at its deadline, or after an error that a retry cannot fix.
+    /// Tries to send the request. The request keeps waiting if the connection is missing or busy.
+    /// It fails at its deadline, or after an error that a retry cannot fix.
     fn advance(&mut self, snapshot: &Snapshot) -> Attempt {
         let to = &self.to;
         if self.caller.has_withdrawn() {
@@ -480,7 +489,8 @@ impl Waiting {
             reservation: mem::take(&mut self.reservation),
         };
 
-        // With a deadline in the past, `on_current` does not hold up the other lanes for the successor of a connection.
+        // With a deadline in the past, `on_current` does not hold up the other lanes for the
+        // successor of a connection.
         let sent = snapshot.offer_to_current(&self.to, None, self.started_at, |connection| {
             self.caller.send(connection, &self.payload, &options)
         });
@@ -504,8 +514,8 @@ impl Waiting {
     }
 }
 
-/// Returns true if no connection has accepted the request, but one may do so soon. A retry then cannot deliver the
-/// request twice.
+/// Returns true if no connection has accepted the request, but one may do so soon. A retry then
+/// cannot deliver the request twice.
 fn is_worth_a_retry(
     unsent: &Unsent<RequestError>,
     snapshot: &Snapshot,

@@ -1,7 +1,7 @@
 //! Sends one message to many nodes, so that no node holds up another.
 //!
-//! Each pass offers the message to every node that does not have it yet, without waiting. So the nodes that have room
-//! get it at once, and the call waits for all others together.
+//! Each pass offers the message to every node that does not have it yet, without waiting. So the
+//! nodes that have room get it at once, and the call waits for all others together.
 
 use std::{
     collections::BTreeMap,
@@ -18,15 +18,17 @@ use crate::{
     transport::{Unit, must_not_wait},
 };
 
-/// A thread can wait for room on only one connection at a time. It looks at the others at this interval, which is
-/// about the time in which a fast network empties a full queue.
+/// A thread can wait for room on only one connection at a time. It looks at the others at this
+/// interval, which is about the time in which a fast network empties a full queue.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The result of sending a message to several peers. Both lists keep the order in which the peers were given.
+/// The result of sending a message to several peers. Both lists keep the order in which the peers
+/// were given.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Delivery {
-    /// The peers for which the node has accepted the message. The message may not have reached them yet.
+    /// The peers for which the node has accepted the message. The message may not have reached them
+    /// yet.
     pub ok: Vec<NodeId>,
     /// The peers to which the node could not send the message, each with the reason.
     pub failed: Vec<(NodeId, SendErrorKind)>,
@@ -39,7 +41,8 @@ struct Target<'a> {
     index: usize,
     /// When to ask the reactor for a connection again.
     ask_at: Instant,
-    /// True if the node's queue was full in the last pass. Otherwise, the node waits for a connection.
+    /// True if the node's queue was full in the last pass. Otherwise, the node waits for a
+    /// connection.
     is_full: bool,
     /// Keeps the place among those who wait for room, from one pass to the next.
     reservation: Reservation,
@@ -60,15 +63,16 @@ struct Fanout<'a> {
 
 /// # Messages to several nodes
 impl App {
-    /// Sends a message to several nodes, and returns the result for each node. To reach all nodes that run this
-    /// application, including this one, pass [`members`](Self::members).
+    /// Sends a message to several nodes, and returns the result for each node. To reach all nodes
+    /// that run this application, including this one, pass [`members`](Self::members).
     ///
-    /// The nodes that have room get the message at once. Then the call waits for the others together, for at most
-    /// `timeout`. So a slow node delays the end of this call, but not the delivery to other nodes.
+    /// The nodes that have room get the message at once. Then the call waits for the others
+    /// together, for at most `timeout`. So a slow node delays the end of this call, but not the
+    /// delivery to other nodes.
     ///
-    /// The call also waits for a connection that is still to be made, to a new member or to one that this node dials
-    /// [on demand](crate::MemberInfo::on_demand). Sending to any other member fails at once if its connection was lost,
-    /// because that member has probably crashed.
+    /// The call also waits for a connection that is still to be made, to a new member or to one
+    /// that this node dials [on demand](crate::MemberInfo::on_demand). Sending to any other member
+    /// fails at once if its connection was lost, because that member has probably crashed.
     pub fn send_many(&self, to: &[NodeId], payload: &[u8], timeout: Duration) -> Delivery {
         self.summarise(self.fan_out(to, payload, timeout))
     }
@@ -112,16 +116,18 @@ impl App {
         }
     }
 
-    /// Sends a message to all other members that are alive or suspect, and to all connected peers. Each of them is in
-    /// one of the two lists of the result, except for a [stopping](crate::MemberInfo::stopping) member that takes no more
-    /// messages. See [`send_many`](Self::send_many) for how long the call waits.
+    /// Sends a message to all other members that are alive or suspect, and to all connected peers.
+    /// Each of them is in one of the two lists of the result, except for a
+    /// [stopping](crate::MemberInfo::stopping) member that takes no more messages. See
+    /// [`send_many`](Self::send_many) for how long the call waits.
     ///
     /// For a member that lacks the application, about every other call fails with
     /// [`NoApplication`](SendErrorKind::NoApplication), because it reports that the member has
     /// refused the message before. So unless all members run the application, use
     /// `send_many(&app.members(), …)`.
     pub fn broadcast(&self, payload: &[u8], timeout: Duration) -> Delivery {
-        // The lock lets the reactor see every broadcast that has left out a member which then comes back.
+        // The lock lets the reactor see every broadcast that has left out a member which then comes
+        // back.
         let snapshot = &self.context().snapshot;
         let mut broadcast_at = snapshot.broadcast_at.lock();
         let others: Vec<NodeId> = snapshot.others().into_iter().collect();
@@ -149,8 +155,8 @@ impl App {
 }
 
 impl Fanout<'_> {
-    /// Offers the message to each target, and removes those whose outcome is known. Waits a moment for the first target
-    /// that was full before.
+    /// Offers the message to each target, and removes those whose outcome is known. Waits a moment
+    /// for the first target that was full before.
     fn pass(&mut self, targets: &mut Vec<Target<'_>>) {
         let start = now();
         let is_last = start >= self.deadline || must_not_wait();
@@ -208,7 +214,8 @@ impl Fanout<'_> {
         }
     }
 
-    /// Returns true if a connection to the target may come before the deadline. Has it dialled if it is on demand.
+    /// Returns true if a connection to the target may come before the deadline. Has it dialled if
+    /// it is on demand.
     fn may_connect(&self, target: &mut Target<'_>) -> bool {
         let snapshot = &self.app.context().snapshot;
         snapshot.expects_connection(target.node)

@@ -28,14 +28,15 @@ const MAX_WORKERS: usize = 256;
 
 /// # Handlers and their limits
 impl App {
-    /// Starts `workers` threads that call `handler` for each received message. With more than one thread, messages from
-    /// the same peer can be handled at the same time.
+    /// Starts `workers` threads that call `handler` for each received message. With more than one
+    /// thread, messages from the same peer can be handled at the same time.
     ///
     /// A handler gets at least one thread, and at most 256. The node warns if you ask for more.
     ///
-    /// If the handler panics, the node logs and counts the panic, and the thread continues with the next message. If
-    /// the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
-    /// [`close`](Self::close) when you no longer need the application.
+    /// If the handler panics, the node logs and counts the panic, and the thread continues with the
+    /// next message. If the handler contains a clone of this `App`, the clone keeps the application
+    /// registered. In that case, call [`close`](Self::close) when you no longer need the
+    /// application.
     ///
     /// # Errors
     ///
@@ -54,8 +55,8 @@ impl App {
             {
                 inbox.running_handlers.fetch_add(1, Relaxed);
                 run_unless_withdrawn(inbox, &handler, message);
-                // The thread stays counted while messages wait, because each write to the inbox disturbs the cache of the
-                // thread that fills it.
+                // The thread stays counted while messages wait, because each write to the inbox
+                // disturbs the cache of the thread that fills it.
                 while !inbox.is_gone()
                     && let Ok(message) = messages.try_recv()
                 {
@@ -68,61 +69,69 @@ impl App {
         Ok(())
     }
 
-    /// Makes a stop wait for each message until it is dropped, even if the application is closed by then. Only the program
-    /// `nodosum` uses this call.
+    /// Makes a stop wait for each message until it is dropped, even if the application is closed by
+    /// then. Only the program `nodosum` uses this call.
     #[doc(hidden)]
     pub fn promise_to_read_messages(&self) {
         self.context().snapshot.registry.note_promised(self.inbox());
     }
 
-    /// Starts `workers` threads that call `handler` for each received request. So the application handles at most
-    /// `workers` requests at the same time. The handler may block, for example to ask another node.
+    /// Starts `workers` threads that call `handler` for each received request. So the application
+    /// handles at most `workers` requests at the same time. The handler may block, for example to
+    /// ask another node.
     ///
     /// A handler gets at least one thread, and at most 256. The node warns if you ask for more.
     ///
-    /// Two or more threads answer faster than one, even for a single caller. While one of them is idle, another may read
-    /// the next request from the connection itself, and replies may share a datagram.
-    /// If all other threads become busy meanwhile, a request of another peer can wait up to 20 ms
-    /// for the one that reads.
+    /// Two or more threads answer faster than one, even for a single caller. While one of them is
+    /// idle, another may read the next request from the connection itself, and replies may share a
+    /// datagram. If all other threads become busy meanwhile, a request of another peer can wait up
+    /// to 20 ms for the one that reads.
     ///
-    /// The handler returns the reply. If it returns an `Err` or panics, the requester gets [`RequestError::Remote`],
-    /// and must assume that the request may have been executed. A handler that has done nothing, and wants another
-    /// replica to take the request, returns [`request.refuse()`](Request::refuse). The node logs and counts each panic.
+    /// The handler returns the reply. If it returns an `Err` or panics, the requester gets
+    /// [`RequestError::Remote`], and must assume that the request may have been executed. A handler
+    /// that has done nothing, and wants another replica to take the request, returns
+    /// [`request.refuse()`](Request::refuse). The node logs and counts each panic.
     ///
-    /// If the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
-    /// [`close`](Self::close) when you no longer need the application.
+    /// If the handler contains a clone of this `App`, the clone keeps the application registered.
+    /// In that case, call [`close`](Self::close) when you no longer need the application.
     ///
     /// # When a node refuses
     ///
-    /// If more requests come than the threads can answer, the node refuses those that have waited the longest, with
-    /// [`RequestError::Overloaded`].
+    /// If more requests come than the threads can answer, the node refuses those that have waited
+    /// the longest, with [`RequestError::Overloaded`].
     ///
-    /// A long queue alone is no reason to refuse, and neither is the size of requests. Refusals begin when a request
-    /// expires in the queue, or when eight requests in a row are wasted after they have waited. A request is wasted if
-    /// its reply is late, if its caller has withdrawn it, or if its handler fails in the second half of the timeout.
+    /// A long queue alone is no reason to refuse, and neither is the size of requests. Refusals
+    /// begin when a request expires in the queue, or when eight requests in a row are wasted after
+    /// they have waited. A request is wasted if its reply is late, if its caller has withdrawn it,
+    /// or if its handler fails in the second half of the timeout.
     ///
-    /// From then on, requests with a similar timeout may wait for only a part of that timeout, and the node refuses
-    /// older ones in favour of newer ones. If the lost requests have come from fewer than eight nodes, only those nodes
-    /// are refused, so one greedy caller does not harm the others.
+    /// From then on, requests with a similar timeout may wait for only a part of that timeout, and
+    /// the node refuses older ones in favour of newer ones. If the lost requests have come from
+    /// fewer than eight nodes, only those nodes are refused, so one greedy caller does not harm the
+    /// others.
     ///
-    /// Refusals end as soon as the service is idle. A service that is never idle stops refusing when no request has
-    /// been lost, or nearly late, for 16 times the timeout. With a timeout of 250 ms, that takes at most 4 s.
+    /// Refusals end as soon as the service is idle. A service that is never idle stops refusing
+    /// when no request has been lost, or nearly late, for 16 times the timeout. With a timeout of
+    /// 250 ms, that takes at most 4 s.
     ///
-    /// [`limit_queue_time`](Self::limit_queue_time) makes a node refuse early enough for the caller to ask another replica.
+    /// [`limit_queue_time`](Self::limit_queue_time) makes a node refuse early enough for the caller
+    /// to ask another replica.
     ///
     /// # What callers and handlers can rely on
     ///
-    /// - All waiting counts against the timeout, so [`Request::deadline`] is the caller's own deadline. A handler that
-    ///   calls another service should pass on what is left of it, less a margin.
-    /// - Calling nodes take turns, and the requests of each node start in their order. Only requests above 64 KiB can
-    ///   be overtaken on their way.
+    /// - All waiting counts against the timeout, so [`Request::deadline`] is the caller's own
+    ///   deadline. A handler that calls another service should pass on what is left of it, less a
+    ///   margin.
+    /// - Calling nodes take turns, and the requests of each node start in their order. Only
+    ///   requests above 64 KiB can be overtaken on their way.
     /// - A batch of up to 1,024 open requests is served whole if each of its timeouts covers the
     ///   whole batch. [`on_request_later`](Self::on_request_later) also has a limit in bytes.
     /// - Large requests of many callers arrive side by side, so on a link that is too slow for all
     ///   of them, they time out together. When memory is short they take turns, and slow uploads
     ///   can take all turns. So give slow senders an application of their own.
-    /// - A quick request waits behind the slow ones from the same caller, so give the two kinds different applications.
-    ///   A request that expires behind slow ones, or while all handlers hang, gets [`RequestError::Timeout`].
+    /// - A quick request waits behind the slow ones from the same caller, so give the two kinds
+    ///   different applications. A request that expires behind slow ones, or while all handlers
+    ///   hang, gets [`RequestError::Timeout`].
     ///
     /// # Errors
     ///
@@ -135,8 +144,8 @@ impl App {
         self.serve_requests(workers, move |inbox| {
             let mut unsent = None;
             while let Some((request, responder)) = inbox.requests.next(unsent.take()) {
-                // `catch_panic` catches a panic of the handler and counts it. This happens before the reply, so the
-                // panic is already counted when the requester gets the error.
+                // `catch_panic` catches a panic of the handler and counts it. This happens before
+                // the reply, so the panic is already counted when the requester gets the error.
                 let outcome = catch_panic(inbox, || handler(&request));
                 let answer = request.answer_for(outcome);
                 // Frees the request's memory first, because the reply is copied.
@@ -146,22 +155,24 @@ impl App {
         })
     }
 
-    /// Starts `workers` threads that call `handler` for each received request. The handler can give the reply later,
-    /// from any thread, with the [`Responder`]. So a handler does not have to wait for other nodes, and two
-    /// applications can ask each other without using up all threads.
+    /// Starts `workers` threads that call `handler` for each received request. The handler can give
+    /// the reply later, from any thread, with the [`Responder`]. So a handler does not have to wait
+    /// for other nodes, and two applications can ask each other without using up all threads.
     ///
     /// A handler gets at least one thread, and at most 256. The node warns if you ask for more.
     ///
-    /// Up to 4,096 requests, or 16 MiB of them, can be without a reply. Beyond that, only callers with less than their
-    /// share get through, and beyond the budget for receiving these get [`RequestError::Overloaded`]. If your
-    /// program can do fewer at once, say so with [`limit_concurrency`](Self::limit_concurrency).
+    /// Up to 4,096 requests, or 16 MiB of them, can be without a reply. Beyond that, only callers
+    /// with less than their share get through, and beyond the budget for receiving these get
+    /// [`RequestError::Overloaded`]. If your program can do fewer at once, say so with
+    /// [`limit_concurrency`](Self::limit_concurrency).
     ///
-    /// A caller's large requests of one size start in their order, so a reply may wait for the requests of other nodes, as at a
-    /// barrier. That holds for eight requests on their way to one node, with at most 16 MiB together by default. A further
-    /// request can overtake them. A request can also overtake a larger one, or one whose connection is replaced meanwhile,
-    /// which is likely in a connection's first seconds on a busy host. It may then use up its caller's share. If its reply
-    /// waits for the older request, both can fail, with a timeout or as overloaded. To rule that out, send each large request
-    /// after the reply to the one before.
+    /// A caller's large requests of one size start in their order, so a reply may wait for the
+    /// requests of other nodes, as at a barrier. That holds for eight requests on their way to one
+    /// node, with at most 16 MiB together by default. A further request can overtake them. A
+    /// request can also overtake a larger one, or one whose connection is replaced meanwhile, which
+    /// is likely in a connection's first seconds on a busy host. It may then use up its caller's
+    /// share. If its reply waits for the older request, both can fail, with a timeout or as
+    /// overloaded. To rule that out, send each large request after the reply to the one before.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -193,16 +204,18 @@ impl App {
         })
     }
 
-    /// Starts `workers` threads that call `handler` for each stream that a peer opens. A handler gets at least one thread,
-    /// and at most 256.
+    /// Starts `workers` threads that call `handler` for each stream that a peer opens. A handler
+    /// gets at least one thread, and at most 256.
     ///
-    /// If the handler returns `Ok`, the node [finishes](Stream::finish) the stream. After an error, it
-    /// [resets](Stream::reset) the stream with code 5, and after a panic with code 3. So the peer never takes a part of the
-    /// data for all of it. The node logs the error, unless it came from a stream.
+    /// If the handler returns `Ok`, the node [finishes](Stream::finish) the stream. After an error,
+    /// it [resets](Stream::reset) the stream with code 5, and after a panic with code 3. So the
+    /// peer never takes a part of the data for all of it. The node logs the error, unless it came
+    /// from a stream.
     ///
-    /// While all threads are busy, further streams wait, and their writers block once the buffers are full. So set a
-    /// [timeout](Stream::set_read_timeout) if a peer may stay silent. A stop waits for the handler as for any other, so
-    /// end an endless stream at the event [`Leaving`](crate::EventKind::Leaving).
+    /// While all threads are busy, further streams wait, and their writers block once the buffers
+    /// are full. So set a [timeout](Stream::set_read_timeout) if a peer may stay silent. A stop
+    /// waits for the handler as for any other, so end an endless stream at the event
+    /// [`Leaving`](crate::EventKind::Leaving).
     ///
     /// ```
     /// # use std::{io::{self, Read, Write}, time::Duration};
@@ -235,24 +248,27 @@ impl App {
         })
     }
 
-    /// Lets at most `requests` requests run at the same time, and at least one. A request runs from the call of its
-    /// handler until its reply. You can change the limit at any time. It does not apply to inline handlers.
+    /// Lets at most `requests` requests run at the same time, and at least one. A request runs from
+    /// the call of its handler until its reply. You can change the limit at any time. It does not
+    /// apply to inline handlers.
     ///
-    /// With [`on_request_later`](Self::on_request_later), set it to what your program can really do at once, such as the
-    /// size of its pool of database connections. The other requests then wait in the node, which protects them from
-    /// overload, and not in your program. Handlers that ask each other can use up all places, and then time out.
+    /// With [`on_request_later`](Self::on_request_later), set it to what your program can really do
+    /// at once, such as the size of its pool of database connections. The other requests then wait
+    /// in the node, which protects them from overload, and not in your program. Handlers that ask
+    /// each other can use up all places, and then time out.
     pub fn limit_concurrency(&self, requests: usize) {
         self.inbox()
             .requests
             .change_limits(|limits| limits.max_running = Some(requests.max(1)));
     }
 
-    /// Refuses each request that has waited in this node for `limit` because no handler was free. Its caller gets
-    /// [`RequestError::Overloaded`], and has time left to ask another replica. You can change the limit at any time. It
-    /// does not apply to inline handlers.
+    /// Refuses each request that has waited in this node for `limit` because no handler was free.
+    /// Its caller gets [`RequestError::Overloaded`], and has time left to ask another replica. You
+    /// can change the limit at any time. It does not apply to inline handlers.
     ///
-    /// By default, a request waits for as long as it can still be answered in time. The price of a limit is one more
-    /// thread, and that a burst is refused although its callers would have waited.
+    /// By default, a request waits for as long as it can still be answered in time. The price of a
+    /// limit is one more thread, and that a burst is refused although its callers would have
+    /// waited.
     ///
     /// # Errors
     ///
@@ -272,19 +288,22 @@ impl App {
         })
     }
 
-    /// Sets a handler for requests. The handler must **never block**, because it runs on the thread that has read the
-    /// request.
+    /// Sets a handler for requests. The handler must **never block**, because it runs on the thread
+    /// that has read the request.
     ///
-    /// Such an inline handler is fast, because the request and the reply do not have to pass through another thread.
-    /// But while the handler is running, the node reads nothing else from the peer. The library cannot check that the
-    /// handler never blocks. It prevents only one mistake: a handler that waits for a reply gets the error
+    /// Such an inline handler is fast, because the request and the reply do not have to pass
+    /// through another thread. But while the handler is running, the node reads nothing else from
+    /// the peer. The library cannot check that the handler never blocks. It prevents only one
+    /// mistake: a handler that waits for a reply gets the error
     /// [`WouldDeadlock`](RequestError::WouldDeadlock).
     ///
-    /// The handler can also run on a thread of your application. While such a thread waits for a reply or uses a
-    /// [`Stream`], it also reads other data from the peer. If this data contains a request, the same thread calls the
-    /// handler. So the handler must not take a lock that your thread holds at that time.
+    /// The handler can also run on a thread of your application. While such a thread waits for a
+    /// reply or uses a [`Stream`], it also reads other data from the peer. If this data contains a
+    /// request, the same thread calls the handler. So the handler must not take a lock that your
+    /// thread holds at that time.
     ///
-    /// Inline handlers have no queue, so they shed no load, and only skip requests that have expired.
+    /// Inline handlers have no queue, so they shed no load, and only skip requests that have
+    /// expired.
     ///
     /// # Errors
     ///
@@ -304,9 +323,9 @@ impl App {
         Ok(())
     }
 
-    /// Sets a handler for messages. The handler must **never block**, because it runs on the thread that has read the
-    /// message; see [`on_inline_request`](Self::on_inline_request). The handler gets the messages of each peer in
-    /// order.
+    /// Sets a handler for messages. The handler must **never block**, because it runs on the thread
+    /// that has read the message; see [`on_inline_request`](Self::on_inline_request). The handler
+    /// gets the messages of each peer in order.
     ///
     /// # Errors
     ///
@@ -326,7 +345,8 @@ impl App {
         Ok(())
     }
 
-    /// The earlier form of [`on_inline_request`](Self::on_inline_request), which replaces any other handler.
+    /// The earlier form of [`on_inline_request`](Self::on_inline_request), which replaces any other
+    /// handler.
     #[doc(hidden)]
     pub fn on_request_inline(
         &self,
@@ -335,13 +355,15 @@ impl App {
         self.set_inline_requests(handler);
     }
 
-    /// The earlier form of [`on_inline_message`](Self::on_inline_message), which replaces any other handler.
+    /// The earlier form of [`on_inline_message`](Self::on_inline_message), which replaces any other
+    /// handler.
     #[doc(hidden)]
     pub fn on_message_inline(&self, handler: impl Fn(Message) + Send + Sync + 'static) {
         self.set_inline_messages(handler);
     }
 
-    /// Sets the handler of an internal application. That has no other one, and may outlive its node.
+    /// Sets the handler of an internal application. That has no other one, and may outlive its
+    /// node.
     pub(crate) fn set_inline_requests(
         &self,
         handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
@@ -416,7 +438,8 @@ impl App {
         Ok(())
     }
 
-    /// Starts the threads that run `work`, and sets `has_handler`. If one thread cannot start, stops the others.
+    /// Starts the threads that run `work`, and sets `has_handler`. If one thread cannot start,
+    /// stops the others.
     fn serve(
         &self,
         workers: usize,
@@ -434,8 +457,9 @@ impl App {
 
         let workers = workers.clamp(1, MAX_WORKERS);
         let work = Arc::new(work);
-        // Either all threads run or none does. Each thread first waits for a signal from `begin`. If one
-        // thread cannot start, this function returns and drops `begin`, which ends the others.
+        // Either all threads run or none does. Each thread first waits for a signal from `begin`.
+        // If one thread cannot start, this function returns and drops `begin`, which ends the
+        // others.
         let (begin, begun) = crossbeam_channel::bounded(workers);
         for _ in 0..workers {
             let inbox = Arc::clone(self.inbox());

@@ -1,10 +1,12 @@
 //! Delivers what applications send to their own node. This needs no connection.
 //!
-//! Messages, requests and streams wait in the same inboxes as data from other nodes, with the same limits.
+//! Messages, requests and streams wait in the same inboxes as data from other nodes, with the same
+//! limits.
 //!
-//! An *inline* handler normally runs on the thread that has received the data. Here, that would be the sending thread.
-//! But the sending thread may hold a lock that the handler needs. Also, a handler that keeps sending to its own
-//! application would recurse until the stack overflows. So a separate thread of the node runs the inline handlers.
+//! An *inline* handler normally runs on the thread that has received the data. Here, that would be
+//! the sending thread. But the sending thread may hold a lock that the handler needs. Also, a
+//! handler that keeps sending to its own application would recurse until the stack overflows. So a
+//! separate thread of the node runs the inline handlers.
 
 use std::{
     collections::BTreeMap,
@@ -33,16 +35,16 @@ use crate::{
     transport::{Callback, RequestOptions, must_not_wait, run_inline},
 };
 
-/// The maximum size of a datagram from a node to itself. A datagram of this size also fits the usual network path
-/// between two nodes.
+/// The maximum size of a datagram from a node to itself. A datagram of this size also fits the
+/// usual network path between two nodes.
 pub(super) const MAX_DATAGRAM_BYTES: usize = 1_100;
 
-/// The maximum size of a message, a request or a reply from a node to itself. By default, the same limit applies
-/// between two nodes.
+/// The maximum size of a message, a request or a reply from a node to itself. By default, the same
+/// limit applies between two nodes.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// [`serve`] keeps a list of request deadlines. When the list is longer than this, `serve` removes the entries of
-/// requests that have already ended.
+/// [`serve`] keeps a list of request deadlines. When the list is longer than this, `serve` removes
+/// the entries of requests that have already ended.
 const PRUNE_WATCHED_AT: usize = 8_192;
 
 type Outcome = Result<Vec<u8>, RequestError>;
@@ -50,8 +52,9 @@ type Outcome = Result<Vec<u8>, RequestError>;
 /// Work for the thread that runs inline handlers.
 enum Job {
     Message(Arc<InlineMessages>, Message),
-    /// A request for an inline handler. The job keeps the inbox alive, because the last `App` may be dropped before the
-    /// handler runs. The handler itself has only a weak reference to the inbox.
+    /// A request for an inline handler. The job keeps the inbox alive, because the last `App` may
+    /// be dropped before the handler runs. The handler itself has only a weak reference to the
+    /// inbox.
     Request {
         handler: Arc<InlineRequests>,
         inbox: Arc<Inbox>,
@@ -61,8 +64,8 @@ enum Job {
     },
     /// Tells the thread to fail the request with a timeout if there is no reply by this deadline.
     Watch(Instant, Weak<Call>),
-    /// Calls an application's callback with the outcome of its request. The replying thread does not
-    /// call the callback itself, because that thread may hold a lock that the callback needs.
+    /// Calls an application's callback with the outcome of its request. The replying thread does
+    /// not call the callback itself, because that thread may hold a lock that the callback needs.
     Outcome(Callback, Outcome, InFlight),
 }
 
@@ -85,8 +88,8 @@ struct InlineThread {
     _running: Sender<Infallible>,
 }
 
-/// [`Loopback::mark_accepted`] moves the current token to the earlier ones and creates a new one. So a stop can tell the
-/// requests that it has found from those that begin later.
+/// [`Loopback::mark_accepted`] moves the current token to the earlier ones and creates a new one.
+/// So a stop can tell the requests that it has found from those that begin later.
 #[derive(Default)]
 struct Tokens {
     /// Each new request holds a clone of this token.
@@ -98,7 +101,8 @@ struct Tokens {
 /// A shutdown waits until the request drops the token.
 type InFlight = Arc<()>;
 
-/// Nobody wakes a thread that waits for a stream's place when the node stops, so it checks at this interval.
+/// Nobody wakes a thread that waits for a stream's place when the node stops, so it checks at this
+/// interval.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Loopback {
@@ -114,7 +118,8 @@ impl Loopback {
         }
     }
 
-    /// Ends all streams, and the thread that runs inline handlers. Call this function when the node has stopped.
+    /// Ends all streams, and the thread that runs inline handlers. Call this function when the node
+    /// has stopped.
     pub(super) fn close(&self) {
         for flows in self.streams.lock().drain(..) {
             if let Some(flows) = flows.upgrade() {
@@ -456,8 +461,8 @@ fn wait_until(deadline: Instant) -> Instant {
     if must_not_wait() { now() } else { deadline }
 }
 
-/// Sends a job to the thread that runs inline handlers. If the node has stopped, that thread is gone. This function
-/// then calls `Job::refuse`, so that no requester keeps waiting.
+/// Sends a job to the thread that runs inline handlers. If the node has stopped, that thread is
+/// gone. This function then calls `Job::refuse`, so that no requester keeps waiting.
 fn submit(jobs: &Sender<Job>, job: Job) {
     if let Err(SendError(job)) = jobs.send(job) {
         job.refuse();
@@ -465,7 +470,8 @@ fn submit(jobs: &Sender<Job>, job: Job) {
 }
 
 impl Job {
-    /// Disposes of a job that is left over after the node has stopped. Every request still gets an outcome.
+    /// Disposes of a job that is left over after the node has stopped. Every request still gets an
+    /// outcome.
     fn refuse(self) {
         match self {
             Self::Request { inbox, call, .. } => call.answer(&inbox.name, Answer::NoHandler),
@@ -531,7 +537,8 @@ struct Call {
     node: NodeId,
     snapshot: Weak<Snapshot>,
     timeout: Duration,
-    /// Gives the outcome to the requester. `None` after the reply, or after the requester has stopped waiting.
+    /// Gives the outcome to the requester. `None` after the reply, or after the requester has
+    /// stopped waiting.
     callback: Mutex<Option<Callback>>,
 }
 
@@ -573,7 +580,8 @@ impl Call {
                 Err(self.remote_error("reply is larger than a message may be"))
             }
             Answer::NoHandler if self.is_node_stopped() => Err(RequestError::Stopped),
-            // A request to this node expires only at its own deadline, at which the reply of a peer would be too late.
+            // A request to this node expires only at its own deadline, at which the reply of a peer
+            // would be too late.
             Answer::Refused(Rejection::Expired) => Err(self.timeout_error()),
             answer => answer.into_outcome(&self.node, app),
         });

@@ -2,12 +2,13 @@
 //!
 //! The files build on each other in this order:
 //!
-//! 1. `workers` has the threads for handlers. `loopback` delivers what a node sends to itself, and `deferred` holds
-//!    requests until their connection is up and has room.
+//! 1. `workers` has the threads for handlers. `loopback` delivers what a node sends to itself, and
+//!    `deferred` holds requests until their connection is up and has room.
 //! 2. `context` bundles these for all applications of a node.
-//! 3. `app` is the handle that programs use. `handlers`, `fanout` and `nonblocking` add methods to it.
-//! 4. `queries`, `rtts` and `leases` are applications of the library itself; `internal` has their names, and
-//!    `questions` is the queue of a query handler.
+//! 3. `app` is the handle that programs use. `handlers`, `fanout` and `nonblocking` add methods to
+//!    it.
+//! 4. `queries`, `rtts` and `leases` are applications of the library itself; `internal` has their
+//!    names, and `questions` is the queue of a query handler.
 //!
 //! `events` and `subscribers` stand apart: they carry what the node reports to the program.
 

@@ -20,12 +20,13 @@ use crate::{
 
 /// # Requests from async code
 impl App {
-    /// Begins a request, and returns a future for its reply. This call never waits, so use it in async code. The future
-    /// needs no particular runtime.
+    /// Begins a request, and returns a future for its reply. This call never waits, so use it in
+    /// async code. The future needs no particular runtime.
     ///
-    /// If the peer is alive but not connected, or reads too slowly, the request waits inside the node until its
-    /// `timeout`. Up to 4 MiB wait for each peer and application, and 64 MiB in all. A request counts as its payload plus
-    /// 1 KiB. A request to this node itself has only the room of the inbox.
+    /// If the peer is alive but not connected, or reads too slowly, the request waits inside the
+    /// node until its `timeout`. Up to 4 MiB wait for each peer and application, and 64 MiB in all.
+    /// A request counts as its payload plus 1 KiB. A request to this node itself has only the room
+    /// of the inbox.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -37,10 +38,11 @@ impl App {
     ///
     /// # Errors
     ///
-    /// [`RequestError::Busy`] if there is no room for the request; try again after an earlier one has ended. Another
-    /// [`RequestError`] if it cannot be sent at all, for example to a dead member. After any error of this call, the
-    /// request has not run. The future returns all later errors. They include `Busy` if the timeout has ended while the
-    /// request still waited for room. [`RequestError::may_have_run`] tells whether a retry is safe.
+    /// [`RequestError::Busy`] if there is no room for the request; try again after an earlier one
+    /// has ended. Another [`RequestError`] if it cannot be sent at all, for example to a dead
+    /// member. After any error of this call, the request has not run. The future returns all later
+    /// errors. They include `Busy` if the timeout has ended while the request still waited for
+    /// room. [`RequestError::may_have_run`] tells whether a retry is safe.
     pub fn try_request(
         &self,
         to: &NodeId,
@@ -70,13 +72,14 @@ impl App {
         Ok(future)
     }
 
-    /// Does the same as [`try_request`](Self::try_request), but with a callback, for a GUI or a game loop. After `Ok`,
-    /// the node calls `callback` once, with the reply or with an error. `callback` must not block; see
-    /// [`request_then`](Self::request_then).
+    /// Does the same as [`try_request`](Self::try_request), but with a callback, for a GUI or a
+    /// game loop. After `Ok`, the node calls `callback` once, with the reply or with an error.
+    /// `callback` must not block; see [`request_then`](Self::request_then).
     ///
     /// # Errors
     ///
-    /// The same errors as for [`try_request`](Self::try_request). The node then does not call `callback`.
+    /// The same errors as for [`try_request`](Self::try_request). The node then does not call
+    /// `callback`.
     pub fn try_request_then(
         &self,
         to: &NodeId,
@@ -121,10 +124,12 @@ impl App {
     }
 }
 
-/// The reply to [`App::try_request`], as a [`Future`]. It completes at the request's timeout at the latest.
+/// The reply to [`App::try_request`], as a [`Future`]. It completes at the request's timeout at the
+/// latest.
 ///
-/// The request proceeds whether or not you poll the future. Dropping it discards the reply, but does not withdraw the
-/// request, unless you ask for that with [`withdraw_on_drop`](Self::withdraw_on_drop).
+/// The request proceeds whether or not you poll the future. Dropping it discards the reply, but
+/// does not withdraw the request, unless you ask for that with
+/// [`withdraw_on_drop`](Self::withdraw_on_drop).
 #[must_use = "the reply is discarded unless you await it"]
 pub struct ReplyFuture {
     progress: Arc<Mutex<Progress>>,
@@ -133,8 +138,9 @@ pub struct ReplyFuture {
 }
 
 impl ReplyFuture {
-    /// Makes the future withdraw its request when it is dropped, for example by `select!` or because a client has hung
-    /// up. The peer then skips the request unless a handler has it already, so the request may or may not have run.
+    /// Makes the future withdraw its request when it is dropped, for example by `select!` or
+    /// because a client has hung up. The peer then skips the request unless a handler has it
+    /// already, so the request may or may not have run.
     pub fn withdraw_on_drop(mut self) -> Self {
         self.withdraws_on_drop = true;
         self

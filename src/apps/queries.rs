@@ -1,14 +1,14 @@
 //! Queries: a node asks other nodes a question and collects their answers.
 //!
-//! **Asking.** The question spreads like an event, so it also reaches members without a connection to
-//! the asking node. The node expects an answer from each member that is alive at the start and matches
-//! the caller's filter. The iterator [`Answers`] ends when all these members have answered or
-//! refused, or at the timeout.
+//! **Asking.** The question spreads like an event, so it also reaches members without a connection
+//! to the asking node. The node expects an answer from each member that is alive at the start and
+//! matches the caller's filter. The iterator [`Answers`] ends when all these members have answered
+//! or refused, or at the timeout.
 //!
-//! **Answering.** Each handler has its own thread and its own [queue](super::questions). So a slow handler does not
-//! delay other work. The thread sends the answer as a request to the internal application [`internal::QUERIES`] on the
-//! asking node, and does not wait for it. A node whose handler is missing or overloaded sends a refusal, so that the
-//! asking node does not wait for it.
+//! **Answering.** Each handler has its own thread and its own [queue](super::questions). So a slow
+//! handler does not delay other work. The thread sends the answer as a request to the internal
+//! application [`internal::QUERIES`] on the asking node, and does not wait for it. A node whose
+//! handler is missing or overloaded sends a refusal, so that the asking node does not wait for it.
 //!
 //! **Limits.** The constants below limit the number of queries and the size of answers.
 
@@ -59,8 +59,8 @@ const MAX_WAITING_BYTES: usize = 16 << 20;
 /// The estimated size in bytes of an unread answer without its payload.
 const ANSWER_OVERHEAD_BYTES: usize = 128;
 
-/// The maximum number of refusals that wait to be sent, which is a whole burst of events. Further queries stay
-/// unanswered, and are counted.
+/// The maximum number of refusals that wait to be sent, which is a whole burst of events. Further
+/// queries stay unanswered, and are counted.
 const REFUSAL_CAPACITY: usize = 1_024;
 
 /// The reason that the asking node gets from a handler that could not have answered in time.
@@ -120,7 +120,8 @@ pub struct QueryResponder {
     question: Question,
     /// `None` until the handler has answered or refused.
     end: Option<RunEnd>,
-    /// The queue of the handler, and this question's place among the running ones. `None` only in `drop`.
+    /// The queue of the handler, and this question's place among the running ones. `None` only in
+    /// `drop`.
     place: Option<(Arc<Questions<Question>>, Ticket)>,
 }
 
@@ -130,8 +131,9 @@ impl QueryResponder {
         self.question.deadline
     }
 
-    /// Sends the answer, and does not wait for its delivery. An `Err` is a refusal, and the asking node gets the first
-    /// 256 characters of its text. An answer of more than [`MAX_ANSWER_BYTES`] becomes a refusal too.
+    /// Sends the answer, and does not wait for its delivery. An `Err` is a refusal, and the asking
+    /// node gets the first 256 characters of its text. An answer of more than [`MAX_ANSWER_BYTES`]
+    /// becomes a refusal too.
     pub fn reply(self, outcome: Result<Vec<u8>, String>) {
         self.finish(match outcome {
             Ok(answer) => Outcome::of_answer(answer),
@@ -180,8 +182,8 @@ impl fmt::Debug for QueryResponder {
     }
 }
 
-/// Keeps a handler of [`Node::on_query_later`](crate::Node::on_query_later) registered. Dropping this value frees the
-/// name. The handler still gets the questions that have already arrived.
+/// Keeps a handler of [`Node::on_query_later`](crate::Node::on_query_later) registered. Dropping
+/// this value frees the name. The handler still gets the questions that have already arrived.
 #[must_use = "the handler is removed when this value is dropped"]
 #[derive(Debug)]
 pub struct QueryHandler {
@@ -209,8 +211,9 @@ impl Drop for QueryHandler {
 pub struct QueryReport {
     /// The nodes that have answered. Some of their answers may still wait in [`Answers`].
     pub answered: Vec<NodeId>,
-    /// The nodes that have refused to answer, each with the reason. That is `no handler`, `overloaded`, `stopping`, or a text
-    /// about the handler. A node is also listed here if its answer found 16 MiB of unread ones.
+    /// The nodes that have refused to answer, each with the reason. That is `no handler`,
+    /// `overloaded`, `stopping`, or a text about the handler. A node is also listed here if its
+    /// answer found 16 MiB of unread ones.
     pub refused: Vec<(NodeId, String)>,
     /// The nodes that have neither answered nor refused yet. Nodes that were not alive at the start
     /// of the query are not in this list.
@@ -260,7 +263,8 @@ struct SlotState {
     waiting: BTreeSet<NodeId>,
     /// The members that have left without an answer.
     gone: BTreeSet<NodeId>,
-    /// The suspect members that have not answered. Nobody waits for them, unless they move to `waiting`.
+    /// The suspect members that have not answered. Nobody waits for them, unless they move to
+    /// `waiting`.
     suspects: BTreeSet<NodeId>,
     /// The members that take no new work. Their refusal is certain, so nobody waits for it.
     stopping: BTreeSet<NodeId>,
@@ -295,8 +299,8 @@ impl Slot {
         }
     }
 
-    /// Stores the answer or the refusal of a node. Each node can answer only once. A node that was not
-    /// passed to [`expect`](Self::expect) may answer too, because it may have just joined.
+    /// Stores the answer or the refusal of a node. Each node can answer only once. A node that was
+    /// not passed to [`expect`](Self::expect) may answer too, because it may have just joined.
     fn take(&self, from: &NodeId, outcome: Outcome) -> Result<(), &'static str> {
         let mut state = self.state.lock();
         if state.answered.contains(from) || state.refused.contains_key(from) {
@@ -343,9 +347,9 @@ impl Slot {
 
 /// An iterator over the answers to a query. To end the query before its timeout, drop this value.
 ///
-/// The iterator ends when all asked nodes have answered, refused or left. It also ends at the timeout,
-/// and when this node stops. After the end, call [`report`](Self::report) to see which nodes have
-/// answered.
+/// The iterator ends when all asked nodes have answered, refused or left. It also ends at the
+/// timeout, and when this node stops. After the end, call [`report`](Self::report) to see which
+/// nodes have answered.
 #[must_use = "the query ends when its `Answers` are dropped"]
 pub struct Answers {
     pub(crate) slot: Arc<Slot>,
@@ -361,12 +365,13 @@ impl fmt::Debug for Answers {
 }
 
 impl Answers {
-    /// Waits for the next answer, but not longer than `timeout`. Use this function if your thread must also do other
-    /// work.
+    /// Waits for the next answer, but not longer than `timeout`. Use this function if your thread
+    /// must also do other work.
     ///
     /// # Errors
     ///
-    /// `Timeout` if no answer has arrived in this time, and `Disconnected` if no more answers will arrive.
+    /// `Timeout` if no answer has arrived in this time, and `Disconnected` if no more answers will
+    /// arrive.
     pub fn recv_timeout(&self, timeout: Duration) -> Result<(NodeId, Vec<u8>), RecvTimeoutError> {
         if fork::refuses() {
             return Err(RecvTimeoutError::Disconnected);
@@ -402,14 +407,16 @@ impl Answers {
         }
     }
 
-    /// Also waits for the members that were suspect when the query began. Only the program `nodosum` uses this call.
+    /// Also waits for the members that were suspect when the query began. Only the program
+    /// `nodosum` uses this call.
     #[doc(hidden)]
     pub fn await_suspects(&self) {
         let state = &mut *self.slot.state.lock();
         state.waiting.append(&mut state.suspects);
     }
 
-    /// Returns the nodes that have refused because they are stopping. Only the program `nodosum` uses this call.
+    /// Returns the nodes that have refused because they are stopping. Only the program `nodosum`
+    /// uses this call.
     #[doc(hidden)]
     pub fn stopping(&self) -> Vec<NodeId> {
         self.slot.state.lock().stopping.iter().cloned().collect()
@@ -472,8 +479,8 @@ pub(crate) struct Queries {
 #[derive(Default)]
 struct Handlers {
     by_name: BTreeMap<String, Arc<Questions<Question>>>,
-    /// The channel to the thread that sends the refusals of arriving questions, because the reactor must not wait for a
-    /// connection. The thread starts at the first refusal.
+    /// The channel to the thread that sends the refusals of arriving questions, because the reactor
+    /// must not wait for a connection. The thread starts at the first refusal.
     refuser: Option<Sender<(Question, &'static str)>>,
 }
 

@@ -1,8 +1,8 @@
 //! The questions that wait for one query handler.
 //!
-//! They wait as requests do, in a [`Queue`]: the asking nodes take turns, and an overloaded handler gets only the
-//! questions that it can still answer in time. But a question arrives as an event, so it cannot wait at its sender. One
-//! that finds no room is refused.
+//! They wait as requests do, in a [`Queue`]: the asking nodes take turns, and an overloaded handler
+//! gets only the questions that it can still answer in time. But a question arrives as an event, so
+//! it cannot wait at its sender. One that finds no room is refused.
 
 use std::{sync::Arc, time::Instant};
 
@@ -49,7 +49,8 @@ impl<T> Questions<T> {
         }
     }
 
-    /// Queues a question of `bytes` bytes, or returns it with the reason for its refusal. Never waits.
+    /// Queues a question of `bytes` bytes, or returns it with the reason for its refusal. Never
+    /// waits.
     pub(super) fn push(
         &self,
         from: NodeId,
@@ -84,7 +85,8 @@ impl<T> Questions<T> {
         outcome
     }
 
-    /// Waits until there is something to answer or to refuse. Returns `None` once the queue is closed and has no such work.
+    /// Waits until there is something to answer or to refuse. Returns `None` once the queue is
+    /// closed and has no such work.
     pub(super) fn next(&self) -> Option<Work<T>> {
         let mut state = self.state.lock();
         while !state.queue.has_work() {

@@ -1,7 +1,8 @@
 //! Lets a writer of shared state find out which members have its present version.
 //!
-//! Replication has no acknowledgements, because most writers do not need them. One that does asks each member. On every
-//! node, the internal application [`internal::RECEIPTS`] answers with the version that it holds of the asking process.
+//! Replication has no acknowledgements, because most writers do not need them. One that does asks
+//! each member. On every node, the internal application [`internal::RECEIPTS`] answers with the
+//! version that it holds of the asking process.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,21 +25,23 @@ use crate::{
     sys::waker::now,
 };
 
-/// The pause between two questions to a member is a tenth of the time that the writer has waited, within these limits.
+/// The pause between two questions to a member is a tenth of the time that the writer has waited,
+/// within these limits.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// The time that a member gets for one answer, including the dial of an on-demand connection.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For this long after a write, a leave waits until the peers have it. A peer that takes longer is in trouble.
+/// For this long after a write, a leave waits until the peers have it. A peer that takes longer is
+/// in trouble.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause between two questions of a leaving node: half the time between two published versions.
 const FLUSH_PAUSE: Duration = Duration::from_millis(10);
 
-/// The time that relays get to bring a write to the members without a connection. Asking those would take a handshake
-/// each, and a fleet that shuts down would dial itself.
+/// The time that relays get to bring a write to the members without a connection. Asking those
+/// would take a handshake each, and a fleet that shuts down would dial itself.
 const RELAY_TIME: Duration = Duration::from_millis(500);
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -74,8 +77,8 @@ impl Receipts {
     /// Registers the handler, which stays until the returned value is dropped.
     pub(crate) fn serve(context: &Arc<AppContext>, boot: BootId) -> Self {
         let app = App::register_internal(context, internal::RECEIPTS);
-        // The handler holds `snapshot`, which in turn holds the handler. The cycle does not leak, because the node drops
-        // the handler when it stops.
+        // The handler holds `snapshot`, which in turn holds the handler. The cycle does not leak,
+        // because the node drops the handler when it stops.
         let snapshot = Arc::clone(&context.snapshot);
         app.set_inline_requests(move |request| {
             let question = Question::decode(&request.payload[..]).ok();
@@ -86,8 +89,9 @@ impl Receipts {
         Self { app, boot }
     }
 
-    /// Asks the living members until all have `version` of this node's map, and this node knows that they are all.
-    /// Gives up at `deadline`, and then returns those that have not confirmed it.
+    /// Asks the living members until all have `version` of this node's map, and this node knows
+    /// that they are all. Gives up at `deadline`, and then returns those that have not confirmed
+    /// it.
     pub(crate) fn await_version(&self, version: u64, deadline: Instant) -> Result<(), Vec<NodeId>> {
         let snapshot = &self.app.context().snapshot;
         let started_at = now();
@@ -119,8 +123,9 @@ impl Receipts {
         }
     }
 
-    /// Lets a recent write of this node, `me`, arrive before it leaves, at most until `latest`. Members do not fetch the
-    /// map of one that has left, so a watch with a grace period would keep what the write has removed.
+    /// Lets a recent write of this node, `me`, arrive before it leaves, at most until `latest`.
+    /// Members do not fetch the map of one that has left, so a watch with a grace period would keep
+    /// what the write has removed.
     pub(crate) fn flush(&self, me: &NodeId, latest: Instant) {
         let snapshot = &self.app.context().snapshot;
         let (Some(written_at), Some(own)) = (snapshot.state.written_at(), snapshot.state.map(me))
@@ -167,7 +172,8 @@ impl Receipts {
     }
 
     fn ask(&self, node: &NodeId) -> Progress {
-        // A request to a member that has lost its connection would wait for the next one, and hold up the others.
+        // A request to a member that has lost its connection would wait for the next one, and hold
+        // up the others.
         let snapshot = &self.app.context().snapshot;
         if snapshot.peer(node).is_none() && !snapshot.is_on_demand(node) {
             return Progress::Lacks;

@@ -20,7 +20,8 @@ use crate::{
     sys::waker::{deadline_after, now},
 };
 
-/// A refusal arrives a moment before its request ends. Only a peer that was silent for longer may be frozen.
+/// A refusal arrives a moment before its request ends. Only a peer that was silent for longer may
+/// be frozen.
 const MIN_SILENCE: Duration = Duration::from_millis(20);
 
 /// When a request goes on to the next candidate.
@@ -34,22 +35,26 @@ enum Failover {
 
 /// # Load balancing and failover
 impl App {
-    /// Returns the `candidates` in the order in which they will probably answer soonest. This call never waits. Call it
-    /// for each request, and pass the result to [`request_any`](Self::request_any). Async code asks the nodes in this
-    /// order with [`try_request`](Self::try_request).
+    /// Returns the `candidates` in the order in which they will probably answer soonest. This call
+    /// never waits. Call it for each request, and pass the result to
+    /// [`request_any`](Self::request_any). Async code asks the nodes in this order with
+    /// [`try_request`](Self::try_request).
     ///
-    /// The order follows the latency of this application's requests to each node, and how many are in flight. Nodes that
-    /// have just refused or failed come after the others, then those that are suspect or silent, and the dead and the stopping come last.
-    /// The application measures its requests from the first call on.
+    /// The order follows the latency of this application's requests to each node, and how many are
+    /// in flight. Nodes that have just refused or failed come after the others, then those that are
+    /// suspect or silent, and the dead and the stopping come last. The application measures its
+    /// requests from the first call on.
     ///
-    /// - A node that was not asked lately is taken to need as long as the others, plus its round trip. So a new or
-    ///   repaired replica soon gets its share of the requests, but is not flooded.
+    /// - A node that was not asked lately is taken to need as long as the others, plus its round
+    ///   trip. So a new or repaired replica soon gets its share of the requests, but is not
+    ///   flooded.
     /// - A node without a connection comes first only if the connected ones are busy or slow.
     /// - Each error of a handler makes its replica look twice as slow, which fades within seconds.
-    /// - One quick reply, such as a cache hit, attracts no batch, because a replica with requests in flight is judged
-    ///   by about its last eight replies.
+    /// - One quick reply, such as a cache hit, attracts no batch, because a replica with requests
+    ///   in flight is judged by about its last eight replies.
     ///
-    /// Right after a start, call [`wait_for_members`](Self::wait_for_members) before a function like this:
+    /// Right after a start, call [`wait_for_members`](Self::wait_for_members) before a function
+    /// like this:
     ///
     /// ```
     /// # use std::time::Duration;
@@ -66,7 +71,8 @@ impl App {
             Arc::new(Mutex::new(Replicas::new(seed)))
         });
 
-        // The lock of a connection comes before that of the replicas, so the connections are asked in between.
+        // The lock of a connection comes before that of the replicas, so the connections are asked
+        // in between.
         let mut unanswered = Vec::with_capacity(candidates.len());
         let known = replicas.lock();
         for node in candidates {
@@ -124,7 +130,8 @@ impl App {
             return Health::Suspect;
         }
 
-        // Gossip needs seconds to suspect a node. Until then, no request is spent on finding out whether it is back.
+        // Gossip needs seconds to suspect a node. Until then, no request is spent on finding out
+        // whether it is back.
         let is_silent = if member.connected {
             unanswered_at.is_some_and(|at| self.is_silent_since(&member.node, at))
         } else {
@@ -149,13 +156,14 @@ impl App {
 
     /// Sends a request to one of the `candidates`. Returns the reply and the node that sent it.
     ///
-    /// This function asks the candidates in order. It asks the next one only if the previous one has certainly not
-    /// executed the request; see [`RequestError::may_have_run`]. So at most one node executes the request. To spread
-    /// requests over replicas, order them [`by_load`](Self::by_load).
+    /// This function asks the candidates in order. It asks the next one only if the previous one
+    /// has certainly not executed the request; see [`RequestError::may_have_run`]. So at most one
+    /// node executes the request. To spread requests over replicas, order them
+    /// [`by_load`](Self::by_load).
     ///
-    /// The whole call takes at most `timeout`. If a candidate is alive but not connected, this function waits for the
-    /// connection, but not for the whole time: with three candidates and a `timeout` of 3 s, the first one has 1 s to
-    /// connect.
+    /// The whole call takes at most `timeout`. If a candidate is alive but not connected, this
+    /// function waits for the connection, but not for the whole time: with three candidates and a
+    /// `timeout` of 3 s, the first one has 1 s to connect.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -176,8 +184,9 @@ impl App {
     ///
     /// # Errors
     ///
-    /// [`RequestError::NoCandidate`] if the list is empty. Otherwise, the error of the last candidate that was asked.
-    /// But [`RequestError::NoHandler`] does not replace [`RequestError::Overloaded`].
+    /// [`RequestError::NoCandidate`] if the list is empty. Otherwise, the error of the last
+    /// candidate that was asked. But [`RequestError::NoHandler`] does not replace
+    /// [`RequestError::Overloaded`].
     pub fn request_any(
         &self,
         candidates: &[NodeId],
@@ -187,18 +196,20 @@ impl App {
         self.try_each(candidates, payload.as_ref(), timeout, Failover::IfNotRun)
     }
 
-    /// Does the same as [`request_any`](Self::request_any), but goes on to the next candidate after every error. So
-    /// several nodes may execute the request. Use this function if that does no harm, for example for a request that
-    /// only reads.
+    /// Does the same as [`request_any`](Self::request_any), but goes on to the next candidate after
+    /// every error. So several nodes may execute the request. Use this function if that does no
+    /// harm, for example for a request that only reads.
     ///
-    /// The candidates share the time: with three candidates and a `timeout` of 3 s, the first one has 1 s to reply.
-    /// So pass only the best few, such as the first three of [`by_load`](Self::by_load). If you pass all members, each new
-    /// instance leaves a handler less time, until no request succeeds.
+    /// The candidates share the time: with three candidates and a `timeout` of 3 s, the first one
+    /// has 1 s to reply. So pass only the best few, such as the first three of
+    /// [`by_load`](Self::by_load). If you pass all members, each new instance leaves a handler less
+    /// time, until no request succeeds.
     ///
     /// # Errors
     ///
-    /// [`RequestError::NoCandidate`] if the list is empty. Otherwise, the error of the last candidate that
-    /// [may have run](RequestError::may_have_run) the request. If none may have, the same error as `request_any`.
+    /// [`RequestError::NoCandidate`] if the list is empty. Otherwise, the error of the last
+    /// candidate that [may have run](RequestError::may_have_run) the request. If none may have, the
+    /// same error as `request_any`.
     pub fn request_any_idempotent(
         &self,
         candidates: &[NodeId],
@@ -237,7 +248,8 @@ impl App {
             let outcome = self.call(candidate, reply_timeout, |options| {
                 let connect_by = options.started_at + share;
                 if failover == Failover::IfNotRun {
-                    // The time at earlier candidates counts as waiting, so that an overloaded one can refuse at once.
+                    // The time at earlier candidates counts as waiting, so that an overloaded one
+                    // can refuse at once.
                     options.started_at = started_at;
                     options.timeout = timeout;
                 }
@@ -256,10 +268,12 @@ impl App {
     }
 }
 
-/// Returns whether the caller needs the error of an earlier candidate more than that of a later one.
+/// Returns whether the caller needs the error of an earlier candidate more than that of a later
+/// one.
 fn outweighs(earlier: &RequestError, later: &RequestError) -> bool {
     match (earlier, later) {
-        // `App::members` lists the callers that have registered too. They would hide that the caller should back off.
+        // `App::members` lists the callers that have registered too. They would hide that the
+        // caller should back off.
         (RequestError::Overloaded(_), RequestError::NoHandler { .. }) => true,
         _ => earlier.may_have_run() && !later.may_have_run(),
     }

@@ -14,7 +14,8 @@ use crate::{
     sys::waker::{deadline_after, now},
 };
 
-/// The maximum number of peers in one answer. This is more than the web page needs: it shows at most 64 nodes.
+/// The maximum number of peers in one answer. This is more than the web page needs: it shows at
+/// most 64 nodes.
 const MAX_ROWS: usize = 256;
 
 /// The round-trip times from one node to its peers.
@@ -42,8 +43,8 @@ impl Rtts {
         Self(app)
     }
 
-    /// Returns the round-trip times that this node and its `peers` have measured. Asks all peers at once.
-    /// Peers that do not answer within `timeout` are missing from the result.
+    /// Returns the round-trip times that this node and its `peers` have measured. Asks all peers at
+    /// once. Peers that do not answer within `timeout` are missing from the result.
     pub(crate) fn ask(&self, peers: &[NodeId], timeout: Duration) -> BTreeMap<NodeId, Row> {
         let context = self.0.context();
         let snapshot = &context.snapshot;

@@ -102,8 +102,8 @@ impl Subscribers {
         }
     }
 
-    /// Adds a subscriber. If the node has stopped, the returned channel is already closed. If there are
-    /// too many subscribers, it contains [`EventKind::TooManySubscribers`] and is then closed.
+    /// Adds a subscriber. If the node has stopped, the returned channel is already closed. If there
+    /// are too many subscribers, it contains [`EventKind::TooManySubscribers`] and is then closed.
     pub(crate) fn subscribe(&self) -> Events {
         self.replay().1
     }
@@ -178,8 +178,8 @@ impl Subscribers {
 
 /// Receives the events of a node, in order. To end the subscription, drop this value.
 ///
-/// As an iterator, it waits for each event, and ends when the node has stopped. To wait with a timeout or in `select!`,
-/// use [`receiver`](Self::receiver).
+/// As an iterator, it waits for each event, and ends when the node has stopped. To wait with a
+/// timeout or in `select!`, use [`receiver`](Self::receiver).
 ///
 /// The subscriber's queue holds at most 1,024 events. If the queue is full, the node drops new
 /// events and adds an [`EventKind::Lagged`] event at the end of the queue.
@@ -191,8 +191,8 @@ pub struct Events {
 }
 
 impl Events {
-    /// Returns the channel with the events. It disconnects when the node has stopped and all events are read, and gets
-    /// no more events after you drop this `Events`.
+    /// Returns the channel with the events. It disconnects when the node has stopped and all events
+    /// are read, and gets no more events after you drop this `Events`.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -232,7 +232,8 @@ impl Events {
         }
     }
 
-    /// An earlier form of `receiver().recv_timeout(…)`, which cannot tell a timeout from a stopped node.
+    /// An earlier form of `receiver().recv_timeout(…)`, which cannot tell a timeout from a stopped
+    /// node.
     #[doc(hidden)]
     pub fn recv_timeout(&self, timeout: Duration) -> Option<Event> {
         self.receiver.recv_timeout(timeout).ok()

@@ -28,7 +28,8 @@ impl Withdrawal {
         matches!(*self.0.lock(), Stage::Withdrawn)
     }
 
-    /// Notes how the request can be withdrawn now. Does so at once if the caller has asked for it meanwhile.
+    /// Notes how the request can be withdrawn now. Does so at once if the caller has asked for it
+    /// meanwhile.
     pub(super) fn note_sent(&self, withdraw: impl FnOnce() + Send + 'static) {
         let mut stage = self.0.lock();
         if matches!(*stage, Stage::Withdrawn) {

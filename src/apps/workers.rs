@@ -19,17 +19,19 @@ thread_local! {
     static OWNER: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// The `nd-work-N` threads of a node. They end by themselves when the node stops, because the node then closes the
-/// channels from which they read.
+/// The `nd-work-N` threads of a node. They end by themselves when the node stops, because the node
+/// then closes the channels from which they read.
 #[derive(Default)]
 pub(crate) struct Workers(Mutex<Running>);
 
 #[derive(Default)]
 struct Running {
     threads: Vec<Handle>,
-    /// The number of threads that this node has started so far. Each thread gets a name that contains this number.
+    /// The number of threads that this node has started so far. Each thread gets a name that
+    /// contains this number.
     started: usize,
-    /// True after the node has stopped. No thread can start after that, because nobody would wait for its end.
+    /// True after the node has stopped. No thread can start after that, because nobody would wait
+    /// for its end.
     is_stopped: bool,
     /// Handlers can have threads before their node starts.
     claim: Option<Claim>,
@@ -46,7 +48,8 @@ impl Workers {
             return Err(RegisterError::Stopped);
         }
 
-        // Removes the threads that have already ended, for example because their application was closed.
+        // Removes the threads that have already ended, for example because their application was
+        // closed.
         running.threads.retain(|thread| !thread.is_finished());
         running.started += 1;
         running.claim.get_or_insert_with(Claim::new);
@@ -86,14 +89,15 @@ impl Workers {
         OWNER.get() == Some(self.address())
     }
 
-    /// Waits until `deadline` for the end of all threads. Returns the names of the threads that are still busy then.
-    /// These threads end when they have finished their current work.
+    /// Waits until `deadline` for the end of all threads. Returns the names of the threads that are
+    /// still busy then. These threads end when they have finished their current work.
     pub(crate) fn await_end(&self, deadline: Instant) -> Vec<String> {
         let mut running = self.0.lock();
         running.is_stopped = true;
         let threads = std::mem::take(&mut running.threads);
         let _claim = running.claim.take();
-        // Releases the lock before the wait, because a handler may need this lock before it can end.
+        // Releases the lock before the wait, because a handler may need this lock before it can
+        // end.
         drop(running);
 
         threads
@@ -103,7 +107,8 @@ impl Workers {
     }
 }
 
-/// Runs code of the application. If that code panics, this function logs and counts the panic, and returns `None`.
+/// Runs code of the application. If that code panics, this function logs and counts the panic, and
+/// returns `None`.
 pub(super) fn catch_panic<T>(inbox: &Inbox, body: impl FnOnce() -> T) -> Option<T> {
     match threads::catch_handler(body) {
         Ok(value) => Some(value),

@@ -1,8 +1,9 @@
 //! Announces the version of this node's shared state in its record.
 //!
-//! State travels over connections, and records by gossip too. So a member that gets no state can still learn that it
-//! lacks some. A record for each write would cost several times as much as the write, so this node announces only two
-//! things: that it has a map at all, and what it writes while some living member is out of its reach.
+//! State travels over connections, and records by gossip too. So a member that gets no state can
+//! still learn that it lacks some. A record for each write would cost several times as much as the
+//! write, so this node announces only two things: that it has a map at all, and what it writes
+//! while some living member is out of its reach.
 
 use std::time::{Duration, Instant};
 
@@ -12,8 +13,8 @@ use crate::{
     observe::{contact::Fate, rows::MemberStatus},
 };
 
-/// How long a living member must be out of reach before this node announces a later version. By then, one that has
-/// crashed is suspect. This is also the shortest time between two announcements.
+/// How long a living member must be out of reach before this node announces a later version. By
+/// then, one that has crashed is suspect. This is also the shortest time between two announcements.
 pub(super) const ANNOUNCE_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
@@ -55,8 +56,8 @@ impl Cluster {
         member.status.is_here().then_some(member.record.record.boot)
     }
 
-    /// Returns what has become of `node`, as of the last [`standing`](Self::standing). `awaits_map` is true if it has a
-    /// map of which this node holds no version.
+    /// Returns what has become of `node`, as of the last [`standing`](Self::standing). `awaits_map`
+    /// is true if it has a map of which this node holds no version.
     pub fn fate(&self, node: &NodeId, awaits_map: bool) -> Fate {
         match self.living_process(node) {
             Some(boot) if awaits_map => return Fate::Unheard(boot),
@@ -76,7 +77,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the version that the state of `node` has at least, or `None` if the member does not announce it.
+    /// Returns the version that the state of `node` has at least, or `None` if the member does not
+    /// announce it.
     pub fn announced_state(&self, node: &NodeId) -> Option<u64> {
         let record = &self.swim.member(node)?.record.record;
         if !record.shares_state() {

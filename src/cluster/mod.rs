@@ -8,24 +8,25 @@
 //! **Records.** Each node signs a [`Record`] that describes the node itself. The version number of
 //! a record is its *incarnation*.
 //!
-//! **Syncs.** In a *sync*, a node asks a peer for all records that it does not know. `syncs` has the exchange, and
-//! `sync_schedule` decides when it starts.
+//! **Syncs.** In a *sync*, a node asks a peer for all records that it does not know. `syncs` has
+//! the exchange, and `sync_schedule` decides when it starts.
 //!
-//! **New connections.** Each node sends its own record to the peer. The receiver trusts the record, because the
-//! handshake has proved who the sender is. The node that dialled also starts a sync in two cases: it did not consider
-//! the peer alive, or the two nodes have different gossip keys.
+//! **New connections.** Each node sends its own record to the peer. The receiver trusts the record,
+//! because the handshake has proved who the sender is. The node that dialled also starts a sync in
+//! two cases: it did not consider the peer alive, or the two nodes have different gossip keys.
 //!
 //! **Met.** A connected peer is *met* when this node has accepted the peer's record and lists the
 //! peer as a member. Applications learn of the connection only then, so that they can find the peer
 //! in the list of members. If the peer is still not a member after 2 s, they learn of the
 //! connection anyway.
 //!
-//! **Pushes.** Events, joins and changed records go over the standing connections at once (`push`). Gossip carries them too.
+//! **Pushes.** Events, joins and changed records go over the standing connections at once (`push`).
+//! Gossip carries them too.
 //!
-//! **Events of applications.** A node must not deliver events that were created
-//! before it joined the cluster. So each node numbers its events, and sends a [`Control::EventClock`] on each new
-//! connection. The clock contains the sender's last event number from before the receiver joined. The receiver
-//! delivers only events with a higher number.
+//! **Events of applications.** A node must not deliver events that were created before it joined
+//! the cluster. So each node numbers its events, and sends a [`Control::EventClock`] on each new
+//! connection. The clock contains the sender's last event number from before the receiver joined.
+//! The receiver delivers only events with a higher number.
 //!
 //! In a sync, both nodes also send their recent events, because gossip can lose events.
 //!
@@ -35,16 +36,17 @@
 //! **Leaving.** A leaving node marks its own record as left, and sends this record to every
 //! connected peer. The node has left when every peer has confirmed or disconnected.
 //!
-//! **Members that are gone.** This node forgets a member when it has been gone for `remember_for`, unless `contact` still
-//! misses it. `Mesh` dials it until then, and while `contact` searches for it. `Swim` lists it for a day at most, and the
-//! [`Roster`] keeps the address of a dead member for the rest of the time.
-//! If the node has a state directory, the roster also survives a restart of the node.
+//! **Members that are gone.** This node forgets a member when it has been gone for `remember_for`,
+//! unless `contact` still misses it. `Mesh` dials it until then, and while `contact` searches for
+//! it. `Swim` lists it for a day at most, and the [`Roster`] keeps the address of a dead member for
+//! the rest of the time. If the node has a state directory, the roster also survives a restart of
+//! the node.
 //!
 //! **Doubts.** If a connection breaks or is silent, the peer may be dead. `Swim` then checks the
 //! peer immediately.
 //!
-//! **Contact.** `contact` decides whether this node is in contact with its cluster, and `announce` lets the others
-//! know that it has shared state.
+//! **Contact.** `contact` decides whether this node is in contact with its cluster, and `announce`
+//! lets the others know that it has shared state.
 
 mod announce;
 mod contact;
@@ -88,8 +90,9 @@ pub use syncs::SyncKind;
 /// time, the node reports [`Event::Started`] anyway.
 const JOIN_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long this node waits for a connected peer to become a member, before it reports [`Event::Met`] anyway. Without a
-/// limit, the event might never come, for example if the list of members is full.
+/// How long this node waits for a connected peer to become a member, before it reports
+/// [`Event::Met`] anyway. Without a limit, the event might never come, for example if the list of
+/// members is full.
 const MEET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An action that the caller must carry out, because a [`Cluster`] has no sockets and no keys.
@@ -138,9 +141,9 @@ pub enum Event {
     Member(membership::Event),
     /// An event about a peer or a seed.
     Peer(mesh::Event),
-    /// A peer has connected and is now in the member list, so applications can be told about it. If the
-    /// peer is not in the list after 2 s, the event comes anyway. It always comes after `Connected` and
-    /// before `Disconnected`.
+    /// A peer has connected and is now in the member list, so applications can be told about it. If
+    /// the peer is not in the list after 2 s, the event comes anyway. It always comes after
+    /// `Connected` and before `Disconnected`.
     Met {
         /// The peer.
         node: NodeId,
@@ -174,9 +177,10 @@ enum Start {
 
 /// Combines [`Swim`] and [`Mesh`] for one node; see the description of this module.
 ///
-/// If an input concerns only one of the two, pass the input to [`swim`](Self::swim) or [`mesh`](Self::mesh). After each
-/// input, call `pass_on`, `poll_action` and `poll_event` until there are no more actions and events. Then send the
-/// datagrams of `swim`. Call `handle_timeout` at the time that `poll_timeout` returns.
+/// If an input concerns only one of the two, pass the input to [`swim`](Self::swim) or
+/// [`mesh`](Self::mesh). After each input, call `pass_on`, `poll_action` and `poll_event` until
+/// there are no more actions and events. Then send the datagrams of `swim`. Call `handle_timeout`
+/// at the time that `poll_timeout` returns.
 #[derive(Debug)]
 pub struct Cluster {
     /// Decides which members are alive.
@@ -185,8 +189,8 @@ pub struct Cluster {
     pub mesh: Mesh,
     /// The peer of each connection that is up. The entry stays until the connection has ended.
     peers: BTreeMap<ConnectionId, NodeId>,
-    /// Connected peers whose [`Event::Met`] is still to be reported, each with a deadline. The event
-    /// waits until the peer is in the member table, or until the deadline.
+    /// Connected peers whose [`Event::Met`] is still to be reported, each with a deadline. The
+    /// event waits until the peer is in the member table, or until the deadline.
     unmet: BTreeMap<NodeId, Instant>,
     syncs: SyncSchedule,
     pushes: Pushes,
@@ -269,8 +273,8 @@ impl Cluster {
     ) -> bool {
         self.peers.insert(connection, peer.clone());
         self.mesh.handle_up(now, connection, peer, boot, side, addr);
-        // The mesh may have rejected the connection, for example because it comes from an earlier process
-        // of the peer. This node then sends nothing on it.
+        // The mesh may have rejected the connection, for example because it comes from an earlier
+        // process of the peer. This node then sends nothing on it.
         let is_kept = self.is_link(connection, peer);
         let was_alive = self.status(peer) == Some(MemberStatus::Alive);
 
@@ -278,8 +282,8 @@ impl Cluster {
             let own = Control::Record(self.swim.me().signed.clone());
             self.queue(connection, vec![own]);
             self.queue_event_clock(connection);
-            // Only the dialling node starts a sync here. The accepting node starts one later, if the dialling node's
-            // sync lists records that the accepting node lacks.
+            // Only the dialling node starts a sync here. The accepting node starts one later, if
+            // the dialling node's sync lists records that the accepting node lacks.
             if side == Side::Dialed && (!was_alive || rings_differ) {
                 self.syncs.plan(now, connection, SyncCause::Own);
             }
@@ -354,8 +358,8 @@ impl Cluster {
         }
     }
 
-    /// Handles a sign that the peer may be dead; see [`Doubt`]. Ignores the sign unless `connection` is
-    /// the one on which this node sends to the peer.
+    /// Handles a sign that the peer may be dead; see [`Doubt`]. Ignores the sign unless
+    /// `connection` is the one on which this node sends to the peer.
     pub fn handle_doubted(&mut self, now: Instant, connection: ConnectionId, doubt: Doubt) {
         if let Some(peer) = self.peers.get(&connection).cloned()
             && self.mesh.connection_to(&peer) == Some(connection)
@@ -395,8 +399,8 @@ impl Cluster {
             self.swim.handle_record(now, record);
             self.note_heard(now, &peer);
         } else {
-            // Treats the record like gossip. Either the record is about another node, or it came on an
-            // old connection and may be from before the peer restarted.
+            // Treats the record like gossip. Either the record is about another node, or it came on
+            // an old connection and may be from before the peer restarted.
             self.swim.handle_heard(now, &peer, record);
         }
 
@@ -404,8 +408,8 @@ impl Cluster {
             self.relay_record(now, &peer, &before.record);
         }
 
-        // Acknowledges the peer's leave only if the member table agrees with it: the peer is unknown, is
-        // marked as left, or has another boot id there.
+        // Acknowledges the peer's leave only if the member table agrees with it: the peer is
+        // unknown, is marked as left, or has another boot id there.
         let is_believed = self.swim.member(&peer).is_none_or(|member| {
             member.status == MemberStatus::Left || member.record.record.boot != boot
         });
@@ -434,8 +438,9 @@ impl Cluster {
             Control::ProbeAck(membership::RESERVED_SEQ) => self.on_push_confirmed(now, connection),
             Control::ProbeAck(seq) => self.swim.handle_connection_ack(now, &peer, seq),
             Control::GivesWay(_) => {
-                // The peer has too many connections and will soon close this one. If a sync is planned on
-                // it, start that sync now: for a new node, it may be the only source of the member list.
+                // The peer has too many connections and will soon close this one. If a sync is
+                // planned on it, start that sync now: for a new node, it may be the only source of
+                // the member list.
                 self.start_sync(now, connection);
                 let reason = CloseReason::Peer(CloseCode::EVICTED);
                 self.mesh.evict_link(now, connection, reason);
@@ -549,8 +554,8 @@ impl Cluster {
         self.leave_after_events(now, now);
     }
 
-    /// Does the same as [`leave`](Self::leave), but first lets the peers confirm this node's recent events, at most until
-    /// `latest`. The caller must create no more events.
+    /// Does the same as [`leave`](Self::leave), but first lets the peers confirm this node's recent
+    /// events, at most until `latest`. The caller must create no more events.
     pub fn leave_after_events(&mut self, now: Instant, latest: Instant) {
         if self.leaving.is_some() {
             return;
@@ -564,8 +569,8 @@ impl Cluster {
         self.flush_and_leave(now, latest);
     }
 
-    /// Declares that a dead member will not come back; see [`Swim::force_leave`]. A member that is no longer listed is
-    /// forgotten by this node alone, because the others may not know it.
+    /// Declares that a dead member will not come back; see [`Swim::force_leave`]. A member that is
+    /// no longer listed is forgotten by this node alone, because the others may not know it.
     ///
     /// # Errors
     ///
@@ -665,9 +670,9 @@ impl Cluster {
 
     // ---- getters
 
-    /// Returns the content of the roster file. After a restart, this node reads the file to find the other members
-    /// again. `certificate` must look up a certificate by its fingerprint and return the DER bytes, or no bytes if the
-    /// certificate is unknown.
+    /// Returns the content of the roster file. After a restart, this node reads the file to find
+    /// the other members again. `certificate` must look up a certificate by its fingerprint and
+    /// return the DER bytes, or no bytes if the certificate is unknown.
     pub fn image(&mut self, now: Instant, certificate: impl Fn(&[u8; 32]) -> Arc<[u8]>) -> Image {
         let me = &self.swim.me().record;
         let here = self
@@ -691,8 +696,8 @@ impl Cluster {
         self.leaving.as_ref()
     }
 
-    /// Returns true if this node has finished leaving: it has marked its own record as left, and each peer that it
-    /// waited for has confirmed that record or disconnected.
+    /// Returns true if this node has finished leaving: it has marked its own record as left, and
+    /// each peer that it waited for has confirmed that record or disconnected.
     pub fn has_left(&self) -> bool {
         let Some(leaving) = &self.leaving else {
             return false;
@@ -788,8 +793,9 @@ impl Cluster {
                     mesh.member_remembered(now, node, addr, gone_for);
                 }
             }
-            // If another member raised the suspicion, this node pings the suspect over its connection at once.
-            // The ping reveals a closed port sooner than the next regular ping would.
+            // If another member raised the suspicion, this node pings the suspect over its
+            // connection at once. The ping reveals a closed port sooner than the next regular ping
+            // would.
             membership::Event::Suspect { node, by } => {
                 if *by != swim.me().record.node
                     && let Some(connection) = mesh.connection_to(node)
@@ -808,8 +814,9 @@ impl Cluster {
         }
     }
 
-    /// Sends the farewell of a member to the connected process of that name, if another process has signed it. That
-    /// happens if the two have overlapped, and the connected one must then outbid it.
+    /// Sends the farewell of a member to the connected process of that name, if another process has
+    /// signed it. That happens if the two have overlapped, and the connected one must then outbid
+    /// it.
     fn report_foreign_farewell(&mut self, node: &NodeId) {
         if let Some(member) = self.swim.member(node)
             && member.record.record.left
@@ -821,7 +828,8 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the record of `node` is not that of the process with which this node has last shaken hands.
+    /// Returns true if the record of `node` is not that of the process with which this node has
+    /// last shaken hands.
     fn lists_other_process(&self, node: &NodeId) -> bool {
         match (self.swim.member(node), self.mesh.life(node)) {
             (Some(member), Some(boot)) => member.record.record.boot != boot,
@@ -829,8 +837,9 @@ impl Cluster {
         }
     }
 
-    /// Marks members as left if the roster lists them as dead, but `Swim` knows that they left. This
-    /// happens if they left while this node was not running: `Swim` then reports no event about them.
+    /// Marks members as left if the roster lists them as dead, but `Swim` knows that they left.
+    /// This happens if they left while this node was not running: `Swim` then reports no event
+    /// about them.
     fn note_who_left(&mut self, now: Instant) {
         let left: Vec<NodeId> = self
             .roster

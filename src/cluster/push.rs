@@ -1,29 +1,34 @@
-//! Pushes updates over the connections that already stand: events, queries, joins, and records with new tags or
-//! addresses, or that announce a node's stop or its first shared state.
+//! Pushes updates over the connections that already stand: events, queries, joins, and records with
+//! new tags or addresses, or that announce a node's stop or its first shared state.
 //!
-//! Gossip needs several rounds to reach everybody, and a push needs one trip per hop. A push is only a shortcut: it
-//! opens no connection and is not repeated. Every update is also gossiped, which repairs what a push has missed.
+//! Gossip needs several rounds to reach everybody, and a push needs one trip per hop. A push is
+//! only a shortcut: it opens no connection and is not repeated. Every update is also gossiped,
+//! which repairs what a push has missed.
 //!
-//! **Who gets it.** The origin sends an update to all its peers. In a full mesh, those are all members, so nobody passes
-//! it on. In a large cluster, each node *relays* a new update once, to its at most eight neighbours. These
-//! connections form a graph of logarithmic diameter. Either way, the number of frames grows linearly with the cluster.
+//! **Who gets it.** The origin sends an update to all its peers. In a full mesh, those are all
+//! members, so nobody passes it on. In a large cluster, each node *relays* a new update once, to
+//! its at most eight neighbours. These connections form a graph of logarithmic diameter. Either
+//! way, the number of frames grows linearly with the cluster.
 //!
-//! **Which records.** Renewals are not pushed, because nothing waits for them, and neither are the refutations of
-//! suspects, because other nodes can provoke them. Relaying records has a rate limit, for the case that all members
-//! change their tags.
+//! **Which records.** Renewals are not pushed, because nothing waits for them, and neither are the
+//! refutations of suspects, because other nodes can provoke them. Relaying records has a rate
+//! limit, for the case that all members change their tags.
 //!
-//! **Joins.** In a large cluster, most members never shake hands with a joiner. So each node relays the record of a member
-//! that is new or back, with its certificate. A new peer gets the recent joins, which it may have missed while it was
-//! joining itself. When very many join at once, relaying stops, because syncs carry them at a fraction of the cost.
+//! **Joins.** In a large cluster, most members never shake hands with a joiner. So each node relays
+//! the record of a member that is new or back, with its certificate. A new peer gets the recent
+//! joins, which it may have missed while it was joining itself. When very many join at once,
+//! relaying stops, because syncs carry them at a fraction of the cost.
 //!
-//! **Floods.** Relaying events has a rate limit for each origin, so that a hostile member cannot flood the cluster.
+//! **Floods.** Relaying events has a rate limit for each origin, so that a hostile member cannot
+//! flood the cluster.
 //!
-//! **Flow control.** The transport closes a connection whose control stream is flooded. So only [`WINDOW`] updates may
-//! be unconfirmed on a connection, and further ones wait here. This node asks for a confirmation with a
-//! [`Control::Probe`], which the peer's reactor answers after it has handled all earlier frames. Peers of every
-//! protocol version understand all these frames.
+//! **Flow control.** The transport closes a connection whose control stream is flooded. So only
+//! [`WINDOW`] updates may be unconfirmed on a connection, and further ones wait here. This node
+//! asks for a confirmation with a [`Control::Probe`], which the peer's reactor answers after it has
+//! handled all earlier frames. Peers of every protocol version understand all these frames.
 //!
-//! **Leaving.** Peers refuse the events of a member that has left. So a leave waits briefly until they have confirmed them.
+//! **Leaving.** Peers refuse the events of a member that has left. So a leave waits briefly until
+//! they have confirmed them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -43,31 +48,35 @@ use crate::{
 
 use super::Cluster;
 
-/// The maximum number of unconfirmed updates on a connection. An update has at most 1 KiB and a join twice that, so
-/// they take at most half of the control stream's queue, and a quarter of the connection's queue of commands.
+/// The maximum number of unconfirmed updates on a connection. An update has at most 1 KiB and a
+/// join twice that, so they take at most half of the control stream's queue, and a quarter of the
+/// connection's queue of commands.
 pub(super) const WINDOW: usize = 64;
 
-/// The number of updates that one probe confirms. With half a window, updates still flow while a probe is in flight.
+/// The number of updates that one probe confirms. With half a window, updates still flow while a
+/// probe is in flight.
 const CONFIRM_EVERY: usize = WINDOW / 2;
 
-/// The maximum number of updates that wait for one connection: the bursts of two origins. Beyond it, the oldest is left
-/// to gossip. So all queues hold about the same updates, whose bytes they share.
+/// The maximum number of updates that wait for one connection: the bursts of two origins. Beyond
+/// it, the oldest is left to gossip. So all queues hold about the same updates, whose bytes they
+/// share.
 pub(super) const MAX_WAITING: usize = 2 * MAX_OWN_PENDING;
 
-/// The maximum number of peers to which this node relays an update. A node has no more neighbours than this.
+/// The maximum number of peers to which this node relays an update. A node has no more neighbours
+/// than this.
 const MAX_RELAY_PEERS: usize = 8;
 
-/// This node relays this many records at once, and then one in each [`RELAY_INTERVAL`]. The others are left to gossip,
-/// which packs several into a datagram.
+/// This node relays this many records at once, and then one in each [`RELAY_INTERVAL`]. The others
+/// are left to gossip, which packs several into a datagram.
 pub(super) const RELAY_BURST: u32 = 8;
 pub(super) const RELAY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// This node relays a whole burst of an origin's events at once, and then one in this interval. That is about the rate
-/// at which an honest origin can go on.
+/// This node relays a whole burst of an origin's events at once, and then one in this interval.
+/// That is about the rate at which an honest origin can go on.
 pub(super) const EVENT_RELAY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// More joins than this within [`JOIN_WINDOW`] are a flood. The window covers the time that a joiner needs to connect to
-/// its neighbours.
+/// More joins than this within [`JOIN_WINDOW`] are a flood. The window covers the time that a
+/// joiner needs to connect to its neighbours.
 pub(super) const MAX_RECENT_JOINS: usize = 32;
 const JOIN_WINDOW: Duration = Duration::from_secs(2);
 
@@ -77,8 +86,8 @@ pub(super) const FLOOD_PAUSE: Duration = Duration::from_secs(5);
 /// A larger join is left to syncs; see [`WINDOW`]. The usual one has 800 bytes.
 const MAX_JOIN_BYTES: usize = 1_920;
 
-/// The longest time for which a leave waits for confirmations. An older event is not worth waiting for, unless it is
-/// still in a queue.
+/// The longest time for which a leave waits for confirmations. An older event is not worth waiting
+/// for, unless it is still in a queue.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone)]
@@ -132,7 +141,8 @@ impl PushQueue {
         self.unprobed + self.probes.iter().sum::<usize>()
     }
 
-    /// Returns the frames that the window allows now. With `is_flushing`, the last update also gets a probe.
+    /// Returns the frames that the window allows now. With `is_flushing`, the last update also gets
+    /// a probe.
     fn take_frames(&mut self, is_flushing: bool) -> Vec<Control> {
         let mut frames = Vec::new();
         while self.unconfirmed() < WINDOW
@@ -163,7 +173,8 @@ struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// Takes one of `burst` tokens, of which one comes back in each `interval`. Returns false if none is left.
+    /// Takes one of `burst` tokens, of which one comes back in each `interval`. Returns false if
+    /// none is left.
     fn try_acquire(&mut self, now: Instant, burst: u32, interval: Duration) -> bool {
         let full_at = self.full_at.max(now) + interval;
         if full_at > now + interval * burst {
@@ -230,7 +241,8 @@ impl Pushes {
 }
 
 impl Cluster {
-    /// Handles an application event. If another node created the event, the caller has verified its signature.
+    /// Handles an application event. If another node created the event, the caller has verified its
+    /// signature.
     pub fn handle_user_event(&mut self, now: Instant, event: VerifiedEvent) {
         let origin = event.event.origin.clone();
         let update = Update::Event(Arc::new(event.signed.clone()));
@@ -254,7 +266,8 @@ impl Cluster {
         }
     }
 
-    /// Relays the record of a member, if a frame from the peer `from` has just replaced the record `before`.
+    /// Relays the record of a member, if a frame from the peer `from` has just replaced the record
+    /// `before`.
     pub(super) fn relay_record(&mut self, now: Instant, from: &NodeId, before: &Record) {
         if !self.swim.is_large() {
             return;
@@ -345,7 +358,8 @@ impl Cluster {
         self.leave_if_flushed(now);
     }
 
-    /// Announces this node's leave as soon as the peers have confirmed its events, but not later than `latest`.
+    /// Announces this node's leave as soon as the peers have confirmed its events, but not later
+    /// than `latest`.
     pub(super) fn flush_and_leave(&mut self, now: Instant, latest: Instant) {
         if latest <= now || !self.pushes.has_events_in_flight(now) {
             self.swim.leave(now);
@@ -422,7 +436,8 @@ impl Cluster {
     }
 }
 
-/// Returns whether the change from one record of a member to the next is pushed; see the top of this file.
+/// Returns whether the change from one record of a member to the next is pushed; see the top of
+/// this file.
 fn is_worth_pushing(before: &Record, after: &Record) -> bool {
     if after.boot != before.boot || after.certificate != before.certificate {
         return false;

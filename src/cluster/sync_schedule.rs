@@ -1,6 +1,7 @@
 //! Decides when this node starts its next sync, and on which connection.
 //!
-//! An unanswered sync delays the next one, so that two peers do not both send the same missing records.
+//! An unanswered sync delays the next one, so that two peers do not both send the same missing
+//! records.
 
 use std::{
     collections::BTreeMap,
@@ -9,12 +10,12 @@ use std::{
 
 use crate::{lag::SchedulingLag, names::ConnectionId};
 
-/// How long this node waits for the complete response to a sync before it may start another sync on the same
-/// connection.
+/// How long this node waits for the complete response to a sync before it may start another sync on
+/// the same connection.
 pub(super) const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long this node waits for the complete response to a sync before it starts a sync with another peer. If this node
-/// is short of CPU time, it waits longer.
+/// How long this node waits for the complete response to a sync before it starts a sync with
+/// another peer. If this node is short of CPU time, it waits longer.
 pub(super) const NEXT_PEER_DELAY: Duration = Duration::from_secs(1);
 
 /// Why this node wants a sync.
@@ -22,7 +23,8 @@ pub(super) const NEXT_PEER_DELAY: Duration = Duration::from_secs(1);
 pub(super) enum SyncCause {
     /// This node has a reason of its own, such as a timer or a new connection.
     Own,
-    /// The peer's request has shown that the peer has records that this node lacks. The peer does not ask back again.
+    /// The peer's request has shown that the peer has records that this node lacks. The peer does
+    /// not ask back again.
     AskingBack,
 }
 
@@ -71,7 +73,8 @@ impl SyncSchedule {
             .min()
     }
 
-    /// Notes that the planned sync begins, and returns its cause. Returns `None` if no sync is planned.
+    /// Notes that the planned sync begins, and returns its cause. Returns `None` if no sync is
+    /// planned.
     pub(super) fn start(&mut self, now: Instant, connection: ConnectionId) -> Option<SyncCause> {
         let planned = self.planned.remove(&connection)?;
         self.in_flight.insert(connection, now);

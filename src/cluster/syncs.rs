@@ -1,12 +1,13 @@
 //! Syncs: the anti-entropy (push/pull) that repairs what gossip has lost.
 //!
-//! In a *sync*, a node asks a peer for all records that it does not know. The request contains one *mark* for each
-//! member that the node knows. A mark is a fingerprint of the member's record and status, in 8 bytes. The response has
-//! the records whose marks are not in the request. If the request contains marks that the peer does not know, the peer
-//! *asks back*: it starts one sync of its own.
+//! In a *sync*, a node asks a peer for all records that it does not know. The request contains one
+//! *mark* for each member that the node knows. A mark is a fingerprint of the member's record and
+//! status, in 8 bytes. The response has the records whose marks are not in the request. If the
+//! request contains marks that the peer does not know, the peer *asks back*: it starts one sync of
+//! its own.
 //!
-//! A peer of protocol version 1 does not understand marks. In a sync with that peer, both the request and the response
-//! contain all records.
+//! A peer of protocol version 1 does not understand marks. In a sync with that peer, both the
+//! request and the response contain all records.
 //!
 //! Both nodes also send their recent events of applications.
 
@@ -23,22 +24,23 @@ use super::{Action, Cluster, Start, sync_schedule::SyncCause};
 /// Which half of a sync this node sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SyncKind {
-    /// A request, with the records that this node already has. Pass the peer's response to [`Cluster::handle_entries`]
-    /// and [`Cluster::handle_sync_response`]. If none comes, call [`Cluster::handle_sync_broken`].
+    /// A request, with the records that this node already has. Pass the peer's response to
+    /// [`Cluster::handle_entries`] and [`Cluster::handle_sync_response`]. If none comes, call
+    /// [`Cluster::handle_sync_broken`].
     Request(Known),
     /// The response to a request of the peer.
     Response {
         /// The stream on which the request arrived.
         stream: u64,
-        /// The living members that the peer lacks, and that this node is too busy to send. The peer passes them to
-        /// [`Cluster::handle_omitted`].
+        /// The living members that the peer lacks, and that this node is too busy to send. The peer
+        /// passes them to [`Cluster::handle_omitted`].
         omitted: Vec<NodeId>,
     },
 }
 
 impl Cluster {
-    /// Plans a sync with the member `node`. If `node` is not connected, this node syncs with a connected peer instead:
-    /// the next one after `node` in the order of names.
+    /// Plans a sync with the member `node`. If `node` is not connected, this node syncs with a
+    /// connected peer instead: the next one after `node` in the order of names.
     pub fn sync_with(&mut self, now: Instant, node: &NodeId) {
         let next = self.mesh.connected().find(|(other, _)| *other >= node);
         if let Some((_, connection)) = next.or_else(|| self.mesh.connected().next()) {
@@ -46,8 +48,9 @@ impl Cluster {
         }
     }
 
-    /// Handles records that the peer has sent in a sync. Afterwards, the caller must verify each `ForcedLeave` among
-    /// them, and pass it to [`Swim::handle_forced_leave`](crate::membership::Swim::handle_forced_leave).
+    /// Handles records that the peer has sent in a sync. Afterwards, the caller must verify each
+    /// `ForcedLeave` among them, and pass it to
+    /// [`Swim::handle_forced_leave`](crate::membership::Swim::handle_forced_leave).
     pub fn handle_entries(
         &mut self,
         now: Instant,
@@ -58,9 +61,9 @@ impl Cluster {
             return;
         };
 
-        // Handles the peer's own record first, in case this node has removed the peer from its member
-        // table. `Swim::handle_record` adds the peer again. `Swim::handle_sync` alone would normally
-        // refuse the record, unless its incarnation has risen since the removal.
+        // Handles the peer's own record first, in case this node has removed the peer from its
+        // member table. `Swim::handle_record` adds the peer again. `Swim::handle_sync` alone would
+        // normally refuse the record, unless its incarnation has risen since the removal.
         let known = self
             .swim
             .member(&peer)
@@ -79,8 +82,8 @@ impl Cluster {
         self.swim.handle_sync(now, &peer, entries);
     }
 
-    /// Handles the peer's sync request, once all of it has arrived on `stream`. `known` says which records the peer
-    /// already has.
+    /// Handles the peer's sync request, once all of it has arrived on `stream`. `known` says which
+    /// records the peer already has.
     pub fn handle_sync_request(
         &mut self,
         now: Instant,
@@ -116,16 +119,18 @@ impl Cluster {
             entries,
         });
 
-        // If this node already has all of the peer's records, it counts as synced without asking the peer.
+        // If this node already has all of the peer's records, it counts as synced without asking
+        // the peer.
         if !is_behind {
             self.on_synced(now, &peer);
         }
     }
 
-    /// Keeps only the entries of this node and of the neighbours of `peer`, and returns the living among the others.
+    /// Keeps only the entries of this node and of the neighbours of `peer`, and returns the living
+    /// among the others.
     ///
-    /// Hundreds of nodes may be joining through this one. They can ask their neighbours for the rest, and the names
-    /// tell them what to wait for.
+    /// Hundreds of nodes may be joining through this one. They can ask their neighbours for the
+    /// rest, and the names tell them what to wait for.
     fn abridge(&self, peer: &NodeId, entries: &mut Vec<SyncEntry>) -> Vec<NodeId> {
         let neighbours = self.mesh.near_members_of(peer);
         let own = &self.swim.me().record.node;
@@ -156,8 +161,8 @@ impl Cluster {
         self.syncs.finish(connection);
     }
 
-    /// Queues the membership events that the records of a sync have caused, so that they come before the
-    /// `Event::Started` that the sync may trigger.
+    /// Queues the membership events that the records of a sync have caused, so that they come
+    /// before the `Event::Started` that the sync may trigger.
     fn absorb_entries(&mut self, now: Instant) {
         self.pass_on(now);
         self.note_who_left(now);

@@ -81,7 +81,8 @@ fn told(cluster: &mut Cluster, now: Instant) -> Vec<Event> {
     std::iter::from_fn(|| cluster.poll_event()).collect()
 }
 
-/// Returns the sync questions and answers that the node sends now, each as `(stream, known, names of the entries)`.
+/// Returns the sync questions and answers that the node sends now, each as
+/// `(stream, known, names of the entries)`.
 fn syncs(cluster: &mut Cluster, now: Instant) -> Vec<(Option<u64>, Known, Vec<NodeId>)> {
     cluster.handle_timeout(now);
     let actions = std::iter::from_fn(|| cluster.poll_action());
@@ -158,9 +159,9 @@ fn a_busy_node_tells_a_new_one_only_whom_to_ask() {
             cluster.handle_sync_request(now, LINK, 4, known);
             syncs(&mut cluster, now)[0].2.len()
         };
-        // `told` returns how many records a peer gets for its list of marks (hashes of known records). A
-        // new node sends one mark, for its own record. A node of protocol version 1 sends none, and always
-        // gets all 40 records.
+        // `told` returns how many records a peer gets for its list of marks (hashes of known
+        // records). A new node sends one mark, for its own record. A node of protocol version 1
+        // sends none, and always gets all 40 records.
         assert_eq!((told(vec![7]), told(vec![])), (told_to_new, 40));
     }
 }
@@ -246,8 +247,8 @@ fn a_peer_is_met_when_its_present_life_is_a_member() {
         .handle_message(now, &name(2), says(Body::Gossip), vec![before]);
     told(&mut cluster, now);
     connect(&mut cluster, now, 3);
-    // The peer has restarted. Its old process had reached incarnation 5, so the cluster ignores the new
-    // process's record with incarnation 1. It accepts the one with incarnation 6.
+    // The peer has restarted. Its old process had reached incarnation 5, so the cluster ignores the
+    // new process's record with incarnation 1. It accepts the one with incarnation 6.
     cluster.handle_record(now, LINK, record(2, 1, 3));
     assert!(!told(&mut cluster, now).contains(&met()));
     cluster.handle_record(now, LINK, record(2, 6, 3));
@@ -270,8 +271,8 @@ fn a_peer_that_becomes_no_member_is_met_late_or_when_it_is_lost() {
     }
 }
 
-/// Returns the node `n1` among 40 members, with a connection to each of the others. The connection to `nX` has the
-/// number 1,000 + X.
+/// Returns the node `n1` among 40 members, with a connection to each of the others. The connection
+/// to `nX` has the number 1,000 + X.
 fn first_of_forty(max_connections: usize) -> (Cluster, Instant) {
     let (_, now) = first_of_two();
     let swim = membership::Config {
@@ -306,7 +307,8 @@ fn first_of_forty(max_connections: usize) -> (Cluster, Instant) {
     (cluster, now)
 }
 
-/// Returns the frames that the node sends now, each with its receiver. Signs the node's records on the way.
+/// Returns the frames that the node sends now, each with its receiver. Signs the node's records on
+/// the way.
 fn frames(cluster: &mut Cluster, now: Instant) -> Vec<(NodeId, Control)> {
     let mut sent = Vec::new();
     loop {

@@ -1,5 +1,5 @@
-//! Decides from the settings, the stored files and the time what a node is and whom it trusts. A start, a reload,
-//! `config check` and `doctor` all ask [`decide`], so they cannot disagree.
+//! Decides from the settings, the stored files and the time what a node is and whom it trusts. A
+//! start, a reload, `config check` and `doctor` all ask [`decide`], so they cannot disagree.
 //!
 //! The first of these that exists gives the **identity**:
 //!
@@ -9,8 +9,8 @@
 //! 4. the first shared secret
 //! 5. the CA, with which an issuer certifies itself
 //!
-//! The node **trusts** its secrets, and the CAs in the operator's `ca.pem`. Only without that file does it trust the
-//! CAs that came with its certificate.
+//! The node **trusts** its secrets, and the CAs in the operator's `ca.pem`. Only without that file
+//! does it trust the CAs that came with its certificate.
 
 use std::{collections::BTreeSet, time::SystemTime};
 
@@ -49,7 +49,8 @@ pub struct Inputs {
     pub roster: Option<Roster>,
     /// The deny-list.
     pub denied: BTreeSet<Fingerprint>,
-    /// The number of its entries that do not say what they name, and so may be fingerprints of certificates.
+    /// The number of its entries that do not say what they name, and so may be fingerprints of
+    /// certificates.
     pub bare_fingerprints: usize,
     /// The identity in use, if the node runs.
     pub running: Option<Identity>,
@@ -141,7 +142,8 @@ pub enum Warning {
         "the token is not used: the node has a certificate, and does not trust the token's CA {0}"
     )]
     UnusedToken(CaId),
-    /// A certificate's fingerprint stands for its key only on nodes that have seen that certificate.
+    /// A certificate's fingerprint stands for its key only on nodes that have seen that
+    /// certificate.
     #[error(
         "the deny-list has bare fingerprints ({0}); issuers may renew another certificate of the same key"
     )]
@@ -191,7 +193,8 @@ pub fn decide(inputs: &Inputs, now: SystemTime) -> Result<Decision, Conflict> {
     })
 }
 
-/// Returns the identity with all that it trusts, or `None` if a token or the CA has yet to give one.
+/// Returns the identity with all that it trusts, or `None` if a token or the CA has yet to give
+/// one.
 fn identity_of(inputs: &Inputs) -> Result<Option<Identity>, Conflict> {
     let in_memory = inputs.running.as_ref().filter(|it| it.is_ephemeral());
 
@@ -254,7 +257,8 @@ fn plan_first_start(inputs: &Inputs, now: SystemTime) -> Result<Plan, Conflict> 
     }
 }
 
-/// Checks all that would refuse the identity from this token, so that no such identity is ever saved.
+/// Checks all that would refuse the identity from this token, so that no such identity is ever
+/// saved.
 fn check_token(inputs: &Inputs, token: &JoinToken, now: SystemTime) -> Result<(), Conflict> {
     if now >= token.expires() {
         let on = token.proof().expiry_in_words();
@@ -328,7 +332,8 @@ fn check_cluster(
     }
 }
 
-/// Checks that the state directory is this node's. `node` is `None` if the node will get a new name.
+/// Checks that the state directory is this node's. `node` is `None` if the node will get a new
+/// name.
 fn check_roster(
     inputs: &Inputs,
     node: Option<&NodeId>,

@@ -1,8 +1,8 @@
 //! Widens the denial of a certificate to its key.
 //!
-//! A node can hold any number of certificates for one key, and issuers renew each of them. A deny-list has only the
-//! hash of one. If this node knows the certificate behind that hash, it notes the key. It keeps the note, because it
-//! forgets a denied certificate.
+//! A node can hold any number of certificates for one key, and issuers renew each of them. A
+//! deny-list has only the hash of one. If this node knows the certificate behind that hash, it
+//! notes the key. It keeps the note, because it forgets a denied certificate.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,8 @@ use crate::{
 #[derive(Debug, Clone, Default)]
 pub struct Denials {
     listed: BTreeSet<Fingerprint>,
-    /// A note stays while its certificate is not listed, because a program may set its list only after the start.
+    /// A note stays while its certificate is not listed, because a program may set its list only
+    /// after the start.
     keys: BTreeMap<Fingerprint, Fingerprint>,
 }
 
@@ -49,7 +50,8 @@ impl Denials {
         &self.listed
     }
 
-    /// Replaces the list. `known` are certificates in DER. Returns the keys that this call has learned.
+    /// Replaces the list. `known` are certificates in DER. Returns the keys that this call has
+    /// learned.
     pub fn replace<'a>(
         &mut self,
         listed: BTreeSet<Fingerprint>,

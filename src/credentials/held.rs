@@ -1,7 +1,8 @@
 //! What a node holds: its identity, and for an issuer the CA.
 //!
-//! The node's trust limits its issuer. It signs only with a CA that the node trusts, and accepts proofs only of such
-//! CAs. So removing a CA from the trusted ones is enough to end it, whatever the issuer's directory still contains.
+//! The node's trust limits its issuer. It signs only with a CA that the node trusts, and accepts
+//! proofs only of such CAs. So removing a CA from the trusted ones is enough to end it, whatever
+//! the issuer's directory still contains.
 
 use std::{collections::BTreeSet, time::SystemTime};
 
@@ -29,7 +30,8 @@ enum Role {
     Member,
     Issuer {
         issuer: Issuer,
-        /// True if the node's certificate is of this CA, and tells the members that the node is an issuer.
+        /// True if the node's certificate is of this CA, and tells the members that the node is an
+        /// issuer.
         is_announced: bool,
         leftover: Option<Leftover>,
     },
@@ -52,8 +54,8 @@ pub enum Idle {
     Expired(CaId),
 }
 
-/// A CA in an issuer's directory that its node does not trust. It has no effect now. But an issuer that has lost its
-/// other files trusts all CAs of that directory.
+/// A CA in an issuer's directory that its node does not trust. It has no effect now. But an issuer
+/// that has lost its other files trusts all CAs of that directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the issuer's directory still has the CA {0}, which the node does not trust")]
 pub struct Leftover(pub CaId);
@@ -118,8 +120,8 @@ impl Credentials {
         Self::new(identity, self.configured.clone(), now)
     }
 
-    /// Returns these credentials with the certificate of `renewed`. The operator may have changed the trusted CAs or
-    /// the key while the node was asking, so the result is checked again.
+    /// Returns these credentials with the certificate of `renewed`. The operator may have changed
+    /// the trusted CAs or the key while the node was asking, so the result is checked again.
     ///
     /// # Errors
     ///
@@ -189,7 +191,8 @@ impl Credentials {
     /// Returns whether the certificate must be replaced, however long it is still valid.
     pub(super) fn is_unfit(&self, now: SystemTime) -> bool {
         match self.role {
-            // An issuer whose clock was ahead has signed itself a certificate that is not valid yet.
+            // An issuer whose clock was ahead has signed itself a certificate that is not valid
+            // yet.
             Role::Issuer { is_announced, .. } => !is_announced || !self.identity.is_current(now),
             // A former issuer must lose its mark, or the members would go on counting on it.
             Role::Member | Role::Idle(_) => {
@@ -198,7 +201,8 @@ impl Credentials {
         }
     }
 
-    /// Returns what the node must do before it can start. `has_met_issuers` tells whether its roster has any.
+    /// Returns what the node must do before it can start. `has_met_issuers` tells whether its
+    /// roster has any.
     pub fn step(&self, has_met_issuers: bool, now: SystemTime) -> Step {
         if self.issuer().is_some() && self.is_unfit(now) {
             return Step::SignOwn;
@@ -217,7 +221,8 @@ impl Credentials {
     ///
     /// # Errors
     ///
-    /// [`Setback`] if the node is no issuer or is denied, or if the CA has expired or would gain it no time.
+    /// [`Setback`] if the node is no issuer or is denied, or if the CA has expired or would gain it
+    /// no time.
     pub fn sign_own(
         &self,
         policy: Policy,
@@ -247,7 +252,8 @@ fn role_of(identity: &Identity, configured: &Issuer, now: SystemTime) -> Role {
         return Role::Idle(Idle::Untrusted(configured.id()));
     };
 
-    // Without a usable certificate, the node cannot be a member either. Its attempt to sign one then names the cause.
+    // Without a usable certificate, the node cannot be a member either. Its attempt to sign one
+    // then names the cause.
     if now >= issuer.not_after() && identity.check(now).is_ok() {
         return Role::Idle(Idle::Expired(configured.id()));
     }

@@ -1,4 +1,5 @@
-//! Answers requests for certificates within quotas, and decides when the refusal of one issuer stands for all.
+//! Answers requests for certificates within quotas, and decides when the refusal of one issuer
+//! stands for all.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,13 +14,14 @@ use crate::{
     wire::enrollment::{Grant, Request},
 };
 
-/// An issuer signs at most [`MAX_PER_TOKEN`] certificates for one token, and [`MAX_PER_NODE`] for one name, in
-/// this time. So a flood from one holder takes nothing from the others.
+/// An issuer signs at most [`MAX_PER_TOKEN`] certificates for one token, and [`MAX_PER_NODE`] for
+/// one name, in this time. So a flood from one holder takes nothing from the others.
 const QUOTA_PERIOD: Duration = Duration::from_secs(10);
 const MAX_PER_TOKEN: u32 = 100;
 const MAX_PER_NODE: u32 = 10;
 
-/// With this many tokens and names, a [`QUOTA_PERIOD`] ends early. Refusing further ones would let a flood keep them out.
+/// With this many tokens and names, a [`QUOTA_PERIOD`] ends early. Refusing further ones would let
+/// a flood keep them out.
 const MAX_QUOTAS: usize = 4_096;
 
 /// The place where an issuer serves requests.
@@ -94,8 +96,8 @@ impl Counter {
 ///
 /// # Errors
 ///
-/// A refusal of the request itself ends the round. Any other may come from that issuer's clock or CA, so it is final
-/// only if all issuers refuse.
+/// A refusal of the request itself ends the round. Any other may come from that issuer's clock or
+/// CA, so it is final only if all issuers refuse.
 pub fn ask_in_turn<Issuer, Success>(
     issuers: impl IntoIterator<Item = Issuer>,
     mut ask: impl FnMut(Issuer) -> Result<Success, Setback>,
@@ -131,7 +133,8 @@ impl Quotas {
         }
 
         let name = Fingerprint::of_node(node);
-        // A repeated request costs its token nothing, because the member that passed it on could replay it.
+        // A repeated request costs its token nothing, because the member that passed it on could
+        // replay it.
         if let Some(token) = token
             && !self.used.contains_key(&name)
             && !self.count(token, MAX_PER_TOKEN)

@@ -1,14 +1,16 @@
-//! Decides what a node is and whom it trusts, when it renews its certificate, and what an issuer signs.
+//! Decides what a node is and whom it trusts, when it renews its certificate, and what an issuer
+//! signs.
 //!
-//! This is a pure core: it has no file, socket, thread or clock. Unlike the other cores, it works on real certificates,
-//! through `trust`.
+//! This is a pure core: it has no file, socket, thread or clock. Unlike the other cores, it works
+//! on real certificates, through `trust`.
 //!
 //! - `decision` turns settings and stored files into a plan for the start, or names their conflict.
 //! - `held` has the [`Credentials`] of a node: its identity, and the CA with which it may sign.
 //! - `renewal` decides when a running node asks for a certificate.
 //! - `saves` decides when it writes that certificate and the files of its state directory.
 //! - `issuing` signs within quotas, and combines the replies of several issuers.
-//! - `denials` widens the denial of a certificate to its key, and `rekey` decides when a new gossip key follows.
+//! - `denials` widens the denial of a certificate to its key, and `rekey` decides when a new gossip
+//!   key follows.
 //! - `rounds` tells who lags in a rotation.
 
 mod decision;

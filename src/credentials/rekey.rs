@@ -1,10 +1,12 @@
-//! Decides when a node rotates the gossip key, because somebody whom it no longer trusts may know that key.
+//! Decides when a node rotates the gossip key, because somebody whom it no longer trusts may know
+//! that key.
 //!
-//! A rotation follows each new entry of the deny-list, and the removal of a CA. A restart would lose a rotation that is still
-//! pending, and no file says whether one was. So each start with a deny-list counts as a new denial.
+//! A rotation follows each new entry of the deny-list, and the removal of a CA. A restart would
+//! lose a rotation that is still pending, and no file says whether one was. So each start with a
+//! deny-list counts as a new denial.
 //!
-//! Only those events cause a rotation, never another rotation. A node skips its own if a peer has just made a key, so nodes
-//! that start or deny together rotate about once.
+//! Only those events cause a rotation, never another rotation. A node skips its own if a peer has
+//! just made a key, so nodes that start or deny together rotate about once.
 
 use std::time::{Duration, Instant};
 
@@ -13,18 +15,21 @@ use crate::{
     trust::{GroupKey, Keyring},
 };
 
-/// The minimum time between denying a certificate and rotating the gossip key. The delay lets the operator deny the
-/// certificate on all other nodes first. A node that still accepts it would send the new key to the denied node.
+/// The minimum time between denying a certificate and rotating the gossip key. The delay lets the
+/// operator deny the certificate on all other nodes first. A node that still accepts it would send
+/// the new key to the denied node.
 ///
-/// Each node adds a random delay of up to the same length. So usually only one node makes a new key, and the others receive
-/// it while they still wait. A process that crashes sooner makes none.
+/// Each node adds a random delay of up to the same length. So usually only one node makes a new
+/// key, and the others receive it while they still wait. A process that crashes sooner makes none.
 const REKEY_AFTER: Duration = Duration::from_secs(5);
 
-/// A key that arrives sooner than this after a denial may be older than the denial, so the denied node may know it.
+/// A key that arrives sooner than this after a denial may be older than the denial, so the denied
+/// node may know it.
 const REKEY_DOUBT: Duration = Duration::from_secs(1);
 
-/// How long after its first keyring a restarted node expects further keys from before its restart. Its first peer may
-/// have restarted too. This covers the redials of the others, and ends the rotations that late keys cause.
+/// How long after its first keyring a restarted node expects further keys from before its restart.
+/// Its first peer may have restarted too. This covers the redials of the others, and ends the
+/// rotations that late keys cause.
 const LATE_KEYS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The rotations of one process.
@@ -39,24 +44,27 @@ pub struct Rekey {
 struct Rotation {
     at: Instant,
     denied_at: Instant,
-    /// The newest gossip key that a denied node may know. If a peer sends a newer key before the time `at`, this node skips
-    /// its own rotation.
+    /// The newest gossip key that a denied node may know. If a peer sends a newer key before the
+    /// time `at`, this node skips its own rotation.
     known: Option<KeyId>,
-    /// True if this node denied another certificate while this rotation was pending. A second rotation must then follow.
-    /// Other nodes may not have denied that certificate yet, so its owner could get the key of the first rotation from them.
+    /// True if this node denied another certificate while this rotation was pending. A second
+    /// rotation must then follow. Other nodes may not have denied that certificate yet, so its
+    /// owner could get the key of the first rotation from them.
     is_repeated: bool,
 }
 
 /// Whether this process has received all gossip keys of a peer yet.
 ///
-/// Keys are not saved, so a restarted node has none, or one that it has made itself. Until it has the cluster's keys, it
-/// can neither make a newer one, nor tell an old key from a rotation.
+/// Keys are not saved, so a restarted node has none, or one that it has made itself. Until it has
+/// the cluster's keys, it can neither make a newer one, nor tell an old key from a rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClusterKeys {
     Awaited,
-    /// This node has stopped trusting somebody who may know the keys. It schedules a rotation when they arrive.
+    /// This node has stopped trusting somebody who may know the keys. It schedules a rotation when
+    /// they arrive.
     AwaitedForRekey,
-    /// The rotation is scheduled or done. Until this time, a newer key that is already in use needs another one.
+    /// The rotation is scheduled or done. Until this time, a newer key that is already in use needs
+    /// another one.
     Provisional {
         until: Instant,
     },
@@ -98,7 +106,8 @@ impl Rekey {
         }
     }
 
-    /// Notes that `keyring` now has all keys of a peer's `offer`. `newest_before` was its newest key until then.
+    /// Notes that `keyring` now has all keys of a peer's `offer`. `newest_before` was its newest
+    /// key until then.
     pub fn handle_caught_up(
         &mut self,
         now: Instant,
@@ -113,8 +122,8 @@ impl Rekey {
                 self.plan(now, keyring);
             }
             ClusterKeys::Provisional { until } if now < until => {
-                // A peer uses a new key only after its connected members have confirmed it. So a key that is already in
-                // use when it arrives may be of any age.
+                // A peer uses a new key only after its connected members have confirmed it. So a
+                // key that is already in use when it arrives may be of any age.
                 let newest = keyring.newest();
                 if newest != newest_before && newest == offer.send_key().map(GroupKey::id) {
                     self.plan(now, keyring);

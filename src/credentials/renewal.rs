@@ -1,11 +1,12 @@
 //! Decides when a running node renews its certificate.
 //!
-//! The node looks at the wall clock regularly. A timer for the whole time would miss a clock that is set, or a host
-//! that is suspended. A renewal is due between a half and three fifths of the certificate's validity, when the
-//! certificate is unfit, or when somebody asks for it. After a failure, each look tries again.
+//! The node looks at the wall clock regularly. A timer for the whole time would miss a clock that
+//! is set, or a host that is suspended. A renewal is due between a half and three fifths of the
+//! certificate's validity, when the certificate is unfit, or when somebody asks for it. After a
+//! failure, each look tries again.
 //!
-//! A node that knows no issuer asks only once its certificate has expired. It can then make no connection, and so would not
-//! hear of an issuer that comes to the cluster.
+//! A node that knows no issuer asks only once its certificate has expired. It can then make no
+//! connection, and so would not hear of an issuer that comes to the cluster.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -15,14 +16,16 @@ use crate::{
     trust::{Identity, Setback},
 };
 
-/// A node looks at the wall clock a hundred times in its certificate's validity, within these limits.
+/// A node looks at the wall clock a hundred times in its certificate's validity, within these
+/// limits.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The longest pause between two attempts while the certificate is expired.
 const EXPIRED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The minimum time between two requested renewals. Any member can ask for one, and each costs a sync with all peers.
+/// The minimum time between two requested renewals. Any member can ask for one, and each costs a
+/// sync with all peers.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The minimum time between two warnings about the same trouble.
@@ -31,7 +34,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The renewals of one process.
 #[derive(Debug)]
 pub struct Renewal {
-    /// Spreads the nodes of a cluster over a tenth of the validity, which ends before the warnings about expiry begin.
+    /// Spreads the nodes of a cluster over a tenth of the validity, which ends before the warnings
+    /// about expiry begin.
     share: u8,
     state: State,
     request: Request,
@@ -74,7 +78,8 @@ struct Trouble {
     warned_at: Instant,
 }
 
-/// What the driver must do. It ends each action with [`Renewal::handle_failed`] or [`Renewal::handle_renewed`].
+/// What the driver must do. It ends each action with [`Renewal::handle_failed`] or
+/// [`Renewal::handle_renewed`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// Sign a certificate with the node's own CA, and install it.
@@ -217,7 +222,8 @@ impl Renewal {
         self.check_soon(now);
     }
 
-    /// Notes that the node has new credentials. `is_new_certificate` is false if only its CAs have changed.
+    /// Notes that the node has new credentials. `is_new_certificate` is false if only its CAs have
+    /// changed.
     pub fn handle_installed(&mut self, now: Instant, is_new_certificate: bool) {
         if is_new_certificate {
             self.failure = None;
@@ -274,7 +280,8 @@ impl Renewal {
         Some(Notice::DueAlready)
     }
 
-    /// Returns the state of the certificate and its renewals. The fields about other nodes and about the disk stay empty.
+    /// Returns the state of the certificate and its renewals. The fields about other nodes and
+    /// about the disk stay empty.
     pub fn status(&self, own: &Credentials) -> CertificateStatus {
         let identity = own.identity();
         CertificateStatus {
@@ -349,7 +356,8 @@ fn check_interval(identity: &Identity, wall: SystemTime) -> Duration {
     (validity(identity) / 100).clamp(MIN_CHECK_INTERVAL, longest)
 }
 
-/// Returns the time until the certificate expires, or until the next look at a clock that may be set meanwhile.
+/// Returns the time until the certificate expires, or until the next look at a clock that may be
+/// set meanwhile.
 fn until_expiry(identity: &Identity, wall: SystemTime) -> Duration {
     let remaining = identity.not_after().duration_since(wall);
     remaining

@@ -1,4 +1,5 @@
-//! Tells whether a round of a rotation is complete. The rounds are the same for a CA and for a shared secret.
+//! Tells whether a round of a rotation is complete. The rounds are the same for a CA and for a
+//! shared secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,9 +24,11 @@ pub enum Round {
 pub struct Target {
     /// All of them.
     pub cas: Vec<CaId>,
-    /// Those that have signed another one of them. The old CA may be below these too, so they prove nothing.
+    /// Those that have signed another one of them. The old CA may be below these too, so they prove
+    /// nothing.
     pub parents: Vec<CaId>,
-    /// When each expires, in Unix time. A CA that is extended keeps its id, so only this tells its certificates apart.
+    /// When each expires, in Unix time. A CA that is extended keeps its id, so only this tells its
+    /// certificates apart.
     pub expiries: BTreeMap<CaId, u64>,
 }
 
@@ -64,8 +67,8 @@ pub enum Lag {
     StillTrusts(CaId),
 }
 
-/// Returns [`TrustReport::of_members`]. `signers` have signed the certificates of the members, and `anchors` is
-/// [`Certificates::anchors`](crate::trust::Certificates::anchors).
+/// Returns [`TrustReport::of_members`]. `signers` have signed the certificates of the members, and
+/// `anchors` is [`Certificates::anchors`](crate::trust::Certificates::anchors).
 pub fn relied_on(signers: impl Iterator<Item = CaId>, anchors: &BTreeMap<CaId, CaId>) -> Vec<CaId> {
     let mut cas = BTreeSet::new();
     for signer in signers {
@@ -90,7 +93,8 @@ pub fn laggards(
         lags.extend(lag.map(|lag| (node.clone(), lag)));
     }
 
-    // While one member has an old certificate, all others see it. Naming them too would hide that one.
+    // While one member has an old certificate, all others see it. Naming them too would hide that
+    // one.
     if lags.is_empty() && round >= Round::Switch {
         for (node, report) in reports {
             if let Ok(report) = report

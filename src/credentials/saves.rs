@@ -1,6 +1,8 @@
-//! Decides which of a node's files is written next, when a failed write is repeated, and when a write is overdue.
+//! Decides which of a node's files is written next, when a failed write is repeated, and when a
+//! write is overdue.
 //!
-//! Only the newest content of each file waits. So a slow disk costs the memory of one copy, and holds up nobody.
+//! Only the newest content of each file waits. So a slow disk costs the memory of one copy, and
+//! holds up nobody.
 
 use std::{
     collections::BTreeMap,
@@ -95,8 +97,8 @@ impl<Content> Saves<Content> {
         waiting.map(|unsaved| unsaved.due_at).min()
     }
 
-    /// Returns what to write now. Report the outcome with [`handle_written`](Self::handle_written) or
-    /// [`handle_failed`](Self::handle_failed).
+    /// Returns what to write now. Report the outcome with [`handle_written`](Self::handle_written)
+    /// or [`handle_failed`](Self::handle_failed).
     pub fn poll(&mut self, now: Instant) -> Option<(File, Content)> {
         self.0
             .iter_mut()

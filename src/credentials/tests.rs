@@ -1,4 +1,5 @@
-//! Transcripts of the core. The simulation in `tests/kit/src/worlds/credentials` plays it as a whole.
+//! Transcripts of the core. The simulation in `tests/kit/src/worlds/credentials` plays it as a
+//! whole.
 
 #![expect(clippy::disallowed_methods, reason = "a new CA is valid from now on")]
 

@@ -1,19 +1,22 @@
-//! Bounds the memory of the large messages, requests and replies that have not reached their application yet.
+//! Bounds the memory of the large messages, requests and replies that have not reached their
+//! application yet.
 //!
-//! Such a *unit* is of no use until it is whole. If all were read side by side, their parts could fill the budget, and none
-//! could finish. So memory is *short* once those without a turn hold a quarter of the budget, and the rest of most units waits
-//! at its sender.
+//! Such a *unit* is of no use until it is whole. If all were read side by side, their parts could
+//! fill the budget, and none could finish. So memory is *short* once those without a turn hold a
+//! quarter of the budget, and the rest of most units waits at its sender.
 //!
-//! Units then take turns. Each application has separate turns for each kind, because one of them may have to arrive before
-//! the program takes another. A message or reply keeps its turn until its inbox has room.
+//! Units then take turns. Each application has separate turns for each kind, because one of them
+//! may have to arrive before the program takes another. A message or reply keeps its turn until its
+//! inbox has room.
 //!
 //! Requests take turns later than the others, because a turn can mean a wait for slow senders. A
 //! request needs one only if it has outgrown an equal share of the budget, and its application's
 //! requests together hold more than the whole budget beyond their first windows.
 //!
-//! A running request may wait for that of any other caller, so the turn of a request must never wait for the program. It asks
-//! for one only while the inbox has room for it, and **the turn keeps that room**: the request is read to its end, and enters
-//! even an inbox that has filled meanwhile. So whoever waits for a turn waits only for the network, and no deadlock can form.
+//! A running request may wait for that of any other caller, so the turn of a request must never
+//! wait for the program. It asks for one only while the inbox has room for it, and **the turn keeps
+//! that room**: the request is read to its end, and enters even an inbox that has filled meanwhile.
+//! So whoever waits for a turn waits only for the network, and no deadlock can form.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -50,10 +53,11 @@ struct Waiter {
 /// The large units of a node.
 pub(crate) struct Assemblies {
     budget: Arc<Budget>,
-    /// What the units without a turn hold. Turns have their own part of the budget, so that slow ones hold up nobody else.
+    /// What the units without a turn hold. Turns have their own part of the budget, so that slow
+    /// ones hold up nobody else.
     bytes: AtomicUsize,
-    /// What all requests hold. Only they make memory short for requests, which unread messages would otherwise slow down
-    /// for ever.
+    /// What all requests hold. Only they make memory short for requests, which unread messages
+    /// would otherwise slow down for ever.
     bytes_of_requests: AtomicUsize,
     /// The number of requests that have an [`Assembly`].
     requests: AtomicUsize,
@@ -62,8 +66,9 @@ pub(crate) struct Assemblies {
     queues: Mutex<BTreeMap<QueueName, VecDeque<Waiter>>>,
     /// So much of each unit arrives in any case.
     window_bytes: usize,
-    /// What the requests of each application hold beyond their first windows. Counting those too would make requests take
-    /// turns for the mere length of a batch, and counting all applications together for the overload of another one.
+    /// What the requests of each application hold beyond their first windows. Counting those too
+    /// would make requests take turns for the mere length of a batch, and counting all applications
+    /// together for the overload of another one.
     excess_by_app: Mutex<BTreeMap<String, usize>>,
     next_id: AtomicU64,
 }
@@ -188,8 +193,8 @@ impl Assembly {
             return self.is_memory_short();
         }
 
-        // A turn can mean a wait for slow senders. So the requests of an application grow side by side while they fit the
-        // budget together, and beyond that up to an equal share of it.
+        // A turn can mean a wait for slow senders. So the requests of an application grow side by
+        // side while they fit the budget together, and beyond that up to an equal share of it.
         let budget_bytes = self.all.budget.limit();
         let share_bytes = budget_bytes / self.all.requests.load(Relaxed);
         if self.charge.bytes() <= share_bytes {
@@ -210,7 +215,8 @@ impl Assembly {
         self.position == Position::Waiting
     }
 
-    /// Returns true if the caller may add the bytes that have arrived. Otherwise, the unit waits for its turn.
+    /// Returns true if the caller may add the bytes that have arrived. Otherwise, the unit waits
+    /// for its turn.
     pub(crate) fn may_grow(&mut self) -> bool {
         if let Position::Turn { has_moved } = &mut self.position {
             *has_moved = true;
@@ -240,7 +246,8 @@ impl Assembly {
         has_turn
     }
 
-    /// Gives up the turn if nothing has arrived since the last call, so that a frozen sender does not hold up the others.
+    /// Gives up the turn if nothing has arrived since the last call, so that a frozen sender does
+    /// not hold up the others.
     pub(crate) fn yield_if_silent(&mut self) {
         match self.position {
             Position::Turn { has_moved: true } => {

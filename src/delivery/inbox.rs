@@ -1,9 +1,9 @@
 //! Inboxes, in which messages and requests wait for their application.
 //!
-//! Requests have [a queue of their own](super::request_queue). Messages have a size limit in bytes. Each item takes up room
-//! until the application drops it. If a new item does not fit, the connection stops reading the
-//! stream that contains the item, so the sender must wait. The connection continues to read its
-//! other streams.
+//! Requests have [a queue of their own](super::request_queue). Messages have a size limit in bytes.
+//! Each item takes up room until the application drops it. If a new item does not fit, the
+//! connection stops reading the stream that contains the item, so the sender must wait. The
+//! connection continues to read its other streams.
 //!
 //! A stream never waits outside of its inbox. Its sender waits instead, because it has only
 //! [so many](super::stream::MAX_STREAMS) streams at a time.
@@ -53,8 +53,8 @@ use crate::{
     },
 };
 
-/// The maximum size in bytes of all messages in an inbox. An empty inbox also accepts a single message that is larger.
-/// The stats report one capacity for messages and requests.
+/// The maximum size in bytes of all messages in an inbox. An empty inbox also accepts a single
+/// message that is larger. The stats report one capacity for messages and requests.
 pub(crate) const MAX_INBOX_BYTES: usize = MAX_WAITING_BYTES;
 
 /// The bytes that each message or request counts against the inbox's capacity, in addition to its
@@ -66,8 +66,9 @@ const ITEM_OVERHEAD_BYTES: usize = 256;
 /// needs room would stay first and block the others.
 const MAX_WAKE_UPS: u32 = 8;
 
-/// The streams of a connection that has ended can still be read, but their sender has got its places back. So their number
-/// has no limit. While they hold this much memory, and some streams wait, the application gets no new ones.
+/// The streams of a connection that has ended can still be read, but their sender has got its
+/// places back. So their number has no limit. While they hold this much memory, and some streams
+/// wait, the application gets no new ones.
 const MAX_LEFTOVER_BYTES: usize = 128 << 20;
 
 /// The maximum number of datagrams that wait for one application. At the limit, the node drops and
@@ -92,7 +93,8 @@ pub(crate) struct Budget {
 struct BudgetState {
     held: usize,
     items: usize,
-    /// Those of the items that were there at the last [`Budget::mark_accepted`], which has begun this `epoch`.
+    /// Those of the items that were there at the last [`Budget::mark_accepted`], which has begun
+    /// this `epoch`.
     accepted_items: usize,
     epoch: u32,
     /// The queue of the waiting connections. Each connection has at most one entry.
@@ -120,7 +122,8 @@ impl BudgetState {
         self.held == 0 || self.held + bytes <= MAX_INBOX_BYTES
     }
 
-    /// Removes the closed connections from `waiting`. Returns the bytes that the first remaining one needs.
+    /// Removes the closed connections from `waiting`. Returns the bytes that the first remaining
+    /// one needs.
     fn first_needs(&mut self) -> Option<usize> {
         self.waiting
             .retain(|waiter| waiter.waker.strong_count() > 0);
@@ -129,9 +132,9 @@ impl BudgetState {
 }
 
 impl Budget {
-    /// Reserves room in the inbox for an item with `payload` bytes. `waker` belongs to the connection
-    /// that has read the item. Returns `None` if there is no room. The connection is then added to
-    /// `waiting`, and must try again when it is woken.
+    /// Reserves room in the inbox for an item with `payload` bytes. `waker` belongs to the
+    /// connection that has read the item. Returns `None` if there is no room. The connection is
+    /// then added to `waiting`, and must try again when it is woken.
     ///
     /// An empty inbox accepts even an item that is larger than `MAX_INBOX_BYTES`.
     pub(crate) fn take(self: &Arc<Self>, payload: usize, waker: &Arc<Waker>) -> Option<Permit> {
@@ -158,8 +161,8 @@ impl Budget {
 
         if let Some(place) = place {
             state.waiting.remove(place);
-            // The connection is no longer in `waiting`, but some of its other streams may still need room in
-            // the inbox. The wake-up makes the connection try those streams again.
+            // The connection is no longer in `waiting`, but some of its other streams may still
+            // need room in the inbox. The wake-up makes the connection try those streams again.
             waker.wake();
         }
         Some(self.reserve(&mut state, bytes))
@@ -180,8 +183,9 @@ impl Budget {
         self.reserve(&mut self.state.lock(), bytes)
     }
 
-    /// Reserves room for an item that this node sends to itself. If there is not enough room, waits for
-    /// it. Gives up and returns `None` at `deadline`, or when `is_gone` says that the inbox is closed.
+    /// Reserves room for an item that this node sends to itself. If there is not enough room, waits
+    /// for it. Gives up and returns `None` at `deadline`, or when `is_gone` says that the inbox is
+    /// closed.
     pub(crate) fn await_room(
         self: &Arc<Self>,
         payload: usize,
@@ -223,8 +227,8 @@ impl Budget {
             state.accepted_items -= 1;
         }
 
-        // The waiting connections are woken only once the first one's item fits. This check runs each time
-        // the application drops an item from the inbox.
+        // The waiting connections are woken only once the first one's item fits. This check runs
+        // each time the application drops an item from the inbox.
         let Some(first) = state.first_needs() else {
             return;
         };
@@ -304,8 +308,8 @@ impl Drop for Permit {
     }
 }
 
-/// A message from a peer. The message takes up room in the application's inbox until you drop it. So to collect
-/// a batch, keep the payloads, and not the messages.
+/// A message from a peer. The message takes up room in the application's inbox until you drop it.
+/// So to collect a batch, keep the payloads, and not the messages.
 #[non_exhaustive]
 pub struct Message {
     /// The name of the sender. The sender's certificate proves this name.
@@ -355,8 +359,8 @@ impl Message {
         }
     }
 
-    /// Returns an empty message that takes no room, but for which a stop waits as for this one. Only the program `nodosum`
-    /// uses this call.
+    /// Returns an empty message that takes no room, but for which a stop waits as for this one.
+    /// Only the program `nodosum` uses this call.
     #[doc(hidden)]
     pub fn placeholder(&self) -> Self {
         Self::new(self.from.clone(), Vec::new(), self.permit.without_room())
@@ -383,7 +387,8 @@ pub(crate) enum Owner {
     Program,
     /// An application of the program that only calls others. Its inbox is closed from the start.
     Client,
-    /// A part of this library. The limit [`MAX_APPS`] does not count it, and other nodes do not learn about it.
+    /// A part of this library. The limit [`MAX_APPS`] does not count it, and other nodes do not
+    /// learn about it.
     Library,
 }
 
@@ -395,12 +400,15 @@ pub(crate) struct Inbox {
     pub(crate) own_request_budget: Arc<Budget>,
     pub(crate) message_streams: NewestStreams,
     messages: Mutex<Channel>,
-    /// True once the program has asked for the channel. It may then read it on any thread, and have clones of it.
+    /// True once the program has asked for the channel. It may then read it on any thread, and have
+    /// clones of it.
     is_channel_lent: AtomicBool,
-    /// The withdrawn messages that have left the channel. They shrink the inbox, but are no progress of the program.
+    /// The withdrawn messages that have left the channel. They shrink the inbox, but are no
+    /// progress of the program.
     removed_messages: AtomicU64,
     pub(crate) requests: Arc<RequestQueue>,
-    /// What this application has seen of the nodes that it asks. Empty until it first orders them by load.
+    /// What this application has seen of the nodes that it asks. Empty until it first orders them
+    /// by load.
     pub(crate) replicas: OnceLock<Arc<Mutex<Replicas>>>,
     pub(crate) streams: Receiver<Stream>,
     /// The memory of the peers' streams whose connections have ended.
@@ -417,7 +425,8 @@ pub(crate) struct Inbox {
     pub(crate) takes_messages: AtomicBool,
     /// True once `on_message` has started its threads.
     pub(crate) has_message_threads: AtomicBool,
-    /// The number of threads that are in the handler for messages, which may have dropped its message already.
+    /// The number of threads that are in the handler for messages, which may have dropped its
+    /// message already.
     pub(crate) running_handlers: AtomicUsize,
     pub(crate) has_stream_handler: AtomicBool,
     /// The number of threads that are in the handler for streams.
@@ -444,7 +453,8 @@ impl Inbox {
         }
     }
 
-    /// Adds what this application has yet to do. Connections and the loopback count its awaited requests and open streams.
+    /// Adds what this application has yet to do. Connections and the loopback count its awaited
+    /// requests and open streams.
     fn survey(&self, scope: Scope, work: &mut LocalWork) {
         work.busy_handlers += self.running_stream_handlers.load(Relaxed);
 
@@ -484,7 +494,8 @@ impl Inbox {
     }
 
     pub(crate) fn lend_channel(&self) {
-        // A reader comes here for each message, and a write would disturb the cache of the thread that fills the inbox.
+        // A reader comes here for each message, and a write would disturb the cache of the thread
+        // that fills the inbox.
         if !self.is_channel_lent.load(Relaxed) {
             self.is_channel_lent.store(true, Relaxed);
         }
@@ -500,8 +511,8 @@ impl Inbox {
         self.is_channel_lent.load(Relaxed) && !self.has_message_threads.load(Relaxed)
     }
 
-    /// Gives up the channel of a closed inbox, and returns how many messages are discarded with it. They stay if the program
-    /// has a clone of the channel.
+    /// Gives up the channel of a closed inbox, and returns how many messages are discarded with it.
+    /// They stay if the program has a clone of the channel.
     pub(crate) fn discard_messages(&self) -> usize {
         let ended = Channel::new(crossbeam_channel::never());
         let mut channel = mem::replace(&mut *self.messages.lock(), ended);
@@ -558,8 +569,8 @@ impl Inbox {
         self.messages.lock().standstill(now)
     }
 
-    /// Takes back the late messages that their connections have recalled, as far as that keeps the others in order.
-    /// `is_at_rest` is true if the program has stopped reading, or its time is up.
+    /// Takes back the late messages that their connections have recalled, as far as that keeps the
+    /// others in order. `is_at_rest` is true if the program has stopped reading, or its time is up.
     pub(crate) fn withdraw_recalled(&self, is_at_rest: bool) {
         let senders = self.senders.read();
         let mut channel = self.messages.lock();
@@ -572,7 +583,8 @@ impl Inbox {
         self.count_withdrawn(count);
     }
 
-    /// Leaves no withdrawn message in the channel, which the program may read when the node has stopped.
+    /// Leaves no withdrawn message in the channel, which the program may read when the node has
+    /// stopped.
     pub(crate) fn remove_withdrawn(&self) {
         let senders = self.senders.read();
         let sender = senders.as_ref().map(|it| &it.messages);
@@ -586,12 +598,14 @@ impl Inbox {
         }
     }
 
-    /// Returns false if the application is too far behind to get another stream; see [`MAX_LEFTOVER_BYTES`].
+    /// Returns false if the application is too far behind to get another stream; see
+    /// [`MAX_LEFTOVER_BYTES`].
     pub(crate) fn takes_streams(&self) -> bool {
         self.streams.is_empty() || self.leftover_streams.held() < MAX_LEFTOVER_BYTES
     }
 
-    /// Adds a stream that a peer has opened, or refuses it if the inbox is closed. The caller must hold no lock.
+    /// Adds a stream that a peer has opened, or refuses it if the inbox is closed. The caller must
+    /// hold no lock.
     pub(crate) fn deliver_stream(&self, stream: Stream) {
         if let Some(senders) = &*self.senders.read() {
             // The send cannot fail, because the inbox itself keeps the channel's receiver alive.
@@ -621,13 +635,14 @@ impl Inbox {
         let senders = self.senders.write().take();
         drop(senders);
 
-        // Each waiting stream and request refers to its connection, and the connection refers to this inbox. This
-        // reference cycle would leak memory. Removing the streams and requests breaks the cycle.
+        // Each waiting stream and request refers to its connection, and the connection refers to
+        // this inbox. This reference cycle would leak memory. Removing the streams and requests
+        // breaks the cycle.
         self.refuse_waiting_streams();
         self.requests.close();
 
-        // An inline handler is a closure of the application, and can hold a reference to this inbox. This reference
-        // cycle would leak memory. Removing the handlers breaks the cycle.
+        // An inline handler is a closure of the application, and can hold a reference to this
+        // inbox. This reference cycle would leak memory. Removing the handlers breaks the cycle.
         let messages = self.inline_messages.write().take();
         let requests = self.inline_requests.write().take();
         drop((messages, requests));
@@ -674,12 +689,14 @@ impl Inbox {
         self.set_inline(&self.inline_requests, handler, &self.takes_requests);
     }
 
-    /// Stores an inline handler, unless there is any handler for messages. Returns false in that case.
+    /// Stores an inline handler, unless there is any handler for messages. Returns false in that
+    /// case.
     pub(crate) fn add_inline_messages(&self, handler: Arc<InlineMessages>) -> bool {
         self.add_inline(&self.inline_messages, handler, &self.takes_messages)
     }
 
-    /// Stores an inline handler, unless there is any handler for requests. Returns false in that case.
+    /// Stores an inline handler, unless there is any handler for requests. Returns false in that
+    /// case.
     pub(crate) fn add_inline_requests(&self, handler: Arc<InlineRequests>) -> bool {
         self.add_inline(&self.inline_requests, handler, &self.takes_requests)
     }
@@ -691,8 +708,8 @@ impl Inbox {
         has_handler: &AtomicBool,
     ) -> bool {
         let senders = self.senders.read();
-        // The flag rises under this lock. Otherwise, a request could see the flag, miss the handler, and wait in a queue
-        // that nobody reads.
+        // The flag rises under this lock. Otherwise, a request could see the flag, miss the
+        // handler, and wait in a queue that nobody reads.
         let mut slot = slot.write();
         if has_handler.swap(true, Relaxed) {
             return false;
@@ -705,8 +722,8 @@ impl Inbox {
         true
     }
 
-    /// Stores an inline handler. If [`close`](Self::close) has already run, drops the handler instead, because nothing
-    /// would remove it later.
+    /// Stores an inline handler. If [`close`](Self::close) has already run, drops the handler
+    /// instead, because nothing would remove it later.
     fn set_inline<T>(&self, slot: &RwLock<Option<T>>, handler: T, has_handler: &AtomicBool) {
         let senders = self.senders.read();
         let unused = if senders.is_some() {
@@ -735,7 +752,8 @@ pub(crate) struct Registry {
     /// Increases whenever a peer names its applications, or says that it is stopping.
     version_of_peers: AtomicU64,
     pub(crate) admission: SharedAdmission,
-    /// The number of the program's messages that peers have refused, or had not confirmed when a connection ended.
+    /// The number of the program's messages that peers have refused, or had not confirmed when a
+    /// connection ended.
     pub(crate) lost_messages: AtomicU64,
     /// The messages that were discarded with their application, and that no report has counted yet.
     pub(crate) discarded_messages: AtomicU64,
@@ -764,7 +782,8 @@ impl Registry {
         Some(Flight::begin(&app.stats, started))
     }
 
-    /// Returns the counters of the application with this name. All names that this node has not used share theirs.
+    /// Returns the counters of the application with this name. All names that this node has not
+    /// used share theirs.
     pub(crate) fn stats_of(&self, app: &str) -> Arc<SharedAppStats> {
         match self.get(app) {
             Some(inbox) => Arc::clone(&inbox.stats),
@@ -790,7 +809,8 @@ impl Registry {
         all
     }
 
-    /// Creates an inbox, but does not register it. Nobody can send to the inbox until the caller registers it.
+    /// Creates an inbox, but does not register it. Nobody can send to the inbox until the caller
+    /// registers it.
     #[expect(
         clippy::disallowed_methods,
         reason = "the budget limits the bytes of the messages, and each connection the number of its streams"
@@ -869,7 +889,8 @@ impl Registry {
         (self.version(), names)
     }
 
-    /// Returns what other nodes learn of [`names`](Self::names). A stopping node names none, so that nobody chooses it.
+    /// Returns what other nodes learn of [`names`](Self::names). A stopping node names none, so
+    /// that nobody chooses it.
     pub(crate) fn advertised_names(&self) -> (u64, Vec<String>) {
         let (version, names) = self.names();
         if self.is_stopping() {
@@ -930,7 +951,8 @@ impl Registry {
             .collect()
     }
 
-    /// Refuses the work of peers as far as `step` says, and notes which messages the node has accepted.
+    /// Refuses the work of peers as far as `step` says, and notes which messages the node has
+    /// accepted.
     pub(crate) fn refuse_peers(&self, step: Admission) {
         let apps = self.apps.write();
         self.admission.set(step);
@@ -945,8 +967,9 @@ impl Registry {
         }
     }
 
-    /// Keeps the channel of a dropped application, because nothing else could tell a message that the program reads from one
-    /// that it drops with its last clone. Returns the oldest such inbox if there are more than a node can have at once.
+    /// Keeps the channel of a dropped application, because nothing else could tell a message that
+    /// the program reads from one that it drops with its last clone. Returns the oldest such inbox
+    /// if there are more than a node can have at once.
     pub(crate) fn keep_dropped(&self, inbox: &Arc<Inbox>) -> Option<Arc<Inbox>> {
         let mut dropped = self.dropped.lock();
         dropped.retain(|it| it.unread_messages() > 0);
@@ -997,7 +1020,8 @@ impl Registry {
             .sum()
     }
 
-    /// Counts the unhandled messages of all other applications. Discarded ones count only for the first call.
+    /// Counts the unhandled messages of all other applications. Discarded ones count only for the
+    /// first call.
     pub(crate) fn take_unhandled_messages(&self) -> u64 {
         let mut count = self.discarded_messages.swap(0, Relaxed);
         let dropped = mem::take(&mut *self.dropped.lock());
@@ -1016,12 +1040,14 @@ impl Registry {
         self.admission.get() != Admission::All
     }
 
-    /// Returns true if the stop has come as far as `step`. The library's own applications work until the end.
+    /// Returns true if the stop has come as far as `step`. The library's own applications work
+    /// until the end.
     pub(crate) fn restricts(&self, inbox: &Inbox, step: Admission) -> bool {
         self.admission.get() >= step && inbox.owner != Owner::Library
     }
 
-    /// Lets all applications refuse the requests that they cannot answer by `deadline`. `None` ends this.
+    /// Lets all applications refuse the requests that they cannot answer by `deadline`. `None` ends
+    /// this.
     pub(crate) fn stop_requests_by(&self, deadline: Option<Instant>) {
         for inbox in self.of_program() {
             inbox.requests.stop_by(deadline);

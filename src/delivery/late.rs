@@ -1,15 +1,17 @@
-//! Follows the *late* messages of an inbox, which have arrived during a stop, until the program takes them.
+//! Follows the *late* messages of an inbox, which have arrived during a stop, until the program
+//! takes them.
 //!
-//! [The rule of a stop](super::stop_rule) says when such a message is confirmed. Until then, its connection holds a
-//! [`Ticket`], and can *recall* it. If the inbox then withdraws the message, the connection tells the sender that it has
-//! not arrived.
+//! [The rule of a stop](super::stop_rule) says when such a message is confirmed. Until then, its
+//! connection holds a [`Ticket`], and can *recall* it. If the inbox then withdraws the message, the
+//! connection tells the sender that it has not arrived.
 //!
-//! The program reads a plain channel, which reports nothing. But late messages are the newest in it, so its length tells
-//! which of them are taken.
+//! The program reads a plain channel, which reports nothing. But late messages are the newest in
+//! it, so its length tells which of them are taken.
 //!
-//! A handler thread claims each ticket before it runs, so a mark is enough to withdraw a message from it. For any other
-//! reader, the inbox must empty the channel and put the rest back. A reader that comes in between would get a message out
-//! of order. So the inbox does that only if nothing is to be put back, or if the caller knows that nobody reads.
+//! A handler thread claims each ticket before it runs, so a mark is enough to withdraw a message
+//! from it. For any other reader, the inbox must empty the channel and put the rest back. A reader
+//! that comes in between would get a message out of order. So the inbox does that only if nothing
+//! is to be put back, or if the caller knows that nobody reads.
 
 use std::{
     collections::VecDeque,
@@ -105,7 +107,8 @@ impl Channel {
         ticket
     }
 
-    /// Brings the tickets up to date, and returns for how long late messages have waited while the program took nothing.
+    /// Brings the tickets up to date, and returns for how long late messages have waited while the
+    /// program took nothing.
     pub(super) fn standstill(&mut self, now: Instant) -> Duration {
         self.note_taken();
         if self.tickets.is_empty() {
@@ -128,8 +131,8 @@ impl Channel {
         }
     }
 
-    /// Withdraws the recalled messages from handler threads, and returns their number. A sender's messages can only be
-    /// refused from some point on, so those before a claimed one stay.
+    /// Withdraws the recalled messages from handler threads, and returns their number. A sender's
+    /// messages can only be refused from some point on, so those before a claimed one stay.
     pub(super) fn mark_recalled(&self) -> u64 {
         let mut count = 0;
         for ticket in self.tickets.iter().rev() {
@@ -143,8 +146,8 @@ impl Channel {
         count
     }
 
-    /// Removes the recalled and the marked messages from the channel, and returns the number of the former. `sender` is `None`
-    /// if the inbox is closed.
+    /// Removes the recalled and the marked messages from the channel, and returns the number of the
+    /// former. `sender` is `None` if the inbox is closed.
     pub(super) fn remove_recalled(
         &mut self,
         sender: Option<&Sender<Message>>,
@@ -198,7 +201,8 @@ impl Channel {
         count
     }
 
-    /// Takes all messages and tickets out. If a reader gets one meanwhile, those before it are no longer recalled.
+    /// Takes all messages and tickets out. If a reader gets one meanwhile, those before it are no
+    /// longer recalled.
     fn empty(&mut self) -> Vec<Message> {
         let messages: Vec<Message> = self.receiver.try_iter().collect();
 

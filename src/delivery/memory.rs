@@ -1,7 +1,8 @@
 //! Counts the bytes that all streams of a process buffer together.
 //!
-//! Bytes pass three buffers: they wait in a send queue, are in flight, and wait for their reader. Each has a [`Budget`]. A paused
-//! reader can hold on to the first and the last for ever, so [`buffers`] divides those two.
+//! Bytes pass three buffers: they wait in a send queue, are in flight, and wait for their reader.
+//! Each has a [`Budget`]. A paused reader can hold on to the first and the last for ever, so
+//! [`buffers`] divides those two.
 
 use std::{
     sync::{
@@ -29,7 +30,8 @@ pub struct Budgets {
     pub queued: Arc<Budget>,
     /// The bytes that quiche holds until the peer acknowledges them.
     pub sending: Arc<Budget>,
-    /// The bytes that have arrived on streams, and that nobody has read yet. They include large messages outside of inboxes.
+    /// The bytes that have arrived on streams, and that nobody has read yet. They include large
+    /// messages outside of inboxes.
     pub unread: Arc<Budget>,
 }
 

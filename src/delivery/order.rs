@@ -1,9 +1,10 @@
 //! Keeps the messages of one peer in order across a broken connection.
 //!
-//! A sender uses a new connection only when its messages on the old one are acknowledged, or when the old one has ended.
-//! But the receiver may learn of that end later, and may still hold messages that wait for room in the inbox. They must
-//! not follow the messages of the new connection. The sender has already reported them as unacknowledged, so the
-//! receiver drops them, and reports a gap.
+//! A sender uses a new connection only when its messages on the old one are acknowledged, or when
+//! the old one has ended. But the receiver may learn of that end later, and may still hold messages
+//! that wait for room in the inbox. They must not follow the messages of the new connection. The
+//! sender has already reported them as unacknowledged, so the receiver drops them, and reports a
+//! gap.
 
 use std::{
     collections::BTreeMap,

@@ -1,6 +1,7 @@
 //! A stream between two applications on the same node. Its bytes stay in memory.
 //!
-//! It has the places and the windows of a stream between two nodes, except that no window needs to grow.
+//! It has the places and the windows of a stream between two nodes, except that no window needs to
+//! grow.
 
 use std::{
     collections::VecDeque,
@@ -24,14 +25,16 @@ use crate::{
     wire::control::StreamRefusal,
 };
 
-/// The maximum number of unread bytes in each direction. A stream to another node has the same limit by default.
+/// The maximum number of unread bytes in each direction. A stream to another node has the same
+/// limit by default.
 const MAX_UNREAD_BYTES: usize = 512 << 10;
 
-/// The streams of one application have a budget of their own too, as those of a connection have. So they leave half of
-/// the default budget of the process to the peers.
+/// The streams of one application have a budget of their own too, as those of a connection have. So
+/// they leave half of the default budget of the process to the peers.
 const APP_BUDGET_BYTES: usize = 128 << 20;
 
-/// Spare capacity saves allocations, but no budget counts it. So an application with more streams than this keeps little.
+/// Spare capacity saves allocations, but no budget counts it. So an application with more streams
+/// than this keeps little.
 const MAX_KEPT_BUFFERS: usize = 16;
 
 /// Counts the streams that one application has to its own node, and their unread bytes.
@@ -248,7 +251,8 @@ impl Half {
         StreamError::refused(StreamRefusal::NoApplication, &self.flows.app)
     }
 
-    /// Returns true if this end has stopped with bytes unread, and has neither written nor finished.
+    /// Returns true if this end has stopped with bytes unread, and has neither written nor
+    /// finished.
     fn has_ignored_bytes(&self) -> bool {
         let has_unread = self.incoming().state.lock().reader == Reader::Stopped;
         let outgoing = self.outgoing().state.lock();
@@ -458,12 +462,14 @@ mod tests {
         thread::scope(|scope| {
             let writing = scope.spawn(|| writer.write_all(&file));
 
-            // This wakes the writer, and so tells that it has waited. It finds no room, and waits again.
+            // This wakes the writer, and so tells that it has waited. It finds no room, and waits
+            // again.
             while !flows.directions.iter().any(|it| it.changed.notify_one()) {
                 assert!(!writing.is_finished());
                 thread::yield_now();
             }
-            // No event shows the second wait. If this pause is too short, the test proves less, but does not fail.
+            // No event shows the second wait. If this pause is too short, the test proves less, but
+            // does not fail.
             thread::sleep(BUDGET_RECHECK_INTERVAL / 10);
             drop(backlog);
             writing.join().unwrap().unwrap();

@@ -16,7 +16,8 @@ use crate::{
     sys::threads::log_safely,
 };
 
-/// An application counts as overloaded for this long after a refusal, so that the state does not flicker.
+/// An application counts as overloaded for this long after a refusal, so that the state does not
+/// flicker.
 const OVERLOADED_FOR: Duration = Duration::from_secs(10);
 
 /// A lasting overload is logged this often.
@@ -67,7 +68,8 @@ impl Refusals {
         }
     }
 
-    /// Counts a request that its handler has refused. That is no sign of an overload: the node may just be the wrong one.
+    /// Counts a request that its handler has refused. That is no sign of an overload: the node may
+    /// just be the wrong one.
     pub(crate) fn note_by_handler(&self) {
         self.stats.drop_for(DropReason::Overloaded, 1);
     }
@@ -86,7 +88,8 @@ impl Refusals {
         }
     }
 
-    /// Notes the refusal of a request that has just arrived. If it has expired, the network may be to blame.
+    /// Notes the refusal of a request that has just arrived. If it has expired, the network may be
+    /// to blame.
     pub(crate) fn note_at_arrival(&self, now: Instant, rejection: Rejection) {
         match rejection {
             Rejection::Expired => self.stats.drop_for(DropReason::Expired, 1),

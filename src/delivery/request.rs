@@ -31,10 +31,11 @@ pub struct Request {
     /// The payload of the request.
     pub payload: Vec<u8>,
     expires_at: Instant,
-    /// Where to send the reply. `None` if an inline handler gets the request straight from the connection, because the
-    /// connection then sends the handler's return value itself.
+    /// Where to send the reply. `None` if an inline handler gets the request straight from the
+    /// connection, because the connection then sends the handler's return value itself.
     reply_path: Option<Arc<ParentOwned<ReplyPath>>>,
-    /// True after [`refuse`](Self::refuse). No text of an error can stand for that, because handlers pass on those of others.
+    /// True after [`refuse`](Self::refuse). No text of an error can stand for that, because
+    /// handlers pass on those of others.
     is_refused: AtomicBool,
 }
 
@@ -83,17 +84,18 @@ impl Request {
         }
     }
 
-    /// Returns the time at which the requester stops waiting for the reply. It is exact to about a round trip, however
-    /// long the request has waited on its way. For a requester before version 0.1.2, the timeout counts from when the
-    /// request enters the inbox.
+    /// Returns the time at which the requester stops waiting for the reply. It is exact to about a
+    /// round trip, however long the request has waited on its way. For a requester before version
+    /// 0.1.2, the timeout counts from when the request enters the inbox.
     pub fn deadline(&self) -> Instant {
         self.expires_at
     }
 
-    /// Returns true if the requester no longer waits for the reply. Then the handler can stop its work early.
+    /// Returns true if the requester no longer waits for the reply. Then the handler can stop its
+    /// work early.
     ///
-    /// In a handler from [`on_inline_request`](crate::App::on_inline_request), the result is false until the
-    /// [`deadline`](Self::deadline), even if the requester gives up earlier.
+    /// In a handler from [`on_inline_request`](crate::App::on_inline_request), the result is false
+    /// until the [`deadline`](Self::deadline), even if the requester gives up earlier.
     pub fn is_given_up(&self) -> bool {
         if now() >= self.expires_at || fork::refuses() {
             return true;
@@ -105,8 +107,8 @@ impl Request {
     }
 
     /// Refuses the request, if the handler returns the result of this call. The requester gets
-    /// [`RequestError::Overloaded`], so [`request_any`](crate::App::request_any) asks the next replica, and
-    /// [`by_load`](crate::App::by_load) avoids this one for a while.
+    /// [`RequestError::Overloaded`], so [`request_any`](crate::App::request_any) asks the next
+    /// replica, and [`by_load`](crate::App::by_load) avoids this one for a while.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -127,16 +129,18 @@ impl Request {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// **By refusing, the handler promises that the request has had no effect**, because the requester may send it again.
-    /// The node counts the refusal, but reports no overload, so it also suits "not my shard". A handler of
-    /// [`on_request_later`](crate::App::on_request_later) returns nothing, and calls [`Responder::refuse`] instead.
+    /// **By refusing, the handler promises that the request has had no effect**, because the
+    /// requester may send it again. The node counts the refusal, but reports no overload, so it
+    /// also suits "not my shard". A handler of [`on_request_later`](crate::App::on_request_later)
+    /// returns nothing, and calls [`Responder::refuse`] instead.
     ///
-    /// Any other error of a handler arrives as [`RequestError::Remote`], which may have run. That includes an
-    /// `Overloaded` that the handler has got from another service and passes on.
+    /// Any other error of a handler arrives as [`RequestError::Remote`], which may have run. That
+    /// includes an `Overloaded` that the handler has got from another service and passes on.
     ///
     /// # Errors
     ///
-    /// Always. The error is a refusal only for this request, and only as the return value of its handler.
+    /// Always. The error is a refusal only for this request, and only as the return value of its
+    /// handler.
     pub fn refuse(&self) -> Result<Vec<u8>, String> {
         self.is_refused.store(true, Relaxed);
         Err("the handler refused the request".to_owned())
@@ -195,7 +199,8 @@ impl Answer {
         }
     }
 
-    /// Returns what the requester gets from the application `app` on the node `peer`, which may be its own node.
+    /// Returns what the requester gets from the application `app` on the node `peer`, which may be
+    /// its own node.
     pub(crate) fn into_outcome(self, peer: &NodeId, app: &str) -> Result<Vec<u8>, RequestError> {
         match self {
             Self::Reply(Ok(payload)) => Ok(payload),
@@ -215,12 +220,14 @@ impl Answer {
     }
 }
 
-/// Sends answers to the requester: over a connection, or directly if this node has sent the request to itself.
+/// Sends answers to the requester: over a connection, or directly if this node has sent the request
+/// to itself.
 pub(crate) trait Replier: Send + Sync {
     /// Sends the answer. The requester stops waiting at `expires_at`.
     fn reply(&self, app: &Arc<str>, id: u64, answer: Answer, expires_at: Instant);
 
-    /// Does the same as [`reply`](Self::reply), but may leave the answer unsent until [`flush`](Self::flush).
+    /// Does the same as [`reply`](Self::reply), but may leave the answer unsent until
+    /// [`flush`](Self::flush).
     fn queue_reply(&self, app: &Arc<str>, id: u64, answer: Answer, expires_at: Instant) {
         self.reply(app, id, answer, expires_at);
     }
@@ -228,8 +235,8 @@ pub(crate) trait Replier: Send + Sync {
     /// Sends the queued answers.
     fn flush(&self) {}
 
-    /// Sends the queued answers. If the next request will probably come soon, the calling thread then receives from the
-    /// requester until `is_done` returns true or the requester pauses.
+    /// Sends the queued answers. If the next request will probably come soon, the calling thread
+    /// then receives from the requester until `is_done` returns true or the requester pauses.
     fn flush_and_read(&self, _is_done: &dyn Fn() -> bool) {
         self.flush();
     }
@@ -250,8 +257,8 @@ pub(crate) struct PendingRequest {
 }
 
 impl PendingRequest {
-    /// Wraps `request`, so that it can be queued for a handler. The reply is later passed to `replier` together with
-    /// `id`, which identifies the request.
+    /// Wraps `request`, so that it can be queued for a handler. The reply is later passed to
+    /// `replier` together with `id`, which identifies the request.
     pub(crate) fn new(
         mut request: Request,
         app: &Arc<str>,
@@ -271,8 +278,8 @@ impl PendingRequest {
         }
     }
 
-    /// Returns the request for a handler, and the responder for its reply. Returns `None` if the requester has withdrawn
-    /// the request.
+    /// Returns the request for a handler, and the responder for its reply. Returns `None` if the
+    /// requester has withdrawn the request.
     pub(super) fn begin(self, place: RequestPlace) -> Option<(Request, Responder)> {
         if !self.reply_path.replier.is_awaited(self.reply_path.id) {
             place.skip();
@@ -286,7 +293,8 @@ impl PendingRequest {
         Some((self.request, responder))
     }
 
-    /// Tells the requester that no handler has seen the request. The answer may stay unsent until the result is flushed.
+    /// Tells the requester that no handler has seen the request. The answer may stay unsent until
+    /// the result is flushed.
     #[must_use]
     pub(super) fn refuse(self, answer: Answer) -> Arc<dyn Replier> {
         self.reply_path.queue_answer(answer)
@@ -314,20 +322,22 @@ impl fmt::Debug for Responder {
 impl Responder {
     /// Sends the reply. With an `Err`, the requester gets [`RequestError::Remote`].
     ///
-    /// This call blocks only while 64 MiB of replies wait for this requester, or the send queues of the process are full.
-    /// If no room comes within 15 s, the requester gets an error instead. If the requester has given up, this call does
-    /// nothing.
+    /// This call blocks only while 64 MiB of replies wait for this requester, or the send queues of
+    /// the process are full. If no room comes within 15 s, the requester gets an error instead. If
+    /// the requester has given up, this call does nothing.
     pub fn reply(mut self, outcome: Result<Vec<u8>, String>) {
         self.answer(Answer::Reply(outcome));
     }
 
-    /// Refuses the request, so that the requester gets [`RequestError::Overloaded`]. **This promises that the request has
-    /// had no effect**, because the requester may send it again; see [`Request::refuse`].
+    /// Refuses the request, so that the requester gets [`RequestError::Overloaded`]. **This
+    /// promises that the request has had no effect**, because the requester may send it again; see
+    /// [`Request::refuse`].
     pub fn refuse(mut self) {
         self.answer(Answer::Refused(Rejection::Overloaded));
     }
 
-    /// Does the same as [`reply`](Self::reply), but the answer may stay unsent until the result is flushed.
+    /// Does the same as [`reply`](Self::reply), but the answer may stay unsent until the result is
+    /// flushed.
     #[must_use]
     pub(crate) fn queue_answer(mut self, answer: Answer) -> Arc<dyn Replier> {
         self.free_place(&answer);
@@ -342,7 +352,8 @@ impl Responder {
         self.reply_path.answer(answer);
     }
 
-    /// This comes before the answer, so that another request can use the place while the answer waits to be sent.
+    /// This comes before the answer, so that another request can use the place while the answer
+    /// waits to be sent.
     fn free_place(&mut self, answer: &Answer) {
         let place = self.place.take().expect("a request has one answer");
         if let Answer::Refused(_) = answer {
@@ -350,7 +361,8 @@ impl Responder {
         }
 
         let path = &self.reply_path;
-        // Asking takes the lock of the connection, which a service without a queue need not pay for.
+        // Asking takes the lock of the connection, which a service without a queue need not pay
+        // for.
         let end = if place.has_waited() && !path.replier.is_awaited(path.id) {
             RunEnd::Withdrawn
         } else if matches!(answer, Answer::Reply(Ok(_))) {

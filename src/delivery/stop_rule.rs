@@ -1,16 +1,19 @@
-//! Decides what a stopping node tells the sender of a [late](super::late) message that its program has not taken yet.
+//! Decides what a stopping node tells the sender of a [late](super::late) message that its program
+//! has not taken yet.
 //!
-//! A confirmation keeps the sender from trying another node. So the node confirms a late message when the program takes it,
-//! and holds the confirmation until then. [`decide`] has all exceptions to that rule. Each early confirmation is a promise that
-//! the program may fail to keep, which is why `node/pace.rs` limits how many messages get in.
+//! A confirmation keeps the sender from trying another node. So the node confirms a late message
+//! when the program takes it, and holds the confirmation until then. [`decide`] has all exceptions
+//! to that rule. Each early confirmation is a promise that the program may fail to keep, which is
+//! why `node/pace.rs` limits how many messages get in.
 
 use std::time::Duration;
 
-/// After this time without a take, the reader of an inbox may be the thread that waits for the sender. It is short, because that
-/// thread's call has a timeout too.
+/// After this time without a take, the reader of an inbox may be the thread that waits for the
+/// sender. It is short, because that thread's call has a timeout too.
 const BLOCKED_AFTER: Duration = Duration::from_millis(100);
 
-/// The most messages of a stream whose confirmation is held. A `flush` still waits, because they are the newest.
+/// The most messages of a stream whose confirmation is held. A `flush` still waits, because they
+/// are the newest.
 const MAX_HELD: usize = 1_024;
 
 /// How far the stop has come.
@@ -43,7 +46,8 @@ pub(crate) struct Sender {
     pub(crate) waits_for_confirmation: bool,
     /// True if all its unconfirmed messages are from `send_confirmed`, so that it wants them back.
     pub(crate) has_recalled: bool,
-    /// True if this node's program awaits its reply, or reads a stream that it has opened to it during the stop.
+    /// True if this node's program awaits its reply, or reads a stream that it has opened to it
+    /// during the stop.
     pub(crate) owes_reply: bool,
     /// True if a thread of this node's program waits, or did lately, for its answer to a query, for
     /// its lease, or for it to read.
@@ -67,10 +71,12 @@ pub(crate) struct LateMessage {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// The message stays in its inbox, where the program can read it even after the stop, and its sender is told nothing. The
-    /// node cannot tell for which of its streams a sender waits, and nobody would send the messages of the others elsewhere.
+    /// The message stays in its inbox, where the program can read it even after the stop, and its
+    /// sender is told nothing. The node cannot tell for which of its streams a sender waits, and
+    /// nobody would send the messages of the others elsewhere.
     Hold,
-    /// The node takes the message out of its inbox as soon as it can, and then tells the sender that it has not arrived.
+    /// The node takes the message out of its inbox as soon as it can, and then tells the sender
+    /// that it has not arrived.
     Refuse(WhyRefuse),
     Confirm(WhyConfirm),
 }
@@ -78,28 +84,36 @@ pub(crate) enum Decision {
 /// Each reason says what would happen without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WhyRefuse {
-    /// A `send_confirmed` would wait for the program's whole backlog, although another node could take its message at once.
+    /// A `send_confirmed` would wait for the program's whole backlog, although another node could
+    /// take its message at once.
     Recalled,
-    /// A waiting sender would hear that the message may have arrived, although no handler will ever run for it.
+    /// A waiting sender would hear that the message may have arrived, although no handler will ever
+    /// run for it.
     HandlersHaveEnded,
 }
 
 /// Each reason says what would happen without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WhyConfirm {
-    /// A caller that flushes the messages of its request would wait for a program that takes them only when it replies.
+    /// A caller that flushes the messages of its request would wait for a program that takes them
+    /// only when it replies.
     ReplyMayDependOnIt,
-    /// A sender that replies only after its `flush` would wait for a program that waits for that reply.
+    /// A sender that replies only after its `flush` would wait for a program that waits for that
+    /// reply.
     SenderOwesReply,
     /// Two stopping nodes that flush to each other would both wait until their timeouts.
     SenderStopsToo,
-    /// A sender that answers a query, releases a lease or reads only after its `flush` would wait for the reader that it blocks.
+    /// A sender that answers a query, releases a lease or reads only after its `flush` would wait
+    /// for the reader that it blocks.
     SenderMayBlockReader,
-    /// The refusal of the stream would wait for the program, and an old sender would go on sending into it meanwhile.
+    /// The refusal of the stream would wait for the program, and an old sender would go on sending
+    /// into it meanwhile.
     OldSenderNeedsRefusal,
-    /// Further messages would wait for the end of this connection, and the removal of a CA would close it under a `flush`.
+    /// Further messages would wait for the end of this connection, and the removal of a CA would
+    /// close it under a `flush`.
     ConnectionDrains,
-    /// The sender would hold its last small messages back, as it does above 2,048 unconfirmed ones, and the stop would refuse those.
+    /// The sender would hold its last small messages back, as it does above 2,048 unconfirmed ones,
+    /// and the stop would refuse those.
     BacklogIsLong,
 }
 
@@ -126,8 +140,9 @@ pub(crate) fn decide(stop: &Stop, sender: &Sender, message: &LateMessage) -> Dec
         }
     }
 
-    // Behind other messages in a channel, the refusal must wait for the reader. A confirmation would be quicker, but no estimate
-    // of the reader's pace is safe: the added jobs can take the time that the confirmed ones need.
+    // Behind other messages in a channel, the refusal must wait for the reader. A confirmation
+    // would be quicker, but no estimate of the reader's pace is safe: the added jobs can take the
+    // time that the confirmed ones need.
     if sender.has_recalled || message.is_being_withdrawn {
         return Decision::Refuse(WhyRefuse::Recalled);
     }

@@ -29,7 +29,8 @@ pub(crate) const MAX_STREAMS: usize = 1_024;
 /// The error code of a stream that was dropped by a panic.
 pub(crate) const PANICKED: u64 = 3;
 
-/// The error code of a stream that was dropped with unread bytes, by an end that had neither written nor finished.
+/// The error code of a stream that was dropped with unread bytes, by an end that had neither
+/// written nor finished.
 pub(crate) const DROPPED_UNREAD: u64 = 4;
 
 /// The code with which a stream is reset if its handler returns an error.
@@ -56,7 +57,8 @@ impl AsRef<[u8]> for Given<'_> {
     }
 }
 
-/// Carries the bytes of a stream: over QUIC (module `transport`), or within one node (module `pipe`).
+/// Carries the bytes of a stream: over QUIC (module `transport`), or within one node (module
+/// `pipe`).
 pub(crate) trait Pipe: Send + Sync {
     fn peer(&self) -> &NodeId;
     /// Waits until there is at least one byte to read. Returns the number of bytes, which is 0 at
@@ -71,7 +73,8 @@ pub(crate) trait Pipe: Send + Sync {
     fn flush(&self) -> io::Result<()>;
     /// Ends the sending direction. The pipe first sends all written bytes.
     fn finish(&self);
-    /// Waits until the other end reads no more. Fails unless it has read all bytes of this finished direction.
+    /// Waits until the other end reads no more. Fails unless it has read all bytes of this finished
+    /// direction.
     fn confirm(&self, deadline: Instant) -> io::Result<()>;
     /// Aborts the sending direction. Written bytes that the peer has not received yet can be lost.
     fn reset(&self, code: u64);
@@ -79,8 +82,9 @@ pub(crate) trait Pipe: Send + Sync {
     fn stop(&self);
     /// Ends both directions, because the application has ended without taking the stream.
     fn refuse(&self);
-    /// Ends both directions, and frees the stream. The sending direction is aborted if there is a code or a reason for
-    /// [`DROPPED_UNREAD`], and finished otherwise. [`Stream`] calls this function when its last clone is dropped.
+    /// Ends both directions, and frees the stream. The sending direction is aborted if there is a
+    /// code or a reason for [`DROPPED_UNREAD`], and finished otherwise. [`Stream`] calls this
+    /// function when its last clone is dropped.
     fn release(&self, abort: Option<u64>);
 }
 
@@ -92,7 +96,8 @@ pub(crate) fn write_after_end() -> io::Error {
     )
 }
 
-/// A byte stream between an application on this node and the application of the same name on a peer.
+/// A byte stream between an application on this node and the application of the same name on a
+/// peer.
 ///
 /// A stream carries bytes in both directions, reliably and in order. If the reader is slow, the
 /// writer must wait. [`App::open_stream`](crate::App::open_stream) opens a stream.
@@ -105,16 +110,16 @@ pub(crate) fn write_after_end() -> io::Error {
 /// [`write_all`](Write::write_all) and [`write_bytes`](Self::write_bytes) need several reads or
 /// writes. So after an error, they may already have processed a part of the bytes.
 ///
-/// A write puts the bytes into a buffer, from which this node sends them at once. So [`flush`](Write::flush) never
-/// waits, as on a socket. To know that the peer has read them, end with
-/// [`finish_confirmed`](Self::finish_confirmed).
+/// A write puts the bytes into a buffer, from which this node sends them at once. So
+/// [`flush`](Write::flush) never waits, as on a socket. To know that the peer has read them, end
+/// with [`finish_confirmed`](Self::finish_confirmed).
 ///
 /// Each node can end its own sending direction with [`finish`](Self::finish), and continue to read.
 /// When you drop the last clone of a stream, the node still sends all written bytes, but reads
-/// nothing more. If a panic drops an unfinished stream, the node resets it instead, so that the peer does not take a
-/// part of the data for all of it. It also resets a stream that you drop with unread bytes, unless you have written to it
-/// or finished it. So the peer does not take a receiver that has failed for one that has everything.
-/// The code of that reset is 4.
+/// nothing more. If a panic drops an unfinished stream, the node resets it instead, so that the
+/// peer does not take a part of the data for all of it. It also resets a stream that you drop with
+/// unread bytes, unless you have written to it or finished it. So the peer does not take a receiver
+/// that has failed for one that has everything. The code of that reset is 4.
 ///
 /// If you stop reading in the middle of a fast transfer, the bytes on their way still arrive, and
 /// stay in memory. With dozens of such streams, the node shrinks the flow-control windows of the
@@ -135,8 +140,9 @@ pub(crate) fn write_after_end() -> io::Error {
 /// # Porting from `TcpStream`
 ///
 /// `read`, `write`, `flush`, [`peek`](Self::peek) (up to 64 KiB), [`shutdown`](Self::shutdown),
-/// [`set_nonblocking`](Self::set_nonblocking) and the timeouts work as on a socket, also through `&Stream`. A test plays
-/// random calls on both, with the sockets of Linux as the judge. These things differ:
+/// [`set_nonblocking`](Self::set_nonblocking) and the timeouts work as on a socket, also through
+/// `&Stream`. A test plays random calls on both, with the sockets of Linux as the judge. These
+/// things differ:
 ///
 /// | `TcpStream` | `Stream` |
 /// |---|---|
@@ -194,7 +200,8 @@ impl StreamCore {
         Ok(&*self.pipe)
     }
 
-    /// Makes a call of the pipe, which may wait for `timeout`, or not at all if the stream is nonblocking.
+    /// Makes a call of the pipe, which may wait for `timeout`, or not at all if the stream is
+    /// nonblocking.
     fn call<T>(
         &self,
         timeout: &Mutex<Option<Duration>>,
@@ -271,8 +278,8 @@ impl Stream {
         *self.shared.write_timeout.lock()
     }
 
-    /// Makes reads and writes fail with [`WouldBlock`](io::ErrorKind::WouldBlock) instead of waiting, for all clones of
-    /// this stream. Default: false.
+    /// Makes reads and writes fail with [`WouldBlock`](io::ErrorKind::WouldBlock) instead of
+    /// waiting, for all clones of this stream. Default: false.
     ///
     /// A stream has no file descriptor, so `poll` cannot tell when to try again.
     pub fn set_nonblocking(&self, is_nonblocking: bool) {
@@ -301,8 +308,8 @@ impl Stream {
     /// writes the bytes in parts, and the write timeout applies to each part. If a part has at
     /// most 4 KiB, the function copies it, because this is faster.
     ///
-    /// **Memory.** The stream keeps the bytes in memory until the peer has acknowledged them. If the connection ends
-    /// before that, the bytes stay until you drop this stream.
+    /// **Memory.** The stream keeps the bytes in memory until the peer has acknowledged them. If
+    /// the connection ends before that, the bytes stay until you drop this stream.
     ///
     /// If `bytes` is a part of a larger buffer, the whole buffer stays in memory. But the memory
     /// limits of this library count only the part that you write. So copy a small part of a large
@@ -334,8 +341,9 @@ impl Stream {
         }
     }
 
-    /// Ends the sending direction, and waits until the peer's application has read all written bytes. The peer says so
-    /// when it reads the end of the stream, stops reading, or drops the stream. You can still read afterwards.
+    /// Ends the sending direction, and waits until the peer's application has read all written
+    /// bytes. The peer says so when it reads the end of the stream, stops reading, or drops the
+    /// stream. You can still read afterwards.
     ///
     /// ```
     /// # use std::{io::{Read, Write}, time::Duration};
@@ -355,7 +363,8 @@ impl Stream {
     /// # Errors
     ///
     /// A [`StreamError`], or [`TimedOut`](io::ErrorKind::TimedOut), after which you can call again.
-    /// After a timeout, `Disconnected` and `Unconfirmable`, the peer may read everything all the same.
+    /// After a timeout, `Disconnected` and `Unconfirmable`, the peer may read everything all the
+    /// same.
     pub fn finish_confirmed(&self, timeout: Duration) -> io::Result<()> {
         self.finish();
         self.shared.pipe()?.confirm(deadline_after(now(), timeout))
@@ -375,8 +384,8 @@ impl Stream {
         }
     }
 
-    /// Calls [`stop`](Self::stop), [`finish`](Self::finish) or both, for code that was written for a
-    /// [`TcpStream`](std::net::TcpStream). A thread that waits in such a direction returns.
+    /// Calls [`stop`](Self::stop), [`finish`](Self::finish) or both, for code that was written for
+    /// a [`TcpStream`](std::net::TcpStream). A thread that waits in such a direction returns.
     ///
     /// # Errors
     ///

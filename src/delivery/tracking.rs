@@ -1,4 +1,5 @@
-//! Follows a request that this node sends from its call to its outcome, for the stats and for the choice of replicas.
+//! Follows a request that this node sends from its call to its outcome, for the stats and for the
+//! choice of replicas.
 
 use std::{sync::Arc, time::Instant};
 
@@ -13,8 +14,9 @@ use crate::{
     sys::waker::now,
 };
 
-/// Travels with a request. If it is dropped without [`end`](Self::end), the request counts as abandoned. It is empty, and
-/// costs nothing, unless the node measures requests or the application orders replicas.
+/// Travels with a request. If it is dropped without [`end`](Self::end), the request counts as
+/// abandoned. It is empty, and costs nothing, unless the node measures requests or the application
+/// orders replicas.
 #[derive(Default)]
 pub(crate) struct Tracking(Option<Box<Observers>>);
 

@@ -1,4 +1,5 @@
-//! What a stopping node still admits, and what it has yet to finish. `node/drain.rs` decides with these.
+//! What a stopping node still admits, and what it has yet to finish. `node/drain.rs` decides with
+//! these.
 
 use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 
@@ -8,7 +9,8 @@ use crate::names::ConnectionId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Admission {
     All,
-    /// The requests, streams and queries of peers are refused. Their messages are not, because a reply may depend on one.
+    /// The requests, streams and queries of peers are refused. Their messages are not, because a
+    /// reply may depend on one.
     Messages,
     /// Peers queue no further messages. Those that they have sent before they knew still get in.
     InFlight,
@@ -56,7 +58,8 @@ pub(crate) struct LocalWork {
     pub(crate) requests: usize,
     /// The applications whose handlers are working through messages.
     pub(crate) busy_handlers: usize,
-    /// What waits in channels, or is in the hands of the program. The node cannot see whether anybody works on it.
+    /// What waits in channels, or is in the hands of the program. The node cannot see whether
+    /// anybody works on it.
     pub(crate) held: usize,
     pub(crate) open_streams: usize,
     /// The bytes that have moved on the open streams so far.
@@ -101,27 +104,33 @@ pub(crate) struct Arrivals {
     pub(crate) senders: usize,
     /// Those that certainly have.
     pub(crate) unfinished_senders: Vec<ConnectionId>,
-    /// Changes while messages arrive. This and the next field leave out older peers, which may never stop sending.
+    /// Changes while messages arrive. This and the next field leave out older peers, which may
+    /// never stop sending.
     pub(crate) progress: usize,
     /// True while a message waits for room in its inbox.
     pub(crate) is_blocked: bool,
 }
 
-/// The work that a node has given up when it stopped; see [`Node::shutdown`](crate::Node::shutdown).
+/// The work that a node has given up when it stopped; see
+/// [`Node::shutdown`](crate::Node::shutdown).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unfinished {
-    /// The messages of this node that were in flight during the stop, and that their peers have not confirmed.
+    /// The messages of this node that were in flight during the stop, and that their peers have not
+    /// confirmed.
     pub undelivered_messages: u64,
-    /// The messages that are still in this node's inboxes, or that the program has taken and not dropped. You can read
-    /// the former from [`App::messages`](crate::App::messages). It includes those that were discarded with a dropped `App`.
+    /// The messages that are still in this node's inboxes, or that the program has taken and not
+    /// dropped. You can read the former from [`App::messages`](crate::App::messages). It includes
+    /// those that were discarded with a dropped `App`.
     pub unhandled_messages: u64,
-    /// The requests to and from this node, and the queries to it, that had neither a reply nor a refusal.
+    /// The requests to and from this node, and the queries to it, that had neither a reply nor a
+    /// refusal.
     pub unanswered_requests: u64,
-    /// The streams that were still open, or that the program had not taken yet. Their ends get an error.
+    /// The streams that were still open, or that the program had not taken yet. Their ends get an
+    /// error.
     pub open_streams: u64,
-    /// The peers whose earlier messages were still arriving, or not taken, when the node stopped waiting. It has refused these,
-    /// which their [`flush`](crate::App::flush) reports.
+    /// The peers whose earlier messages were still arriving, or not taken, when the node stopped
+    /// waiting. It has refused these, which their [`flush`](crate::App::flush) reports.
     pub interrupted_senders: u64,
 }
 

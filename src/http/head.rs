@@ -1,15 +1,16 @@
-//! Reads the head of an HTTP request: its first line and its headers. Refuses bad requests before the node
-//! does any work for them.
+//! Reads the head of an HTTP request: its first line and its headers. Refuses bad requests before
+//! the node does any work for them.
 //!
-//! The server answers only GET and HEAD. It also refuses a request unless the host is an IP address, `localhost`, or a
-//! name from the configuration. Otherwise, an attacker could point the name of a web site to this server, and read the
-//! server's answers through a visitor's browser (DNS rebinding).
+//! The server answers only GET and HEAD. It also refuses a request unless the host is an IP
+//! address, `localhost`, or a name from the configuration. Otherwise, an attacker could point the
+//! name of a web site to this server, and read the server's answers through a visitor's browser
+//! (DNS rebinding).
 
 use std::net::SocketAddr;
 
-/// The maximum size of a request's head. The limit is generous, because a browser sends the cookies of all servers on
-/// `localhost` to each of these servers. Even with the maximum number of clients, the buffers for heads need only 4
-/// MiB.
+/// The maximum size of a request's head. The limit is generous, because a browser sends the cookies
+/// of all servers on `localhost` to each of these servers. Even with the maximum number of clients,
+/// the buffers for heads need only 4 MiB.
 pub const MAX_HEAD_BYTES: usize = 32 * 1_024;
 
 /// The maximum number of headers. Browsers send about twenty.
@@ -24,14 +25,16 @@ pub struct Head {
     pub path: String,
     /// The part of the request target after `?`.
     pub query: String,
-    /// The values of the `Accept` headers, joined by commas. Empty if the request has no such header.
+    /// The values of the `Accept` headers, joined by commas. Empty if the request has no such
+    /// header.
     pub accept: String,
     /// True if the server keeps the connection open for another request.
     pub keep_alive: bool,
 }
 
 impl Head {
-    /// Returns the value of `name` in the query, such as `1` in `?verbose=1`. In `?verbose`, the value is empty.
+    /// Returns the value of `name` in the query, such as `1` in `?verbose=1`. In `?verbose`, the
+    /// value is empty.
     pub fn value(&self, name: &str) -> Option<&str> {
         self.query
             .split('&')
@@ -41,10 +44,12 @@ impl Head {
     }
 }
 
-/// The status and the text with which the server refuses a request. After a refusal, the server closes the connection.
+/// The status and the text with which the server refuses a request. After a refusal, the server
+/// closes the connection.
 pub type Refusal = (&'static str, &'static str);
 
-/// The refusal of a request that is not valid HTTP/1, for example because it has two `Host` headers.
+/// The refusal of a request that is not valid HTTP/1, for example because it has two `Host`
+/// headers.
 const MALFORMED: Refusal = ("400 Bad Request", "not an HTTP/1 request with one Host\n");
 const HOST: Refusal = ("403 Forbidden", "this Host is not served here\n");
 const METHOD: Refusal = ("405 Method Not Allowed", "GET and HEAD only\n");
@@ -53,8 +58,8 @@ const TOO_LONG: Refusal = (
     "the head of a request has at most 32 KiB\n",
 );
 
-/// Returns true if the server accepts this host: an IP address, `localhost`, or one of `names`. `host` can end with a
-/// port.
+/// Returns true if the server accepts this host: an IP address, `localhost`, or one of `names`.
+/// `host` can end with a port.
 fn is_served(host: &str, names: &[String]) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.is_empty() || port.parse::<u16>().is_ok() => name,
@@ -71,8 +76,8 @@ fn is_served(host: &str, names: &[String]) -> bool {
             .any(|served| served.trim_end_matches('.').eq_ignore_ascii_case(name))
 }
 
-/// Reads the head of a request from the bytes that a client has sent until now. Returns the head and its length
-/// in bytes, or `None` if the head is not complete yet.
+/// Reads the head of a request from the bytes that a client has sent until now. Returns the head
+/// and its length in bytes, or `None` if the head is not complete yet.
 pub fn parse(bytes: &[u8], hosts: &[String]) -> Result<Option<(Head, usize)>, Refusal> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
@@ -99,17 +104,17 @@ fn read_request(request: &httparse::Request<'_, '_>, hosts: &[String]) -> Result
             .map(|header| str::from_utf8(header.value).unwrap_or("\u{fffd}").trim())
     };
 
-    // RFC 9112, 3.2: a request must have exactly one `Host` header. An HTTP/1.0 request may omit it, as
-    // some health checks do. That does not weaken the protection against DNS rebinding, because
-    // browsers always send the header.
+    // RFC 9112, 3.2: a request must have exactly one `Host` header. An HTTP/1.0 request may omit
+    // it, as some health checks do. That does not weaken the protection against DNS rebinding,
+    // because browsers always send the header.
     let mut named = values("host");
     let host = match (named.next(), named.next()) {
         (host, None) if host.is_some() || version == 0 => host,
         _ => return Err(MALFORMED),
     };
 
-    // RFC 9112, 3.2.2: the request target can be a complete URI. The host in that URI then replaces the
-    // `Host` header.
+    // RFC 9112, 3.2.2: the request target can be a complete URI. The host in that URI then replaces
+    // the `Host` header.
     let absolute = target
         .split_once("://")
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
@@ -136,8 +141,8 @@ fn read_request(request: &httparse::Request<'_, '_>, hosts: &[String]) -> Result
     let wants_close = values("connection")
         .flat_map(|value| value.split(','))
         .any(|word| word.trim().eq_ignore_ascii_case("close"));
-    // The server does not read bodies, so it cannot find the next request after a body. Therefore it closes
-    // the connection after a request with a body.
+    // The server does not read bodies, so it cannot find the next request after a body. Therefore
+    // it closes the connection after a request with a body.
     let has_body = values("transfer-encoding").next().is_some()
         || values("content-length").any(|length| length != "0");
     let accept: Vec<&str> = values("accept").collect();
@@ -151,8 +156,8 @@ fn read_request(request: &httparse::Request<'_, '_>, hosts: &[String]) -> Result
     })
 }
 
-/// Decodes percent escapes: `%6C` becomes `l` (RFC 3986, 2.1). An escape stays unchanged unless it stands for a visible
-/// ASCII character.
+/// Decodes percent escapes: `%6C` becomes `l` (RFC 3986, 2.1). An escape stays unchanged unless it
+/// stands for a visible ASCII character.
 fn decoded(text: &str) -> String {
     let mut pieces = text.split('%');
     let mut decoded = pieces.next().unwrap_or_default().to_owned();

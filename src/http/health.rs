@@ -1,5 +1,6 @@
-//! Shows the node's problems at the top of the status page, or says that it has none. The page remembers the last
-//! minute, so it can add since when a member is in trouble, and how many packets are lost.
+//! Shows the node's problems at the top of the status page, or says that it has none. The page
+//! remembers the last minute, so it can add since when a member is in trouble, and how many packets
+//! are lost.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,8 +18,8 @@ use crate::{
     reactor::explain::Explanation,
 };
 
-/// The maximum number of sentences, before one that counts the rest. Many problems at the same time usually have one
-/// common cause, so a longer list would not help.
+/// The maximum number of sentences, before one that counts the rest. Many problems at the same time
+/// usually have one common cause, so a longer list would not help.
 const MAX_SENTENCES: usize = 12;
 
 /// The page mentions a peer if this share of the packets to the peer was lost in the last minute.
@@ -128,7 +129,8 @@ impl Page<'_> {
     }
 }
 
-/// Returns a text with the number of failed attempts to connect to a peer, and the time until the next attempt.
+/// Returns a text with the number of failed attempts to connect to a peer, and the time until the
+/// next attempt.
 pub(super) fn dials(row: &ConnectionInfo) -> Option<String> {
     let next = match row.next_dial {
         Some(next) if next < Duration::from_millis(500) => ", next now".to_owned(),
@@ -139,8 +141,8 @@ pub(super) fn dials(row: &ConnectionInfo) -> Option<String> {
     Some(plural(row.dials, "dial") + &next)
 }
 
-/// Returns the reasons for a suspicion as text. The text says who accused the member, whether this node's own
-/// probes failed, and how the suspicion ended.
+/// Returns the reasons for a suspicion as text. The text says who accused the member, whether this
+/// node's own probes failed, and how the suspicion ended.
 pub(crate) fn reasons(explained: &Explanation) -> String {
     let membership = &explained.membership;
     let Some(case) = membership.case.as_ref().or(membership.last_death.as_ref()) else {
@@ -177,8 +179,8 @@ pub(crate) fn reasons(explained: &Explanation) -> String {
     parts.join("; ")
 }
 
-/// Names the first accuser, and counts the others. A member can accuse several times, so the `unlisted` accusations may
-/// or may not come from further members.
+/// Names the first accuser, and counts the others. A member can accuse several times, so the
+/// `unlisted` accusations may or may not come from further members.
 fn accusers(accusations: &[Accused], unlisted: u64) -> Option<String> {
     let mut text = format!("accused by {}", accusations.first()?.by);
 
@@ -256,7 +258,8 @@ mod tests {
         }
     }
 
-    /// Returns the page of a node. The node's certificate is valid for one year, and ten months are left.
+    /// Returns the page of a node. The node's certificate is valid for one year, and ten months are
+    /// left.
     fn page() -> Page<'static> {
         let nothing: &Stats = Box::leak(Box::default());
         let wall = SystemTime::UNIX_EPOCH + 20_000 * DAY;
@@ -403,8 +406,8 @@ mod tests {
             "{:?}",
             said(&mut page)
         );
-        // The page warns only in the last third of a certificate's validity. This certificate has two of
-        // its three days left, so there is no warning.
+        // The page warns only in the last third of a certificate's validity. This certificate has
+        // two of its three days left, so there is no warning.
         page.status.certificate_begins = page.wall - DAY;
         page.status.certificate_ends = page.wall + 2 * DAY;
         assert_eq!(said(&mut page).len(), 1);

@@ -1,8 +1,9 @@
-//! The JSON objects that a node returns. The HTTP server and the admin socket write these types, and the commands of
-//! the program `nodosum` read them.
+//! The JSON objects that a node returns. The HTTP server and the admin socket write these types,
+//! and the commands of the program `nodosum` read them.
 //!
-//! Other programs rely on the keys, so the meaning and the unit of a key never change. `docs/JSON.md` describes them.
-//! A command may talk to an older node, so a new field must be an `Option` or have a default.
+//! Other programs rely on the keys, so the meaning and the unit of a key never change.
+//! `docs/JSON.md` describes them. A command may talk to an older node, so a new field must be an
+//! `Option` or have a default.
 
 #![allow(missing_docs, reason = "docs/JSON.md describes each key")]
 
@@ -467,8 +468,8 @@ pub struct UserEvent {
     pub payload: Payload,
 }
 
-/// `seq` is the number of the event. Events are numbered from 1 for each subscriber, so two subscribers can see
-/// different numbers for the same event.
+/// `seq` is the number of the event. Events are numbered from 1 for each subscriber, so two
+/// subscribers can see different numbers for the same event.
 pub fn event(seq: u64, at: SystemTime, kind: &EventKind) -> Event {
     let mut event = Event {
         schema: SCHEMA,
@@ -522,8 +523,8 @@ impl fmt::Display for Event {
     }
 }
 
-/// The bytes of an application: text if they are UTF-8, and otherwise hexadecimal digits. `Display` puts `0x` before
-/// the digits.
+/// The bytes of an application: text if they are UTF-8, and otherwise hexadecimal digits. `Display`
+/// puts `0x` before the digits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Payload {
     #[serde(rename = "payload")]

@@ -106,8 +106,9 @@ fn step(median: Duration, rtt: Duration) -> u8 {
     }
 }
 
-/// Returns the CSS class for a pair of nodes without a connection. In a large cluster, most pairs need no connection,
-/// so they get the neutral class of the diagonal (`self`) instead of a warning colour.
+/// Returns the CSS class for a pair of nodes without a connection. In a large cluster, most pairs
+/// need no connection, so they get the neutral class of the diagonal (`self`) instead of a warning
+/// colour.
 fn no_link(matrix: &Matrix) -> &'static str {
     if matrix.is_sparse { "self" } else { "nolink" }
 }

@@ -1,14 +1,14 @@
 //! Returns the metrics of a node as text for Prometheus.
 //!
-//! Each request for metrics returns the current stats. The request never waits for a busy connection or for the
-//! reactor.
+//! Each request for metrics returns the current stats. The request never waits for a busy
+//! connection or for the reactor.
 //!
-//! Other programs rely on the names and the units, so names and units never change. All names begin with
-//! `nodosum_` or `process_`. All units are base units, such as seconds and bytes. Counters never decrease,
-//! even if a new connection replaces an old connection.
+//! Other programs rely on the names and the units, so names and units never change. All names begin
+//! with `nodosum_` or `process_`. All units are base units, such as seconds and bytes. Counters
+//! never decrease, even if a new connection replaces an old connection.
 //!
-//! The number of metrics is limited. At most 1,000 peers and 64 applications have their own labels. All other
-//! peers and applications share counters with the label [`OTHERS`], and have no gauges.
+//! The number of metrics is limited. At most 1,000 peers and 64 applications have their own labels.
+//! All other peers and applications share counters with the label [`OTHERS`], and have no gauges.
 
 use std::{
     collections::BTreeMap,
@@ -37,8 +37,8 @@ const MAX_PEERS: usize = 1_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
     OpenMetrics,
-    /// The older text format. The lines `# HELP` and `# TYPE` of a counter contain the suffix `_total`, and the text
-    /// has no end marker.
+    /// The older text format. The lines `# HELP` and `# TYPE` of a counter contain the suffix
+    /// `_total`, and the text has no end marker.
     Prometheus,
 }
 
@@ -263,7 +263,8 @@ fn renewals(out: &mut Encoder, status: &CertificateStatus) {
 
 fn connections(out: &mut Encoder, status: &Status, stats: &Stats) {
     let mut by_state = sorted(&status.connections);
-    // `down` counts members that have no connection, so it does not belong in a count of connections.
+    // `down` counts members that have no connection, so it does not belong in a count of
+    // connections.
     by_state.remove("down");
     out.gauge("nodosum_quic_connections", "Connections by state")
         .by("state", by_state);
@@ -312,8 +313,9 @@ fn connections(out: &mut Encoder, status: &Status, stats: &Stats) {
     .durations(&[], &stats.pings);
 }
 
-/// Returns `counts`, with the value 0 for each of `labels` that has no count yet. Prometheus alerts look for an
-/// increase of a counter. They would miss the first event if the counter first appeared with the value 1.
+/// Returns `counts`, with the value 0 for each of `labels` that has no count yet. Prometheus alerts
+/// look for an increase of a counter. They would miss the first event if the counter first appeared
+/// with the value 1.
 fn with_zeros(
     labels: &[&[&'static str]],
     counts: &BTreeMap<&'static str, u64>,
@@ -422,7 +424,8 @@ fn applications(out: &mut Encoder, stats: &Stats) {
     load(out, &apps);
 
     // Messages to unknown applications count as dropped under the name `OTHERS`. The output shows
-    // these counters even if they are 0. Otherwise, an alert on an increase would miss the first drop.
+    // these counters even if they are 0. Otherwise, an alert on an increase would miss the first
+    // drop.
     let unused = AppStats::default();
     if !stats.apps.contains_key(OTHERS) {
         apps.push((OTHERS, &unused));
@@ -506,8 +509,9 @@ fn queues(out: &mut Encoder, stats: &Stats) {
         ] {
             let queue = format!("{name}/{kind}");
             lengths.push((queue.clone(), length));
-            // An inbox is limited in bytes, not in entries, so its capacity in entries is reported as `+Inf`.
-            // The byte limit still bounds the entries, because each one also counts a fixed overhead.
+            // An inbox is limited in bytes, not in entries, so its capacity in entries is reported
+            // as `+Inf`. The byte limit still bounds the entries, because each one also counts a
+            // fixed overhead.
             capacities.push((queue.clone(), "+Inf".to_owned()));
             bytes.push((queue.clone(), held));
             byte_limits.push((queue, inbox.capacity_bytes));

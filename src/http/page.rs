@@ -1,13 +1,16 @@
-//! Creates the page `/debug/quic`. The first part describes problems in sentences. The other parts show
-//! connections, round-trip times, gossip, applications, events, threads, members, and closed connections.
+//! Creates the page `/debug/quic`. The first part describes problems in sentences. The other parts
+//! show connections, round-trip times, gossip, applications, events, threads, members, and closed
+//! connections.
 //!
-//! The node writes the complete HTML. So people can read the page without scripts, in a text browser or from
-//! a file. While the page is visible, a short script requests new data every second and updates the page. The
-//! page loads nothing from other servers. The content security policy allows only the script and the style of
-//! the page, by their hashes. The page shows each state by a word and a shape, not only by a colour.
+//! The node writes the complete HTML. So people can read the page without scripts, in a text
+//! browser or from a file. While the page is visible, a short script requests new data every second
+//! and updates the page. The page loads nothing from other servers. The content security policy
+//! allows only the script and the style of the page, by their hashes. The page shows each state by
+//! a word and a shape, not only by a colour.
 //!
-//! The templates escape all text as HTML. Afterwards, [`clean`] escapes control characters and invisible Unicode
-//! characters in all parts of the page. So text from another node cannot use them to deceive the reader.
+//! The templates escape all text as HTML. Afterwards, [`clean`] escapes control characters and
+//! invisible Unicode characters in all parts of the page. So text from another node cannot use them
+//! to deceive the reader.
 
 #![expect(
     clippy::disallowed_methods,
@@ -70,12 +73,12 @@ pub(crate) struct Page<'a> {
     pub(super) closed: Vec<ClosedConnection>,
     pub(super) events: VecDeque<Arc<Event>>,
     pub(super) stats: Stats,
-    /// The node's counters from about a minute ago. The page subtracts them from `stats`, to show what happened in
-    /// the last minute.
+    /// The node's counters from about a minute ago. The page subtracts them from `stats`, to show
+    /// what happened in the last minute.
     pub(super) before: &'a Stats,
     pub(super) memory: &'a Memory,
-    /// The words in the page's search filter, separated by `+`. If a table has too many rows, the page contains only
-    /// the rows with all these words.
+    /// The words in the page's search filter, separated by `+`. If a table has too many rows, the
+    /// page contains only the rows with all these words.
     pub(super) wanted: &'a str,
 }
 
@@ -108,8 +111,8 @@ impl<'a> Page<'a> {
 
     /// Returns the complete HTML document.
     pub(crate) fn whole(&self) -> String {
-        // `{{parts}}` is replaced last, because the parts contain text from other nodes. If that text contains a
-        // placeholder such as `{{script}}`, it must stay as it is.
+        // `{{parts}}` is replaced last, because the parts contain text from other nodes. If that
+        // text contains a placeholder such as `{{script}}`, it must stay as it is.
         FRAME
             .replace("{{style}}", STYLE)
             .replace("{{script}}", SCRIPT)
@@ -119,8 +122,8 @@ impl<'a> Page<'a> {
             .replace("{{parts}}", &clean(&self.parts().0))
     }
 
-    /// Returns only the parts of the page that change. The script in the page requests these parts every
-    /// second.
+    /// Returns only the parts of the page that change. The script in the page requests these parts
+    /// every second.
     pub(crate) fn part(&self) -> String {
         clean(&(self.title().0 + &self.parts().0))
     }
@@ -236,8 +239,8 @@ impl<'a> Page<'a> {
         }
     }
 
-    /// Converts a total over the last minute to an average per second. The node takes one sample per second, so the
-    /// number of samples is the number of seconds that the total covers.
+    /// Converts a total over the last minute to an average per second. The node takes one sample
+    /// per second, so the number of samples is the number of seconds that the total covers.
     pub(super) fn rate_of(&self, number: u64) -> f64 {
         number as f64 / self.memory.samples.len() as f64
     }
@@ -265,7 +268,8 @@ pub(super) fn also(numbers: &[(usize, &str)]) -> String {
         .collect()
 }
 
-/// Returns a part of the page with its heading. `remark` is a remark in small print beside the title.
+/// Returns a part of the page with its heading. `remark` is a remark in small print beside the
+/// title.
 pub(super) fn section(id: &str, title: &str, remark: &str, content: &Markup) -> Markup {
     let is_wide = matches!(id, "connections" | "applications" | "members" | "closed");
     html! {
@@ -303,10 +307,11 @@ mod tests {
         assert!(policy.starts_with("default-src 'none'; script-src 'sha256-"));
         assert_eq!(policy.matches("'sha256-").count(), 2);
         assert!(!policy.contains("unsafe"));
-        // The script and the style must not contain `</`. Otherwise, a browser could treat this `</` as the
-        // end of the `script` or `style` element.
+        // The script and the style must not contain `</`. Otherwise, a browser could treat this
+        // `</` as the end of the `script` or `style` element.
         assert!(!SCRIPT.contains("</") && !STYLE.contains("</"));
-        // They must not contain a placeholder such as `{{node}}` either, because `whole` would replace it.
+        // They must not contain a placeholder such as `{{node}}` either, because `whole` would
+        // replace it.
         assert!(!SCRIPT.contains("{{") && !STYLE.contains("{{"));
     }
 }

@@ -103,8 +103,8 @@ impl Watch {
             });
         }
 
-        // Redirects to the path without the trailing slash, which would break the page's relative links.
-        // The links are relative so that a reverse proxy can put a prefix before all paths.
+        // Redirects to the path without the trailing slash, which would break the page's relative
+        // links. The links are relative so that a reverse proxy can put a prefix before all paths.
         if head.path.ends_with('/') {
             return redirect("../quic");
         }
@@ -121,8 +121,8 @@ impl Watch {
     }
 
     fn metrics(&self, head: &Head) -> Response {
-        // Prometheus 2.5 and later versions request the OpenMetrics format. Many other tools, for example
-        // `promtool`, can read only the older format.
+        // Prometheus 2.5 and later versions request the OpenMetrics format. Many other tools, for
+        // example `promtool`, can read only the older format.
         let (format, content_type) = if head.accept.contains("openmetrics") {
             (
                 metrics::Format::OpenMetrics,
@@ -137,14 +137,15 @@ impl Watch {
         Response::new(OK, content_type, metrics::encode(&self.shared, format))
     }
 
-    /// With `?contact`, the node is ready only while it is in contact with its cluster. With `?voter`, a voter needs that
-    /// too, and must vote. A rolling restart then stops one voter at a time. `?joined` and `?quorum` are their
-    /// counterparts that survive the loss of other members.
+    /// With `?contact`, the node is ready only while it is in contact with its cluster. With
+    /// `?voter`, a voter needs that too, and must vote. A rolling restart then stops one voter at a
+    /// time. `?joined` and `?quorum` are their counterparts that survive the loss of other members.
     fn readiness(&self, head: &Head) -> Response {
         let stage = self.checks();
         let mut checks = vec![stage.reactor, stage.joined, stage.member];
 
-        // Unknown parameters are ignored, so the spellings of `nodosum wait` would otherwise always pass.
+        // Unknown parameters are ignored, so the spellings of `nodosum wait` would otherwise always
+        // pass.
         let wants_voter = head.value("voter").is_some() || head.value("voting").is_some();
         let wants_contact = head.value("contact").is_some() || head.value("in-contact").is_some();
         let state = self
@@ -242,8 +243,8 @@ impl Watch {
     }
 }
 
-/// Returns true if `accept` names only JSON, or names JSON before HTML. Browsers name HTML first, so they get
-/// the HTML page.
+/// Returns true if `accept` names only JSON, or names JSON before HTML. Browsers name HTML first,
+/// so they get the HTML page.
 fn prefers_json(accept: &str) -> bool {
     match (accept.find("application/json"), accept.find("text/html")) {
         (Some(json), Some(html)) => json < html,
@@ -271,8 +272,8 @@ fn health(head: &Head, checks: &[Check]) -> Response {
 
     let lines = checks.iter().map(|Check { name, problem }| match problem {
         None => format!("[+]{name} ok\n"),
-        // A reason can contain text from a peer. The server escapes this text, so that a peer cannot add lines to the
-        // answer.
+        // A reason can contain text from a peer. The server escapes this text, so that a peer
+        // cannot add lines to the answer.
         Some(why) => format!("[-]{name} {}\n", why.escape_debug()),
     });
     let status = if is_healthy { OK } else { UNAVAILABLE };

@@ -1,15 +1,17 @@
-//! Manages the sockets of the HTTP server. One thread, `nd-http`, serves all of them and creates the answers.
+//! Manages the sockets of the HTTP server. One thread, `nd-http`, serves all of them and creates
+//! the answers.
 //!
-//! The thread never waits for a client. So a slow client costs a descriptor and a few kilobytes, but no
-//! thread. In one iteration of the loop, each client gets at most one answer.
+//! The thread never waits for a client. So a slow client costs a descriptor and a few kilobytes,
+//! but no thread. In one iteration of the loop, each client gets at most one answer.
 //!
-//! There are at most [`MAX_CONNECTIONS`] connections. At this limit, the server drops the oldest connection for each
-//! new connection. A client must send the head of a request (request line and headers) within [`CLIENT_TIMEOUT`], and must
-//! read the answer within the same time.
+//! There are at most [`MAX_CONNECTIONS`] connections. At this limit, the server drops the oldest
+//! connection for each new connection. A client must send the head of a request (request line and
+//! headers) within [`CLIENT_TIMEOUT`], and must read the answer within the same time.
 //!
-//! After the last answer on a connection, the client can still send data. The server reads and drops this data for a
-//! short time before it closes the connection. This is a lingering close. Closing a socket with unread data sends a TCP
-//! reset, which can make the client's system discard the answer.
+//! After the last answer on a connection, the client can still send data. The server reads and
+//! drops this data for a short time before it closes the connection. This is a lingering close.
+//! Closing a socket with unread data sends a TCP reset, which can make the client's system discard
+//! the answer.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -34,17 +36,17 @@ use crate::sys::{
     waker::{self, Interest, Waker, back_off_after},
 };
 
-/// The maximum number of connections. A browser uses a few connections, and a metrics scraper uses one. Each
-/// connection needs a file descriptor, and the node also needs descriptors for its peers.
+/// The maximum number of connections. A browser uses a few connections, and a metrics scraper uses
+/// one. Each connection needs a file descriptor, and the node also needs descriptors for its peers.
 const MAX_CONNECTIONS: usize = 128;
 
-/// The time in which a client must send the complete head of a request. The client has the same time to read
-/// the complete answer.
+/// The time in which a client must send the complete head of a request. The client has the same
+/// time to read the complete answer.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After the last answer on a connection, the server reads and drops all data that the client still sends. Otherwise,
-/// closing the socket would send a TCP reset, and the client could lose the answer. These constants limit the number of
-/// dropped bytes and the time for this lingering close.
+/// After the last answer on a connection, the server reads and drops all data that the client still
+/// sends. Otherwise, closing the socket would send a TCP reset, and the client could lose the
+/// answer. These constants limit the number of dropped bytes and the time for this lingering close.
 const MAX_DRAINED_BYTES: u64 = 512 * 1_024;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -98,8 +100,9 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Serves clients on `listener` until the caller calls [`stop`](Self::stop). In the `Host` header of a request,
-    /// the server accepts `localhost`, any IP address, and the host names in `names`.
+    /// Serves clients on `listener` until the caller calls [`stop`](Self::stop). In the `Host`
+    /// header of a request, the server accepts `localhost`, any IP address, and the host names in
+    /// `names`.
     ///
     /// # Errors
     ///
@@ -131,8 +134,8 @@ impl Server {
         })
     }
 
-    /// Closes the listener and all connections. Returns the name of the thread if it is still running at
-    /// `deadline`.
+    /// Closes the listener and all connections. Returns the name of the thread if it is still
+    /// running at `deadline`.
     pub(crate) fn stop(self, deadline: Instant) -> Option<String> {
         self.is_stopping.store(true, Relaxed);
         self.waker.wake();
@@ -147,7 +150,8 @@ struct Client {
     output: Bytes,
     /// False if the current answer is the last one.
     keep_alive: bool,
-    /// After the last answer, the server reads and drops at most this many more bytes before it closes the connection.
+    /// After the last answer, the server reads and drops at most this many more bytes before it
+    /// closes the connection.
     drain_budget: u64,
     /// The time at which the server closes the connection if the client is too slow.
     deadline: Instant,
@@ -188,7 +192,8 @@ impl Sockets {
         self.finish();
     }
 
-    /// Sends the rest of the answers that clients have not read yet, but waits at most [`STOP_TIMEOUT`].
+    /// Sends the rest of the answers that clients have not read yet, but waits at most
+    /// [`STOP_TIMEOUT`].
     fn finish(&mut self) {
         let until = waker::now() + STOP_TIMEOUT;
 
@@ -229,16 +234,16 @@ impl Sockets {
         Ok(())
     }
 
-    /// Accepts at most one client. If more are waiting, the listener stays readable, so the loop calls this function
-    /// again without sleeping.
+    /// Accepts at most one client. If more are waiting, the listener stays readable, so the loop
+    /// calls this function again without sleeping.
     fn accept(&mut self) {
         match if_ready(self.listener.accept()) {
             Ok(Some((stream, _))) => self.admit(stream),
             Ok(None) => {}
             Err(error) => {
-                // The usual cause is that no file descriptor is free. The client then stays in the listen backlog, so
-                // the listener stays readable. If the error repeats, `back_off_after` makes the thread pause, so that it
-                // does not spin.
+                // The usual cause is that no file descriptor is free. The client then stays in the
+                // listen backlog, so the listener stays readable. If the error repeats,
+                // `back_off_after` makes the thread pause, so that it does not spin.
                 threads::log_safely(|| {
                     log::debug!(target: "http", error:%; "cannot accept a client");
                 });
@@ -253,7 +258,8 @@ impl Sockets {
         }
 
         if self.clients.len() >= MAX_CONNECTIONS {
-            // Closes the oldest connection to make room. It is the least likely to carry another request.
+            // Closes the oldest connection to make room. It is the least likely to carry another
+            // request.
             self.clients.remove(0);
             threads::log_safely(|| {
                 log::debug!(target: "http", "too many clients; the oldest made room");
@@ -269,8 +275,8 @@ impl Sockets {
         });
     }
 
-    /// Makes progress with one client: reads its request and writes the answer, as far as the socket
-    /// allows. Returns an error if the connection has ended.
+    /// Makes progress with one client: reads its request and writes the answer, as far as the
+    /// socket allows. Returns an error if the connection has ended.
     fn serve_client(&mut self, client: &mut Client) -> io::Result<()> {
         if client.output.is_empty() {
             if !client.keep_alive {
@@ -327,8 +333,8 @@ fn closed() -> io::Error {
 }
 
 impl Client {
-    /// Appends the received bytes to `input`, until `input` exceeds `MAX_HEAD_BYTES`. Returns true if
-    /// the client has closed its sending half. Such a client may still read an answer.
+    /// Appends the received bytes to `input`, until `input` exceeds `MAX_HEAD_BYTES`. Returns true
+    /// if the client has closed its sending half. Such a client may still read an answer.
     fn read(&mut self) -> io::Result<bool> {
         let room = MAX_HEAD_BYTES + 1 - self.input.len();
         let mut stream = (&self.stream).take(room as u64);
@@ -346,8 +352,9 @@ impl Client {
         }
         if self.keep_alive {
             self.deadline = waker::now() + CLIENT_TIMEOUT;
-            // A pipelined request may already be in `input`, and then the socket does not become readable for it. So
-            // the thread wakes itself, to look at `input` again without sleeping.
+            // A pipelined request may already be in `input`, and then the socket does not become
+            // readable for it. So the thread wakes itself, to look at `input` again without
+            // sleeping.
             waker.wake();
             return Ok(());
         }
@@ -355,8 +362,8 @@ impl Client {
         self.stream.shutdown(Shutdown::Write)
     }
 
-    /// Reads and discards what the client still sends. Returns an error, which closes the connection,
-    /// at the end of the stream or when `self.drain_budget` bytes are used up.
+    /// Reads and discards what the client still sends. Returns an error, which closes the
+    /// connection, at the end of the stream or when `self.drain_budget` bytes are used up.
     fn drain(&mut self) -> io::Result<()> {
         let mut rest = (&self.stream).take(self.drain_budget);
         let is_eof = if_ready(io::copy(&mut rest, &mut io::sink()))?.is_some();

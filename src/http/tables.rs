@@ -20,11 +20,12 @@ use crate::{
     wire::close::CloseCode,
 };
 
-/// The maximum number of rows in one table. Connections with problems are in the first rows, so that the
-/// limit does not hide them. `/debug/quic?format=json` lists all connections.
+/// The maximum number of rows in one table. Connections with problems are in the first rows, so
+/// that the limit does not hide them. `/debug/quic?format=json` lists all connections.
 const MAX_ROWS: usize = 200;
 
-/// The page's search filter uses at most this many words, because each word costs a pass over all rows.
+/// The page's search filter uses at most this many words, because each word costs a pass over all
+/// rows.
 const MAX_WORDS: usize = 8;
 
 const MAX_EVENTS: usize = 60;
@@ -45,8 +46,8 @@ use Heading::{Number, Text};
 impl Page<'_> {
     pub(super) fn connections(&self) -> Markup {
         let mut rows: Vec<&ConnectionInfo> = self.connections.iter().collect();
-        // Connections with problems come first. Connections with the same state are sorted by the name of the
-        // peer.
+        // Connections with problems come first. Connections with the same state are sorted by the
+        // name of the peer.
         rows.sort_by_cached_key(|row| {
             let rank = look_of_connection(row.state).rank;
             (rank, natural(row.peer.as_ref().map_or("", NodeId::as_str)))
@@ -254,7 +255,8 @@ impl Page<'_> {
         section("applications", "Applications", remark, &table)
     }
 
-    /// Returns the section with the leases that nodes hold. The result is empty if this node knows no voters.
+    /// Returns the section with the leases that nodes hold. The result is empty if this node knows
+    /// no voters.
     pub(super) fn leases(&self) -> Markup {
         let Some(leases) = &self.memory.leases else {
             return html! {};
@@ -280,7 +282,8 @@ impl Page<'_> {
         section("leases", "Leases", &remark, &table)
     }
 
-    /// Returns the section with the sizes of shared state. The result is empty if no member has any.
+    /// Returns the section with the sizes of shared state. The result is empty if no member has
+    /// any.
     pub(super) fn shared_state(&self) -> Markup {
         let state = &self.stats.state;
         if state.members.is_empty() && state.omitted.is_empty() && state.behind == 0 {
@@ -386,8 +389,8 @@ impl Page<'_> {
         let mut threads: Vec<_> = self.memory.threads.values().collect();
         threads.sort_by_key(|busy| Reverse((busy.load, busy.thread.cpu)));
         let mut remark = format!("{} of nodosum in this process", threads.len());
-        // It takes two measurements of a thread's CPU time to compute its load. Until the second measurement, all loads
-        // are unknown, so the page shows no total.
+        // It takes two measurements of a thread's CPU time to compute its load. Until the second
+        // measurement, all loads are unknown, so the page shows no total.
         if threads.iter().any(|busy| busy.load.is_some()) {
             let load: Duration = threads.iter().filter_map(|busy| busy.load).sum();
             let load = percent(Some(load.as_secs_f64()));
@@ -497,8 +500,8 @@ impl Page<'_> {
         section("closed", "Closed connections", remark, &table)
     }
 
-    /// Returns an HTML table, which looks like a list on narrow screens. If there are no rows, returns the text in
-    /// `none` instead.
+    /// Returns an HTML table, which looks like a list on narrow screens. If there are no rows,
+    /// returns the text in `none` instead.
     fn table(
         &self,
         columns: &[Heading],
@@ -510,8 +513,9 @@ impl Page<'_> {
         }
 
         let is_long = rows.len() > MAX_ROWS;
-        // Keeps a row if its HTML contains every word that the user searches for. A word can also match an HTML tag by
-        // accident. That does no harm, because the browser filters the rows again by their visible text.
+        // Keeps a row if its HTML contains every word that the user searches for. A word can also
+        // match an HTML tag by accident. That does no harm, because the browser filters the rows
+        // again by their visible text.
         let is_wanted = |row: &Markup| {
             let row = row.0.to_lowercase();
             self.wanted
@@ -624,8 +628,8 @@ fn percent(share: Option<f64>) -> String {
     }
 }
 
-/// Draws the round-trip times of the last minute as a line. The scale starts at zero. A red block marks the
-/// time without a connection.
+/// Draws the round-trip times of the last minute as a line. The scale starts at zero. A red block
+/// marks the time without a connection.
 fn sparkline(rtts: &[Option<Duration>]) -> Markup {
     let highest = rtts.iter().flatten().max().copied().unwrap_or_default();
     let top = highest.as_secs_f64().max(1e-6);

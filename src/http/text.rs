@@ -6,9 +6,9 @@ use jiff::Timestamp;
 
 pub use crate::observe::words::{duration, plural};
 
-/// Replaces deceptive characters with visible escapes, `\u{…}`. Deceptive characters are control characters, line and
-/// paragraph separators, and characters that change the text direction or have no width. See Unicode UAX #9 §2 and the
-/// "Trojan Source" list.
+/// Replaces deceptive characters with visible escapes, `\u{…}`. Deceptive characters are control
+/// characters, line and paragraph separators, and characters that change the text direction or have
+/// no width. See Unicode UAX #9 §2 and the "Trojan Source" list.
 pub fn clean(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     for c in text.chars() {
@@ -57,8 +57,8 @@ pub(crate) fn count(count: u64) -> String {
     groups.join("\u{202f}")
 }
 
-/// Returns a sort key that puts `n2` before `n10`. Digits in a row are compared as one number. Numbers sort before
-/// text, so `9z` comes before `a1`.
+/// Returns a sort key that puts `n2` before `n10`. Digits in a row are compared as one number.
+/// Numbers sort before text, so `9z` comes before `a1`.
 pub(crate) fn natural(name: &str) -> Vec<(u64, &[u8])> {
     name.as_bytes()
         .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())

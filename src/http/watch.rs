@@ -1,15 +1,16 @@
-//! Records data for the page `/debug/quic`. For each peer, this module always records the traffic and the
-//! round-trip times of the last minute.
+//! Records data for the page `/debug/quic`. For each peer, this module always records the traffic
+//! and the round-trip times of the last minute.
 //!
-//! Other data is costly, because this module must ask the reactor or the peers for it. The costly data includes the
-//! round-trip times between all nodes, the reasons for suspicions, and the load of threads. This module collects the
-//! costly data only when somebody reads the page.
+//! Other data is costly, because this module must ask the reactor or the peers for it. The costly
+//! data includes the round-trip times between all nodes, the reasons for suspicions, and the load
+//! of threads. This module collects the costly data only when somebody reads the page.
 //!
-//! The thread `nd-http` takes one sample per second. All readers of the page share the data, so a hundred
-//! readers cost the cluster no more than one reader.
+//! The thread `nd-http` takes one sample per second. All readers of the page share the data, so a
+//! hundred readers cost the cluster no more than one reader.
 //!
-//! The memory for the data is limited. There are at most [`MINUTE`] samples with [`MAX_PEERS`] peers each, and
-//! [`MAX_EXPLAINED`] explanations. The table of round-trip times has at most [`MAX_MATRIX`] nodes.
+//! The memory for the data is limited. There are at most [`MINUTE`] samples with [`MAX_PEERS`]
+//! peers each, and [`MAX_EXPLAINED`] explanations. The table of round-trip times has at most
+//! [`MAX_MATRIX`] nodes.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -32,7 +33,8 @@ use crate::{
     },
 };
 
-/// The number of samples that the page keeps. The thread `nd-http` takes one per second, so they cover a minute.
+/// The number of samples that the page keeps. The thread `nd-http` takes one per second, so they
+/// cover a minute.
 pub(crate) const MINUTE: usize = 60;
 
 /// The maximum number of connections in a sample.
@@ -41,15 +43,17 @@ const MAX_PEERS: usize = 1_024;
 /// The page `/debug/quic` explains why a member is suspect or dead for at most this many members.
 const MAX_EXPLAINED: usize = 16;
 
-/// The maximum number of nodes in the table of round-trip times. People could not read a larger table.
+/// The maximum number of nodes in the table of round-trip times. People could not read a larger
+/// table.
 pub(crate) const MAX_MATRIX: usize = 64;
 
-/// The page shows the CPU load of threads only if the previous measurement is younger than this. The load is an average
-/// since that measurement, and an average over a long time says little about the present.
+/// The page shows the CPU load of threads only if the previous measurement is younger than this.
+/// The load is an average since that measurement, and an average over a long time says little about
+/// the present.
 const MAX_LOAD_AGE: Duration = Duration::from_secs(5);
 
-/// While somebody reads the page, this node asks its peers for their round-trip times at this interval. `MATRIX_BUDGET`
-/// is the time limit for all answers together.
+/// While somebody reads the page, this node asks its peers for their round-trip times at this
+/// interval. `MATRIX_BUDGET` is the time limit for all answers together.
 const MATRIX_INTERVAL: Duration = Duration::from_secs(2);
 const MATRIX_BUDGET: Duration = Duration::from_millis(300);
 
@@ -74,21 +78,21 @@ impl Sample {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Rates {
-    /// The number of sent and received bytes per second. Both are averages over the last [`RATE_SAMPLES`]
-    /// samples.
+    /// The number of sent and received bytes per second. Both are averages over the last
+    /// [`RATE_SAMPLES`] samples.
     pub(crate) sent: f64,
     pub(crate) received: f64,
-    /// The share of lost packets in the last minute, from 0 to 1. `None` if this node sent fewer than
-    /// [`MIN_PACKETS`] packets.
+    /// The share of lost packets in the last minute, from 0 to 1. `None` if this node sent fewer
+    /// than [`MIN_PACKETS`] packets.
     pub(crate) loss: Option<f64>,
 }
 
-/// The traffic in [`Rates`] is an average over this number of seconds. Without the average, the numbers on
-/// the page would jump every second.
+/// The traffic in [`Rates`] is an average over this number of seconds. Without the average, the
+/// numbers on the page would jump every second.
 const RATE_SAMPLES: usize = 3;
 
-/// The minimum number of sent packets for which the page shows the share of lost packets. With fewer packets,
-/// each lost packet would change this share a lot.
+/// The minimum number of sent packets for which the page shows the share of lost packets. With
+/// fewer packets, each lost packet would change this share a lot.
 const MIN_PACKETS: u64 = 20;
 
 /// The round-trip times between all pairs of nodes.
@@ -98,8 +102,8 @@ pub(crate) struct Matrix {
     pub(crate) nodes: Vec<NodeId>,
     /// For each node that answered, the round-trip times from that node to its peers.
     pub(crate) rows: BTreeMap<NodeId, Row>,
-    /// The number of members that the matrix leaves out. A member is left out if the matrix is full, or if the cluster
-    /// is large and this node is not connected to the member.
+    /// The number of members that the matrix leaves out. A member is left out if the matrix is
+    /// full, or if the cluster is large and this node is not connected to the member.
     pub(crate) left_out: usize,
     /// True in a large cluster, where most pairs of nodes need no connection.
     pub(crate) is_sparse: bool,
@@ -108,8 +112,8 @@ pub(crate) struct Matrix {
 /// A thread and its load.
 pub(crate) struct Busy {
     pub(crate) thread: Thread,
-    /// The CPU time that the thread has used per second, on average since the previous measurement. `None` if there is
-    /// no recent previous measurement.
+    /// The CPU time that the thread has used per second, on average since the previous measurement.
+    /// `None` if there is no recent previous measurement.
     pub(crate) load: Option<Duration>,
 }
 
@@ -118,7 +122,8 @@ pub(crate) struct Busy {
 pub(crate) struct Memory {
     /// The samples of the last minute, the oldest first. There is one sample per second.
     pub(crate) samples: VecDeque<Sample>,
-    /// For each peer that is not connected now, the time of the first sample that showed this outage.
+    /// For each peer that is not connected now, the time of the first sample that showed this
+    /// outage.
     pub(crate) down_since: BTreeMap<NodeId, Instant>,
     pub(crate) matrix: Matrix,
     /// The voters and the held leases. `None` if this node knows no voters.
@@ -129,8 +134,8 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Stores `stats` and the peers' round-trip times as a sample. Keeps one minute of samples. Also
-    /// notes since when each peer has been disconnected.
+    /// Stores `stats` and the peers' round-trip times as a sample. Keeps one minute of samples.
+    /// Also notes since when each peer has been disconnected.
     fn sample(&mut self, at: Instant, stats: Stats, rows: &[ConnectionInfo]) {
         let mut rtts = BTreeMap::new();
         let mut down_since = BTreeMap::new();
@@ -150,8 +155,8 @@ impl Memory {
         self.samples.push_back(Sample { at, stats, rtts });
     }
 
-    /// Returns the round-trip times to a peer in the last minute, the oldest first. `None` stands for a time without a
-    /// connection.
+    /// Returns the round-trip times to a peer in the last minute, the oldest first. `None` stands
+    /// for a time without a connection.
     pub(crate) fn rtts(&self, peer: &NodeId) -> Vec<Option<Duration>> {
         self.samples
             .iter()
@@ -212,15 +217,15 @@ impl Watch {
             self.shared.snapshot.pulse.look(now);
             self.memory
                 .sample(now, self.shared.stats(), &self.shared.connections());
-            // `max(now)` skips the samples that were missed while the process was paused. They would otherwise
-            // be taken in a burst.
+            // `max(now)` skips the samples that were missed while the process was paused. They
+            // would otherwise be taken in a burst.
             self.next_sample = (self.next_sample + SECOND).max(now);
         }
     }
 
-    /// Refreshes the costly data: the reasons for suspicions, the load of threads, the round-trip times between other
-    /// nodes, and the leases. This node collects that data only while somebody reads the page. Does nothing if the last
-    /// refresh was less than half a second ago.
+    /// Refreshes the costly data: the reasons for suspicions, the load of threads, the round-trip
+    /// times between other nodes, and the leases. This node collects that data only while somebody
+    /// reads the page. Does nothing if the last refresh was less than half a second ago.
     pub(super) fn refresh(&mut self) {
         let now = waker::now();
         let age = self
@@ -270,8 +275,8 @@ impl Watch {
 
     /// Returns the load of each thread since the previous call, which was `age` ago.
     fn threads(&self, age: Option<Duration>) -> BTreeMap<u32, Busy> {
-        // If the previous measurement is old, the average since then does not show the current load. The load
-        // is then unknown.
+        // If the previous measurement is old, the average since then does not show the current
+        // load. The load is then unknown.
         let age = age.filter(|age| *age < MAX_LOAD_AGE);
 
         let mut threads = BTreeMap::new();
@@ -287,15 +292,15 @@ impl Watch {
 
     fn matrix(&self, members: &[MemberInfo]) -> Matrix {
         let me = &self.shared.node;
-        // Other nodes may still reach a member that this node considers dead. So the matrix contains dead members. If
-        // such a member does not answer, its row shows `?`.
+        // Other nodes may still reach a member that this node considers dead. So the matrix
+        // contains dead members. If such a member does not answer, its row shows `?`.
         let here = members
             .iter()
             .filter(|member| member.status != MemberStatus::Left);
         let is_sparse = members.iter().any(|member| member.on_demand);
 
-        // In a large cluster, the matrix contains only this node and the connected members. Asking other members would
-        // open connections, and reading the page must not cause that.
+        // In a large cluster, the matrix contains only this node and the connected members. Asking
+        // other members would open connections, and reading the page must not cause that.
         let mut nodes: Vec<NodeId> = here
             .clone()
             .filter(|member| !is_sparse || member.connected || member.is_self)

@@ -7,8 +7,9 @@ use crate::names::NodeId;
 /// The maximum length of the name of a lease in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
 
-/// A voter stores at most this many claims of one node, and as many names that the node watches. This limits the memory
-/// for one node to a few MiB. The voter also reads at most this many from one message.
+/// A voter stores at most this many claims of one node, and as many names that the node watches.
+/// This limits the memory for one node to a few MiB. The voter also reads at most this many from
+/// one message.
 pub(super) const MAX_CLAIMS: usize = 4_096;
 
 /// The settings of one process.
@@ -38,7 +39,8 @@ impl Config {
         self.lease_time * 4 / 5
     }
 
-    /// Returns how often requests are repeated. A holder keeps its lease even if two renewals in a row get lost.
+    /// Returns how often requests are repeated. A holder keeps its lease even if two renewals in a
+    /// row get lost.
     pub(super) fn renewal_interval(&self) -> Duration {
         self.lease_time / 5
     }
@@ -53,19 +55,20 @@ impl Config {
         self.lease_time / 10
     }
 
-    /// Returns how often timeouts are checked. Safety does not depend on it, because each use of a vote or a lease
-    /// compares its expiry with the clock.
+    /// Returns how often timeouts are checked. Safety does not depend on it, because each use of a
+    /// vote or a lease compares its expiry with the clock.
     pub(super) fn tick(&self) -> Duration {
         self.lease_time / 40
     }
 
-    /// Returns how far a proposer may choose a fence ahead of its clock, to make up for its distance from the voters.
+    /// Returns how far a proposer may choose a fence ahead of its clock, to make up for its
+    /// distance from the voters.
     pub(super) fn max_lead(&self) -> Duration {
         self.lease_time / 4
     }
 
-    /// Returns how far the fences of two nodes can be apart without a wrong clock. It covers clocks that differ by a
-    /// lease time, and the floor that a restarted voter assumes.
+    /// Returns how far the fences of two nodes can be apart without a wrong clock. It covers clocks
+    /// that differ by a lease time, and the floor that a restarted voter assumes.
     pub(super) fn clock_tolerance(&self) -> Duration {
         self.lease_time * 2
     }

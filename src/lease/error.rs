@@ -13,8 +13,8 @@ pub enum LeaseError {
     /// Another node holds the lease.
     #[error("{0} holds the lease")]
     Taken(NodeId),
-    /// No quorum has voted for this node, or has confirmed its release. The string lists the voters that are missing,
-    /// each with the reason.
+    /// No quorum has voted for this node, or has confirmed its release. The string lists the voters
+    /// that are missing, each with the reason.
     #[error("no quorum of the voters: {0}")]
     NoMajority(String),
     /// The name of the lease is empty, or longer than 128 bytes.

@@ -4,9 +4,11 @@ use std::{collections::BTreeMap, ops::Add, time::Duration};
 
 use super::time::micros;
 
-/// The number of a claim. It is the claim's place in the queue, and the fencing token once the claim holds the lease.
+/// The number of a claim. It is the claim's place in the queue, and the fencing token once the
+/// claim holds the lease.
 ///
-/// Fences are close to the Unix time in microseconds, so a distance between two fences is a [`Duration`].
+/// Fences are close to the Unix time in microseconds, so a distance between two fences is a
+/// [`Duration`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fence(pub u64);
 
@@ -26,17 +28,19 @@ impl Add<Duration> for Fence {
     }
 }
 
-/// With more ranges than this, [`UsedFences`] joins the two closest. A clock would have to jump this often before the
-/// gap of a jump is closed.
+/// With more ranges than this, [`UsedFences`] joins the two closest. A clock would have to jump
+/// this often before the gap of a jump is closed.
 const MAX_RANGES: usize = 32;
 
-/// The fences that this process has used. It must never use one twice, because answers and releases name a claim by
-/// its fence, and can arrive late.
+/// The fences that this process has used. It must never use one twice, because answers and releases
+/// name a claim by its fence, and can arrive late.
 ///
-/// A counter would do that too, but it could never come back down after the wall clock was ahead once.
+/// A counter would do that too, but it could never come back down after the wall clock was ahead
+/// once.
 #[derive(Debug, Default)]
 pub(super) struct UsedFences {
-    /// The first and the last fence of each range. The ranges do not overlap, and also cover some unused fences.
+    /// The first and the last fence of each range. The ranges do not overlap, and also cover some
+    /// unused fences.
     ranges: BTreeMap<u64, u64>,
 }
 

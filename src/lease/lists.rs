@@ -1,14 +1,16 @@
 //! Compares this node's list of voters with the lists of other members.
 //!
-//! A voter checks the list in each request. But groups of nodes with disjoint lists never send each other a request,
-//! and each group grants the same leases. So each node also sends its list to one neighbour.
+//! A voter checks the list in each request. But groups of nodes with disjoint lists never send each
+//! other a request, and each group grants the same leases. So each node also sends its list to one
+//! neighbour.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Config, Event, LeaseWarning, Now, Uptime, output::Output};
 use crate::names::NodeId;
 
-/// The maximum number of members that are remembered for their lists. More warnings would tell nothing new.
+/// The maximum number of members that are remembered for their lists. More warnings would tell
+/// nothing new.
 const MAX_MEMBERS: usize = 16;
 
 /// A warning shows at most this many voters of a list. No sensible list is longer.
@@ -52,7 +54,8 @@ impl Lists {
         }
         let difference = Difference {
             warning,
-            // Neighbours compare twice in each lease time, so a difference that remains does not expire.
+            // Neighbours compare twice in each lease time, so a difference that remains does not
+            // expire.
             expires_at: now.uptime + 2 * config.lease_time,
         };
         self.differences.insert(node.clone(), difference);

@@ -25,7 +25,8 @@ pub(super) enum Message {
 /// Identifies a request. The answer repeats it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
-    /// The sender's process. Without it, a restarted node could accept an answer to its earlier process.
+    /// The sender's process. Without it, a restarted node could accept an answer to its earlier
+    /// process.
     pub(super) process: u64,
     /// The sender's clock just before it sent the request.
     pub(super) sent_at: Uptime,
@@ -67,14 +68,16 @@ pub(super) struct ClaimRequest {
     pub(super) name: String,
     pub(super) fence: Fence,
     pub(super) standing: Standing,
-    /// True if the proposer found no quorum for a fence near its own clock, and has taken this one from the voters.
+    /// True if the proposer found no quorum for a fence near its own clock, and has taken this one
+    /// from the voters.
     pub(super) follows_voters: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
     Waiting,
-    /// The claim has never held the lease, and gives back each vote that answers an earlier request.
+    /// The claim has never held the lease, and gives back each vote that answers an earlier
+    /// request.
     Yielding,
     /// The claim has held the lease since this time after the Unix epoch.
     Holding {
@@ -94,7 +97,8 @@ pub(super) struct Answer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum AnswerBody {
     Ballots(Vec<Ballot>),
-    /// All held leases. Protocol version 2 also answers a watch with this list. A refusal looks like an empty list.
+    /// All held leases. Protocol version 2 also answers a watch with this list. A refusal looks
+    /// like an empty list.
     List(BTreeMap<String, Holder>),
     Watched(BTreeMap<String, Occupancy>),
 }
@@ -114,12 +118,13 @@ pub(super) enum Verdict {
     Granted,
     /// The claim waits for its turn.
     Queued,
-    /// The claim has the vote, but another claim holds the lease. The voter no longer renews the vote, and wants it
-    /// back.
+    /// The claim has the vote, but another claim holds the lease. The voter no longer renews the
+    /// vote, and wants it back.
     Recalled,
     /// The voter will never vote for this fence. It would queue one above `floor`.
     TooLow { floor: Fence },
-    /// The fence is too far ahead of the voter's clock. The voter would queue one just above `floor`.
+    /// The fence is too far ahead of the voter's clock. The voter would queue one just above
+    /// `floor`.
     TooHigh { floor: Fence },
     /// The voter stores too many claims of the proposer.
     Full,

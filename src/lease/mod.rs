@@ -1,51 +1,62 @@
-//! Leases: each lease has at most one holder in the cluster, whatever the network and the processes do.
+//! Leases: each lease has at most one holder in the cluster, whatever the network and the processes
+//! do.
 //!
-//! A few nodes are *voters*. A node holds a lease while a quorum, more than half of them, votes for it. Each vote
-//! expires after the *lease time*. No node writes to a disk: a voter that restarts waits until its forgotten votes have
-//! expired. The clocks of the hosts need not be synchronised. This is the idea of PaxosLease (Trencseni, Gazso and
-//! Reinhardt, arXiv 1209.4187). PaxosLease needs two round trips, *prepare* and *propose*. Here, one vote serves as the
-//! answer to both, so one round trip is enough.
+//! A few nodes are *voters*. A node holds a lease while a quorum, more than half of them, votes for
+//! it. Each vote expires after the *lease time*. No node writes to a disk: a voter that restarts
+//! waits until its forgotten votes have expired. The clocks of the hosts need not be synchronised.
+//! This is the idea of PaxosLease (Trencseni, Gazso and Reinhardt, arXiv 1209.4187). PaxosLease
+//! needs two round trips, *prepare* and *propose*. Here, one vote serves as the answer to both, so
+//! one round trip is enough.
 //!
-//! **Claim.** A node, the *proposer*, has a *claim* for each lease that it wants or holds. It sends its claims to all
-//! voters, five times in each lease time. A request contains the time at which it was sent, and the answer repeats it.
+//! **Claim.** A node, the *proposer*, has a *claim* for each lease that it wants or holds. It sends
+//! its claims to all voters, five times in each lease time. A request contains the time at which it
+//! was sent, and the answer repeats it.
 //!
-//! **Vote.** For each lease, a voter votes for one claim, until one lease time after the last request for that claim.
-//! The other claims wait in the order of their numbers, the *fences*. When the vote ends, the voter votes for the next
-//! claim and tells its proposer.
+//! **Vote.** For each lease, a voter votes for one claim, until one lease time after the last
+//! request for that claim. The other claims wait in the order of their numbers, the *fences*. When
+//! the vote ends, the voter votes for the next claim and tells its proposer.
 //!
-//! **Why two nodes never hold one lease.** Two quorums have a voter in common, and this voter votes for one claim at a
-//! time (`voter/queue.rs`). So it is enough that the proposer stops relying on a vote (`proposer/votes.rs`) before the voter
-//! ends it:
+//! **Why two nodes never hold one lease.** Two quorums have a voter in common, and this voter votes
+//! for one claim at a time (`voter/queue.rs`). So it is enough that the proposer stops relying on a
+//! vote (`proposer/votes.rs`) before the voter ends it:
 //!
-//! - The proposer measures the time of a vote from the moment before it sends the request. The voter measures it from the
-//!   arrival of the request.
-//! - The proposer relies on a vote for only 4/5 of the lease time. The margin covers clock drift. While NTP slews a clock,
-//!   the clock may run fast or slow by a twelfth (`maxslewrate` of chrony). At worst, the proposer's clock thus runs at
-//!   11/13 of the speed of the voter's clock, and 4/5 is less than 11/13.
-//! - A voter that has just started has forgotten its votes. So it votes for nobody for one lease time, and it refuses
-//!   requests with a longer lease time than its own.
-//! - Each request contains the proposer's list of voters. A voter refuses it if its own list differs by more than one
-//!   added or removed name. Up to that difference, quorums of the two lists always have a voter in common.
-//! - Operators must finish one change of the list on all nodes before they begin the next. The voter's check alone is
-//!   not enough: two proposers can both pass it with lists that differ from each other by two names.
-//! - A proposer that *releases* a claim deletes it first, and never uses its fence again. So a late or repeated answer
-//!   cannot make it rely on such a vote, and a late release cannot end another claim.
-//! - A proposer that *yields* a vote keeps its claim, but ignores that voter's answers to all earlier requests. The voter
-//!   ends the vote only if it has answered no later request with it.
+//! - The proposer measures the time of a vote from the moment before it sends the request. The
+//!   voter measures it from the arrival of the request.
+//! - The proposer relies on a vote for only 4/5 of the lease time. The margin covers clock drift.
+//!   While NTP slews a clock, the clock may run fast or slow by a twelfth (`maxslewrate` of
+//!   chrony). At worst, the proposer's clock thus runs at 11/13 of the speed of the voter's clock,
+//!   and 4/5 is less than 11/13.
+//! - A voter that has just started has forgotten its votes. So it votes for nobody for one lease
+//!   time, and it refuses requests with a longer lease time than its own.
+//! - Each request contains the proposer's list of voters. A voter refuses it if its own list
+//!   differs by more than one added or removed name. Up to that difference, quorums of the two
+//!   lists always have a voter in common.
+//! - Operators must finish one change of the list on all nodes before they begin the next. The
+//!   voter's check alone is not enough: two proposers can both pass it with lists that differ from
+//!   each other by two names.
+//! - A proposer that *releases* a claim deletes it first, and never uses its fence again. So a late
+//!   or repeated answer cannot make it rely on such a vote, and a late release cannot end another
+//!   claim.
+//! - A proposer that *yields* a vote keeps its claim, but ignores that voter's answers to all
+//!   earlier requests. The voter ends the vote only if it has answered no later request with it.
 //!
-//! The wall clock has no part in this. Nodes of protocol version 2 follow the same rules, except that they never yield.
+//! The wall clock has no part in this. Nodes of protocol version 2 follow the same rules, except
+//! that they never yield.
 //!
-//! **Why some node gets the lease.** If several nodes ask at once, the votes may be split. A voter that votes for one
-//! fence refuses all lower ones, and their proposers release them and go to the end of the queue (`proposer/bid.rs`). So the
-//! freed votes go to the highest of the claims that split them.
+//! **Why some node gets the lease.** If several nodes ask at once, the votes may be split. A voter
+//! that votes for one fence refuses all lower ones, and their proposers release them and go to the
+//! end of the queue (`proposer/bid.rs`). So the freed votes go to the highest of the claims that
+//! split them.
 //!
-//! **Why the holder keeps it.** A voter that has not heard from the holder for a lease time votes for a waiting claim.
-//! When the holder is back, the voter *recalls* that vote, the waiting claim yields, and the holder has all votes again.
+//! **Why the holder keeps it.** A voter that has not heard from the holder for a lease time votes
+//! for a waiting claim. When the holder is back, the voter *recalls* that vote, the waiting claim
+//! yields, and the holder has all votes again.
 //!
-//! **Why fences rise.** A fence is a fencing token: each holder of a lease has a higher one than all holders before. The
-//! quorums of two holders have a voter in common. That voter's *floor* for the lease is the highest fence that it has
-//! voted for, and a waiting claim gets its vote only above the floor. A restarted voter learns the floors from the other
-//! voters, and falls back on the wall clock where they cannot help (`voter/recovery.rs`).
+//! **Why fences rise.** A fence is a fencing token: each holder of a lease has a higher one than
+//! all holders before. The quorums of two holders have a voter in common. That voter's *floor* for
+//! the lease is the highest fence that it has voted for, and a waiting claim gets its vote only
+//! above the floor. A restarted voter learns the floors from the other voters, and falls back on
+//! the wall clock where they cannot help (`voter/recovery.rs`).
 
 mod config;
 pub(crate) mod error;
@@ -88,7 +99,8 @@ use crate::{names::NodeId, output_queue};
 pub struct Core {
     config: Config,
     proposer: Proposer,
-    /// Every node has this part. While a voter is added, other nodes may count on its votes before it has the new list.
+    /// Every node has this part. While a voter is added, other nodes may count on its votes before
+    /// it has the new list.
     voter: Voter,
     observer: Observer,
     lists: Lists,
@@ -126,12 +138,14 @@ impl Core {
 
     // ---- getting and keeping leases
 
-    /// Begins to wait for the lease `name`. The claim waits until it [gains](Event::Gained) the lease or is released.
+    /// Begins to wait for the lease `name`. The claim waits until it [gains](Event::Gained) the
+    /// lease or is released.
     pub fn claim(&mut self, now: Now, name: &str) -> ClaimId {
         self.proposer.claim(now, name, &mut self.out)
     }
 
-    /// Ends a claim, so that another node can get the lease. Does nothing if the claim has ended already.
+    /// Ends a claim, so that another node can get the lease. Does nothing if the claim has ended
+    /// already.
     pub fn release(&mut self, now: Now, id: ClaimId) {
         self.proposer.release(now, id, &mut self.out);
     }
@@ -146,7 +160,8 @@ impl Core {
         self.proposer.obstacle(now, id)
     }
 
-    /// Returns the holder of the lease for which a claim waits, once no further answer can make the claim win.
+    /// Returns the holder of the lease for which a claim waits, once no further answer can make the
+    /// claim win.
     pub fn certain_holder(&self, now: Now, id: ClaimId) -> Option<NodeId> {
         self.proposer.certain_holder(now, id)
     }
@@ -156,7 +171,8 @@ impl Core {
         self.proposer.awaits_first_answers(now, id)
     }
 
-    /// Returns true if no quorum has answered a claim, but the voters that are `reachable` would complete one.
+    /// Returns true if no quorum has answered a claim, but the voters that are `reachable` would
+    /// complete one.
     pub fn expects_quorum(
         &self,
         now: Now,
@@ -173,13 +189,14 @@ impl Core {
         self.observer.has_room_for(name)
     }
 
-    /// Asks who holds the lease `name`. [`Event::Observed`] brings the answer, and then each change.
+    /// Asks who holds the lease `name`. [`Event::Observed`] brings the answer, and then each
+    /// change.
     pub fn watch(&mut self, now: Now, name: &str) -> WatchId {
         self.observer.watch(now, name, &mut self.out)
     }
 
-    /// Returns true if the voters that have reported to a watch make a quorum together with those that
-    /// are `reachable`, and not known to refuse.
+    /// Returns true if the voters that have reported to a watch make a quorum together with those
+    /// that are `reachable`, and not known to refuse.
     pub fn watch_expects_quorum(
         &self,
         now: Now,
@@ -199,8 +216,8 @@ impl Core {
         self.observer.unwatch(id);
     }
 
-    /// Checks whether a quorum has told the watch `id` that `fence` does not hold the lease `name`. The watch must have
-    /// begun after the release of that claim.
+    /// Checks whether a quorum has told the watch `id` that `fence` does not hold the lease `name`.
+    /// The watch must have begun after the release of that claim.
     ///
     /// # Errors
     ///
@@ -255,8 +272,8 @@ impl Core {
         self.proposer.voter_state(now, voter)
     }
 
-    /// Asks the voters whether they would vote for this node, unless their present processes have said so. Call this
-    /// function with each [`handle_timeout`](Self::handle_timeout).
+    /// Asks the voters whether they would vote for this node, unless their present processes have
+    /// said so. Call this function with each [`handle_timeout`](Self::handle_timeout).
     pub fn call_roll(&mut self, now: Now, presence: impl Fn(&NodeId) -> Presence) {
         self.roll_call
             .ask(now, &self.config, presence, &mut self.out);
@@ -267,7 +284,8 @@ impl Core {
         self.roll_call.attendance(now, &self.config, presence)
     }
 
-    /// Compares the list of voters with that of another member. Call this function twice in each lease time.
+    /// Compares the list of voters with that of another member. Call this function twice in each
+    /// lease time.
     pub fn compare_voters(&mut self, member: &NodeId) {
         self.send_voters(member, true);
     }
@@ -279,8 +297,8 @@ impl Core {
 
     // ---- input and output
 
-    /// Handles a message, or ignores it if it cannot be decoded. The caller must have read `now` after the message
-    /// arrived.
+    /// Handles a message, or ignores it if it cannot be decoded. The caller must have read `now`
+    /// after the message arrived.
     pub fn handle_message(&mut self, now: Now, from: &NodeId, bytes: &[u8]) {
         let Some(message) = wire::decode(bytes) else {
             return;
@@ -318,7 +336,8 @@ impl Core {
         }
     }
 
-    /// Ends what has expired, and repeats requests. Returns the time until the caller must call this function again.
+    /// Ends what has expired, and repeats requests. Returns the time until the caller must call
+    /// this function again.
     pub fn handle_timeout(&mut self, now: Now) -> Duration {
         let deadline = self.voter.handle_timeout(now, &mut self.out);
         self.proposer.handle_timeout(now, &mut self.out);
@@ -337,7 +356,8 @@ impl Core {
         }
     }
 
-    /// Returns the next message to send, and the node to which it goes. That can be this node itself.
+    /// Returns the next message to send, and the node to which it goes. That can be this node
+    /// itself.
     pub fn poll_transmit(&mut self) -> Option<(NodeId, Vec<u8>)> {
         let (to, message) = output_queue::pop(&mut self.out.messages)?;
         Some((to, wire::encode(message)))

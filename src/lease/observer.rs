@@ -1,8 +1,8 @@
 //! Finds out who holds leases, without competing for them.
 //!
-//! A *watch* asks all voters about one lease at each renewal, and they report changes in between. If a quorum agrees,
-//! that is the observation. The voters disagree for a moment in each handover, so the watch waits briefly before it
-//! settles for less.
+//! A *watch* asks all voters about one lease at each renewal, and they report changes in between.
+//! If a quorum agrees, that is the observation. The voters disagree for a moment in each handover,
+//! so the watch waits briefly before it settles for less.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,8 +14,8 @@ use super::{
 };
 use crate::names::NodeId;
 
-/// How long a new watch waits for a quorum before it reports that it has none. Connections to the voters may have to be
-/// opened first.
+/// How long a new watch waits for a quorum before it reports that it has none. Connections to the
+/// voters may have to be opened first.
 const FIRST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Identifies a request for all held leases.
@@ -253,7 +253,8 @@ impl Watch {
         None
     }
 
-    /// Any quorum contains a voter that votes for the holder. So the latest holder that is named is the only possible one.
+    /// Any quorum contains a voter that votes for the holder. So the latest holder that is named is
+    /// the only possible one.
     fn best_guess(&self, config: &Config) -> Observation {
         if self.reports.len() < config.quorum() {
             return Observation::Unknown;

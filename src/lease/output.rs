@@ -16,8 +16,8 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Returns the stamp for a new request. Each is later than the one before, even within one microsecond, so that
-    /// stamps also tell the order of requests.
+    /// Returns the stamp for a new request. Each is later than the one before, even within one
+    /// microsecond, so that stamps also tell the order of requests.
     pub(super) fn stamp(&mut self, now: Now, config: &Config) -> Stamp {
         self.last_sent_at = now.uptime.max(self.last_sent_at + Duration::from_micros(1));
         Stamp {

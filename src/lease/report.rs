@@ -66,8 +66,9 @@ pub enum VoterState {
         /// The rest of the wait.
         votes_in: Duration,
     },
-    /// The voter refuses this node, for example because their settings differ. The text is the voter's reason. A voter
-    /// that speaks protocol version 2 also reports its wait after a start in this way.
+    /// The voter refuses this node, for example because their settings differ. The text is the
+    /// voter's reason. A voter that speaks protocol version 2 also reports its wait after a start
+    /// in this way.
     Refusing(String),
     /// This node cannot send to the voter, for the reason in the text.
     Unreachable(String),
@@ -93,7 +94,8 @@ impl fmt::Display for VoterState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaseLoss {
-    /// No quorum renewed the lease in time. The text lists the voters whose votes were missing, each with the reason.
+    /// No quorum renewed the lease in time. The text lists the voters whose votes were missing,
+    /// each with the reason.
     Expired(String),
     /// The node has stopped.
     Stopped,
@@ -114,8 +116,8 @@ impl fmt::Display for LeaseLoss {
 pub enum LeaseWarning {
     /// There are two voters. A quorum needs both, so two voters fail more often than one.
     TwoVoters,
-    /// A member has another list of voters than this node. Unless you are just adding or removing one voter, both nodes
-    /// may be able to hold the same lease at the same time.
+    /// A member has another list of voters than this node. Unless you are just adding or removing
+    /// one voter, both nodes may be able to hold the same lease at the same time.
     DifferentVoters {
         /// The member.
         node: NodeId,

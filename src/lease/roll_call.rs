@@ -1,11 +1,13 @@
 //! Finds out which voters would vote for this node, also while it wants no lease.
 //!
-//! A connection proves nothing, because the node at its other end may have no voters, other voters, or a shorter lease time.
-//! But those settings last as long as a process. So this node asks each process of a voter once, and again only while it does
-//! not vote. Membership tells when that process has ended, so a healthy cluster sends nothing at rest.
+//! A connection proves nothing, because the node at its other end may have no voters, other voters,
+//! or a shorter lease time. But those settings last as long as a process. So this node asks each
+//! process of a voter once, and again only while it does not vote. Membership tells when that
+//! process has ended, so a healthy cluster sends nothing at rest.
 //!
-//! Problems follow from what the voters answer, but readiness only from whether they do. A rolling update changes the settings
-//! of one voter at a time, so the first one must become ready while the others still refuse it.
+//! Problems follow from what the voters answer, but readiness only from whether they do. A rolling
+//! update changes the settings of one voter at a time, so the first one must become ready while the
+//! others still refuse it.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +18,8 @@ use super::{
 };
 use crate::names::{BootId, NodeId};
 
-/// The question is a watch, because voters of all versions answer that, and judge its settings like those of a claim. The
-/// name of its lease does not matter.
+/// The question is a watch, because voters of all versions answer that, and judge its settings like
+/// those of a claim. The name of its lease does not matter.
 const WATCHED: &str = "nodosum.roll-call";
 
 /// What membership knows about a voter.
@@ -67,7 +69,8 @@ impl Call {
 /// The voters as one node sees them. Its readiness and its problems both follow from this.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Attendance {
-    /// True if more than half of the voters answer, with a vote or a refusal. One that has just started counts when it votes.
+    /// True if more than half of the voters answer, with a vote or a refusal. One that has just
+    /// started counts when it votes.
     pub reaches_quorum: bool,
     /// True if more than half of the voters vote, or will when their waits after a start are over.
     pub expects_quorum: bool,
@@ -119,7 +122,8 @@ impl RollCall {
     }
 
     pub(super) fn handle_answer(&mut self, now: Now, voter: &NodeId, answer: &Answer) {
-        // A voter judges other requests by other rules: it refuses a list for any difference between the voters.
+        // A voter judges other requests by other rules: it refuses a list for any difference
+        // between the voters.
         if let Some(call) = self.0.get_mut(voter)
             && (call.first_asked_at..=call.last_asked_at).contains(&answer.stamp.sent_at)
             && !call.is_settled()
@@ -152,7 +156,8 @@ impl RollCall {
                 Some(state) => {
                     let has_answered = match state {
                         VoterState::NoAnswer => false,
-                        // A node without voters refuses by having no application that could take the question.
+                        // A node without voters refuses by having no application that could take
+                        // the question.
                         VoterState::Unreachable(_) => matches!(presence, Presence::Connected(_)),
                         _ => true,
                     };
@@ -196,7 +201,8 @@ impl RollCall {
     }
 }
 
-/// Only voters dial each other for this. Otherwise, all nodes of a large cluster would dial a voter that restarts.
+/// Only voters dial each other for this. Otherwise, all nodes of a large cluster would dial a voter
+/// that restarts.
 fn process_to_ask(config: &Config, presence: Presence) -> Option<BootId> {
     match presence {
         Presence::Connected(process) => Some(process),

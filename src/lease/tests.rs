@@ -1,4 +1,5 @@
-//! Transcripts of small clusters. The simulator in `tests/kit/src/worlds/leases` plays random faults.
+//! Transcripts of small clusters. The simulator in `tests/kit/src/worlds/leases` plays random
+//! faults.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,8 @@ struct Host {
     events: Vec<Event>,
 }
 
-/// The voters `n0` to `n2`, and three more nodes. Messages arrive at once, unless their link is cut.
+/// The voters `n0` to `n2`, and three more nodes. Messages arrive at once, unless their link is
+/// cut.
 struct Cluster {
     elapsed: Duration,
     hosts: Vec<Host>,
@@ -475,7 +477,8 @@ fn a_vote_that_was_given_back_does_not_count() {
     cluster.cut(3, 2);
     cluster.pass(2 * LEASE);
 
-    // `n2` returns to the holder, and `n1` goes over to the standby less than 4/5 of a lease time later.
+    // `n2` returns to the holder, and `n1` goes over to the standby less than 4/5 of a lease time
+    // later.
     cluster.cut(3, 1);
     cluster.pass(LEASE / 2);
     cluster

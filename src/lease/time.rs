@@ -11,8 +11,8 @@ pub struct Now {
     pub wall: Duration,
 }
 
-/// A point on the monotonic clock of one host, which also runs while the host is suspended. Points of different hosts
-/// cannot be compared.
+/// A point on the monotonic clock of one host, which also runs while the host is suspended. Points
+/// of different hosts cannot be compared.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Uptime(u64);
 

@@ -1,6 +1,7 @@
 //! The bytes of the messages about leases.
 //!
-//! All kinds share one protobuf message, because protocol version 2 tells them apart by empty fields:
+//! All kinds share one protobuf message, because protocol version 2 tells them apart by empty
+//! fields:
 //!
 //! | `voters` | `claims` | `lease_micros` | kind |
 //! |---|---|---|---|
@@ -10,8 +11,8 @@
 //! | none | without names | | ballots |
 //! | none | with names, or none | | list of held leases, or news of the leases in `watched` |
 //!
-//! Protocol version 2 skips the fields that it does not know. It takes the kinds that have a field of their own for
-//! answers to the process 0, and so ignores them.
+//! Protocol version 2 skips the fields that it does not know. It takes the kinds that have a field
+//! of their own for answers to the process 0, and so ignores them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,7 +54,8 @@ struct MessageWire {
     /// Above 0 while the voter waits after its start.
     #[prost(uint64, tag = "8")]
     votes_in_micros: u64,
-    /// In a request, the entries have only names. In an answer, a vacant lease has no fence, and a promised one no node.
+    /// In a request, the entries have only names. In an answer, a vacant lease has no fence, and a
+    /// promised one no node.
     #[prost(message, repeated, tag = "9")]
     watched: Vec<ClaimWire>,
     #[prost(message, optional, tag = "10")]
@@ -78,11 +80,12 @@ struct ClaimWire {
     /// In an answer, the node that holds the lease.
     #[prost(string, tag = "4")]
     node: String,
-    /// In a ballot, **0 is the vote**. A value below `fence` tells the claim to wait. Any other value tells the proposer to
-    /// try again with a fence above it.
+    /// In a ballot, **0 is the vote**. A value below `fence` tells the claim to wait. Any other
+    /// value tells the proposer to try again with a fence above it.
     #[prost(uint64, tag = "5")]
     floor: u64,
-    /// In a ballot that is no vote: [`RECALLED`], [`TOO_HIGH`], [`FULL`], or 0 if `floor` says it all.
+    /// In a ballot that is no vote: [`RECALLED`], [`TOO_HIGH`], [`FULL`], or 0 if `floor` says it
+    /// all.
     #[prost(uint32, tag = "6")]
     reason: u32,
     #[prost(bool, tag = "7")]
@@ -364,7 +367,8 @@ fn encode_ballot(ballot: &Ballot) -> ClaimWire {
         Verdict::Granted => (GRANTED, 0),
         Verdict::Queued => (NOT_GRANTED, 0),
         Verdict::Full => (NOT_GRANTED, FULL),
-        // Protocol version 2 cannot yield. It takes this for `TooLow` and releases the claim, which frees the vote too.
+        // Protocol version 2 cannot yield. It takes this for `TooLow` and releases the claim, which
+        // frees the vote too.
         Verdict::Recalled => (ballot.fence.0.max(NOT_GRANTED), RECALLED),
         Verdict::TooLow { floor } => (floor.0.max(NOT_GRANTED), 0),
         Verdict::TooHigh { floor } => (floor.0.max(NOT_GRANTED), TOO_HIGH),

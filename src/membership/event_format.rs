@@ -1,12 +1,13 @@
 //! The content, the limits and the encoding of an application's event.
 //!
-//! Each event contains its *origin* (the node that created the event) and the boot id of the origin's process. The
-//! event also contains a number and a Lamport time. Each process numbers its events from 1. The origin signs the
-//! whole content, so no other node can create events in the origin's name. Other members pass on the signed bytes
-//! without changes.
+//! Each event contains its *origin* (the node that created the event) and the boot id of the
+//! origin's process. The event also contains a number and a Lamport time. Each process numbers its
+//! events from 1. The origin signs the whole content, so no other node can create events in the
+//! origin's name. Other members pass on the signed bytes without changes.
 //!
-//! A *query* is an event that requests answers. A query also contains a filter, which selects the nodes that answer,
-//! and a time limit for the answers. Only the query itself spreads to all members. The answers go straight to its origin.
+//! A *query* is an event that requests answers. A query also contains a filter, which selects the
+//! nodes that answer, and a time limit for the answers. Only the query itself spreads to all
+//! members. The answers go straight to its origin.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,20 +26,21 @@ use crate::{
     },
 };
 
-/// The maximum size of an event's name and payload together, in bytes. Because of this limit, a complete event and a
-/// ping always fit into one datagram of 1,200 bytes.
+/// The maximum size of an event's name and payload together, in bytes. Because of this limit, a
+/// complete event and a ping always fit into one datagram of 1,200 bytes.
 pub const MAX_EVENT_BYTES: usize = 512;
 
 /// The maximum size of a query's filter, in bytes. Each node name counts as its length plus 2
 /// bytes. Each tag counts as the length of its key and its value, plus 6 bytes.
 pub const MAX_FILTER_BYTES: usize = 192;
 
-/// The maximum time for which a query can wait for answers. An application that needs more time should send a normal
-/// event as its question, and receive normal events as answers.
+/// The maximum time for which a query can wait for answers. An application that needs more time
+/// should send a normal event as its question, and receive normal events as answers.
 pub const MAX_QUERY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The maximum size of an encoded event, in bytes. The limit applies to the bytes that are signed, so the signature
-/// itself does not count. The limit leaves some room for new fields in future versions.
+/// The maximum size of an encoded event, in bytes. The limit applies to the bytes that are signed,
+/// so the signature itself does not count. The limit leaves some room for new fields in future
+/// versions.
 pub const MAX_SIGNED_EVENT_BYTES: usize = 900;
 
 /// A small message from an application on one node to the applications on all nodes.
@@ -50,19 +52,21 @@ pub struct UserEvent {
     pub boot: BootId,
     /// The number of the event. Each process numbers its events from 1.
     pub number: u64,
-    /// The Lamport time of the event, which orders the events of different nodes. It is higher than the
-    /// times of all events that `origin` had seen before. Times that were implausibly far ahead of the
-    /// clock of `origin` do not count.
+    /// The Lamport time of the event, which orders the events of different nodes. It is higher than
+    /// the times of all events that `origin` had seen before. Times that were implausibly far ahead
+    /// of the clock of `origin` do not count.
     pub lamport: u64,
     /// The name of the event. A name has 1 to 64 characters: `A-Z`, `a-z`, `0-9`, `.`, `_` and `-`.
     pub name: String,
     /// The content of the event. Only the applications interpret these bytes.
     pub payload: Vec<u8>,
-    /// The filter and the timeout, if the event is a query (an event that requests answers). `None` for other events.
+    /// The filter and the timeout, if the event is a query (an event that requests answers). `None`
+    /// for other events.
     pub query: Option<Query>,
 }
 
-/// The fields that a query has in addition to those of a normal event. A query is an event that requests answers.
+/// The fields that a query has in addition to those of a normal event. A query is an event that
+/// requests answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Query {
     /// Selects the nodes that answer the query.
@@ -84,15 +88,17 @@ impl QueryFilter {
         Self::default()
     }
 
-    /// Limits the query to `node`. If you call this function several times, the filter selects each of these nodes.
+    /// Limits the query to `node`. If you call this function several times, the filter selects each
+    /// of these nodes.
     #[must_use]
     pub fn node(mut self, node: NodeId) -> Self {
         self.nodes.insert(node);
         self
     }
 
-    /// Limits the query to nodes that have the tag `key` with the value `value`. If you call this function with several
-    /// keys, a node must have all of these tags. If you call it again with the same key, only the last value counts.
+    /// Limits the query to nodes that have the tag `key` with the value `value`. If you call this
+    /// function with several keys, a node must have all of these tags. If you call it again with
+    /// the same key, only the last value counts.
     #[must_use]
     pub fn tag(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.tags.insert(key.into(), value.into());
@@ -157,8 +163,8 @@ struct QueryWire {
 }
 
 impl UserEvent {
-    /// Returns the event in protobuf encoding. The node that created the event signs these bytes, with a prefix for
-    /// domain separation. The module `trust` defines the prefix.
+    /// Returns the event in protobuf encoding. The node that created the event signs these bytes,
+    /// with a prefix for domain separation. The module `trust` defines the prefix.
     pub fn encode(&self) -> Vec<u8> {
         UserEventWire {
             origin: self.origin.to_string(),
@@ -180,8 +186,8 @@ impl UserEvent {
     ///
     /// # Errors
     ///
-    /// Returns [`DecodeError`] if the event is invalid. No input causes a panic. The allocated memory is at most
-    /// a few times as large as the input.
+    /// Returns [`DecodeError`] if the event is invalid. No input causes a panic. The allocated
+    /// memory is at most a few times as large as the input.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: UserEventWire = decode("event", bytes, MAX_SIGNED_EVENT_BYTES)?;
         let event = Self {
@@ -207,7 +213,8 @@ impl UserEvent {
         Ok(event)
     }
 
-    /// Checks that the name, the size, the filter and the timeout of the event are within their limits.
+    /// Checks that the name, the size, the filter and the timeout of the event are within their
+    /// limits.
     pub(super) fn check(&self) -> Result<(), EventError> {
         if !is_app_name(&self.name) {
             let shown = self.name.chars().take(80).collect();

@@ -27,18 +27,19 @@ use crate::{
 
 /// The maximum number of accusations that a [`Case`] stores. `more_accusations` counts the others.
 ///
-/// Sixteen are plenty. After the first accuser, only a few others can shorten the suspicion: four with the profile
-/// `wan`, and fewer with the profiles `lan` and `local`.
+/// Sixteen are plenty. After the first accuser, only a few others can shorten the suspicion: four
+/// with the profile `wan`, and fewer with the profiles `lan` and `local`.
 pub const MAX_CASE_ACCUSATIONS: usize = 16;
 
-/// The maximum number of this node's own probes that a [`Case`] stores: the first probe and the latest ones.
-/// `more_probes` counts the others.
+/// The maximum number of this node's own probes that a [`Case`] stores: the first probe and the
+/// latest ones. `more_probes` counts the others.
 ///
-/// Eight are usually enough, because this node probes a suspect about six times during the longest suspicion.
+/// Eight are usually enough, because this node probes a suspect about six times during the longest
+/// suspicion.
 pub const MAX_CASE_PROBES: usize = 8;
 
-/// The maximum number of members for which this node stores a [`Case`]. The data of one member needs up to about three
-/// kilobytes of memory.
+/// The maximum number of members for which this node stores a [`Case`]. The data of one member
+/// needs up to about three kilobytes of memory.
 const MAX_CASES: usize = 128;
 
 /// This node's belief about a member, and the reasons for this belief.
@@ -52,16 +53,16 @@ pub struct Explanation {
     pub since: Instant,
     /// The incarnation, which is the version number of the member's record.
     pub incarnation: u64,
-    /// What this node's connections to the member show: the member's last answer, and the last signs that it may be
-    /// dead.
+    /// What this node's connections to the member show: the member's last answer, and the last
+    /// signs that it may be dead.
     pub evidence: Evidence,
     /// The current health score of this node, not of the member. 0 is healthy; higher is worse.
     pub health_score: u32,
-    /// The time when this node will declare the suspect dead if the suspect stays silent. Accusations by other members
-    /// make this time earlier.
+    /// The time when this node will declare the suspect dead if the suspect stays silent.
+    /// Accusations by other members make this time earlier.
     ///
-    /// `Some` only if the member is a suspect and this node's own latest probe of it has failed. Failed probes by other
-    /// members are not enough.
+    /// `Some` only if the member is a suspect and this node's own latest probe of it has failed.
+    /// Failed probes by other members are not enough.
     pub dead_at: Option<Instant>,
     /// The details of the current suspicion, or of the last one if the member is not suspect now.
     pub case: Option<Case>,
@@ -69,12 +70,12 @@ pub struct Explanation {
     pub last_death: Option<Case>,
 }
 
-/// What this node's connections to a member show: the member's last answer, and the last signs that it may be dead
-/// ([`FailureSign`](Doubt)).
+/// What this node's connections to a member show: the member's last answer, and the last signs that
+/// it may be dead ([`FailureSign`](Doubt)).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Evidence {
-    /// The latest time at which the member's reactor thread was certainly running. This node learns the time from the
-    /// member's answers to the regular pings on the connection.
+    /// The latest time at which the member's reactor thread was certainly running. This node learns
+    /// the time from the member's answers to the regular pings on the connection.
     pub last_answer: Option<Instant>,
     /// The time of the last doubt of each kind. A doubt is a sign that the member may be dead.
     /// Kinds that have not occurred have no entry.
@@ -97,19 +98,20 @@ pub struct Case {
     /// How many more members must accuse the suspect to shorten the suspicion to `shortest`.
     ///
     /// With 0, the suspicion is that short from the start. A very small cluster uses 0 because it
-    /// has too few members. A large cluster uses 0 because few members are connected to the suspect.
+    /// has too few members. A large cluster uses 0 because few members are connected to the
+    /// suspect.
     pub wanted: usize,
     /// The first accusations, at most 16. The accusation at index 0 began the suspicion.
     pub accusations: Vec<Accused>,
     /// The number of accusations that were left out of `accusations`, because the list was full.
     pub more_accusations: u64,
-    /// This node's own probes of the suspect that ended during the suspicion. If there were more than
-    /// 8 probes, this list contains only the first probe and the latest ones.
+    /// This node's own probes of the suspect that ended during the suspicion. If there were more
+    /// than 8 probes, this list contains only the first probe and the latest ones.
     pub probes: Vec<ProbeReport>,
     /// The number of probes that were left out of `probes`, because the list was full.
     pub more_probes: u64,
-    /// The number of ignored reports that the suspect is dead. This node ignores a report if the suspect has just
-    /// answered over its connection.
+    /// The number of ignored reports that the suspect is dead. This node ignores a report if the
+    /// suspect has just answered over its connection.
     pub vetoes: u64,
     /// The outcome of the suspicion. `None` until the suspicion ends.
     pub verdict: Option<Verdict>,
@@ -122,10 +124,11 @@ pub struct Accused {
     pub by: NodeId,
     /// The time when this node received the accusation.
     pub at: Instant,
-    /// True if this node received the accusation directly from the accuser, and not through another member.
+    /// True if this node received the accusation directly from the accuser, and not through another
+    /// member.
     pub first_hand: bool,
-    /// True if the accuser declared the suspect dead. False if the accuser only reported that the suspect did not
-    /// answer.
+    /// True if the accuser declared the suspect dead. False if the accuser only reported that the
+    /// suspect did not answer.
     pub dead: bool,
     /// True if the accusation counted as a confirmation, which shortens the suspicion.
     pub counted: bool,
@@ -138,13 +141,14 @@ pub struct ProbeReport {
     pub started: Instant,
     /// The time when this node received an answer to the probe, or when the probe failed.
     pub ended: Instant,
-    /// The number of members that this node asked to ping the suspect. These members are called helpers.
+    /// The number of members that this node asked to ping the suspect. These members are called
+    /// helpers.
     pub helpers: usize,
     /// The number of helpers that sent a negative answer (a *nack*). A nack means that the suspect
     /// did not answer the helper in time, or that the helper could not ping the suspect.
     pub nacks: usize,
-    /// True if the probe lasted long enough to request a ping over the connection to the suspect. It is
-    /// true even if there was no such connection, so that no ping was sent.
+    /// True if the probe lasted long enough to request a ping over the connection to the suspect.
+    /// It is true even if there was no such connection, so that no ping was sent.
     pub over_connection: bool,
     /// True if the suspect answered the probe: by datagram, through another member or over the
     /// connection.
@@ -161,8 +165,8 @@ pub struct Verdict {
     /// This node's own health score when the suspicion ended. 0 is healthy, and a higher score is
     /// worse.
     pub health_score: u32,
-    /// The suspect's last answer over a connection, and the last signs that it may be dead, as known
-    /// when the suspicion ended.
+    /// The suspect's last answer over a connection, and the last signs that it may be dead, as
+    /// known when the suspicion ended.
     pub evidence: Evidence,
 }
 
@@ -175,7 +179,8 @@ pub enum Ending {
     Left,
     /// The suspicion time was over, so this node declared the suspect dead.
     Dead {
-        /// True if the suspicion was shorter than the minimum time, because the suspect's host reported a closed port.
+        /// True if the suspicion was shorter than the minimum time, because the suspect's host
+        /// reported a closed port.
         fast: bool,
     },
     /// Never occurs: this node believes no report of a death without its own probe.
@@ -228,8 +233,8 @@ impl History {
 pub(super) struct Cases(BTreeMap<NodeId, History>);
 
 impl Cases {
-    /// Stores the case of a new suspicion. Of the member's earlier cases, keeps only the latest one that ended in
-    /// death.
+    /// Stores the case of a new suspicion. Of the member's earlier cases, keeps only the latest one
+    /// that ended in death.
     pub(super) fn open(&mut self, node: NodeId, case: Case) {
         let last_death = self.0.remove(&node).and_then(History::into_last_death);
         if self.0.len() >= MAX_CASES

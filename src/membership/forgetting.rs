@@ -1,18 +1,23 @@
-//! Forgetting: decides how long a member that has died or left stays in the table, and what remains of it afterwards.
+//! Forgetting: decides how long a member that has died or left stays in the table, and what remains
+//! of it afterwards.
 //!
-//! The entry of such a member is a *tombstone*. It expires when the member has been gone for `Config::tombstone`. A sync
-//! tells how long that is, so a tombstone expires on a joiner when it does on the others. Two things change that time:
+//! The entry of such a member is a *tombstone*. It expires when the member has been gone for
+//! `Config::tombstone`. A sync tells how long that is, so a tombstone expires on a joiner when it
+//! does on the others. Two things change that time:
 //!
-//! - The tombstone of a member that this node still misses does not expire, because this node may be the one that is
-//!   cut off.
-//! - A full table evicts a tombstone to make room for a living member. A member that is missed still counts then, and is
-//!   still dialled, because the roster has it.
+//! - The tombstone of a member that this node still misses does not expire, because this node may
+//!   be the one that is cut off.
+//! - A full table evicts a tombstone to make room for a living member. A member that is missed
+//!   still counts then, and is still dialled, because the roster has it.
 //!
-//! Nodes do not all forget a member at the same time, so two small lists keep them from undoing each other's work:
+//! Nodes do not all forget a member at the same time, so two small lists keep them from undoing
+//! each other's work:
 //!
-//! - A *retired* process is the last one of a forgotten member. Its old records do not bring the member back.
-//! - A *declined* mark stands for a tombstone that a peer has sent, and that this node has not stored. This node lists
-//!   the mark in its syncs as if it had, or the peers would send the tombstone every time.
+//! - A *retired* process is the last one of a forgotten member. Its old records do not bring the
+//!   member back.
+//! - A *declined* mark stands for a tombstone that a peer has sent, and that this node has not
+//!   stored. This node lists the mark in its syncs as if it had, or the peers would send the
+//!   tombstone every time.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -33,18 +38,22 @@ use super::{
     timer::Timer,
 };
 
-/// How many retired processes a node remembers. They take 40 bytes each. Old records come from nodes that were
-/// paused or cut off, and few are away for longer than it takes so many members to go.
+/// How many retired processes a node remembers. They take 40 bytes each. Old records come from
+/// nodes that were paused or cut off, and few are away for longer than it takes so many members to
+/// go.
 const MAX_RETIRED: usize = 4_096;
 
-/// How long a node lists a declined mark. It then gets the tombstone once more if a peer still has it, and decides anew.
+/// How long a node lists a declined mark. It then gets the tombstone once more if a peer still has
+/// it, and decides anew.
 const DECLINED_FOR: Duration = Duration::from_secs(10 * 60);
 
-/// Tombstones leave this fraction of the table free. A joiner's certificate is stored before its record, in a table of
-/// the same size, from which the certificates of forgotten members are removed only every few seconds.
+/// Tombstones leave this fraction of the table free. A joiner's certificate is stored before its
+/// record, in a table of the same size, from which the certificates of forgotten members are
+/// removed only every few seconds.
 const HEADROOM: usize = 16;
 
-/// The retired processes, the oldest first. Only records of unknown members are looked up, so a list is fast enough.
+/// The retired processes, the oldest first. Only records of unknown members are looked up, so a
+/// list is fast enough.
 #[derive(Debug, Default)]
 pub(super) struct Retired(VecDeque<Process>);
 
@@ -58,14 +67,15 @@ struct Process {
 }
 
 impl Retired {
-    /// Returns the last incarnation of the process that has signed `record`, if that process is retired.
+    /// Returns the last incarnation of the process that has signed `record`, if that process is
+    /// retired.
     pub(super) fn last_incarnation(&self, record: &Record) -> Option<u64> {
         let process = self.find(&record.node, record.boot)?;
         Some(process.last_incarnation)
     }
 
-    /// Returns true if `record` may be older than a retired process of the same member. It may also be newer, because a
-    /// member that has lost its state directory begins at incarnation 1 again.
+    /// Returns true if `record` may be older than a retired process of the same member. It may also
+    /// be newer, because a member that has lost its state directory begins at incarnation 1 again.
     pub(super) fn may_supersede(&self, record: &Record) -> bool {
         let node = hash_of(&record.node);
         self.0
@@ -103,14 +113,16 @@ fn is_known_gone(member: &Member) -> bool {
 }
 
 impl Swim {
-    /// Handles a member that this node misses no longer. Its tombstone expires now if it is overdue.
+    /// Handles a member that this node misses no longer. Its tombstone expires now if it is
+    /// overdue.
     pub fn handle_given_up(&mut self, now: Instant, node: &NodeId) {
         if self.members.get(node).is_some_and(|it| !it.is_live()) {
             self.plan_expiry(now, node, self.config.tombstone);
         }
     }
 
-    /// Handles an entry of a sync whose record this node cannot verify, for example because its certificate has expired.
+    /// Handles an entry of a sync whose record this node cannot verify, for example because its
+    /// certificate has expired.
     pub fn handle_unverified(
         &mut self,
         now: Instant,
@@ -128,8 +140,8 @@ impl Swim {
         }
     }
 
-    /// Returns the processes of a member of whose end this node has better evidence than hearsay, the latest last, even if it
-    /// has forgotten the member. A living member has none.
+    /// Returns the processes of a member of whose end this node has better evidence than hearsay,
+    /// the latest last, even if it has forgotten the member. A living member has none.
     pub fn gone_processes(&self, node: &NodeId) -> Vec<BootId> {
         let member = self.members.get(node);
         if member.is_some_and(Member::is_live) {
@@ -156,7 +168,8 @@ impl Swim {
         self.retired.find(node, boot).is_some()
     }
 
-    /// Lets the tombstone of a member expire that has been gone for `gone_for`. An expiry that is already planned stays.
+    /// Lets the tombstone of a member expire that has been gone for `gone_for`. An expiry that is
+    /// already planned stays.
     pub(super) fn plan_expiry(&mut self, now: Instant, node: &NodeId, gone_for: Duration) {
         let timer = Timer::Expire(node.clone());
         if self.timers.due(&timer).is_none() {
@@ -165,7 +178,8 @@ impl Swim {
         }
     }
 
-    /// Returns how long the member of a tombstone has been gone. An overdue one counts as just expired.
+    /// Returns how long the member of a tombstone has been gone. An overdue one counts as just
+    /// expired.
     pub(super) fn gone_for(&self, now: Instant, node: &NodeId) -> Duration {
         let expires_at = self.timers.due(&Timer::Expire(node.clone()));
         let remaining = expires_at.unwrap_or(now).saturating_duration_since(now);
@@ -185,7 +199,8 @@ impl Swim {
         self.members.len() < max - max / HEADROOM
     }
 
-    /// Returns true if the table has room for a new living member, perhaps after it has evicted the oldest tombstone.
+    /// Returns true if the table has room for a new living member, perhaps after it has evicted the
+    /// oldest tombstone.
     pub(super) fn make_room(&mut self, now: Instant) -> bool {
         if self.has_room_for_tombstone() {
             return true;
@@ -217,7 +232,8 @@ impl Swim {
         self.members.remove(node);
         self.cases.forget(node);
 
-        // Syncs repeat an event for two of their intervals, and must not deliver it again if the member returns.
+        // Syncs repeat an event for two of their intervals, and must not deliver it again if the
+        // member returns.
         let repeated_for = 3 * self.config.sync_every(self.members.live());
         self.timers
             .set(Timer::ForgetEvents(node.clone()), now + repeated_for);

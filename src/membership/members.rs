@@ -1,13 +1,14 @@
 //! The member table, and the order in which this node probes the members.
 //!
-//! The table stores each member in a numbered place, which is called a *slot*. A member keeps its slot until this node
-//! removes the member. Several lists contain only slot numbers: a hash table for the search by id, a list sorted by id,
-//! a list sorted by address, and the probe order.
+//! The table stores each member in a numbered place, which is called a *slot*. A member keeps its
+//! slot until this node removes the member. Several lists contain only slot numbers: a hash table
+//! for the search by id, a list sorted by id, a list sorted by address, and the probe order.
 //!
-//! The probe order is a shuffled list. This node probes the members in the order of the list. After the last member,
-//! this node shuffles the list again (SWIM §4.3). A new member gets a random position in the list. Otherwise all nodes
-//! would probe a new member at the same time. If the random position is in the part that this node has already probed,
-//! the new member must wait for the next shuffle.
+//! The probe order is a shuffled list. This node probes the members in the order of the list. After
+//! the last member, this node shuffles the list again (SWIM §4.3). A new member gets a random
+//! position in the list. Otherwise all nodes would probe a new member at the same time. If the
+//! random position is in the part that this node has already probed, the new member must wait for
+//! the next shuffle.
 
 use std::{
     collections::BTreeSet,
@@ -26,8 +27,8 @@ use super::{
     suspicion::Suspicion,
 };
 
-/// Up to this number of members, `choose` scans the whole table to pick random members. With more members, it first
-/// tries random sampling.
+/// Up to this number of members, `choose` scans the whole table to pick random members. With more
+/// members, it first tries random sampling.
 const MAX_SMALL_TABLE: usize = 64;
 
 /// The maximum number of members that `next_to_probe` and `choose` test against the caller's
@@ -51,8 +52,8 @@ pub(super) struct Members {
     alive: usize,
     /// The changed or removed members that `Swim::poll_changed` has not returned yet.
     pub(super) changed: BTreeSet<NodeId>,
-    /// How many times this node has read a slot, which is a member's place in the table. A test checks that this number
-    /// does not grow with the square of the table size.
+    /// How many times this node has read a slot, which is a member's place in the table. A test
+    /// checks that this number does not grow with the square of the table size.
     #[cfg(test)]
     pub(super) looks: std::cell::Cell<u64>,
 }
@@ -67,8 +68,9 @@ impl Members {
         self.get(node).filter(|member| member.is_live())
     }
 
-    /// Returns a member that the caller can change. To mark the member as alive, suspect, dead or left, call
-    /// [`set_belief`](Self::set_belief) instead, because that function also updates the counts `live` and `alive`.
+    /// Returns a member that the caller can change. To mark the member as alive, suspect, dead or
+    /// left, call [`set_belief`](Self::set_belief) instead, because that function also updates the
+    /// counts `live` and `alive`.
     pub(super) fn get_mut(&mut self, node: &NodeId) -> Option<&mut Member> {
         let slot = self.slot_of(node)?;
         self.slots.get_mut(slot as usize)?.as_mut()
@@ -92,8 +94,8 @@ impl Members {
         self.slots.get(slot as usize)?.as_ref()
     }
 
-    /// Returns a member whose record contains the gossip address `addr`, but never the member `except`. If several
-    /// members have this address, this function prefers a live member.
+    /// Returns a member whose record contains the gossip address `addr`, but never the member
+    /// `except`. If several members have this address, this function prefers a live member.
     pub(super) fn at_addr(&self, addr: SocketAddr, except: &NodeId) -> Option<&NodeId> {
         self.by_addr[self.place_by_addr(addr)..]
             .iter()
@@ -104,7 +106,8 @@ impl Members {
             .map(|(_, member)| member.node())
     }
 
-    /// Returns the first index in `by_addr` whose member has the address `addr` or a higher address.
+    /// Returns the first index in `by_addr` whose member has the address `addr` or a higher
+    /// address.
     fn place_by_addr(&self, addr: SocketAddr) -> usize {
         self.by_addr
             .partition_point(|slot| self.at(*slot).is_some_and(|member| member.addr() < addr))
@@ -137,8 +140,8 @@ impl Members {
         self.order.swap(rng.index(last + 1), last);
     }
 
-    /// Adds a new member to the table but not to the probe order. Returns the index of the member in `slots`. This node
-    /// adds itself with this function, because it never probes itself.
+    /// Adds a new member to the table but not to the probe order. Returns the index of the member
+    /// in `slots`. This node adds itself with this function, because it never probes itself.
     pub(super) fn insert_unprobed(&mut self, member: Member) -> u32 {
         self.count(member.status(), 1);
         self.changed.insert(member.node().clone());
@@ -230,9 +233,9 @@ impl Members {
         };
 
         if place < self.next {
-            // The members before `next` have been probed in this round. If `swap_remove` moved the last
-            // member to `place`, that member would miss its probe. So the removed member first changes
-            // places with the last probed one.
+            // The members before `next` have been probed in this round. If `swap_remove` moved the
+            // last member to `place`, that member would miss its probe. So the removed member first
+            // changes places with the last probed one.
             self.next -= 1;
             self.order.swap(place, self.next);
             place = self.next;
@@ -260,8 +263,8 @@ impl Members {
         None
     }
 
-    /// Returns up to `count` random members for which `fits` returns true. The result contains each member at most
-    /// once, and never this node.
+    /// Returns up to `count` random members for which `fits` returns true. The result contains each
+    /// member at most once, and never this node.
     pub(super) fn choose(
         &self,
         count: usize,
@@ -284,8 +287,9 @@ impl Members {
             }
         }
 
-        // The table is small, or the random attempts found too few members. So this code scans `order` from a random
-        // position. That list is shuffled, so any part of it is a random sample.
+        // The table is small, or the random attempts found too few members. So this code scans
+        // `order` from a random position. That list is shuffled, so any part of it is a random
+        // sample.
         let start = rng.index(self.order.len());
         let (before, after) = self.order.split_at(start);
         let mut chosen: Vec<&NodeId> = after
@@ -302,14 +306,15 @@ impl Members {
     }
 }
 
-/// Hashes a node id without a secret key. A secret key would prevent hash flooding (HashDoS). That protection is
-/// unnecessary here, because the cluster's certificate authority assigns the names and the table has a size limit.
+/// Hashes a node id without a secret key. A secret key would prevent hash flooding (HashDoS). That
+/// protection is unnecessary here, because the cluster's certificate authority assigns the names
+/// and the table has a size limit.
 pub(super) fn hash(node: &NodeId) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(node)
 }
 
-/// Inserts an item at `place`. If the list is full, its capacity grows by about one eighth. `Vec` itself would double
-/// the capacity, so that half of a large list could stay empty.
+/// Inserts an item at `place`. If the list is full, its capacity grows by about one eighth. `Vec`
+/// itself would double the capacity, so that half of a large list could stay empty.
 fn insert_into<T>(list: &mut Vec<T>, place: usize, item: T) {
     if list.len() == list.capacity() {
         list.reserve_exact(list.len() / 8 + 8);

@@ -1,15 +1,16 @@
 //! Messages: the content of one gossip datagram, and its protobuf encoding.
 //!
-//! A message can have a body and news. The body is one step of the failure detector, such as a ping. This node fills
-//! the rest of the datagram with news. A message can also contain only news, and no body. There are three kinds of
-//! news:
+//! A message can have a body and news. The body is one step of the failure detector, such as a
+//! ping. This node fills the rest of the datagram with news. A message can also contain only news,
+//! and no body. There are three kinds of news:
 //!
 //! - statements of members about other members,
 //! - signed records of members about themselves,
 //! - events of applications.
 //!
-//! The encoding is a plain sequence of protobuf fields. So a node can store an encoded piece of news, and append it to
-//! other messages without changes. A reader skips fields that it does not know.
+//! The encoding is a plain sequence of protobuf fields. So a node can store an encoded piece of
+//! news, and append it to other messages without changes. A reader skips fields that it does not
+//! know.
 //!
 //! ```text
 //! message Message {
@@ -32,8 +33,9 @@
 //! message SignedEvent  { bytes payload = 1; bytes signature = 2; }
 //! ```
 //!
-//! With a `PingReq`, a node asks a helper to ping the target. A `PingReq` contains no address. The helper sends the
-//! ping to the address in the target's verified record. So nobody can make a helper send datagrams to other hosts.
+//! With a `PingReq`, a node asks a helper to ping the target. A `PingReq` contains no address. The
+//! helper sends the ping to the address in the target's verified record. So nobody can make a
+//! helper send datagrams to other hosts.
 
 use prost::Message as _;
 
@@ -47,22 +49,25 @@ use crate::{
 
 use super::event_format::SignedEvent;
 
-/// The maximum size of a message in bytes. Some clusters use larger datagrams than the default, and this limit leaves
-/// room for them. Even the largest message is cheap to decode.
+/// The maximum size of a message in bytes. Some clusters use larger datagrams than the default, and
+/// this limit leaves room for them. Even the largest message is cheap to decode.
 pub const MAX_MESSAGE_BYTES: usize = 16 * 1024;
 
-/// The maximum number of statements in one message. A datagram of the default size has room for about fifty statements.
+/// The maximum number of statements in one message. A datagram of the default size has room for
+/// about fifty statements.
 pub const MAX_STATEMENTS: usize = 128;
 
-/// The maximum number of records in one message. A datagram of the default size has room for about four records.
+/// The maximum number of records in one message. A datagram of the default size has room for about
+/// four records.
 pub const MAX_RECORDS: usize = 64;
 
-/// The maximum number of application events in one message. The limit is low, because the receiver may have to verify a
-/// signature for each event. A datagram of the default size has room for about nine events.
+/// The maximum number of application events in one message. The limit is low, because the receiver
+/// may have to verify a signature for each event. A datagram of the default size has room for about
+/// nine events.
 pub const MAX_EVENTS: usize = 16;
 
-/// The maximum number of certificates in one message. The limit is low, because the receiver must verify the issuer of
-/// each certificate. A datagram of the default size has room for two.
+/// The maximum number of certificates in one message. The limit is low, because the receiver must
+/// verify the issuer of each certificate. A datagram of the default size has room for two.
 pub(super) const MAX_CERTIFICATES: usize = 4;
 
 const KIND_SUSPECT: u32 = 1;
@@ -72,8 +77,8 @@ const KIND_FORCED_LEAVE: u32 = 3;
 /// The content of one datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// The probe traffic in this message, such as a ping or an ack. [`Body::Gossip`] means that there
-    /// is none, and the message carries only news.
+    /// The probe traffic in this message, such as a ping or an ack. [`Body::Gossip`] means that
+    /// there is none, and the message carries only news.
     pub body: Body,
     /// Statements of members about other members.
     pub statements: Vec<Statement>,
@@ -81,24 +86,25 @@ pub struct Message {
     pub records: Vec<SignedRecord>,
     /// Events of applications. The caller must still verify their signatures.
     pub events: Vec<SignedEvent>,
-    /// Certificates for the signatures of the records, in DER. The caller must still check who issued them.
+    /// Certificates for the signatures of the records, in DER. The caller must still check who
+    /// issued them.
     pub certificates: Vec<Vec<u8>>,
 }
 
-/// The part of a message that belongs to a probe of the failure detector: a ping, a request for an indirect ping, or an
-/// answer.
+/// The part of a message that belongs to a probe of the failure detector: a ping, a request for an
+/// indirect ping, or an answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
-    /// Asks `target` to answer. The ping contains the target's name, because the target's address may now belong to
-    /// another node. That other node does not answer.
+    /// Asks `target` to answer. The ping contains the target's name, because the target's address
+    /// may now belong to another node. That other node does not answer.
     Ping {
         /// The sequence number. The answer contains the same number.
         seq: u32,
         /// The node that must answer.
         target: NodeId,
     },
-    /// Asks the receiver, called the *helper*, to ping `target` for the sender of this message. This is SWIM's indirect
-    /// probe.
+    /// Asks the receiver, called the *helper*, to ping `target` for the sender of this message.
+    /// This is SWIM's indirect probe.
     PingReq {
         /// The sequence number. The answer contains the same number.
         seq: u32,
@@ -148,7 +154,8 @@ pub enum Statement {
     ForcedLeave(ForcedLeave),
 }
 
-/// An unsigned claim that a member is suspect or dead. The claim is valid for only one version of that member's record.
+/// An unsigned claim that a member is suspect or dead. The claim is valid for only one version of
+/// that member's record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Accusation {
     /// The accused member.
@@ -159,13 +166,15 @@ pub struct Accusation {
     pub accuser: NodeId,
 }
 
-/// A signed statement that forces a dead member out of the cluster: the member's status changes from dead to left. The
-/// caller must verify the signature before it passes the statement to [`Swim`](super::Swim).
+/// A signed statement that forces a dead member out of the cluster: the member's status changes
+/// from dead to left. The caller must verify the signature before it passes the statement to
+/// [`Swim`](super::Swim).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForcedLeave {
     /// The dead member.
     pub node: NodeId,
-    /// The version number of the dead member's record. The statement has no effect on any other version.
+    /// The version number of the dead member's record. The statement has no effect on any other
+    /// version.
     pub incarnation: u64,
     /// The node that signed the statement.
     pub issuer: NodeId,
@@ -174,8 +183,8 @@ pub struct ForcedLeave {
 }
 
 impl ForcedLeave {
-    /// Returns the encoded statement without its signature. The issuer signs these bytes, with a fixed prefix for
-    /// domain separation.
+    /// Returns the encoded statement without its signature. The issuer signs these bytes, with a
+    /// fixed prefix for domain separation.
     pub fn signed_bytes(&self) -> Vec<u8> {
         self.to_wire(Vec::new()).encode_to_vec()
     }
@@ -240,10 +249,11 @@ struct StatementWire {
 }
 
 impl Message {
-    /// Decodes a message from the node `from`. The records and events in it stay encoded; the caller decodes them.
+    /// Decodes a message from the node `from`. The records and events in it stay encoded; the
+    /// caller decodes them.
     ///
-    /// If a statement names no author, its author is `from`. This function skips statements of unknown kinds, because a
-    /// newer version may have sent them.
+    /// If a statement names no author, its author is `from`. This function skips statements of
+    /// unknown kinds, because a newer version may have sent them.
     pub fn decode(from: &NodeId, bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: MessageWire = decode("message", bytes, MAX_MESSAGE_BYTES)?;
         for (field, length, max) in [
@@ -270,8 +280,9 @@ impl Message {
         })
     }
 
-    /// Encodes the message without a size limit. [`Swim`](super::Swim) does not use this function, because datagrams
-    /// have a size limit. Instead, `Swim` appends encoded pieces of news one by one.
+    /// Encodes the message without a size limit. [`Swim`](super::Swim) does not use this function,
+    /// because datagrams have a size limit. Instead, `Swim` appends encoded pieces of news one by
+    /// one.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = encode_body(&self.body);
         for statement in &self.statements {
@@ -285,9 +296,9 @@ impl Message {
         out
     }
 
-    /// Returns the statements in this message that force a dead member out of the cluster. The caller must verify the
-    /// signature of each statement. If the signature is valid, the caller passes the statement to
-    /// [`Swim::handle_forced_leave`](super::Swim::handle_forced_leave).
+    /// Returns the statements in this message that force a dead member out of the cluster. The
+    /// caller must verify the signature of each statement. If the signature is valid, the caller
+    /// passes the statement to [`Swim::handle_forced_leave`](super::Swim::handle_forced_leave).
     pub fn forced_leaves(&self) -> impl Iterator<Item = &ForcedLeave> {
         self.statements
             .iter()
@@ -316,8 +327,9 @@ pub(super) fn encode_body(body: &Body) -> Vec<u8> {
     )
 }
 
-/// Encodes a statement as a field of a message. If the accuser is `sender`, this function leaves out the accuser's
-/// name, because the receiver knows the sender. This makes the accusation about a third smaller.
+/// Encodes a statement as a field of a message. If the accuser is `sender`, this function leaves
+/// out the accuser's name, because the receiver knows the sender. This makes the accusation about a
+/// third smaller.
 pub(super) fn encode_statement(sender: Option<&NodeId>, statement: &Statement) -> Vec<u8> {
     let (kind, accusation) = match statement {
         Statement::Suspect(accusation) => (KIND_SUSPECT, accusation),

@@ -1,67 +1,75 @@
 //! Membership: decides which nodes are members of the cluster, and which members are alive.
 //!
-//! The algorithm is SWIM (Das, Gupta, Motivala 2002) with three extensions from Lifeguard (Dadgar, Phillips, Currey
-//! 2017). This module has no socket, clock, thread or key. The caller passes in messages and the current time. The
-//! caller has already checked the sender of each message, and the signature of each record. The module returns
-//! datagrams, events and actions.
+//! The algorithm is SWIM (Das, Gupta, Motivala 2002) with three extensions from Lifeguard (Dadgar,
+//! Phillips, Currey 2017). This module has no socket, clock, thread or key. The caller passes in
+//! messages and the current time. The caller has already checked the sender of each message, and
+//! the signature of each record. The module returns datagrams, events and actions.
 //!
 //! # The algorithm
 //!
-//! **Probing** (`probing`). In each probe interval, this node pings one member. If the member does not answer in time,
-//! this node asks a few other members to ping it too. This node also sends a ping over the QUIC connection to the
-//! member. If the interval ends without any answer, the probe has failed.
+//! **Probing** (`probing`). In each probe interval, this node pings one member. If the member does
+//! not answer in time, this node asks a few other members to ping it too. This node also sends a
+//! ping over the QUIC connection to the member. If the interval ends without any answer, the probe
+//! has failed.
 //!
-//! **Suspicion** (`verdict`, `suspicion`). After a failed probe, the member is a *suspect*. This node then *accuses*
-//! the suspect: it tells other members by gossip that the suspect does not answer. The other members then also probe
-//! the suspect. If their probes fail too, these members also accuse the suspect. Their accusations *confirm* the
-//! suspicion. A suspicion lasts for a limited time, and each confirmation makes this time shorter.
+//! **Suspicion** (`verdict`, `suspicion`). After a failed probe, the member is a *suspect*. This
+//! node then *accuses* the suspect: it tells other members by gossip that the suspect does not
+//! answer. The other members then also probe the suspect. If their probes fail too, these members
+//! also accuse the suspect. Their accusations *confirm* the suspicion. A suspicion lasts for a
+//! limited time, and each confirmation makes this time shorter.
 //!
-//! **Death** (`verdict`). This node declares a suspect dead only after the suspicion time. This node's own latest probe
-//! of the suspect must also have failed. Other members can also report a death. Such a report can begin or shorten a
-//! suspicion, but it cannot replace this node's own probe. While a member answers this node's probes, this node never
-//! declares that member dead.
+//! **Death** (`verdict`). This node declares a suspect dead only after the suspicion time. This
+//! node's own latest probe of the suspect must also have failed. Other members can also report a
+//! death. Such a report can begin or shorten a suspicion, but it cannot replace this node's own
+//! probe. While a member answers this node's probes, this node never declares that member dead.
 //!
-//! **Evidence.** The caller also reports what it observes on the connection to a member. There are two kinds of
-//! evidence:
+//! **Evidence.** The caller also reports what it observes on the connection to a member. There are
+//! two kinds of evidence:
 //!
-//! - An *answer* shows that the member's reactor thread is running. For one probe interval, the answer counts as a
-//!   successful probe. During this interval, accusations by other members begin no suspicion. This node still pings the
-//!   member by datagram, to test whether datagrams arrive. Gossip depends on them.
-//! - A *doubt* is a sign that the member may be dead. For example, the connection was lost, or the member did not
-//!   answer pings. A doubt cancels all earlier answers and can start an immediate probe. A doubt alone never makes the
-//!   member a suspect. But if the member's host reports a closed port, this doubt can shorten a suspicion. An attacker
-//!   can forge doubts, so each member gets at most one immediate probe in each interval.
+//! - An *answer* shows that the member's reactor thread is running. For one probe interval, the
+//!   answer counts as a successful probe. During this interval, accusations by other members begin
+//!   no suspicion. This node still pings the member by datagram, to test whether datagrams arrive.
+//!   Gossip depends on them.
+//! - A *doubt* is a sign that the member may be dead. For example, the connection was lost, or the
+//!   member did not answer pings. A doubt cancels all earlier answers and can start an immediate
+//!   probe. A doubt alone never makes the member a suspect. But if the member's host reports a
+//!   closed port, this doubt can shorten a suspicion. An attacker can forge doubts, so each member
+//!   gets at most one immediate probe in each interval.
 //!
-//! **Refutation** (`records`). This node tells a member when it considers that member suspect or dead. The member can
-//! then *refute* the accusation: it signs a new record about itself. Each record has a version number, the
-//! *incarnation*. An accusation is valid for only one incarnation, so the new record ends the accusation.
+//! **Refutation** (`records`). This node tells a member when it considers that member suspect or
+//! dead. The member can then *refute* the accusation: it signs a new record about itself. Each
+//! record has a version number, the *incarnation*. An accusation is valid for only one incarnation,
+//! so the new record ends the accusation.
 //!
-//! **Records** (`records`). Each member describes itself in a signed record. The record with the highest incarnation is
-//! valid. A member that leaves the cluster says so in its last record. An operator can also force out a dead member.
-//! For this purpose, a node signs a statement that is called a *forced leave*. A member that died or left can come back
-//! only with a higher incarnation.
+//! **Records** (`records`). Each member describes itself in a signed record. The record with the
+//! highest incarnation is valid. A member that leaves the cluster says so in its last record. An
+//! operator can also force out a dead member. For this purpose, a node signs a statement that is
+//! called a *forced leave*. A member that died or left can come back only with a higher
+//! incarnation.
 //!
-//! **Spreading** (`spreading`, `user_events`). News consists of changed records, statements about members, and events of
-//! applications. Every ping and every reply to a ping also carries news. While there is news, this node also sends it
-//! to a few random members at regular intervals. This node sends each piece of news a limited number of times. Members
-//! that died recently also receive news, so that they can refute their death.
+//! **Spreading** (`spreading`, `user_events`). News consists of changed records, statements about
+//! members, and events of applications. Every ping and every reply to a ping also carries news.
+//! While there is news, this node also sends it to a few random members at regular intervals. This
+//! node sends each piece of news a limited number of times. Members that died recently also receive
+//! news, so that they can refute their death.
 //!
-//! From time to time, this node asks a connected member for all records that this node does not know. This is called a
-//! *sync*. A sync delivers the news that gossip has lost.
+//! From time to time, this node asks a connected member for all records that this node does not
+//! know. This is called a *sync*. A sync delivers the news that gossip has lost.
 //!
-//! **Forgetting** (`forgetting`). A member that died or left stays in the table for a while. Its entry is then called a
-//! *tombstone*.
+//! **Forgetting** (`forgetting`). A member that died or left stays in the table for a while. Its
+//! entry is then called a *tombstone*.
 //!
-//! Some members have already died or left when this node first hears of them. This node stores tombstones for these
-//! members too, but does not pass them on. Otherwise the nodes would send such tombstones to each other forever.
+//! Some members have already died or left when this node first hears of them. This node stores
+//! tombstones for these members too, but does not pass them on. Otherwise the nodes would send such
+//! tombstones to each other forever.
 //!
-//! When a tombstone expires, this node forgets the member. A forgotten member comes back if its incarnation is higher
-//! than before, or after a handshake with this node. If other members report a forgotten member as alive, this node
-//! probes that member.
+//! When a tombstone expires, this node forgets the member. A forgotten member comes back if its
+//! incarnation is higher than before, or after a handshake with this node. If other members report
+//! a forgotten member as alive, this node probes that member.
 //!
-//! **Pauses.** If a timer fires much too late, this process was paused. Answers to this node's probes may then wait
-//! unread in the socket. So this node ends its running probes without a result. This node also extends every suspicion
-//! by the duration of the pause.
+//! **Pauses.** If a timer fires much too late, this process was paused. Answers to this node's
+//! probes may then wait unread in the socket. So this node ends its running probes without a
+//! result. This node also extends every suspicion by the duration of the pause.
 
 mod config;
 mod event_format;
@@ -132,8 +140,8 @@ pub use user_events::{MAX_OWN_PENDING, MAX_PENDING};
 /// away. With the `lan` profile, three failed probes shorten a suspicion to its minimum time.
 const DOUBT_ASKERS: usize = 3;
 
-/// The usual number of peers that a member of a large cluster is connected to. Only these peers can see on their
-/// connections that the member is slow.
+/// The usual number of peers that a member of a large cluster is connected to. Only these peers can
+/// see on their connections that the member is slow.
 const WATCHERS: usize = 8;
 
 /// [`Swim::is_gossip_blocked`] returns true after this many consecutive probes were answered only
@@ -144,26 +152,29 @@ const WATCHERS: usize = 8;
 ///   can go to that member.
 const MIN_UNHEARD: u32 = 5;
 
-/// The maximum number of timers that fire in one `handle_timeout` call. The other due timers fire in the next call.
-/// Without this limit, one call could take too long, for example if thousands of timers are due.
+/// The maximum number of timers that fire in one `handle_timeout` call. The other due timers fire
+/// in the next call. Without this limit, one call could take too long, for example if thousands of
+/// timers are due.
 const MAX_TIMERS: usize = 128;
 
-/// If the caller cannot sign this node's record, this node waits for this time and then requests the signature again.
+/// If the caller cannot sign this node's record, this node waits for this time and then requests
+/// the signature again.
 const SIGN_PAUSE: Duration = Duration::from_secs(1);
 
 /// The membership state machine of one node. The module documentation describes the algorithm.
 ///
-/// Pass input through the `handle_*` methods and through commands such as [`leave`](Self::leave). After each input,
-/// call `poll_transmit`, `poll_event` and `poll_action` until they return `None`. Call `handle_timeout` at the time
-/// that `poll_timeout` returns. The output queues have no size limit, but one input adds at most a few outputs for each
-/// member.
+/// Pass input through the `handle_*` methods and through commands such as [`leave`](Self::leave).
+/// After each input, call `poll_transmit`, `poll_event` and `poll_action` until they return `None`.
+/// Call `handle_timeout` at the time that `poll_timeout` returns. The output queues have no size
+/// limit, but one input adds at most a few outputs for each member.
 #[derive(Debug)]
 pub struct Swim {
     config: Config,
     rng: Rng,
     id: NodeId,
     own: Arc<VerifiedRecord>,
-    /// The record that this node wants to publish next. `own` stays in use until this one is signed.
+    /// The record that this node wants to publish next. `own` stays in use until this one is
+    /// signed.
     desired: Record,
     signing: bool,
     /// A member that has wrong information about this node. As soon as this node's next record is
@@ -181,27 +192,29 @@ pub struct Swim {
     /// answer late, because they are busy with other new nodes. So a failed probe makes a member a
     /// suspect only if this node has also lost its connection to that member.
     pub is_joining: bool,
-    /// The wait between two syncs. In a sync, this node asks a member for the records that this node lacks. The wait
-    /// starts short, because a new node may not know all members yet. Each sync doubles the wait, up to the normal
-    /// interval.
+    /// The wait between two syncs. In a sync, this node asks a member for the records that this
+    /// node lacks. The wait starts short, because a new node may not know all members yet. Each
+    /// sync doubles the wait, up to the normal interval.
     sync_pause: Duration,
-    /// The member that this node chose for its last regular sync. Next time, this node prefers another member, which
-    /// may have other news.
+    /// The member that this node chose for its last regular sync. Next time, this node prefers
+    /// another member, which may have other news.
     synced_with: Option<NodeId>,
     rival: Option<Rival>,
     members: Members,
     retired: Retired,
-    /// The marks of the tombstones that peers have sent, and that this node has not stored. Together with the members,
-    /// these are at most `max_members`.
+    /// The marks of the tombstones that peers have sent, and that this node has not stored.
+    /// Together with the members, these are at most `max_members`.
     declined: BTreeSet<u64>,
     probes: Probes,
     cases: Cases,
-    /// The time when this node last received anything from another member, by datagram or over a connection.
+    /// The time when this node last received anything from another member, by datagram or over a
+    /// connection.
     heard_at: Option<Instant>,
-    /// The number of consecutive probes that members answered only over QUIC. An answer by gossip datagram resets this
-    /// number to 0.
+    /// The number of consecutive probes that members answered only over QUIC. An answer by gossip
+    /// datagram resets this number to 0.
     unheard: u32,
-    /// Shows how slow or unreliable this node itself seems to be. 0 is healthy, and a higher score is worse.
+    /// Shows how slow or unreliable this node itself seems to be. 0 is healthy, and a higher score
+    /// is worse.
     health_score: u32,
     lag: SchedulingLag,
     news: NewsQueue,
@@ -216,8 +229,9 @@ pub struct Swim {
 }
 
 impl Swim {
-    /// Creates the state of a cluster whose only member is this node. [`handle_record`](Self::handle_record) and
-    /// [`handle_sync`](Self::handle_sync) add other members. `seed` determines all random choices.
+    /// Creates the state of a cluster whose only member is this node.
+    /// [`handle_record`](Self::handle_record) and [`handle_sync`](Self::handle_sync) add other
+    /// members. `seed` determines all random choices.
     pub fn new(config: Config, me: Arc<VerifiedRecord>, seed: u64, now: Instant) -> Self {
         let mut rng = Rng::new(seed);
         let first_seq = rng.u64() as u32;
@@ -257,8 +271,8 @@ impl Swim {
             config,
         };
 
-        // Delays the first probe by a random time. Otherwise nodes that start together would always send their probes
-        // at the same moments.
+        // Delays the first probe by a random time. Otherwise nodes that start together would always
+        // send their probes at the same moments.
         let wait = swim.rng.between(Duration::ZERO, swim.config.probe_interval);
         swim.timers.set(Timer::Probe, now + wait);
         swim.spread_own(now);
@@ -267,12 +281,14 @@ impl Swim {
 
     // ---- inputs from members
 
-    /// Handles the message from one datagram. The caller has decrypted and authenticated the datagram, which proves
-    /// that `from` sent the datagram. The caller has also verified the signatures of the records in the message.
-    /// `records` contains the valid records, in any order.
+    /// Handles the message from one datagram. The caller has decrypted and authenticated the
+    /// datagram, which proves that `from` sent the datagram. The caller has also verified the
+    /// signatures of the records in the message. `records` contains the valid records, in any
+    /// order.
     ///
-    /// This node always answers to the address in the sender's record, and not to the source address of the datagram.
-    /// Otherwise a false source address could make this node send datagrams to other hosts.
+    /// This node always answers to the address in the sender's record, and not to the source
+    /// address of the datagram. Otherwise a false source address could make this node send
+    /// datagrams to other hosts.
     pub fn handle_message(
         &mut self,
         now: Instant,
@@ -308,9 +324,9 @@ impl Swim {
         self.on_body(now, from, message.body);
     }
 
-    /// Handles a peer's own record, which the peer sent over an authenticated connection. If this node
-    /// has removed the peer from its member table, it adds the peer again, even without a higher
-    /// incarnation.
+    /// Handles a peer's own record, which the peer sent over an authenticated connection. If this
+    /// node has removed the peer from its member table, it adds the peer again, even without a
+    /// higher incarnation.
     pub fn handle_record(&mut self, now: Instant, record: Arc<VerifiedRecord>) {
         self.heard_at = Some(now);
         self.on_record(now, record, Source::Connection);
@@ -336,16 +352,17 @@ impl Swim {
         }
     }
 
-    /// Handles the entries that the member `from` has sent in a sync. Each entry describes one member: it contains the
-    /// member's record, and the member's status as `from` sees it. The effect of an entry depends on this status:
+    /// Handles the entries that the member `from` has sent in a sync. Each entry describes one
+    /// member: it contains the member's record, and the member's status as `from` sees it. The
+    /// effect of an entry depends on this status:
     ///
     /// - Alive: this node handles the record in the same way as a record from gossip.
-    /// - Suspect: if this node counts the member as alive, it begins a suspicion, unless it has just heard from the
-    ///   member.
-    /// - Dead: as for suspect, but the member gets less time to refute. For an unknown member, this node at most stores a
-    ///   tombstone.
-    /// - Left: this node believes the status only if the member's own record confirms it. If not, this node takes the
-    ///   status to be "dead".
+    /// - Suspect: if this node counts the member as alive, it begins a suspicion, unless it has
+    ///   just heard from the member.
+    /// - Dead: as for suspect, but the member gets less time to refute. For an unknown member, this
+    ///   node at most stores a tombstone.
+    /// - Left: this node believes the status only if the member's own record confirms it. If not,
+    ///   this node takes the status to be "dead".
     pub fn handle_sync(&mut self, now: Instant, from: &NodeId, entries: Vec<SyncEntry>) {
         let known = self.members.live();
         for entry in entries {
@@ -372,16 +389,19 @@ impl Swim {
         }
     }
 
-    /// Handles a forced leave: a signed statement that removes a dead member from the cluster. The caller has verified
-    /// the signature. The effect depends on the member's status in this node's table:
+    /// Handles a forced leave: a signed statement that removes a dead member from the cluster. The
+    /// caller has verified the signature. The effect depends on the member's status in this node's
+    /// table:
     ///
     /// - Dead: the status changes to left.
     /// - Suspect: the status changes to left when this node declares the member dead.
-    /// - Alive: this node drops the statement. Otherwise the statement could take effect much later, when the member
-    ///   dies. If the member is really gone, a later sync delivers the statement again.
+    /// - Alive: this node drops the statement. Otherwise the statement could take effect much
+    ///   later, when the member dies. If the member is really gone, a later sync delivers the
+    ///   statement again.
     ///
-    /// If the member was already dead when this node first heard of it, this node probes the member first. The status
-    /// changes only if the probe fails. Otherwise one lying node could force out a live member.
+    /// If the member was already dead when this node first heard of it, this node probes the member
+    /// first. The status changes only if the probe fails. Otherwise one lying node could force out
+    /// a live member.
     pub fn handle_forced_leave(&mut self, now: Instant, forced: ForcedLeave) {
         if !self.wants_forced_leave(&forced) {
             return;
@@ -405,10 +425,12 @@ impl Swim {
         }
     }
 
-    /// Returns whether a forced leave that came by gossip is worth verifying. A forced leave is a signed statement that
-    /// removes a dead member from the cluster. Call this function first, because verifying the signature is slow.
+    /// Returns whether a forced leave that came by gossip is worth verifying. A forced leave is a
+    /// signed statement that removes a dead member from the cluster. Call this function first,
+    /// because verifying the signature is slow.
     ///
-    /// A statement about this node always gives `true`. For any other member, the result is `false` in these cases:
+    /// A statement about this node always gives `true`. For any other member, the result is `false`
+    /// in these cases:
     ///
     /// - The member is unknown, is alive, or has left.
     /// - The member has a different incarnation than the statement names.
@@ -437,11 +459,12 @@ impl Swim {
         }
     }
 
-    /// Returns whether the forced leave in a sync entry is worth keeping. A forced leave is a signed statement that
-    /// removes a dead member from the cluster.
+    /// Returns whether the forced leave in a sync entry is worth keeping. A forced leave is a
+    /// signed statement that removes a dead member from the cluster.
     ///
-    /// The result can be `true` even if this node still considers the member alive. The same entry may report the
-    /// member's death, and [`handle_sync`](Self::handle_sync) has not seen the entry yet.
+    /// The result can be `true` even if this node still considers the member alive. The same entry
+    /// may report the member's death, and [`handle_sync`](Self::handle_sync) has not seen the entry
+    /// yet.
     pub fn may_want_forced_leave(&self, forced: &ForcedLeave) -> bool {
         self.members.get(&forced.node).is_none_or(|member| {
             let is_over = matches!(member.belief, Belief::Left) || member.forced().is_some();
@@ -476,9 +499,9 @@ impl Swim {
         }
         self.spread_own(now);
 
-        // Keeps one gossip interval between two rounds of gossip. Each accusation leads to a new record,
-        // so many accusations would otherwise cause a flood of datagrams. A node that has left gossips
-        // at once.
+        // Keeps one gossip interval between two rounds of gossip. Each accusation leads to a new
+        // record, so many accusations would otherwise cause a flood of datagrams. A node that has
+        // left gossips at once.
         let next_round = match self.gossiped_at {
             Some(at) if !has_left => now.max(at + self.config.gossip_interval),
             Some(_) | None => now,
@@ -489,8 +512,9 @@ impl Swim {
         }
     }
 
-    /// Handles a failed [`Action::Sign`]. This node requests the signature again after a pause. Without the signature,
-    /// this node could not refute accusations, and other members would declare it dead.
+    /// Handles a failed [`Action::Sign`]. This node requests the signature again after a pause.
+    /// Without the signature, this node could not refute accusations, and other members would
+    /// declare it dead.
     pub fn handle_sign_failed(&mut self, now: Instant) {
         self.timers.set(Timer::Sign, now + SIGN_PAUSE);
     }
@@ -509,8 +533,9 @@ impl Swim {
         }
     }
 
-    /// Handles an answer that `node` sent over an authenticated connection. The answer proves that the reactor thread
-    /// of `node` was running at the time `at`. Such an answer counts as a successful probe.
+    /// Handles an answer that `node` sent over an authenticated connection. The answer proves that
+    /// the reactor thread of `node` was running at the time `at`. Such an answer counts as a
+    /// successful probe.
     pub fn handle_peer_answered(&mut self, now: Instant, node: &NodeId, at: Instant) {
         if *node == self.id {
             return;
@@ -534,8 +559,9 @@ impl Swim {
             }
         }
 
-        // Ends this node's running probe of the member, because the answer shows that the member is alive. But a probe
-        // that started after the answer continues, because it needs a newer answer.
+        // Ends this node's running probe of the member, because the answer shows that the member is
+        // alive. But a probe that started after the answer continues, because it needs a newer
+        // answer.
         if let Some(seq) = self.probes.of(node)
             && self.probes.own.get(&seq).is_some_and(|p| p.started <= at)
         {
@@ -545,8 +571,9 @@ impl Swim {
         }
     }
 
-    /// Handles a *doubt*: something on the connection to `node`, such as an unanswered ping, suggests that `node` is
-    /// dead. A doubt can start an immediate probe, but does not by itself make `node` a suspect.
+    /// Handles a *doubt*: something on the connection to `node`, such as an unanswered ping,
+    /// suggests that `node` is dead. A doubt can start an immediate probe, but does not by itself
+    /// make `node` a suspect.
     pub fn handle_peer_doubted(&mut self, now: Instant, node: &NodeId, doubt: Doubt) {
         if *node == self.id || self.own.record.left {
             return;
@@ -561,8 +588,9 @@ impl Swim {
             if let Some(suspicion) = member.suspicion_mut() {
                 let before = suspicion.deadline();
                 suspicion.is_refused = true;
-                // Sets the suspicion's timer only if the deadline has changed. With a past deadline, the timer
-                // would fire at once, and every report of a closed port could start another probe.
+                // Sets the suspicion's timer only if the deadline has changed. With a past
+                // deadline, the timer would fire at once, and every report of a closed port could
+                // start another probe.
                 if suspicion.deadline() != before {
                     self.plan_verdict(now, node);
                 }
@@ -577,14 +605,15 @@ impl Swim {
         }
     }
 
-    /// A sign that a member may be dead normally causes an immediate probe. Returns true if this node
-    /// should skip that probe.
+    /// A sign that a member may be dead normally causes an immediate probe. Returns true if this
+    /// node should skip that probe.
     ///
     /// Do not call this function for [`Doubt::Refused`]: a closed port always gets a probe.
     fn is_left_to_others(&mut self, now: Instant) -> bool {
         let live = self.members.live();
-        // If this node received nothing during the last probe interval, its own network is probably down.
-        // Immediate probes would fail and accuse healthy members. So only the regular probes continue.
+        // If this node received nothing during the last probe interval, its own network is probably
+        // down. Immediate probes would fail and accuse healthy members. So only the regular probes
+        // continue.
         let interval = self.config.probe_interval;
         let has_heard = self
             .heard_at
@@ -593,9 +622,10 @@ impl Swim {
             return true;
         }
 
-        // `others` is about the number of peers that can notice that the member is slow. Each of them
-        // decides at random whether to probe, so that about `DOUBT_ASKERS` do. If all of them probed, some
-        // probe would probably fail, and a member that is only slow would become a suspect.
+        // `others` is about the number of peers that can notice that the member is slow. Each of
+        // them decides at random whether to probe, so that about `DOUBT_ASKERS` do. If all of them
+        // probed, some probe would probably fail, and a member that is only slow would become a
+        // suspect.
         let others = if self.is_large() {
             WATCHERS.min(self.config.max_connections)
         } else {
@@ -606,8 +636,9 @@ impl Swim {
 
     // ---- commands
 
-    /// Leaves the cluster. This node requests a signature for a record that says that this node has left. This node
-    /// then sends the signed record to other members. Even after that, this node still answers probes.
+    /// Leaves the cluster. This node requests a signature for a record that says that this node has
+    /// left. This node then sends the signed record to other members. Even after that, this node
+    /// still answers probes.
     pub fn leave(&mut self, now: Instant) {
         if self.desired.left {
             return;
@@ -637,7 +668,8 @@ impl Swim {
         Ok(())
     }
 
-    /// Sets the names of this node's applications. The other members read these names from this node's record.
+    /// Sets the names of this node's applications. The other members read these names from this
+    /// node's record.
     pub fn set_apps(&mut self, names: Vec<String>) {
         let apps = fitting_apps(names, &self.desired.tags);
         if self.desired.apps != apps {
@@ -671,14 +703,15 @@ impl Swim {
         self.want_above(self.own.record.incarnation);
     }
 
-    /// Requests a new version of this node's signed record. Call this function after this node's certificate has
-    /// changed, because the record contains the hash of the certificate.
+    /// Requests a new version of this node's signed record. Call this function after this node's
+    /// certificate has changed, because the record contains the hash of the certificate.
     pub fn renew_record(&mut self) {
         self.want_above(self.own.record.incarnation);
     }
 
-    /// Forces a dead member out of the cluster. Its status changes to left on all nodes that consider the member dead.
-    /// This function only emits [`Action::SignForcedLeave`], which asks the caller to sign that statement.
+    /// Forces a dead member out of the cluster. Its status changes to left on all nodes that
+    /// consider the member dead. This function only emits [`Action::SignForcedLeave`], which asks
+    /// the caller to sign that statement.
     ///
     /// # Errors
     ///
@@ -704,14 +737,17 @@ impl Swim {
         Ok(())
     }
 
-    /// Removes a member that must no longer be in the cluster, even if the member still answers. The caller must then
-    /// refuse all records of the member, because a record could add the member again.
+    /// Removes a member that must no longer be in the cluster, even if the member still answers.
+    /// The caller must then refuse all records of the member, because a record could add the member
+    /// again.
     ///
-    /// This function removes the whole table entry, and does not mark the member as dead or left. Otherwise, this node
-    /// would spread that status to other members, which might not have expelled the member.
+    /// This function removes the whole table entry, and does not mark the member as dead or left.
+    /// Otherwise, this node would spread that status to other members, which might not have
+    /// expelled the member.
     ///
-    /// Returns `true` if the member was alive or suspect, or if this node had itself seen it die. Returns `false` if
-    /// the member was unknown, had left, or was already dead when this node first heard of it.
+    /// Returns `true` if the member was alive or suspect, or if this node had itself seen it die.
+    /// Returns `false` if the member was unknown, had left, or was already dead when this node
+    /// first heard of it.
     pub fn expel(&mut self, now: Instant, node: &NodeId) -> bool {
         if *node == self.id {
             return false;
@@ -724,8 +760,9 @@ impl Swim {
         was_missed
     }
 
-    /// Drops all news that this node still has to send. Only simulations that begin with a complete cluster call this
-    /// function. In a real cluster, other members would miss the dropped news for a while.
+    /// Drops all news that this node still has to send. Only simulations that begin with a complete
+    /// cluster call this function. In a real cluster, other members would miss the dropped news for
+    /// a while.
     #[cfg(feature = "testing")]
     pub fn forget_news(&mut self) {
         self.news = NewsQueue::default();
@@ -770,7 +807,8 @@ impl Swim {
         &self.config
     }
 
-    /// Returns the member `node`, which can also be this node itself. Returns `None` if `node` is unknown.
+    /// Returns the member `node`, which can also be this node itself. Returns `None` if `node` is
+    /// unknown.
     pub fn member(&self, node: &NodeId) -> Option<MemberView<'_>> {
         self.members.get(node).map(Member::view)
     }
@@ -780,8 +818,9 @@ impl Swim {
         self.members.iter().map(Member::view)
     }
 
-    /// Explains why a member is suspect or dead, or why it was suspect or dead before. Returns `None` if the node is
-    /// not a member. This node stores a limited number of explanations and drops the oldest first.
+    /// Explains why a member is suspect or dead, or why it was suspect or dead before. Returns
+    /// `None` if the node is not a member. This node stores a limited number of explanations and
+    /// drops the oldest first.
     pub fn explain(&self, node: &NodeId) -> Option<Explanation> {
         let member = self.members.get(node)?;
         let history = self.cases.of(node);
@@ -815,8 +854,8 @@ impl Swim {
         self.lag()
     }
 
-    /// Returns whether members have answered several consecutive probes only over QUIC, not by gossip
-    /// datagram. If so, the gossip port is probably blocked on this host or on theirs.
+    /// Returns whether members have answered several consecutive probes only over QUIC, not by
+    /// gossip datagram. If so, the gossip port is probably blocked on this host or on theirs.
     pub fn is_gossip_blocked(&self) -> bool {
         self.unheard >= MIN_UNHEARD
     }
@@ -849,19 +888,22 @@ impl Swim {
 
     // ---- time
 
-    /// Fires the timers that are due. A call that comes much too late counts as a pause of this process. This node then
-    /// ends its running probes without a result, and extends all suspicions.
+    /// Fires the timers that are due. A call that comes much too late counts as a pause of this
+    /// process. This node then ends its running probes without a result, and extends all
+    /// suspicions.
     ///
-    /// The tombstones of the dead members in `missed` stay until [`handle_given_up`](Self::handle_given_up).
+    /// The tombstones of the dead members in `missed` stay until
+    /// [`handle_given_up`](Self::handle_given_up).
     pub fn handle_timeout(&mut self, now: Instant, missed: &BTreeSet<NodeId>) {
         let looked_at = std::mem::replace(&mut self.looked_at, now);
         if let Some(due) = self.timers.next() {
-            // Calculates how late the earliest timer is. Time before the previous call (`looked_at`) does not
-            // count: that call may have left the timer overdue only because it had reached `MAX_TIMERS`.
+            // Calculates how late the earliest timer is. Time before the previous call
+            // (`looked_at`) does not count: that call may have left the timer overdue only because
+            // it had reached `MAX_TIMERS`.
             let late = now.saturating_duration_since(due.max(looked_at));
             self.lag.note(now, late);
-            // If this process was paused, answers to its probes may still wait unread in the socket. `on_late`
-            // keeps those probes from counting as failed.
+            // If this process was paused, answers to its probes may still wait unread in the
+            // socket. `on_late` keeps those probes from counting as failed.
             if late > self.config.probe_timeout {
                 self.on_late(now, late);
             }
@@ -883,7 +925,8 @@ impl Swim {
             Timer::RelayEnd(seq) => {
                 self.end_relay(seq);
             }
-            // After this node has left, it starts no probes and no syncs, and it declares no member dead.
+            // After this node has left, it starts no probes and no syncs, and it declares no member
+            // dead.
             Timer::Suspicion(_) | Timer::Check(_) | Timer::Probe | Timer::Sync
                 if self.own.record.left => {}
             Timer::Suspicion(node) => self.on_suspicion_over(now, node),
@@ -902,8 +945,9 @@ impl Swim {
         }
     }
 
-    /// Corrects probes and suspicions after a pause of this process. `late` is the duration of the pause. This node
-    /// could not receive answers during the pause, so missing answers prove nothing.
+    /// Corrects probes and suspicions after a pause of this process. `late` is the duration of the
+    /// pause. This node could not receive answers during the pause, so missing answers prove
+    /// nothing.
     fn on_late(&mut self, now: Instant, late: Duration) {
         self.counters.late_timeouts += 1;
         self.worsen_health(1);
@@ -923,8 +967,8 @@ impl Swim {
             let Some(member) = self.members.get_mut(&node) else {
                 continue;
             };
-            // The member may have restarted while this process was paused. So an earlier report that the member's port
-            // is closed no longer counts.
+            // The member may have restarted while this process was paused. So an earlier report
+            // that the member's port is closed no longer counts.
             member.forget_refusal();
             if let Some(suspicion) = member.suspicion_mut() {
                 suspicion.give_back(now, late);

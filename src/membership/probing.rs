@@ -1,45 +1,52 @@
 //! Probing: this node sends pings to find out which members are alive.
 //!
-//! In each probe interval, this node probes one member, the *target*. The next target comes from a shuffled list, the
-//! *probe order*. A probe has three steps:
+//! In each probe interval, this node probes one member, the *target*. The next target comes from a
+//! shuffled list, the *probe order*. A probe has three steps:
 //!
 //! - This node sends a ping to the target in a datagram.
-//! - If the target does not answer within the probe timeout, this node asks a few other members for help. These
-//!   *helpers* also ping the target. At the same time, this node sends a ping over its QUIC connection to the target.
+//! - If the target does not answer within the probe timeout, this node asks a few other members for
+//!   help. These *helpers* also ping the target. At the same time, this node sends a ping over its
+//!   QUIC connection to the target.
 //! - If no answer arrives within the probe interval, the probe fails.
 //!
-//! **Checks.** A *check* is a probe outside the probe order. For example, this node checks a member in these cases:
+//! **Checks.** A *check* is a probe outside the probe order. For example, this node checks a member
+//! in these cases:
 //!
 //! - Another member *accuses* the member: it says that the member is suspect or dead.
-//! - Two other members disagree: one says that the member is dead, and the other one says that it is alive.
+//! - Two other members disagree: one says that the member is dead, and the other one says that it
+//!   is alive.
 //! - The records of the member and of another member contain the same gossip address.
-//! - The connection to the member shows that the member may be dead. For example, the member's port is closed.
+//! - The connection to the member shows that the member may be dead. For example, the member's port
+//!   is closed.
 //!
-//! In the last two cases, the check is *expedited*: it uses the datagram, the helpers and the connection at the same
-//! time. After an accusation, the check is also expedited if the accuser has recently accused members that were alive.
-//! Each member gets at most one expedited check in each probe interval. Otherwise other members could cause many expedited
-//! checks.
+//! In the last two cases, the check is *expedited*: it uses the datagram, the helpers and the
+//! connection at the same time. After an accusation, the check is also expedited if the accuser has
+//! recently accused members that were alive. Each member gets at most one expedited check in each
+//! probe interval. Otherwise other members could cause many expedited checks.
 //!
-//! A closed port is a special case. The expedited check usually leaves out the helpers, because the other members notice
-//! the closed port on their own connections. The check also ends sooner than a regular probe. Each ping still has
-//! enough time for its answer, because all pings start at once.
+//! A closed port is a special case. The expedited check usually leaves out the helpers, because the
+//! other members notice the closed port on their own connections. The check also ends sooner than a
+//! regular probe. Each ping still has enough time for its answer, because all pings start at once.
 //!
-//! **Flap damping.** A suspect can *refute* a suspicion: the suspect shows that it is alive. Each recent refutation gives
-//! a member one additional probe, up to four, before it becomes a suspect again. These probes follow each other
-//! without a pause. Without this rule, a member that loses most of its datagrams would become a suspect every few
-//! seconds. Each time, gossip would tell the whole cluster. The idea comes from route flap damping (RFC 2439). A
-//! member with a closed port gets no additional probes.
+//! **Flap damping.** A suspect can *refute* a suspicion: the suspect shows that it is alive. Each
+//! recent refutation gives a member one additional probe, up to four, before it becomes a suspect
+//! again. These probes follow each other without a pause. Without this rule, a member that loses
+//! most of its datagrams would become a suspect every few seconds. Each time, gossip would tell the
+//! whole cluster. The idea comes from route flap damping (RFC 2439). A member with a closed port
+//! gets no additional probes.
 //!
-//! **Health.** If this node's own process or network is slow, answers arrive too late. This node could then consider
-//! all other members dead. So this node counts the signs of its own problems in a *health score*. For example, a
-//! helper does not answer this node's request, or another member accuses this node. Each sign increases the score,
-//! and each answered probe decreases the score. With a higher score, this node waits longer for answers.
+//! **Health.** If this node's own process or network is slow, answers arrive too late. This node
+//! could then consider all other members dead. So this node counts the signs of its own problems in
+//! a *health score*. For example, a helper does not answer this node's request, or another member
+//! accuses this node. Each sign increases the score, and each answered probe decreases the score.
+//! With a higher score, this node waits longer for answers.
 //!
-//! **Helping.** This node also helps other members with their probes. A member's request for help contains the name
-//! of the target, but no address. The helper takes the address from its copy of the target's record. If the target
-//! answers, the helper sends an answer to the member that requested help. If the target does not answer in time, the
-//! helper sends a *nack* (a negative answer). The nack shows that the helper and the path to the helper work
-//! (Lifeguard, LHA-Probe). `Config::nack_after` defines how long the helper waits.
+//! **Helping.** This node also helps other members with their probes. A member's request for help
+//! contains the name of the target, but no address. The helper takes the address from its copy of
+//! the target's record. If the target answers, the helper sends an answer to the member that
+//! requested help. If the target does not answer in time, the helper sends a *nack* (a negative
+//! answer). The nack shows that the helper and the path to the helper work (Lifeguard, LHA-Probe).
+//! `Config::nack_after` defines how long the helper waits.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,16 +63,17 @@ use super::{
     verdict::Charge,
 };
 
-/// The maximum number of checks that run at the same time. A check is a probe outside the regular order. If half of a
-/// large cluster fails, this node checks the failed members in batches. Otherwise the many pings would flood the
-/// network.
+/// The maximum number of checks that run at the same time. A check is a probe outside the regular
+/// order. If half of a large cluster fails, this node checks the failed members in batches.
+/// Otherwise the many pings would flood the network.
 pub(super) const MAX_CHECKS: usize = 64;
 
-/// The maximum number of probes that this node runs at the same time for other members. If a member requests one more
-/// probe, this node immediately sends a negative answer (a nack).
+/// The maximum number of probes that this node runs at the same time for other members. If a member
+/// requests one more probe, this node immediately sends a negative answer (a nack).
 pub(super) const MAX_RELAYS: usize = 256;
 
-/// A sequence number that no probe gets, so that the caller can use it for probes of its own over a connection.
+/// A sequence number that no probe gets, so that the caller can use it for probes of its own over a
+/// connection.
 pub const RESERVED_SEQ: u32 = 0;
 
 /// The reason why this node probes a member.
@@ -73,7 +81,8 @@ pub const RESERVED_SEQ: u32 = 0;
 pub(super) enum Purpose {
     /// The member was the next one in the probe order.
     Turn,
-    /// This node probes the member outside the probe order, for example after an accusation by another member.
+    /// This node probes the member outside the probe order, for example after an accusation by
+    /// another member.
     Check,
 }
 
@@ -81,13 +90,13 @@ pub(super) enum Purpose {
 #[derive(Debug)]
 pub(super) struct Probe {
     pub(super) target: NodeId,
-    /// The version number of the target's record when the probe started. If the target has a newer record when the
-    /// probe fails, the failure does not count.
+    /// The version number of the target's record when the probe started. If the target has a newer
+    /// record when the probe fails, the failure does not count.
     incarnation: u64,
     purpose: Purpose,
     pub(super) started: Instant,
-    /// True if this node has already tried the other ways to reach the target: pings by other members
-    /// (`helpers`), and a ping over the QUIC connection.
+    /// True if this node has already tried the other ways to reach the target: pings by other
+    /// members (`helpers`), and a ping over the QUIC connection.
     asked_others: bool,
     helpers: BTreeSet<NodeId>,
     nacks: BTreeSet<NodeId>,
@@ -148,8 +157,9 @@ impl Probes {
             .is_some_and(|it| it.helpers.contains(node))
     }
 
-    /// Stores that the helper `from` has sent a nack (a negative answer) for the probe `seq`. Returns false if the
-    /// helper has sent this nack before. Also returns false if `from` is not a helper, or if the probe is over.
+    /// Stores that the helper `from` has sent a nack (a negative answer) for the probe `seq`.
+    /// Returns false if the helper has sent this nack before. Also returns false if `from` is not a
+    /// helper, or if the probe is over.
     fn nack(&mut self, seq: u32, from: &NodeId) -> bool {
         match self.own.get_mut(&seq) {
             Some(probe) if probe.helpers.contains(from) => probe.nacks.insert(from.clone()),
@@ -157,8 +167,8 @@ impl Probes {
         }
     }
 
-    /// Returns the sequence number of the running probe of `node`. A member is never the target of two running
-    /// probes.
+    /// Returns the sequence number of the running probe of `node`. A member is never the target of
+    /// two running probes.
     pub(super) fn of(&self, node: &NodeId) -> Option<u32> {
         self.by_target.get(node).copied()
     }
@@ -199,8 +209,8 @@ impl Swim {
             self.counters.relays_refused += 1;
         }
         if is_full || self.members.get(&target).is_none() {
-            // This node cannot probe the target for the requester, so it sends a nack (negative answer) at
-            // once. The nack shows the requester that this node is reachable.
+            // This node cannot probe the target for the requester, so it sends a nack (negative
+            // answer) at once. The nack shows the requester that this node is reachable.
             self.send(from, &Body::Nack { seq });
             return;
         }
@@ -262,8 +272,9 @@ impl Swim {
     pub(super) fn on_probe_turn(&mut self, now: Instant) {
         let next = now + self.config.probe_interval;
         self.timers.set(Timer::Probe, next);
-        // Starts no second regular probe while the first one is running. A probe can last longer than one interval,
-        // because this node extends its timeouts when it detects that it is slow itself.
+        // Starts no second regular probe while the first one is running. A probe can last longer
+        // than one interval, because this node extends its timeouts when it detects that it is slow
+        // itself.
         if self.probes.count(Purpose::Turn) > 0 {
             return;
         }
@@ -275,8 +286,8 @@ impl Swim {
         if let Some(target) = target {
             self.start_probe(now, target, Purpose::Turn);
         } else if self.members.live() <= 1 {
-            // Normally, only an answered probe improves the health score. A node that is alone gets no answers, so its
-            // score improves here instead.
+            // Normally, only an answered probe improves the health score. A node that is alone gets
+            // no answers, so its score improves here instead.
             self.improve_health();
         }
     }
@@ -301,8 +312,8 @@ impl Swim {
         }
 
         if member.suspicion().is_some_and(Suspicion::own_probe_failed) {
-            // Tells other members again that the suspect has not answered this node's probe. If one of them has newer
-            // information about the suspect, it sends that information back.
+            // Tells other members again that the suspect has not answered this node's probe. If one
+            // of them has newer information about the suspect, it sends that information back.
             self.accuse(now, &node);
         }
 
@@ -313,7 +324,8 @@ impl Swim {
         }
     }
 
-    /// Probes `node` outside the regular order, unless a probe of it or too many checks are running.
+    /// Probes `node` outside the regular order, unless a probe of it or too many checks are
+    /// running.
     pub(super) fn start_check(&mut self, now: Instant, node: NodeId) {
         if !self.probes.is_probing(&node) && self.may_check(now, &node) {
             self.start_probe(now, node, Purpose::Check);
@@ -326,8 +338,8 @@ impl Swim {
         if self.probes.own.len() < MAX_CHECKS || self.probes.count(Purpose::Check) < MAX_CHECKS {
             return true;
         }
-        // Spreads the retries over one probe interval for each batch of `MAX_CHECKS` suspects. Every
-        // suspect may need a check, but only one batch can run at a time.
+        // Spreads the retries over one probe interval for each batch of `MAX_CHECKS` suspects.
+        // Every suspect may need a check, but only one batch can run at a time.
         let batches = 1 + (self.members.live() - self.members.alive()) / MAX_CHECKS;
         let latest = self.config.probe_interval * batches as u32;
         let again = now + self.rng.between(self.config.probe_timeout, latest);
@@ -335,8 +347,8 @@ impl Swim {
         false
     }
 
-    /// Plans a check (an additional probe) of `node` for the time `at`. Does nothing if this node has already planned
-    /// an earlier check of `node`.
+    /// Plans a check (an additional probe) of `node` for the time `at`. Does nothing if this node
+    /// has already planned an earlier check of `node`.
     pub(super) fn check_by(&mut self, at: Instant, node: &NodeId) {
         let check = Timer::Check(node.clone());
         if self.timers.due(&check).is_none_or(|due| due > at) {
@@ -344,9 +356,9 @@ impl Swim {
         }
     }
 
-    /// Plans an *expedited check*: a probe that pings `node` directly, through other members and over the connection, all at
-    /// once. This node starts at most one expedited check of `node` in each probe interval, however often other members
-    /// accuse `node`.
+    /// Plans an *expedited check*: a probe that pings `node` directly, through other members and
+    /// over the connection, all at once. This node starts at most one expedited check of `node` in
+    /// each probe interval, however often other members accuse `node`.
     pub(super) fn ask_soon(&mut self, now: Instant, node: &NodeId) {
         let Some(member) = self.members.get_mut(node) else {
             return;
@@ -356,9 +368,9 @@ impl Swim {
         self.check_by(at, node);
     }
 
-    /// Returns the earliest time for the next expedited check of `node`. An expedited check is a probe that pings `node`
-    /// directly, through other members and over the connection, all at once. Returns `None` if `node` has not had an
-    /// expedited check yet.
+    /// Returns the earliest time for the next expedited check of `node`. An expedited check is a
+    /// probe that pings `node` directly, through other members and over the connection, all at
+    /// once. Returns `None` if `node` has not had an expedited check yet.
     pub(super) fn may_expedite_at(&self, node: &NodeId) -> Option<Instant> {
         let expedited_at = self.members.get(node)?.rare().expedited_at?;
         Some(expedited_at + self.config.probe_interval)
@@ -366,8 +378,9 @@ impl Swim {
 
     // ---- probes
 
-    /// Starts an *expedited check*: a probe that pings `node` directly, through other members and over the connection, all
-    /// at once. If a probe of `node` is already running, this function turns that probe into an expedited check.
+    /// Starts an *expedited check*: a probe that pings `node` directly, through other members and
+    /// over the connection, all at once. If a probe of `node` is already running, this function
+    /// turns that probe into an expedited check.
     pub(super) fn ask_at_once(&mut self, now: Instant, node: &NodeId) {
         if !self.probes.is_probing(node) {
             if !self.may_check(now, node) {
@@ -384,8 +397,8 @@ impl Swim {
         let is_refused = member.is_refused();
         self.ask_others(now, seq);
 
-        // Shortens the probe if the member's port is closed. Its process is then probably gone, not just
-        // slow, so waiting longer would not help.
+        // Shortens the probe if the member's port is closed. Its process is then probably gone, not
+        // just slow, so waiting longer would not help.
         let end = now + self.scaled(self.config.expedited_probe());
         let is_sooner = self.timers.due(&Timer::ProbeEnd(seq)) > Some(end);
         if is_refused && is_sooner {
@@ -393,8 +406,8 @@ impl Swim {
         }
     }
 
-    /// Returns the timeout for an answer that normally takes at most `time`. The timeout is longer if
-    /// this node has a bad health score, or if its host is short of CPU time.
+    /// Returns the timeout for an answer that normally takes at most `time`. The timeout is longer
+    /// if this node has a bad health score, or if its host is short of CPU time.
     pub(super) fn scaled(&self, time: Duration) -> Duration {
         time * (self.health_score + 1) + self.slack() * 2
     }
@@ -405,8 +418,8 @@ impl Swim {
         self.lag.delay() * 2
     }
 
-    /// Adds `signs` to the health score. A higher score means worse health. `signs` is the number of new indications
-    /// that this node itself has a problem.
+    /// Adds `signs` to the health score. A higher score means worse health. `signs` is the number
+    /// of new indications that this node itself has a problem.
     pub(super) fn worsen_health(&mut self, signs: u32) {
         let max = self.config.awareness_max.saturating_sub(1);
         self.health_score = self.health_score.saturating_add(signs).min(max);
@@ -425,8 +438,9 @@ impl Swim {
         let incarnation = member.incarnation();
         let seq = self.probes.next_seq();
         let longest = match self.probed_by_all(&target) {
-            // The cluster is large, and another member has accused the target. The probe then lasts only as
-            // long as the shortest possible suspicion, whatever this node's health score is.
+            // The cluster is large, and another member has accused the target. The probe then lasts
+            // only as long as the shortest possible suspicion, whatever this node's health score
+            // is.
             Some(suspicion) => suspicion.waits.floor,
             None => self.scaled(self.config.probe_interval),
         };
@@ -443,9 +457,10 @@ impl Swim {
         self.probes.own.insert(seq, probe);
         self.probes.by_target.insert(target.clone(), seq);
 
-        // If there is no answer by `timeout`, this node asks helpers and pings over the connection. A busy
-        // host postpones `timeout` by `slack`, but at most by `spare`, the time by which this probe is
-        // longer than usual. So the helpers still get their usual time before the probe ends.
+        // If there is no answer by `timeout`, this node asks helpers and pings over the connection.
+        // A busy host postpones `timeout` by `slack`, but at most by `spare`, the time by which
+        // this probe is longer than usual. So the helpers still get their usual time before the
+        // probe ends.
         let spare = longest.saturating_sub(self.config.probe_interval);
         let timeout = now + self.config.probe_timeout + self.slack().min(spare);
         self.timers.set(Timer::ProbeDirect(seq), timeout);
@@ -453,8 +468,8 @@ impl Swim {
         self.ping(seq, target);
     }
 
-    /// Asks a few helpers to ping the target of the probe `seq`. Also requests a ping over the connection to the
-    /// target.
+    /// Asks a few helpers to ping the target of the probe `seq`. Also requests a ping over the
+    /// connection to the target.
     pub(super) fn ask_others(&mut self, now: Instant, seq: u32) {
         let Some(probe) = self.probes.own.get_mut(&seq).filter(|p| !p.asked_others) else {
             return;
@@ -491,8 +506,8 @@ impl Swim {
         self.actions.push_back(ping);
     }
 
-    /// Returns the suspicion against `node` if all members may already be probing `node`: the cluster
-    /// is large, and another member began the suspicion.
+    /// Returns the suspicion against `node` if all members may already be probing `node`: the
+    /// cluster is large, and another member began the suspicion.
     ///
     /// `ask_others` then asks no helpers to ping `node`. If every member asked helpers, one suspect
     /// would cost thousands of datagrams.
@@ -514,8 +529,8 @@ impl Swim {
         Some(probe)
     }
 
-    /// Stops all probes of this node, except those that other members have requested. The stopped probes neither
-    /// succeed nor fail. Returns their targets.
+    /// Stops all probes of this node, except those that other members have requested. The stopped
+    /// probes neither succeed nor fail. Returns their targets.
     pub(super) fn abandon_probes(&mut self) -> Vec<NodeId> {
         let seqs: Vec<u32> = self.probes.own.keys().copied().collect();
         let targets: Vec<NodeId> = seqs
@@ -536,8 +551,8 @@ impl Swim {
 
     // ---- outcomes
 
-    /// Handles an answer to the probe `seq`. The answer can come from the target, from a helper or over the
-    /// connection.
+    /// Handles an answer to the probe `seq`. The answer can come from the target, from a helper or
+    /// over the connection.
     pub(super) fn on_reply(&mut self, now: Instant, seq: u32) {
         if let Some(probe) = self.probes.own.get(&seq) {
             let took = now.saturating_duration_since(probe.started);
@@ -582,18 +597,19 @@ impl Swim {
 
         // Ignores the failed probe of an alive member in two cases:
         //
-        // - The cluster is large, the member is new, and this node has never had a connection to it. Perhaps the member
-        //   is silent only because it does not know this node yet.
-        // - This node is still joining and has not lost its connection to the member. The member may just be busy with
-        //   other new nodes.
+        // - The cluster is large, the member is new, and this node has never had a connection to
+        //   it. Perhaps the member is silent only because it does not know this node yet.
+        // - This node is still joining and has not lost its connection to the member. The member
+        //   may just be busy with other new nodes.
         let is_new = now < member.since + self.config.tombstone;
         let is_unknown = is_large && is_new && !member.has_evidence();
         if member.is_alive() && (is_unknown || (self.is_joining && !member.is_lost())) {
             return;
         }
 
-        // The failure does not count if the member has published a newer record during the probe. This node then probes
-        // again, because the member may have died just after publishing the record.
+        // The failure does not count if the member has published a newer record during the probe.
+        // This node then probes again, because the member may have died just after publishing the
+        // record.
         let is_outdated = member.incarnation() != probe.incarnation;
         let status = member.status();
         let may_be_tried_again = !is_outdated && member.is_alive();
@@ -616,8 +632,9 @@ impl Swim {
                 self.note_accusation(now, node, &me, Charge::SUSPECT_FIRST_HAND)
             }
             MemberStatus::Dead => {
-                // The failed probe confirms what other members have reported: the member is dead. If an operator has
-                // asked to remove the member, this call changes its status to `Left`.
+                // The failed probe confirms what other members have reported: the member is dead.
+                // If an operator has asked to remove the member, this call changes its status to
+                // `Left`.
                 self.force_out_if_asked(now, node);
                 return;
             }
@@ -630,9 +647,10 @@ impl Swim {
         self.on_suspect_silent(now, node);
     }
 
-    /// Worsens this node's health score after a failed probe, because this node itself may be at fault.
-    /// Adds one point for each helper (a member asked to probe indirectly) that did not answer, or one
-    /// point if there were no helpers. Some failed probes add nothing; see the comment below.
+    /// Worsens this node's health score after a failed probe, because this node itself may be at
+    /// fault. Adds one point for each helper (a member asked to probe indirectly) that did not
+    /// answer, or one point if there were no helpers. Some failed probes add nothing; see the
+    /// comment below.
     fn doubt_own_health(&mut self, probe: &Probe, is_tried_again: bool) {
         let asked = probe.helpers.len();
         let silent = if asked == 0 {
@@ -654,8 +672,8 @@ impl Swim {
         }
     }
 
-    /// If the probe's target is a suspect, adds the probe's result to the suspect's *case*: the report
-    /// that explains the suspicion to users.
+    /// If the probe's target is a suspect, adds the probe's result to the suspect's *case*: the
+    /// report that explains the suspicion to users.
     fn report(&mut self, now: Instant, probe: &Probe, answered: bool) {
         if let Some(case) = self.cases.running(&probe.target) {
             case.probe(ProbeReport {

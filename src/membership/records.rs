@@ -1,41 +1,46 @@
 //! Records: handles the signed records of other members and of this node itself.
 //!
-//! Each member signs its own records. Each record has a version number, the *incarnation*. Of two records of one
-//! member, only the record with the higher incarnation is valid. Two records of one member can have the same
-//! incarnation but different content. Only the member itself can resolve this conflict: it signs a record with a higher
-//! incarnation.
+//! Each member signs its own records. Each record has a version number, the *incarnation*. Of two
+//! records of one member, only the record with the higher incarnation is valid. Two records of one
+//! member can have the same incarnation but different content. Only the member itself can resolve
+//! this conflict: it signs a record with a higher incarnation.
 //!
-//! If this node receives the record of an unknown node, it adds that node as a new member. If the sender considers the
-//! new member dead or left, this node adds only a *tombstone*. A tombstone is the entry of a member that has died or
-//! left.
+//! If this node receives the record of an unknown node, it adds that node as a new member. If the
+//! sender considers the new member dead or left, this node adds only a *tombstone*. A tombstone is
+//! the entry of a member that has died or left.
 //!
-//! **Restarts.** Each process of a node has its own boot id. After a restart, a new process replaces the old process.
-//! If the old process then signs a newer record, two running processes use the same name. This node reports this
-//! conflict once. A record that another member passes on does not always show which process is newer. So this node
-//! trusts its own handshake with a process more than such a record.
+//! **Restarts.** Each process of a node has its own boot id. After a restart, a new process
+//! replaces the old process. If the old process then signs a newer record, two running processes
+//! use the same name. This node reports this conflict once. A record that another member passes on
+//! does not always show which process is newer. So this node trusts its own handshake with a
+//! process more than such a record.
 //!
-//! Other members may have accepted a record that this node refuses, and only the living process can outbid it. So this
-//! node passes the refused record on to that process. If that one does not outbid it in time, it has ended, and this
-//! node accepts the record. Probes would not show that, because the other process answers to the same name.
+//! Other members may have accepted a record that this node refuses, and only the living process can
+//! outbid it. So this node passes the refused record on to that process. If that one does not
+//! outbid it in time, it has ended, and this node accepts the record. Probes would not show that,
+//! because the other process answers to the same name.
 //!
-//! **Limits.** A lying member could push another member's incarnation to the largest possible number. The victim could
-//! then never sign a newer record to show that it is alive. Three limits guard against this attack:
+//! **Limits.** A lying member could push another member's incarnation to the largest possible
+//! number. The victim could then never sign a newer record to show that it is alive. Three limits
+//! guard against this attack:
 //!
-//! - An *accusation* says that a member is suspect or dead, and names an incarnation of that member. If this node is
-//!   accused, it ignores the accusation if the named incarnation is far above its current one (`MAX_STATEMENT_STEP`).
-//! - This node ignores a member's new record if its incarnation is extremely far above the stored one
-//!   (`MAX_RECORD_STEP`).
+//! - An *accusation* says that a member is suspect or dead, and names an incarnation of that
+//!   member. If this node is accused, it ignores the accusation if the named incarnation is far
+//!   above its current one (`MAX_STATEMENT_STEP`).
+//! - This node ignores a member's new record if its incarnation is extremely far above the stored
+//!   one (`MAX_RECORD_STEP`).
 //! - This node ignores every record with an incarnation above [`MAX_INCARNATION`].
 //!
-//! **Records of this node.** Other members can send this node a record with this node's name. Such a record can come
-//! from an earlier process of this node. It can also have the same incarnation as this node's own record, but different
-//! content. In both cases, this node signs a new record with a higher incarnation. If a second running process uses the
-//! same name, that process also signs a higher incarnation in return. After a few rounds, this node reports the
-//! conflict. It then answers the other process only at long intervals.
+//! **Records of this node.** Other members can send this node a record with this node's name. Such
+//! a record can come from an earlier process of this node. It can also have the same incarnation as
+//! this node's own record, but different content. In both cases, this node signs a new record with
+//! a higher incarnation. If a second running process uses the same name, that process also signs a
+//! higher incarnation in return. After a few rounds, this node reports the conflict. It then
+//! answers the other process only at long intervals.
 //!
-//! **Addresses.** If a new member has the address of an old member, the old member has probably gone. So this node
-//! probes the old member soon. If the old member answers, one of the two records contains a wrong address. This node
-//! then reports a conflict.
+//! **Addresses.** If a new member has the address of an old member, the old member has probably
+//! gone. So this node probes the old member soon. If the old member answers, one of the two records
+//! contains a wrong address. This node then reports a conflict.
 
 use std::{
     net::SocketAddr,
@@ -58,20 +63,22 @@ use super::{
     verdict::Charge,
 };
 
-/// The maximum incarnation (version number) of a record. This node ignores records above this limit. So it can always
-/// add 1 to an incarnation without an overflow.
+/// The maximum incarnation (version number) of a record. This node ignores records above this
+/// limit. So it can always add 1 to an incarnation without an overflow.
 pub(super) const MAX_INCARNATION: u64 = 1 << 62;
 
-/// The maximum amount by which one record can increase a member's incarnation (version number). With this limit, a
-/// lying member needs thousands of records to reach [`MAX_INCARNATION`].
+/// The maximum amount by which one record can increase a member's incarnation (version number).
+/// With this limit, a lying member needs thousands of records to reach [`MAX_INCARNATION`].
 pub(super) const MAX_RECORD_STEP: u64 = 1 << 48;
 
-/// How far the incarnation (version number) in an accusation against this node may be ahead of this node's own
-/// incarnation. This node ignores an accusation that is further ahead, because no honest member sends one.
+/// How far the incarnation (version number) in an accusation against this node may be ahead of this
+/// node's own incarnation. This node ignores an accusation that is further ahead, because no honest
+/// member sends one.
 ///
-/// To refute an accusation, this node signs a record with a higher incarnation than the accusation has. An attacker
-/// could use false accusations to drive the incarnation up. But each datagram raises it by at most this limit, so the
-/// attacker would need 2^42 datagrams to use up all incarnations.
+/// To refute an accusation, this node signs a record with a higher incarnation than the accusation
+/// has. An attacker could use false accusations to drive the incarnation up. But each datagram
+/// raises it by at most this limit, so the attacker would need 2^42 datagrams to use up all
+/// incarnations.
 const MAX_STATEMENT_STEP: u64 = 1 << 20;
 
 /// The maximum number of members that this node tells directly when it leaves the cluster. Gossip
@@ -88,8 +95,8 @@ pub(super) const OUTBIDS_OF_A_RIVAL: u32 = 3;
 /// between two such records. Otherwise, the two processes would flood the cluster.
 const RIVAL_PAUSE: Duration = Duration::from_secs(10);
 
-/// How long this node refuses the newer record of a process that it takes for replaced. The process of the stored
-/// record outbids it within [`RIVAL_PAUSE`] if it is still running.
+/// How long this node refuses the newer record of a process that it takes for replaced. The process
+/// of the stored record outbids it within [`RIVAL_PAUSE`] if it is still running.
 const OUTBID_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -113,8 +120,8 @@ pub(super) struct Rival {
 impl Swim {
     // ---- about this node
 
-    /// Handles an accusation against this node. `incarnation` is the version of this node's record that the accuser
-    /// knows.
+    /// Handles an accusation against this node. `incarnation` is the version of this node's record
+    /// that the accuser knows.
     pub(super) fn on_accused(&mut self, now: Instant, incarnation: u64) {
         let own = &self.own.record;
         if own.left || incarnation < own.incarnation {
@@ -138,14 +145,15 @@ impl Swim {
         self.want_above(incarnation);
     }
 
-    /// Asks the reactor to sign this node's next record, with a version number above `incarnation`. `incarnation` must
-    /// not be lower than the version number of the current record.
+    /// Asks the reactor to sign this node's next record, with a version number above `incarnation`.
+    /// `incarnation` must not be lower than the version number of the current record.
     pub(super) fn want_above(&mut self, incarnation: u64) {
         if self.desired.incarnation <= incarnation {
             self.desired.incarnation = incarnation.saturating_add(1);
         } else if self.signing {
-            // The reactor is still signing a copy of `desired`, and `desired` may have changed since. Two
-            // different records must not share an incarnation, so `desired` gets the next one.
+            // The reactor is still signing a copy of `desired`, and `desired` may have changed
+            // since. Two different records must not share an incarnation, so `desired` gets the
+            // next one.
             self.desired.incarnation = self.desired.incarnation.saturating_add(1);
         }
         if !self.signing {
@@ -161,7 +169,8 @@ impl Swim {
             return;
         }
 
-        // No answer is needed if `claim` is this node's current record, or if a newer record is already planned.
+        // No answer is needed if `claim` is this node's current record, or if a newer record is
+        // already planned.
         if *claim == self.own.record || self.desired.incarnation > claim.incarnation {
             return;
         }
@@ -172,8 +181,9 @@ impl Swim {
             if !is_last_bid && !self.may_answer_rival(now, claim) {
                 return;
             }
-            // The sender knows this node under another boot id, so it would refuse this node's gossip
-            // datagrams. So this node sends its new record in a sync, as soon as the record is signed.
+            // The sender knows this node under another boot id, so it would refuse this node's
+            // gossip datagrams. So this node sends its new record in a sync, as soon as the record
+            // is signed.
             if let Source::Member(from) | Source::Sync(from) = source {
                 self.sync_after_signing = Some(from.clone());
             }
@@ -181,10 +191,12 @@ impl Swim {
         self.refute(claim.incarnation);
     }
 
-    /// Handles a record with this node's name that `from` has sent in a sync, and that this node cannot verify.
+    /// Handles a record with this node's name that `from` has sent in a sync, and that this node
+    /// cannot verify.
     ///
-    /// An earlier process may have signed it under a certificate that has expired since. The others keep such a record
-    /// until this node signs a newer one. Without a signature it counts only as much as an accusation.
+    /// An earlier process may have signed it under a certificate that has expired since. The others
+    /// keep such a record until this node signs a newer one. Without a signature it counts only as
+    /// much as an accusation.
     pub(super) fn on_unverified_own(&mut self, now: Instant, from: &NodeId, claim: &Record) {
         let own = &self.own.record;
         if claim.incarnation <= own.incarnation.saturating_add(MAX_STATEMENT_STEP) && !own.left {
@@ -195,9 +207,9 @@ impl Swim {
     /// Returns whether this node may now *outbid* `claim`: sign a record with a higher incarnation.
     /// `claim` comes from a *rival*, which is another process with this node's name.
     ///
-    /// The first `OUTBIDS_OF_A_RIVAL` outbids are allowed at once. If that many are needed, the rival
-    /// must still be running. This function then reports a name conflict, and from then on allows only
-    /// one outbid per `RIVAL_PAUSE`.
+    /// The first `OUTBIDS_OF_A_RIVAL` outbids are allowed at once. If that many are needed, the
+    /// rival must still be running. This function then reports a name conflict, and from then on
+    /// allows only one outbid per `RIVAL_PAUSE`.
     fn may_answer_rival(&mut self, now: Instant, claim: &Record) -> bool {
         let rival = match &mut self.rival {
             Some(rival) if rival.boot == claim.boot => rival,
@@ -273,7 +285,8 @@ impl Swim {
         if source != Source::Connection && self.retired.may_supersede(claim) {
             self.counters.stale += 1;
 
-            // The process may still be running, unless it has signed a newer record. An answer to a probe revives it.
+            // The process may still be running, unless it has signed a newer record. An answer to a
+            // probe revives it.
             let last = self.retired.last_incarnation(claim);
             if last.is_none_or(|last| last <= claim.incarnation) && self.make_room(now) {
                 self.insert_hearsay(now, Arc::clone(&record), Duration::ZERO);
@@ -303,15 +316,16 @@ impl Swim {
         self.report_up(now, node);
     }
 
-    /// Handles a sync entry about a node that is not in the member table, and that has died or left.
+    /// Handles a sync entry about a node that is not in the member table, and that has died or
+    /// left.
     pub(super) fn on_gone_stranger(&mut self, now: Instant, entry: &SyncEntry) {
         if !self.add_tombstone(now, Arc::clone(&entry.record), entry.gone_for) {
             self.decline(now, &entry.record.signed, entry.status);
         }
     }
 
-    /// Adds a node that has been gone for `gone_for`, and is not in the member table. Returns false if this node has no
-    /// use or no room for the tombstone.
+    /// Adds a node that has been gone for `gone_for`, and is not in the member table. Returns false
+    /// if this node has no use or no room for the tombstone.
     pub(super) fn add_tombstone(
         &mut self,
         now: Instant,
@@ -345,14 +359,15 @@ impl Swim {
         self.plan_expiry(now, &node, gone_for);
     }
 
-    /// Returns true if the record came in a sync and the cluster is large. This node does not gossip such a record,
-    /// because the other members get it from their own syncs.
+    /// Returns true if the record came in a sync and the cluster is large. This node does not
+    /// gossip such a record, because the other members get it from their own syncs.
     fn is_left_to_syncs(&self, source: Source<'_>) -> bool {
         matches!(source, Source::Sync(_)) && self.is_large()
     }
 
-    /// Handles a record in which the member `claimant` gives `addr` as its gossip address. If another
-    /// live member has the same address, this node soon probes that member to see if it is still there.
+    /// Handles a record in which the member `claimant` gives `addr` as its gossip address. If
+    /// another live member has the same address, this node soon probes that member to see if it is
+    /// still there.
     fn on_address_taken(&mut self, now: Instant, claimant: &NodeId, addr: SocketAddr) {
         if let Some(holder) = self.members.at_addr(addr, claimant).cloned()
             && holder != self.id
@@ -363,8 +378,9 @@ impl Swim {
         }
     }
 
-    /// Clears the signs that `node` may be dead, because `node` has answered. Also reports an address
-    /// conflict if `contested_by` names a live member that still has the same gossip address.
+    /// Clears the signs that `node` may be dead, because `node` has answered. Also reports an
+    /// address conflict if `contested_by` names a live member that still has the same gossip
+    /// address.
     pub(super) fn clear_doubts(&mut self, node: &NodeId) {
         let Some(member) = self.members.get_mut(node) else {
             return;
@@ -420,8 +436,8 @@ impl Swim {
             Source::Connection if doubted || !same => {
                 self.actions.push_back(Action::Sync { with: node.clone() });
             }
-            // This node considers the member dead, but only because others said so. Now another member
-            // reports that it is alive. So this node schedules a probe to find out.
+            // This node considers the member dead, but only because others said so. Now another
+            // member reports that it is alive. So this node schedules a probe to find out.
             Source::Member(_) | Source::Sync(_) if same && hearsay && !record.record.left => {
                 let check = Timer::Check(node.clone());
                 if self.timers.due(&check).is_none() && !self.probes.is_probing(node) {
@@ -440,8 +456,9 @@ impl Swim {
         }
     }
 
-    /// Accepts the record that this node has refused in favour of a process that now fails to answer. Gossip does not
-    /// bring it again, so this node would probe the wrong process until its next sync, and could declare it dead.
+    /// Accepts the record that this node has refused in favour of a process that now fails to
+    /// answer. Gossip does not bring it again, so this node would probe the wrong process until its
+    /// next sync, and could declare it dead.
     pub(super) fn fall_back_on_rival(&mut self, now: Instant, node: &NodeId) {
         if let Some(record) = self.members.get_mut(node).and_then(Member::take_refused) {
             let me = self.id.clone();
@@ -543,8 +560,9 @@ impl Swim {
         }
 
         if is_met_process_gone {
-            // Another member says that `node` has restarted, so this node syncs with `node`. If the old process is
-            // in fact still running, it sees the new record in the sync and answers with a higher incarnation.
+            // Another member says that `node` has restarted, so this node syncs with `node`. If the
+            // old process is in fact still running, it sees the new record in the sync and answers
+            // with a higher incarnation.
             self.actions.push_back(Action::Sync { with: node.clone() });
         }
 
@@ -578,8 +596,9 @@ impl Swim {
             return true;
         };
 
-        // The record is from an older process of the member, and both processes may be running. This node
-        // accepts the record only if the newer process seems to be gone. Each of these shows that:
+        // The record is from an older process of the member, and both processes may be running.
+        // This node accepts the record only if the newer process seems to be gone. Each of these
+        // shows that:
         //
         // - The older process has connected. It cannot do so while the newer one is connected.
         // - The member table lists the member as dead or left.
@@ -603,8 +622,8 @@ impl Swim {
             past.is_conflict_reported = true;
             self.events.push_back(name_conflict(claim));
 
-            // Gossip alone may have put a process that has ended in place of the living one. In a large cluster, its
-            // regular probe can be minutes away.
+            // Gossip alone may have put a process that has ended in place of the living one. In a
+            // large cluster, its regular probe can be minutes away.
             if !member.is_proven {
                 self.start_check(now, claim.node.clone());
             }
@@ -628,8 +647,8 @@ impl Swim {
             return;
         };
         member.hearsay = false;
-        // Forgets any order of an operator to force this member out of the cluster. Otherwise the old order would take
-        // effect if the member dies later.
+        // Forgets any order of an operator to force this member out of the cluster. Otherwise the
+        // old order would take effect if the member dies later.
         member.drop_forced();
         let record = Arc::clone(&member.record);
         self.forget_doubts(node);
@@ -659,12 +678,14 @@ impl Swim {
         {
             let is_newer = incarnation > member.incarnation();
 
-            // The statement that has forced the member out is useless if this node does not know who has signed it.
+            // The statement that has forced the member out is useless if this node does not know
+            // who has signed it.
             if status == MemberStatus::Left && member.status() == MemberStatus::Dead {
                 self.decline(now, &record.signed, status);
             }
 
-            // Stores the newer record but keeps the status, because this node and the sender agree that the member is gone.
+            // Stores the newer record but keeps the status, because this node and the sender agree
+            // that the member is gone.
             if is_newer
                 && self.is_acceptable(now, &record, Source::Sync(from))
                 && let Some(member) = self.members.replace_record(&node, record)
@@ -695,8 +716,8 @@ impl Swim {
                 is_dead: is_gone,
             };
             self.suspect(now, &node, from.clone(), charge);
-            // The sender may only be repeating an old accusation. So if the suspicion later proves wrong, this node
-            // does not count it as a false alarm of the sender.
+            // The sender may only be repeating an old accusation. So if the suspicion later proves
+            // wrong, this node does not count it as a false alarm of the sender.
             if let Some(suspicion) = self.members.suspicion_mut(&node) {
                 suspicion.is_hearsay = true;
             }
@@ -709,8 +730,8 @@ impl Swim {
     }
 }
 
-/// Creates the event that reports two processes with the same name. `claim` is the record that this node does not
-/// accept.
+/// Creates the event that reports two processes with the same name. `claim` is the record that this
+/// node does not accept.
 fn name_conflict(claim: &Record) -> Event {
     Event::NameConflict {
         node: claim.node.clone(),

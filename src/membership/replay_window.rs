@@ -17,8 +17,9 @@ pub(super) enum Sighting {
 #[derive(Debug)]
 pub(super) struct ReplayWindow {
     highest: u64,
-    /// A ring of bits, one for each number in the window. A set bit is a number that has not arrived. `None` if all have
-    /// arrived, which is the rule, and saves memory in a cluster of thousands.
+    /// A ring of bits, one for each number in the window. A set bit is a number that has not
+    /// arrived. `None` if all have arrived, which is the rule, and saves memory in a cluster of
+    /// thousands.
     gaps: Option<Box<[u64; WORDS]>>,
 }
 

@@ -1,20 +1,23 @@
 //! Spreading: this node sends its news to the other members.
 //!
-//! A piece of news is a member's record, or a *statement* that a member is suspect, dead or forced out. New pieces wait
-//! in a queue. Each datagram to a member contains as much news from the queue as fits. While the queue contains news,
-//! this node also runs *rounds of gossip*. In each round, a few random members get a datagram.
+//! A piece of news is a member's record, or a *statement* that a member is suspect, dead or forced
+//! out. New pieces wait in a queue. Each datagram to a member contains as much news from the queue
+//! as fits. While the queue contains news, this node also runs *rounds of gossip*. In each round, a
+//! few random members get a datagram.
 //!
-//! **Order.** For each member, the queue contains at most one record and one statement. A new piece replaces the
-//! older piece of the same kind. This node sends each piece a limited number of times. The pieces with the fewest
-//! transmissions go first. Among these, the largest pieces go first, and then the newest.
+//! **Order.** For each member, the queue contains at most one record and one statement. A new piece
+//! replaces the older piece of the same kind. This node sends each piece a limited number of times.
+//! The pieces with the fewest transmissions go first. Among these, the largest pieces go first, and
+//! then the newest.
 //!
-//! **Feedback.** Many members often make the same statement at the same time. If another member sends the same
-//! statement as this node, this node sends its own statement fewer times. Otherwise most messages would repeat known
-//! news. Demers and others call this rule "feedback" (*Epidemic algorithms*, PODC 1987).
+//! **Feedback.** Many members often make the same statement at the same time. If another member
+//! sends the same statement as this node, this node sends its own statement fewer times. Otherwise
+//! most messages would repeat known news. Demers and others call this rule "feedback" (*Epidemic
+//! algorithms*, PODC 1987).
 //!
-//! **Syncs.** From time to time, this node asks a connected member for all records that this node does not know. If
-//! thousands of members join at the same time, gossip cannot carry all the news. This node then drops the pieces that
-//! it has sent most often, and the syncs deliver them.
+//! **Syncs.** From time to time, this node asks a connected member for all records that this node
+//! does not know. If thousands of members join at the same time, gossip cannot carry all the news.
+//! This node then drops the pieces that it has sent most often, and the syncs deliver them.
 
 use std::{
     cmp::Reverse,
@@ -35,8 +38,9 @@ use super::{
     timer::Timer,
 };
 
-/// When this node fills a datagram, it skips pieces of news that do not fit. After this number of skipped pieces, the
-/// datagram counts as full. Without this limit, this node could look at thousands of pieces for each datagram.
+/// When this node fills a datagram, it skips pieces of news that do not fit. After this number of
+/// skipped pieces, the datagram counts as full. Without this limit, this node could look at
+/// thousands of pieces for each datagram.
 pub(super) const MAX_PASSED_OVER: usize = 32;
 
 /// The maximum number of pieces of news in `NewsQueue`. A node sends at most about 250 new records
@@ -56,9 +60,9 @@ const MIN_TRANSMITS: u32 = 4;
 /// If every member sends a statement six times, only one member in 400 misses it.
 const URGENT_TRANSMITS: u32 = 6;
 
-/// The maximum number of datagrams that this node sends to one member in one round of gossip. After the first datagram,
-/// this node continues only while it has news that it has never sent. Four are enough even if many members join at
-/// once.
+/// The maximum number of datagrams that this node sends to one member in one round of gossip. After
+/// the first datagram, this node continues only while it has news that it has never sent. Four are
+/// enough even if many members join at once.
 const MAX_BURST: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +77,8 @@ struct Rank {
     transmits: u32,
     bytes: Reverse<u16>,
     serial: Reverse<u64>,
-    /// Never affects the order, because serial numbers are unique. It is stored here only to keep `Piece` small.
+    /// Never affects the order, because serial numbers are unique. It is stored here only to keep
+    /// `Piece` small.
     kind: Kind,
 }
 
@@ -94,18 +99,20 @@ struct Piece {
 #[derive(Debug, Default)]
 pub(super) struct NewsQueue {
     pieces: BTreeMap<Rank, Piece>,
-    /// An index for finding the news about a given node. Each entry is a key of `pieces`, and is hashed
-    /// by the node name in that piece. A `BTreeMap` keyed by node name would need twice the memory.
+    /// An index for finding the news about a given node. Each entry is a key of `pieces`, and is
+    /// hashed by the node name in that piece. A `BTreeMap` keyed by node name would need twice the
+    /// memory.
     ranks: HashTable<Rank>,
     serial: u64,
 }
 
 impl NewsQueue {
-    /// Adds a piece of news, and removes the older piece of the same kind about the same member. If the queue is full,
-    /// also removes the piece that this node has sent most often, and returns true.
+    /// Adds a piece of news, and removes the older piece of the same kind about the same member. If
+    /// the queue is full, also removes the piece that this node has sent most often, and returns
+    /// true.
     ///
-    /// The new piece is treated as if this node had already sent it `transmits` times. The higher `transmits` is, the
-    /// later and the less often this node sends the piece.
+    /// The new piece is treated as if this node had already sent it `transmits` times. The higher
+    /// `transmits` is, the later and the less often this node sends the piece.
     pub(super) fn push(&mut self, node: NodeId, kind: Kind, news: Vec<u8>, transmits: u32) -> bool {
         self.remove(&node, kind);
         let is_full = self.len() >= MAX_PIECES;
@@ -163,7 +170,8 @@ impl NewsQueue {
         }
     }
 
-    /// Returns the size of a piece of news in bytes. Returns `None` if the queue does not contain such a piece.
+    /// Returns the size of a piece of news in bytes. Returns `None` if the queue does not contain
+    /// such a piece.
     fn size_of(&self, node: &NodeId, kind: Kind) -> Option<usize> {
         self.rank_of(node, kind).map(Rank::bytes)
     }
@@ -184,8 +192,8 @@ impl NewsQueue {
             .is_some_and(|rank| rank.transmits == 0)
     }
 
-    /// Returns whether the next piece of news is urgent: it says that a member is suspect, dead or forced out, and this
-    /// node has sent it fewer than [`URGENT_TRANSMITS`] times.
+    /// Returns whether the next piece of news is urgent: it says that a member is suspect, dead or
+    /// forced out, and this node has sent it fewer than [`URGENT_TRANSMITS`] times.
     fn is_urgent(&self) -> bool {
         self.pieces
             .keys()
@@ -197,8 +205,8 @@ impl NewsQueue {
     /// `max_bytes`. Returns how many it appended. A piece leaves the queue after `max_transmits`
     /// transmissions.
     fn fill(&mut self, out: &mut Vec<u8>, max_bytes: usize, max_transmits: u32) -> usize {
-        // `statements` starts at 1, because `Swim::send` may already have put a statement about the receiver into
-        // `out`.
+        // `statements` starts at 1, because `Swim::send` may already have put a statement about the
+        // receiver into `out`.
         let mut statements = 1;
         let mut records = 0;
         let mut passed_over = 0;
@@ -231,8 +239,8 @@ impl NewsQueue {
         taken.len()
     }
 
-    /// Notes that another member has sent the same piece of news, so that this node sends it one time
-    /// less. Does nothing if at most [`MIN_TRANSMITS`] transmissions are left.
+    /// Notes that another member has sent the same piece of news, so that this node sends it one
+    /// time less. Does nothing if at most [`MIN_TRANSMITS`] transmissions are left.
     pub(super) fn heard(&mut self, node: &NodeId, kind: Kind, max_transmits: u32) {
         if let Some(rank) = self.rank_of(node, kind)
             && rank.transmits + MIN_TRANSMITS < max_transmits
@@ -258,8 +266,8 @@ impl Swim {
         self.spread_record(now, &Arc::clone(&self.own));
     }
 
-    /// Queues this node's own record for gossip again, because another member has an older version of
-    /// it. Does nothing if the record is still in the news queue.
+    /// Queues this node's own record for gossip again, because another member has an older version
+    /// of it. Does nothing if the record is still in the news queue.
     pub(super) fn spread_own_again(&mut self, now: Instant) {
         if self.news.size_of(&self.id, Kind::Record).is_none() {
             self.spread_own(now);
@@ -275,12 +283,12 @@ impl Swim {
     /// Spreads the record of a member that is new or has a new certificate.
     ///
     /// In a large cluster, this node gossips the certificate with the record, if both fit into one
-    /// datagram. Most nodes there never get the certificate in a handshake. Certificates are big, and
-    /// `cluster` relays joins over connections, so two limits apply:
+    /// datagram. Most nodes there never get the certificate in a handshake. Certificates are big,
+    /// and `cluster` relays joins over connections, so two limits apply:
     ///
     /// - This node sends the pair half as many times as other news.
-    /// - It skips a pair that arrives less than one probe interval after the previous pair. Other nodes
-    ///   get the skipped pair in a sync.
+    /// - It skips a pair that arrives less than one probe interval after the previous pair. Other
+    ///   nodes get the skipped pair in a sync.
     pub(super) fn introduce(&mut self, now: Instant, record: &Arc<VerifiedRecord>) {
         let mut news = message::encode_record(&record.signed);
         news.extend(message::encode_certificate(&record.certificate));
@@ -299,8 +307,9 @@ impl Swim {
         }
     }
 
-    /// Returns true if the cluster is *large*: it has more than `max_connections` live members, including this node. In
-    /// a large cluster, this node cannot stay connected to every member and still accept a joining node.
+    /// Returns true if the cluster is *large*: it has more than `max_connections` live members,
+    /// including this node. In a large cluster, this node cannot stay connected to every member and
+    /// still accept a joining node.
     pub fn is_large(&self) -> bool {
         self.members.live() > self.config.max_connections
     }
@@ -310,9 +319,9 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
-    /// Returns how many times this node has forwarded another member's statement that `node` is dead.
-    /// This node sends its own statement that many times less. The result is capped, so that its own
-    /// statement is still sent at least [`MIN_TRANSMITS`] times.
+    /// Returns how many times this node has forwarded another member's statement that `node` is
+    /// dead. This node sends its own statement that many times less. The result is capped, so that
+    /// its own statement is still sent at least [`MIN_TRANSMITS`] times.
     pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
         let most = self.config.retransmits(self.members.live());
         let sent = self
@@ -363,8 +372,8 @@ impl Swim {
 
     pub(super) fn on_gossip_turn(&mut self, now: Instant) {
         if self.members.live() <= 1 {
-            // No other live member is left, so nobody can receive the queued events of applications. Drops them,
-            // because a full queue would refuse new events.
+            // No other live member is left, so nobody can receive the queued events of
+            // applications. Drops them, because a full queue would refuse new events.
             self.user_events.queue.clear();
         }
 
@@ -378,13 +387,13 @@ impl Swim {
         let targets = self.members.choose(count, &mut self.rng, |member| {
             let is_new = now.saturating_duration_since(member.since) < to_dead;
             let is_newly_dead = is_new && member.status() == MemberStatus::Dead;
-            // Skips a member whose host has reported a closed port (ICMP). Each piece of news is sent only a
-            // few times, so none of these sends should go to a process that is gone.
+            // Skips a member whose host has reported a closed port (ICMP). Each piece of news is
+            // sent only a few times, so none of these sends should go to a process that is gone.
             !member.is_refused() && (member.is_live() || is_newly_dead)
         });
 
-        // No member is left that can receive news, so the rounds of gossip stop. The next member that joins starts
-        // them again.
+        // No member is left that can receive news, so the rounds of gossip stop. The next member
+        // that joins starts them again.
         if targets.is_empty() && self.members.live() <= 1 {
             return;
         }
@@ -393,8 +402,8 @@ impl Swim {
             self.send_burst(&node);
         }
 
-        // Plans another round even if this round had no targets. The random search for targets can miss
-        // the live members.
+        // Plans another round even if this round had no targets. The random search for targets can
+        // miss the live members.
         let pause = self.config.gossip_interval;
         if self.news.is_urgent() {
             self.timers.set(Timer::Gossip, now + pause);
@@ -403,9 +412,9 @@ impl Swim {
         }
     }
 
-    /// Lengthens the `pause` between gossip rounds or syncs if the cluster is large and this host is
-    /// short of CPU time. Otherwise, hundreds of nodes that join from one host would take the CPU time
-    /// that their seed needs.
+    /// Lengthens the `pause` between gossip rounds or syncs if the cluster is large and this host
+    /// is short of CPU time. Otherwise, hundreds of nodes that join from one host would take the
+    /// CPU time that their seed needs.
     fn stretched(&self, pause: Duration) -> Duration {
         if self.is_large() {
             self.lag.longer(pause)
@@ -424,8 +433,9 @@ impl Swim {
         }
     }
 
-    /// Sends a message to a member, together with as much news as fits. If this node considers the member suspect, dead
-    /// or forced out, the message also says so. The Lifeguard paper calls this the "Buddy System".
+    /// Sends a message to a member, together with as much news as fits. If this node considers the
+    /// member suspect, dead or forced out, the message also says so. The Lifeguard paper calls this
+    /// the "Buddy System".
     pub(super) fn send(&mut self, to: &NodeId, body: &Body) {
         let Some(member) = self.members.get(to) else {
             return;
@@ -438,9 +448,9 @@ impl Swim {
         if let Some(statement) = statement_about(member, &self.id) {
             let statement = message::encode_statement(Some(&self.id), &statement);
             let room = self.config.max_payload_bytes.saturating_sub(payload.len());
-            // The statement tells the receiver that it is suspect, dead or forced out. It is left out if it
-            // would take the room for this node's own record. That record has priority, because it may refute
-            // an accusation against this node.
+            // The statement tells the receiver that it is suspect, dead or forced out. It is left
+            // out if it would take the room for this node's own record. That record has priority,
+            // because it may refute an accusation against this node.
             let crowds_out = self
                 .news
                 .size_of(&self.id, Kind::Record)
@@ -463,8 +473,8 @@ impl Swim {
         self.transmit(to, body, payload);
     }
 
-    /// Sends the encoded message `payload` to the member's gossip address. The function uses `body` only for the
-    /// counters.
+    /// Sends the encoded message `payload` to the member's gossip address. The function uses `body`
+    /// only for the counters.
     pub(super) fn transmit(&mut self, to: &NodeId, body: &Body, payload: Vec<u8>) {
         let Some(member) = self.members.get(to) else {
             return;
@@ -479,7 +489,8 @@ impl Swim {
 
     // ---- syncs
 
-    /// Starts the regular syncs. Does nothing if the syncs are already running, or if this node has left the cluster.
+    /// Starts the regular syncs. Does nothing if the syncs are already running, or if this node has
+    /// left the cluster.
     pub(super) fn wake_sync(&mut self, now: Instant) {
         if !self.own.record.left && self.timers.due(&Timer::Sync).is_none() {
             let wait = self.rng.between(self.sync_pause / 2, self.sync_pause);
@@ -487,8 +498,9 @@ impl Swim {
         }
     }
 
-    /// Plans another sync soon, because the last sync has brought new members, and more may be joining. If many nodes
-    /// join a large cluster together, gossip cannot carry all of their certificates, so syncs must deliver them.
+    /// Plans another sync soon, because the last sync has brought new members, and more may be
+    /// joining. If many nodes join a large cluster together, gossip cannot carry all of their
+    /// certificates, so syncs must deliver them.
     pub(super) fn sync_again(&mut self, now: Instant) {
         self.sync_pause = self.config.probe_interval * 4;
         self.sync_soon(now);
@@ -517,8 +529,8 @@ impl Swim {
                 let next = now + self.config.probe_interval;
                 self.timers.set(Timer::Sync, next);
             } else {
-                // No other member is left, so this node stops syncing. When a member joins, the syncs must start
-                // again with the shortest pause.
+                // No other member is left, so this node stops syncing. When a member joins, the
+                // syncs must start again with the shortest pause.
                 self.sync_pause = self.config.probe_interval;
             }
             return;
@@ -531,11 +543,12 @@ impl Swim {
         self.actions.push_back(Action::Sync { with });
     }
 
-    /// Returns one *mark* for each member: a short fingerprint of the member's record and status. This node sends the
-    /// marks in a sync, and the peer answers only with the entries whose marks are not in this list.
+    /// Returns one *mark* for each member: a short fingerprint of the member's record and status.
+    /// This node sends the marks in a sync, and the peer answers only with the entries whose marks
+    /// are not in this list.
     ///
-    /// The list also covers members that have died or left, and the tombstones that this node has declined. Otherwise,
-    /// peers would send those entries again.
+    /// The list also covers members that have died or left, and the tombstones that this node has
+    /// declined. Otherwise, peers would send those entries again.
     pub fn marks(&self) -> Vec<u64> {
         let stored = self.members.iter().map(Member::mark);
         stored.chain(self.declined.iter().copied()).collect()
@@ -548,11 +561,12 @@ impl Swim {
     }
 
     /// Compares this node's member table with that of the peer `with`. `marks` has a fingerprint of
-    /// each of the peer's entries; see [`marks`](Self::marks). Returns the entries that the peer lacks,
-    /// and whether the peer has an entry that this node lacks.
+    /// each of the peer's entries; see [`marks`](Self::marks). Returns the entries that the peer
+    /// lacks, and whether the peer has an entry that this node lacks.
     ///
-    /// Omits members that had already died or left when this node first heard of them. The peer's own
-    /// entry is an exception: after a restart, the peer needs its last record to sign a newer one.
+    /// Omits members that had already died or left when this node first heard of them. The peer's
+    /// own entry is an exception: after a restart, the peer needs its last record to sign a newer
+    /// one.
     pub fn missing_entries(
         &self,
         now: Instant,
@@ -594,8 +608,8 @@ impl Swim {
     }
 }
 
-/// Returns what the node `me` says about the member: suspect, dead or forced out. Returns `None` if the member is alive
-/// or has left by itself.
+/// Returns what the node `me` says about the member: suspect, dead or forced out. Returns `None` if
+/// the member is alive or has left by itself.
 fn statement_about(member: &Member, me: &NodeId) -> Option<Statement> {
     match &member.belief {
         Belief::Alive => None,

@@ -1,26 +1,28 @@
 //! Calculates how long a suspicion lasts. The method is LHA-Suspicion from the Lifeguard paper.
 //!
-//! A suspicion begins when a member says that another member does not answer. This *accusation* can be wrong, because
-//! the accuser itself can have network problems. So a suspicion starts with a long duration. Each further accuser
-//! *confirms* the suspicion and makes it shorter. The first confirmations shorten the suspicion most:
+//! A suspicion begins when a member says that another member does not answer. This *accusation* can
+//! be wrong, because the accuser itself can have network problems. So a suspicion starts with a
+//! long duration. Each further accuser *confirms* the suspicion and makes it shorter. The first
+//! confirmations shorten the suspicion most:
 //!
 //! `timeout(c) = max − (max − min) · ln(c + 1) / ln(k + 1)`, but never less than `min`.
 //!
-//! Here, `c` is the number of confirmations. With `k` confirmations, the suspicion has its minimum duration. The
-//! first accuser does not count, and each other accuser counts only one time.
+//! Here, `c` is the number of confirmations. With `k` confirmations, the suspicion has its minimum
+//! duration. The first accuser does not count, and each other accuser counts only one time.
 //!
 //! Four rules are not in the Lifeguard paper:
 //!
-//! - Accusations by other members are not enough to declare a member dead. This node's own latest probe must also
-//!   have failed.
-//! - If another member declares the suspect dead, this node's suspicion lasts only for the time `min`. That other
-//!   member has already waited for its own suspicion time.
-//! - A closed port (ICMP "port unreachable") cuts a suspicion to the time `floor`, which is even shorter than `min`.
-//!   This rule needs one failed probe by this node and `k` confirmations. If this node expects no confirmations, as in
-//!   a very small cluster, the rule needs two failed probes.
-//! - In a large cluster, this node expects no confirmations, because few members are connected to the suspect. A
-//!   suspicion there lasts at most `min`. If another member has declared the suspect dead and a probe by this node has
-//!   failed, it lasts only `floor`, even without a closed port.
+//! - Accusations by other members are not enough to declare a member dead. This node's own latest
+//!   probe must also have failed.
+//! - If another member declares the suspect dead, this node's suspicion lasts only for the time
+//!   `min`. That other member has already waited for its own suspicion time.
+//! - A closed port (ICMP "port unreachable") cuts a suspicion to the time `floor`, which is even
+//!   shorter than `min`. This rule needs one failed probe by this node and `k` confirmations. If
+//!   this node expects no confirmations, as in a very small cluster, the rule needs two failed
+//!   probes.
+//! - In a large cluster, this node expects no confirmations, because few members are connected to
+//!   the suspect. A suspicion there lasts at most `min`. If another member has declared the suspect
+//!   dead and a probe by this node has failed, it lasts only `floor`, even without a closed port.
 
 use std::{
     collections::BTreeSet,
@@ -40,15 +42,16 @@ pub(super) struct Waits {
     pub(super) min: Duration,
     /// The duration if no member has confirmed the suspicion.
     pub(super) max: Duration,
-    /// The shortest duration, below even `min`. It applies only with strong evidence of a crash, such as a closed port.
-    /// [`Suspicion::is_fast`] has the exact conditions.
+    /// The shortest duration, below even `min`. It applies only with strong evidence of a crash,
+    /// such as a closed port. [`Suspicion::is_fast`] has the exact conditions.
     pub(super) floor: Duration,
     /// The number of confirmations that shorten the suspicion to `min`. It is 0 if this node cannot
-    /// expect any: a very small cluster has too few members, and in a large cluster few members hear
-    /// of the suspicion. The suspicion then never lasts longer than `min`.
+    /// expect any: a very small cluster has too few members, and in a large cluster few members
+    /// hear of the suspicion. The suspicion then never lasts longer than `min`.
     pub(super) wanted: usize,
-    /// True in a large cluster, where this node is connected to few members. There, a suspicion is cut
-    /// to `floor` if this node's probe has failed and another member has declared the suspect dead.
+    /// True in a large cluster, where this node is connected to few members. There, a suspicion is
+    /// cut to `floor` if this node's probe has failed and another member has declared the suspect
+    /// dead.
     pub(super) is_large: bool,
 }
 
@@ -56,8 +59,8 @@ pub(super) struct Waits {
 pub(super) struct Suspicion {
     /// The member that began the suspicion.
     pub(super) accuser: NodeId,
-    /// True if the accusation came in a sync, where the accuser may only be repeating old news. If the suspect proves
-    /// to be alive, this node then does not blame the accuser for a false alarm.
+    /// True if the accusation came in a sync, where the accuser may only be repeating old news. If
+    /// the suspect proves to be alive, this node then does not blame the accuser for a false alarm.
     pub(super) is_hearsay: bool,
     start: Instant,
     pub(super) waits: Waits,
@@ -65,7 +68,8 @@ pub(super) struct Suspicion {
     confirmers: BTreeSet<NodeId>,
     /// True if another member has declared the suspect dead.
     pub(super) is_condemned: bool,
-    /// True if the accused member's host has reported a closed port, and the member has not answered after that.
+    /// True if the accused member's host has reported a closed port, and the member has not
+    /// answered after that.
     pub(super) is_refused: bool,
     /// How many of this node's probes have failed since the accused member last answered.
     failed_probes: u32,
@@ -85,7 +89,8 @@ impl Suspicion {
         }
     }
 
-    /// Returns the time when the suspicion is over. After that time, this node can declare the accused member dead.
+    /// Returns the time when the suspicion is over. After that time, this node can declare the
+    /// accused member dead.
     pub(super) fn deadline(&self) -> Instant {
         let timeout = if self.is_fast() {
             self.waits.floor
@@ -107,8 +112,8 @@ impl Suspicion {
         is_agreed || (self.is_refused && is_confirmed)
     }
 
-    /// Returns whether one more failed probe by this node would cut the suspicion to its shortest possible duration,
-    /// `waits.floor`.
+    /// Returns whether one more failed probe by this node would cut the suspicion to its shortest
+    /// possible duration, `waits.floor`.
     pub(super) fn wants_second_probe(&self) -> bool {
         self.is_refused && self.waits.wanted == 0 && self.failed_probes == 1
     }
@@ -129,8 +134,9 @@ impl Suspicion {
 
     /// After a failed probe, returns when this node probes the suspect again.
     ///
-    /// The time between probes is `waits.min`, or the shorter `waits.floor` if the suspect's port is
-    /// closed. The first such interval starts when the suspicion begins, and later ones at `now`.
+    /// The time between probes is `waits.min`, or the shorter `waits.floor` if the suspect's port
+    /// is closed. The first such interval starts when the suspicion begins, and later ones at
+    /// `now`.
     pub(super) fn next_check(&self, now: Instant) -> Instant {
         let Waits { min, floor, .. } = self.waits;
         let shortest = if self.is_refused { floor } else { min };
@@ -138,8 +144,8 @@ impl Suspicion {
         if now < first { first } else { now + shortest }
     }
 
-    /// Counts an accusation by `by` as a confirmation. Returns false if `by` has already accused the member, or if
-    /// enough members have already confirmed.
+    /// Counts an accusation by `by` as a confirmation. Returns false if `by` has already accused
+    /// the member, or if enough members have already confirmed.
     pub(super) fn confirm(&mut self, by: &NodeId) -> bool {
         if *by == self.accuser || self.confirmers.len() >= self.waits.wanted {
             return false;
@@ -147,14 +153,14 @@ impl Suspicion {
         self.confirmers.insert(by.clone())
     }
 
-    /// Stores that another member has declared the accused member dead. Returns true only for the first such
-    /// declaration.
+    /// Stores that another member has declared the accused member dead. Returns true only for the
+    /// first such declaration.
     pub(super) fn condemn(&mut self) -> bool {
         !std::mem::replace(&mut self.is_condemned, true)
     }
 
-    /// Extends the suspicion by `late`, the time for which this process was paused. If the pause began
-    /// before the suspicion, only the part during the suspicion counts.
+    /// Extends the suspicion by `late`, the time for which this process was paused. If the pause
+    /// began before the suspicion, only the part during the suspicion counts.
     pub(super) fn give_back(&mut self, now: Instant, late: Duration) {
         self.start += late.min(now.saturating_duration_since(self.start));
     }
@@ -169,8 +175,8 @@ fn timeout(confirmations: usize, waits: Waits) -> Duration {
     let min = waits.min.as_secs_f64();
     let max = waits.max.as_secs_f64();
     let seconds = max - fraction * (max - min);
-    // Rounds down to whole milliseconds, like HashiCorp's memberlist. If `seconds` is negative, the conversion
-    // returns 0, and the result is `min`.
+    // Rounds down to whole milliseconds, like HashiCorp's memberlist. If `seconds` is negative, the
+    // conversion returns 0, and the result is `min`.
     Duration::from_millis((seconds * 1_000.0) as u64).max(waits.min)
 }
 
@@ -198,7 +204,8 @@ mod tests {
     #[test]
     fn confirmations_shorten_the_wait_as_in_memberlist() {
         let (min, max) = (Duration::from_secs(2), Duration::from_secs(30));
-        // Each row contains the number of confirmations, the elapsed seconds and the remaining milliseconds.
+        // Each row contains the number of confirmations, the elapsed seconds and the remaining
+        // milliseconds.
         let table = [
             (0, 0, 30_000),
             (1, 2, 14_000),
@@ -224,7 +231,8 @@ mod tests {
 
     #[test]
     fn the_profiles_wait_as_long_as_memberlist_with_each_confirmation() {
-        // Each row contains the number of members, and the durations in seconds with 0, 1 and 2 confirmations.
+        // Each row contains the number of members, and the durations in seconds with 0, 1 and 2
+        // confirmations.
         let table = [
             (10, [24.0, 11.4, 4.0]),
             (50, [40.8, 19.3, 6.8]),

@@ -1,5 +1,5 @@
-//! Tests for the limits, the counters and the answers of a single [`Swim`]. The tests in `tests/scenarios/swim` do
-//! not show these details.
+//! Tests for the limits, the counters and the answers of a single [`Swim`]. The tests in
+//! `tests/scenarios/swim` do not show these details.
 
 use std::net::SocketAddr;
 
@@ -51,7 +51,8 @@ fn record(name: &str, incarnation: u64, boot: u8) -> Record {
     }
 }
 
-/// Creates a member that belongs to no [`Swim`]. All members from this function have the same address.
+/// Creates a member that belongs to no [`Swim`]. All members from this function have the same
+/// address.
 #[expect(
     clippy::disallowed_methods,
     reason = "a starting point in time; nothing is measured"
@@ -62,8 +63,8 @@ pub(super) fn member(name: &str, belief: Belief) -> Member {
     Member::new(signed(record), belief, Instant::now())
 }
 
-/// A [`Swim`] with the node id `me`, and a clock that the test controls. The comments in this file call this [`Swim`]
-/// *the core*.
+/// A [`Swim`] with the node id `me`, and a clock that the test controls. The comments in this file
+/// call this [`Swim`] *the core*.
 struct Bench {
     core: Swim,
     now: Instant,
@@ -158,8 +159,8 @@ impl Bench {
         record
     }
 
-    /// Makes one probe fail, and returns the health score after the failure. If `nacks` is true, every helper sends a
-    /// negative answer (a nack).
+    /// Makes one probe fail, and returns the health score after the failure. If `nacks` is true,
+    /// every helper sends a negative answer (a nack).
     fn fail_a_probe(&mut self, nacks: bool) -> u32 {
         let requests = self.tick_until(|body| matches!(body, Body::PingReq { .. }));
         for (helper, body) in requests {
@@ -197,7 +198,8 @@ fn every_missing_nack_worsens_the_score_and_an_answer_improves_it() {
     bench.receive(target.as_str(), Body::Ack { seq: *seq });
     assert_eq!(bench.core.health_score(), 2);
     assert_eq!(bench.core.counters().probes_direct, 1);
-    // The core counts two stray answers: a second answer to the same probe, and an answer to an unknown probe.
+    // The core counts two stray answers: a second answer to the same probe, and an answer to an
+    // unknown probe.
     bench.receive(target.as_str(), Body::Ack { seq: *seq });
     bench.receive(
         "d",
@@ -330,8 +332,9 @@ fn an_accuser_that_missed_a_refutation_or_a_leave_gets_the_record() {
         };
         wait_while(&mut bench, MemberStatus::Alive);
         if !left {
-            // `b` accuses an outdated incarnation of `a`. This node sends `b` no correction, because `a` is
-            // only suspect, not dead. `b` will get the newer record of `a` by normal gossip.
+            // `b` accuses an outdated incarnation of `a`. This node sends `b` no correction,
+            // because `a` is only suspect, not dead. `b` will get the newer record of `a` by normal
+            // gossip.
             let old = Statement::Suspect(accused(2, "b"));
             bench.tell("b", Body::Gossip, vec![old]);
             assert_eq!(bench.sent(), []);
@@ -343,8 +346,8 @@ fn an_accuser_that_missed_a_refutation_or_a_leave_gets_the_record() {
         assert_eq!(to, id("b"));
         assert_eq!(message.records, std::slice::from_ref(&newer.signed));
         assert_eq!(message.statements, Vec::from_iter(verdict));
-        // This node does not answer if `b` only forwards an accusation by `c`. Nor does it answer if `b`
-        // accuses a newer incarnation of `a` than this node knows.
+        // This node does not answer if `b` only forwards an accusation by `c`. Nor does it answer
+        // if `b` accuses a newer incarnation of `a` than this node knows.
         bench.now += Config::lan().gossip_interval;
         bench.tell("b", Body::Gossip, vec![Statement::Suspect(accused(2, "c"))]);
         bench.tell("b", Body::Gossip, vec![Statement::Suspect(accused(4, "b"))]);
@@ -374,10 +377,10 @@ fn an_accuser_is_answered_with_one_datagram_in_a_gossip_interval_whatever_it_say
         let doubts = names.iter().map(|name| Statement::Suspect(accused(name)));
         doubts.collect()
     };
-    // Each row is (accuser, pause in ms, expected datagrams). After the pause, the accuser accuses all
-    // of `names` in one message. The core answers each accuser with at most one datagram per gossip
-    // interval (200 ms). The datagram holds as many records of the accused members as fit. `gone0` is
-    // accused twice, but its record is sent only once.
+    // Each row is (accuser, pause in ms, expected datagrams). After the pause, the accuser accuses
+    // all of `names` in one message. The core answers each accuser with at most one datagram per
+    // gossip interval (200 ms). The datagram holds as many records of the accused members as fit.
+    // `gone0` is accused twice, but its record is sent only once.
     names.push("gone0".to_owned());
     for (by, wait, answers) in [
         ("b", 0, 1),
@@ -536,7 +539,8 @@ fn tags_and_a_leave_while_a_signature_is_awaited_are_signed_next() {
         bench.core.member(&id("me")).unwrap().status,
         MemberStatus::Left
     );
-    // The core immediately tells `a` that the core has left. After that, the core still answers pings.
+    // The core immediately tells `a` that the core has left. After that, the core still answers
+    // pings.
     assert!(
         bench
             .sent()
@@ -777,8 +781,8 @@ fn what_others_tell_of_an_earlier_life_does_not_end_the_one_that_was_met() {
                 .core
                 .handle_sync(bench.now, &id("b"), vec![entry(6, 2)]);
         }
-        // The core now knows that process 2 of `a` has replaced process 1. So the core refuses records of process 1,
-        // even with a higher incarnation.
+        // The core now knows that process 2 of `a` has replaced process 1. So the core refuses
+        // records of process 1, even with a higher incarnation.
         bench
             .core
             .handle_sync(bench.now, &id("b"), vec![entry(7, 1)]);
@@ -1039,8 +1043,8 @@ fn only_an_answer_after_the_question_ends_a_probe_and_a_fresh_one_overrules_its_
     assert_eq!(bench.core.counters().probes_by_evidence, 1);
 
     // During a second probe, `a` answers twice over its connection. An answer from before the probe
-    // began does not end the probe. A later answer ends it, even though the core learns of that answer
-    // 0.8 s late.
+    // began does not end the probe. A later answer ends it, even though the core learns of that
+    // answer 0.8 s late.
     probe_of(&mut bench, "a");
     let answered = bench.now - Duration::from_millis(1);
     let end = bench.now + bench.core.config().probe_interval;
@@ -1082,8 +1086,8 @@ fn a_doubt_asks_in_every_way_at_once_and_a_flood_of_doubts_once_an_interval() {
         .unwrap();
     bench.receive("a", Body::Ack { seq });
     assert_eq!(bench.core.counters().doubts, 100);
-    // The signs of failure (`Doubt`s) above have just caused an extra probe of `a`. After a new sign,
-    // the next extra probe must wait for one probe interval.
+    // The signs of failure (`Doubt`s) above have just caused an extra probe of `a`. After a new
+    // sign, the next extra probe must wait for one probe interval.
     let started = bench.now;
     bench
         .core
@@ -1122,8 +1126,9 @@ fn a_doubt_outdates_the_answers_before_it() {
     }
     assert_eq!(bench.core.counters().probes_by_evidence, 0);
     assert_eq!(bench.core.member(&a).unwrap().status, MemberStatus::Suspect);
-    // The port of `a` is closed, but no other member can confirm the suspicion. So the core probes `a`
-    // again at once. When that probe fails too, the suspicion shrinks to `Config::suspicion_floor`.
+    // The port of `a` is closed, but no other member can confirm the suspicion. So the core probes
+    // `a` again at once. When that probe fails too, the suspicion shrinks to
+    // `Config::suspicion_floor`.
     let began = bench.now;
     while bench.core.member(&a).unwrap().status == MemberStatus::Suspect {
         bench.tick();
@@ -1152,9 +1157,9 @@ fn of_many_that_see_the_same_stall_a_few_ask_at_once_and_of_few_all() {
         let names: Vec<String> = (0..members).map(|i| format!("n{i}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let mut bench = Bench::new(Config::lan(), &names);
-        // In a real cluster, many members notice one slow member. In this test, one core notices many slow members. The
-        // expected number of probes is the same, because each decision to probe is random and independent of the
-        // others.
+        // In a real cluster, many members notice one slow member. In this test, one core notices
+        // many slow members. The expected number of probes is the same, because each decision to
+        // probe is random and independent of the others.
         for name in &names {
             bench
                 .core
@@ -1212,7 +1217,8 @@ fn a_death_can_be_explained_until_it_is_forgotten() {
     assert_eq!((case.members, case.wanted, case.incarnation), (5, 2, 1));
     assert_eq!(case.probes.len(), 1);
     assert!(case.probes[0].over_connection && !case.probes[0].answered);
-    // The core asks no other members to ping `a`. They see the closed port on their own connections.
+    // The core asks no other members to ping `a`. They see the closed port on their own
+    // connections.
     assert_eq!(case.probes[0].helpers, 0);
     let verdict = case.verdict.unwrap();
     assert_eq!(verdict.ending, Ending::Dead { fast: true });
@@ -1336,8 +1342,8 @@ fn a_forced_leave_that_cannot_act_is_not_worth_verifying() {
         ),
         (1, 1, 1)
     );
-    // A forced leave of the unknown `x` or the alive `a` may still become useful, because the member's death can arrive
-    // together with it.
+    // A forced leave of the unknown `x` or the alive `a` may still become useful, because the
+    // member's death can arrive together with it.
     assert!(bench.core.may_want_forced_leave(&forced("x", 1)));
     assert!(bench.core.may_want_forced_leave(&forced("a", 1)));
     assert!(!bench.core.may_want_forced_leave(&forced("a", 0)));
@@ -1350,8 +1356,8 @@ fn a_forced_leave_that_cannot_act_is_not_worth_verifying() {
     assert!(!bench.core.may_want_forced_leave(&forced("a", 1)));
 }
 
-/// Creates a node that knows only `b`. Then `b` reports that the unknown node `x` is dead and that `b` has forced `x`
-/// out.
+/// Creates a node that knows only `b`. Then `b` reports that the unknown node `x` is dead and that
+/// `b` has forced `x` out.
 fn told_of_a_stranger_forced_out() -> Bench {
     let mut bench = Bench::new(Config::lan(), &["b"]);
     let entry = SyncEntry {
@@ -1373,7 +1379,8 @@ fn told_of_a_stranger_forced_out() -> Bench {
     bench
 }
 
-/// Answers all pings to `b` for the time `lasting`. If `of_stranger` is true, also answers all pings to `x`.
+/// Answers all pings to `b` for the time `lasting`. If `of_stranger` is true, also answers all
+/// pings to `x`.
 fn answer_pings(bench: &mut Bench, lasting: Duration, of_stranger: bool) {
     let until = bench.now + lasting;
     while bench.now < until {
@@ -1395,8 +1402,8 @@ fn nobody_is_forced_out_on_hearsay_of_his_death() {
     answer_pings(&mut bench, Duration::from_secs(5), true);
     let status = |bench: &Bench| bench.core.member(&id("x")).unwrap().status;
     assert_eq!(status(&bench), MemberStatus::Alive, "it answered");
-    // When `x` answered, the core dropped the statement that forced `x` out. So when `x` dies now, it gets the status
-    // `Dead` and not `Left`.
+    // When `x` answered, the core dropped the statement that forced `x` out. So when `x` dies now,
+    // it gets the status `Dead` and not `Left`.
     answer_pings(&mut bench, Duration::from_secs(60), false);
     assert_eq!(status(&bench), MemberStatus::Dead);
     let is_left = |event: &Event| matches!(event, Event::Left { .. });
@@ -1405,9 +1412,9 @@ fn nobody_is_forced_out_on_hearsay_of_his_death() {
 
 #[test]
 fn a_forgotten_member_that_others_see_alive_is_back_when_it_answers() {
-    // The core forgets `x` at incarnation 3 with boot id 1. Then a sync reports `x` as alive. A lower
-    // incarnation counts only with a new boot id: a member that has lost its state directory starts at
-    // incarnation 1 again. With the old boot id, the record is simply outdated.
+    // The core forgets `x` at incarnation 3 with boot id 1. Then a sync reports `x` as alive. A
+    // lower incarnation counts only with a new boot id: a member that has lost its state directory
+    // starts at incarnation 1 again. With the old boot id, the record is simply outdated.
     for (answers, incarnation, boot, is_back) in [
         (true, 3, 1, true),
         (false, 3, 1, false),
@@ -1477,8 +1484,9 @@ fn whoever_hears_nobody_doubts_itself_rather_than_everybody() {
             .handle_peer_doubted(bench.now, &id(name), Doubt::Unanswered);
     }
     assert_eq!(bench.core.probes.count(Purpose::Check), 0);
-    // This node ignored the three `Doubt::Unanswered` reports: it had heard from nobody, so it might be
-    // cut off itself. A message from `b` rules that out, so the next report starts a probe.
+    // This node ignored the three `Doubt::Unanswered` reports: it had heard from nobody, so it
+    // might be cut off itself. A message from `b` rules that out, so the next report starts a
+    // probe.
     bench.receive("b", Body::Gossip);
     bench
         .core
@@ -1533,8 +1541,8 @@ fn the_last_words_of_an_earlier_life_do_not_lock_out_the_present_one() {
             forced: None,
         };
         bench.core.handle_record(now, signed(record("a", 1, 1)));
-        // `a` has restarted. `b` reports the record of the new process (incarnation 2), and then the last
-        // record of the old process, which has a higher incarnation (3).
+        // `a` has restarted. `b` reports the record of the new process (incarnation 2), and then
+        // the last record of the old process, which has a higher incarnation (3).
         let last = Record {
             left,
             ..record("a", 3, 1)
@@ -1557,8 +1565,9 @@ fn the_last_words_of_an_earlier_life_do_not_lock_out_the_present_one() {
                 .core
                 .handle_sync(now, &b, vec![entry(present.clone())]);
         } else {
-            // The core wrongly believes that the first process of `a` is the newer one. Only a record that
-            // comes from the second process itself, over a connection, can correct this.
+            // The core wrongly believes that the first process of `a` is the newer one. Only a
+            // record that comes from the second process itself, over a connection, can correct
+            // this.
             bench.core.handle_record(now, signed(present.clone()));
         }
         let member = bench.core.member(&id("a")).unwrap();
@@ -1590,8 +1599,8 @@ fn a_suspect_that_answers_and_does_not_refute_is_asked_at_a_steady_pace() {
     }
     let member = bench.core.member(&id("a")).unwrap();
     assert_eq!(member.status, MemberStatus::Suspect);
-    // Expects about 20 regular probes of `a` in the minute, because this node probes `a`, `b` and `c`
-    // in turn. As a suspect, `a` gets an extra probe every two to four seconds.
+    // Expects about 20 regular probes of `a` in the minute, because this node probes `a`, `b` and
+    // `c` in turn. As a suspect, `a` gets an extra probe every two to four seconds.
     assert!((20..=60).contains(&asked), "{asked}");
 }
 
@@ -1705,8 +1714,8 @@ fn a_refusal_from_before_a_standstill_shortens_no_suspicion() {
     assert!(bench.now >= start + min, "{:?}", bench.now - start);
 }
 
-/// Lets `a` refute the suspicion with a new record, which has the version number `incarnation`. Also ends the running
-/// probe of `a`, because that probe belongs to the previous version.
+/// Lets `a` refute the suspicion with a new record, which has the version number `incarnation`.
+/// Also ends the running probe of `a`, because that probe belongs to the previous version.
 fn refute(bench: &mut Bench, incarnation: u64) {
     let refutation = signed(record("a", incarnation, 1));
     bench.core.handle_record(bench.now, refutation);
@@ -1738,8 +1747,8 @@ fn who_refutes_again_and_again_has_to_fail_ever_more_probes_in_a_row() {
         incarnation += 1;
         refute(&mut bench, incarnation);
     }
-    // Three probes of `a` fail, and then `a` answers one. That resets the count of failed probes, so
-    // it again takes five failures until `a` is suspect.
+    // Three probes of `a` fail, and then `a` answers one. That resets the count of failed probes,
+    // so it again takes five failures until `a` is suspect.
     let failed = bench.core.counters().probes_failed;
     while bench.core.counters().probes_failed < failed + 3 {
         bench.tick();
@@ -1752,8 +1761,8 @@ fn who_refutes_again_and_again_has_to_fail_ever_more_probes_in_a_row() {
     bench.receive("a", Body::Ack { seq });
     assert_eq!(probes_until_suspect(&mut bench), 5);
     refute(&mut bench, incarnation + 1);
-    // This node counts the refutations of `a`, and lowers the count by one per minute. The test waits
-    // until the count has dropped by two.
+    // This node counts the refutations of `a`, and lowers the count by one per minute. The test
+    // waits until the count has dropped by two.
     let end = bench.now + Duration::from_secs(125);
     while bench.now < end {
         let pings = bench.tick_until(|body| matches!(body, Body::Ping { .. }));
@@ -1831,8 +1840,8 @@ fn whose_accusations_were_refuted_twice_in_a_minute_is_not_believed_until_later(
         bench.core.member(&id("a")).unwrap().status,
         MemberStatus::Alive
     );
-    // `b` has raised two false alarms, but `c` has not. So the accusation by `c` makes `a` a suspect.
-    // The accusation by `b` then counts as a confirmation.
+    // `b` has raised two false alarms, but `c` has not. So the accusation by `c` makes `a` a
+    // suspect. The accusation by `b` then counts as a confirmation.
     let status = accuse(&mut bench, "c", incarnation);
     assert_eq!(status, MemberStatus::Suspect);
     accuse(&mut bench, "b", incarnation);
@@ -1840,8 +1849,8 @@ fn whose_accusations_were_refuted_twice_in_a_minute_is_not_believed_until_later(
     let by: Vec<_> = case.accusations.iter().map(|a| a.by.as_str()).collect();
     assert_eq!(by, ["c", "b"]);
     assert!(case.accusations[1].counted);
-    // The count of `b`'s false alarms drops by one per minute. So a minute later, the core believes `b`
-    // again.
+    // The count of `b`'s false alarms drops by one per minute. So a minute later, the core believes
+    // `b` again.
     incarnation += 1;
     refute(&mut bench, incarnation);
     bench.now += Config::lan().refutation_memory();
@@ -1914,8 +1923,8 @@ fn a_suspect_is_looked_at_although_a_probe_of_its_earlier_incarnation_was_runnin
     assert!(bench.core.probes.of(&id("a")).is_some_and(|seq| seq != old));
 }
 
-/// Creates a node with these members and answers all its pings. Returns the members with which the node starts its
-/// first `count` syncs.
+/// Creates a node with these members and answers all its pings. Returns the members with which the
+/// node starts its first `count` syncs.
 fn sync_partners(members: &[&str], count: usize) -> Vec<NodeId> {
     let mut bench = Bench::new(Config::lan(), members);
     let mut partners = Vec::new();
@@ -1958,8 +1967,8 @@ fn two_syncs_in_a_row_go_to_two_members() {
 fn the_health_score_stays_from_0_to_7_and_lengthens_probes() {
     let second = Duration::from_secs(1);
     let mut core = Bench::new(Config::lan(), &[]).core;
-    // Each row contains a change of the health score, and the score after that change. The rows come from a test in
-    // HashiCorp's memberlist.
+    // Each row contains a change of the health score, and the score after that change. The rows
+    // come from a test in HashiCorp's memberlist.
     let table: [(i64, u32); 9] = [
         (0, 0),
         (-1, 0),

@@ -1,8 +1,9 @@
 //! The timers of membership, which fire in a deterministic order.
 //!
-//! There is at most one timer for each value of `Timer`. If this node sets a timer again, the timer moves to the new
-//! time. Timers with the same time fire in the order of the `Timer` variants. Timers of the same variant fire in the
-//! order of their node ids or probe numbers. So a test with the same random seed always gives the same result.
+//! There is at most one timer for each value of `Timer`. If this node sets a timer again, the timer
+//! moves to the new time. Timers with the same time fire in the order of the `Timer` variants.
+//! Timers of the same variant fire in the order of their node ids or probe numbers. So a test with
+//! the same random seed always gives the same result.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,16 +12,18 @@ use std::{
 
 use crate::names::NodeId;
 
-/// The task that a timer starts. If two timers have the same time, they fire in the order of the variants below.
-/// `ProbeEnd` must come before `Probe`, because a regular probe can start only after the previous one has ended.
+/// The task that a timer starts. If two timers have the same time, they fire in the order of the
+/// variants below. `ProbeEnd` must come before `Probe`, because a regular probe can start only
+/// after the previous one has ended.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     /// Mark the probe with this sequence number as failed, because it has timed out.
     ProbeEnd(u32),
-    /// The target of this probe has not answered the direct ping in time. Ask other members to ping it.
+    /// The target of this probe has not answered the direct ping in time. Ask other members to ping
+    /// it.
     ProbeDirect(u32),
-    /// This node pings a target on behalf of another member, and the target has not answered in time.
-    /// Send that member a nack (a negative answer).
+    /// This node pings a target on behalf of another member, and the target has not answered in
+    /// time. Send that member a nack (a negative answer).
     RelayNack(u32),
     /// End this probe, which this node makes for another member.
     RelayEnd(u32),
@@ -44,7 +47,8 @@ pub(super) enum Timer {
     ForgetDeclined,
 }
 
-/// All running timers. Their number is limited, because each member and each probe has at most a few timers.
+/// All running timers. Their number is limited, because each member and each probe has at most a
+/// few timers.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     due_at: BTreeMap<Timer, Instant>,
@@ -52,7 +56,8 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Starts a timer that fires at the time `at`. If the timer is already running, this function moves it to `at`.
+    /// Starts a timer that fires at the time `at`. If the timer is already running, this function
+    /// moves it to `at`.
     pub(super) fn set(&mut self, timer: Timer, at: Instant) {
         self.cancel(&timer);
         self.due_at.insert(timer.clone(), at);
@@ -75,7 +80,8 @@ impl Timers {
         self.queue.first().map(|(at, _)| *at)
     }
 
-    /// Removes and returns the earliest timer whose time has come. Returns `None` if no timer is due.
+    /// Removes and returns the earliest timer whose time has come. Returns `None` if no timer is
+    /// due.
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<Timer> {
         if self.next()? > now {
             return None;

@@ -1,73 +1,84 @@
 //! Events of applications: small signed messages that all members deliver.
 //!
-//! This file decides which events are new, and gossips them. The module `cluster` also pushes them over the connections,
-//! which is faster.
+//! This file decides which events are new, and gossips them. The module `cluster` also pushes them
+//! over the connections, which is faster.
 //!
-//! The *origin* of an event is the node that created the event. If a node restarts, its new process has a new boot id.
-//! Each process numbers its events from 1. Each event also has a *Lamport time*, which is a number that orders the
-//! events of different nodes. Usually, it is higher than the times of all events that the origin has received before.
+//! The *origin* of an event is the node that created the event. If a node restarts, its new process
+//! has a new boot id. Each process numbers its events from 1. Each event also has a *Lamport time*,
+//! which is a number that orders the events of different nodes. Usually, it is higher than the
+//! times of all events that the origin has received before.
 //!
-//! **At most once.** This node delivers each event at most one time, even if an attacker sends the event again. For
-//! this purpose, this node has a [`Window`] for each process. The window stores which of the last [`WINDOW`] event
-//! numbers this node has received. This node refuses an event in these cases:
+//! **At most once.** This node delivers each event at most one time, even if an attacker sends the
+//! event again. For this purpose, this node has a [`Window`] for each process. The window stores
+//! which of the last [`WINDOW`] event numbers this node has received. This node refuses an event in
+//! these cases:
 //!
 //! - This node has received the same number before.
 //! - The number is too old for the window.
 //! - The event has a different boot id than the origin's record in the member table.
 //! - The origin is dead, has left or is unknown.
 //!
-//! The caller first calls [`Swim::is_new_event`], and then verifies the signatures of new events. So repeated events
-//! cost no verification.
+//! The caller first calls [`Swim::is_new_event`], and then verifies the signatures of new events.
+//! So repeated events cost no verification.
 //!
-//! **Restarts.** This node keeps windows for two processes of each origin. One window is not enough in this case:
+//! **Restarts.** This node keeps windows for two processes of each origin. One window is not enough
+//! in this case:
 //!
 //! 1. The origin restarts. This node delivers some events of the new process.
-//! 2. Another member sends a record that the old process signed. If this record has the higher version number, this
-//!    node believes it. This node then refuses the events of the new process.
-//! 3. The new process signs a record with an even higher version number. This node accepts its events again.
+//! 2. Another member sends a record that the old process signed. If this record has the higher
+//!    version number, this node believes it. This node then refuses the events of the new process.
+//! 3. The new process signs a record with an even higher version number. This node accepts its
+//!    events again.
 //!
-//! With only one window for each origin, the old process's window could replace the new process's window in step 2.
-//! After step 3, this node could then deliver the events from step 1 a second time.
+//! With only one window for each origin, the old process's window could replace the new process's
+//! window in step 2. After step 3, this node could then deliver the events from step 1 a second
+//! time.
 //!
-//! **Forgotten processes.** This node cannot keep the windows of all processes forever. From all removed windows
-//! together, it keeps only one number: the highest Lamport time of their delivered events. If a process without a
-//! window sends an event, this node may have delivered that event before. So this node refuses the event if its Lamport
-//! time is not higher than the stored number.
+//! **Forgotten processes.** This node cannot keep the windows of all processes forever. From all
+//! removed windows together, it keeps only one number: the highest Lamport time of their delivered
+//! events. If a process without a window sends an event, this node may have delivered that event
+//! before. So this node refuses the event if its Lamport time is not higher than the stored number.
 //!
-//! Sometimes, this rule also refuses new events. If an origin has missed events of other members, its Lamport times can
-//! be too low. This node then refuses the origin's new events, until the origin hears of the missed events.
+//! Sometimes, this rule also refuses new events. If an origin has missed events of other members,
+//! its Lamport times can be too low. This node then refuses the origin's new events, until the
+//! origin hears of the missed events.
 //!
-//! **New members.** This node delivers no events from before it joined, even if another member sends them again. When a
-//! peer adds this node to its member table, the peer notes the number of its own last event. The peer sends that number
-//! and its Lamport time in a message called [`EventClock`]: at the start of a connection and with each sync. This node
-//! refuses the peer's events up to that number. It accepts later events, even if the peer created them before the
-//! connection started.
+//! **New members.** This node delivers no events from before it joined, even if another member
+//! sends them again. When a peer adds this node to its member table, the peer notes the number of
+//! its own last event. The peer sends that number and its Lamport time in a message
+//! called [`EventClock`]: at the start of a connection and with each sync. This node refuses the
+//! peer's events up to that number. It accepts later events, even if the peer created them before
+//! the connection started.
 //!
-//! Some origins have not sent their [`EventClock`] to this node yet. For these origins, this node uses the Lamport time
-//! in the first [`EventClock`] that it has received from any peer. This node refuses their events up to that time.
+//! Some origins have not sent their [`EventClock`] to this node yet. For these origins, this node
+//! uses the Lamport time in the first [`EventClock`] that it has received from any peer. This node
+//! refuses their events up to that time.
 //!
-//! **Repair.** Gossip does not reach every member. In a big cluster where each member sends an event `r` times, a
-//! member misses it with a probability of about `exp(-r)`. But members also ask each other for missing records from
-//! time to time, in a *sync*. Each sync also contains the events of the last two sync intervals, up to 64 KiB. So a
-//! member gets the events that it has missed, even after a short network failure. One sync is not always enough,
-//! because the other member can have missed the same event. So the next sync goes to a different member.
+//! **Repair.** Gossip does not reach every member. In a big cluster where each member sends an
+//! event `r` times, a member misses it with a probability of about `exp(-r)`. But members also ask
+//! each other for missing records from time to time, in a *sync*. Each sync also contains the
+//! events of the last two sync intervals, up to 64 KiB. So a member gets the events that it has
+//! missed, even after a short network failure. One sync is not always enough, because the other
+//! member can have missed the same event. So the next sync goes to a different member.
 //!
-//! **The Lamport clock.** Each node has a Lamport clock, which is the highest Lamport time that the node knows. Each
-//! received event can advance the clock, but by at most [`MAX_LAMPORT_STEP`]. So a member that sends a false time
-//! cannot move the clock to its maximum. If a false time advances the clocks of only some members, the other clocks
-//! soon catch up. They follow the times in later events.
+//! **The Lamport clock.** Each node has a Lamport clock, which is the highest Lamport time that the
+//! node knows. Each received event can advance the clock, but by at most [`MAX_LAMPORT_STEP`]. So a
+//! member that sends a false time cannot move the clock to its maximum. If a false time advances
+//! the clocks of only some members, the other clocks soon catch up. They follow the times in later
+//! events.
 //!
-//! This node delivers an event even if its time is more than [`MAX_LAMPORT_STEP`] ahead of the clock, because the
-//! signature is valid. But this node does not store such a time in the window. Otherwise, a false time could become the
-//! number that this node keeps for forgotten processes. This node would then refuse the events of every process without
-//! a window.
+//! This node delivers an event even if its time is more than [`MAX_LAMPORT_STEP`] ahead of the
+//! clock, because the signature is valid. But this node does not store such a time in the window.
+//! Otherwise, a false time could become the number that this node keeps for forgotten processes.
+//! This node would then refuse the events of every process without a window.
 //!
-//! **Spreading.** Events have their own queue. The maximum number of transmissions is the same for an event and for a
-//! piece of membership news. The events with the fewest transmissions go first, and among these, the oldest. If
-//! membership news is also waiting, each datagram gives the events a credit: a quarter of the datagram's size. An event
-//! that is larger than this credit waits until the credits of several datagrams are enough (deficit round robin,
-//! Shreedhar and Varghese 1995). Events also get the space that membership news does not use. So neither queue can
-//! block the other.
+//! **Spreading.** Events have their own queue. The maximum number of transmissions is the same for
+//! an event and for a piece of membership news. The events with the fewest transmissions go first,
+//! and among these, the oldest. If membership news is also waiting, each datagram gives the events
+//! a credit: a quarter of the datagram's size. An event that is larger than this credit waits until
+//! the credits of several datagrams are enough (deficit round robin, Shreedhar and Varghese 1995).
+//! Events also get the space that membership news does not use. So neither queue can block the
+//! other.
 
 use std::{
     cmp::Reverse,
@@ -91,33 +102,35 @@ use super::{
 /// The number of bytes that a signature and its protobuf fields add to an event.
 const SIGNATURE_OVERHEAD_BYTES: usize = 72 + 8;
 
-/// Queued events can overtake each other. So the anti-replay window must cover a full queue at the origin plus one at a
-/// forwarding member.
+/// Queued events can overtake each other. So the anti-replay window must cover a full queue at the
+/// origin plus one at a forwarding member.
 const _: () = assert!((MAX_OWN_PENDING + MAX_PENDING_PER_ORIGIN) as u64 <= WINDOW);
 
-/// The maximum number of replay windows for each origin (a node that creates events). Each window detects the repeated
-/// events of one process of that node. The paragraph *Restarts* at the top of this file explains why one window is not
-/// enough.
+/// The maximum number of replay windows for each origin (a node that creates events). Each window
+/// detects the repeated events of one process of that node. The paragraph *Restarts* at the top of
+/// this file explains why one window is not enough.
 const MAX_PROCESSES: usize = 2;
 
-/// The maximum number of this node's own events that wait to be gossiped, and so the largest burst. At this limit, a
-/// new event replaces one that gossip has sent `MIN_OWN_TRANSMITS` times, or else is refused. For a high sustained
-/// rate, send messages through an [`App`](crate::App) instead.
+/// The maximum number of this node's own events that wait to be gossiped, and so the largest burst.
+/// At this limit, a new event replaces one that gossip has sent `MIN_OWN_TRANSMITS` times, or else
+/// is refused. For a high sustained rate, send messages through an [`App`](crate::App) instead.
 pub const MAX_OWN_PENDING: usize = 1_024;
 
-/// How often this node gossips an event of its own before a new one may replace it. Those who have it gossip it too.
-/// Without replacing, a full burst would block new events for minutes, because all its events finish together.
+/// How often this node gossips an event of its own before a new one may replace it. Those who have
+/// it gossip it too. Without replacing, a full burst would block new events for minutes, because
+/// all its events finish together.
 const MIN_OWN_TRANSMITS: u32 = 2;
 
-/// Replaces [`MAX_OWN_PENDING`] while a live member is older than [`WIDE_WINDOW_VERSION`]. Its anti-replay window covers
-/// only 128 numbers, so it would refuse the events of a larger burst that others have overtaken.
+/// Replaces [`MAX_OWN_PENDING`] while a live member is older than [`WIDE_WINDOW_VERSION`]. Its
+/// anti-replay window covers only 128 numbers, so it would refuse the events of a larger burst that
+/// others have overtaken.
 const MAX_OWN_PENDING_WITH_OLD_MEMBERS: usize = 64;
 
 /// The first protocol version whose anti-replay window covers [`WINDOW`] numbers.
 const WIDE_WINDOW_VERSION: u32 = 3;
 
-/// The maximum number of queued events from one other node. If that node exceeds the limit, the queue drops one of that
-/// node's events: the one that has been sent most often.
+/// The maximum number of queued events from one other node. If that node exceeds the limit, the
+/// queue drops one of that node's events: the one that has been sent most often.
 const MAX_PENDING_PER_ORIGIN: usize = MAX_OWN_PENDING;
 
 /// The maximum number of events in the gossip queue, from all nodes together (at most 2 MiB). If
@@ -125,8 +138,9 @@ const MAX_PENDING_PER_ORIGIN: usize = MAX_OWN_PENDING;
 /// added even then.
 pub const MAX_PENDING: usize = 2 * MAX_PENDING_PER_ORIGIN;
 
-/// The maximum total size of the recent events that this node keeps, in bytes. Each sync sends these events over the
-/// control stream of a connection. With this limit, they fill at most a quarter of that stream's send queue.
+/// The maximum total size of the recent events that this node keeps, in bytes. Each sync sends
+/// these events over the control stream of a connection. With this limit, they fill at most a
+/// quarter of that stream's send queue.
 const MAX_RECENT_BYTES: usize = 64 * 1_024;
 
 /// An estimate of the memory that each recent event needs besides its payload and signature, in
@@ -137,12 +151,13 @@ const RECENT_OVERHEAD_BYTES: usize = 100;
 /// `1 / SHARE` of the bytes on average.
 const SHARE: usize = 4;
 
-/// The maximum step by which one received Lamport time can advance this node's clock. No real cluster sends so many
-/// events that a clock needs a larger step. A malicious member would have to send a billion forged timestamps to
-/// move the clock to [`MAX_LAMPORT`].
+/// The maximum step by which one received Lamport time can advance this node's clock. No real
+/// cluster sends so many events that a clock needs a larger step. A malicious member would have to
+/// send a billion forged timestamps to move the clock to [`MAX_LAMPORT`].
 const MAX_LAMPORT_STEP: u64 = 1 << 32;
 
-/// The maximum value of the Lamport clock. The value is so low that additions to the clock never overflow.
+/// The maximum value of the Lamport clock. The value is so low that additions to the clock never
+/// overflow.
 const MAX_LAMPORT: u64 = 1 << 62;
 
 /// Shows whether an event is new, or why this node refuses the event.
@@ -171,14 +186,14 @@ struct Window {
     /// The highest Lamport time of the delivered events of the process `boot`. A time that was more
     /// than `MAX_LAMPORT_STEP` ahead of this node's Lamport clock does not count.
     delivered: u64,
-    /// The window refuses events up to this Lamport time. They may be from before this node joined, or
-    /// duplicates from a window that this node has removed.
+    /// The window refuses events up to this Lamport time. They may be from before this node joined,
+    /// or duplicates from a window that this node has removed.
     floor: u64,
 }
 
 impl Window {
-    /// Creates a window for the process `boot`, which numbers its events from 1. The window refuses the events 1 to
-    /// `highest`, and all events whose Lamport time is at most `floor`.
+    /// Creates a window for the process `boot`, which numbers its events from 1. The window refuses
+    /// the events 1 to `highest`, and all events whose Lamport time is at most `floor`.
     fn new(boot: BootId, highest: u64, floor: u64) -> Self {
         Self {
             boot,
@@ -219,8 +234,8 @@ struct Rank {
 pub(super) struct EventQueue {
     pieces: BTreeMap<Rank, Piece>,
     serial: u64,
-    /// How many bytes of events may go into the next datagram ahead of membership news. Unused credit
-    /// carries over to later datagrams.
+    /// How many bytes of events may go into the next datagram ahead of membership news. Unused
+    /// credit carries over to later datagrams.
     credit: usize,
 }
 
@@ -252,8 +267,8 @@ impl EventQueue {
         );
     }
 
-    /// Makes room in the queue for a new event of `origin`. Removes and returns an older event if the
-    /// queue is full or has too many events of `origin`. Otherwise returns `None`.
+    /// Makes room in the queue for a new event of `origin`. Removes and returns an older event if
+    /// the queue is full or has too many events of `origin`. Otherwise returns `None`.
     fn make_room(&mut self, origin: &NodeId, me: &NodeId) -> Option<Piece> {
         let crowded = if self.count_of(origin) >= MAX_PENDING_PER_ORIGIN {
             origin.clone()
@@ -299,7 +314,8 @@ impl EventQueue {
         self.pieces.is_empty()
     }
 
-    /// Appends events and membership news to a datagram. Calls `others` to append the membership news.
+    /// Appends events and membership news to a datagram. Calls `others` to append the membership
+    /// news.
     pub(super) fn fill_around(
         &mut self,
         out: &mut Vec<u8>,
@@ -308,9 +324,9 @@ impl EventQueue {
         others: impl FnOnce(&mut Vec<u8>),
     ) {
         let mut sent = Vec::new();
-        // Events may use `credit` bytes before the membership news is added. Each datagram adds to the
-        // credit. The cap of one datagram keeps events from saving up credit and then filling several
-        // datagrams in a row.
+        // Events may use `credit` bytes before the membership news is added. Each datagram adds to
+        // the credit. The cap of one datagram keeps events from saving up credit and then filling
+        // several datagrams in a row.
         self.credit = (self.credit + max_bytes / SHARE).min(max_bytes);
         self.credit -= self.fill(out, max_bytes, self.credit, &mut sent);
         others(out);
@@ -327,8 +343,9 @@ impl EventQueue {
         }
     }
 
-    /// Moves events from the queue to `sent`, and appends them to the datagram `out`. Adds at most `budget` bytes, and
-    /// never makes the datagram larger than `max_bytes`. Returns the number of added bytes.
+    /// Moves events from the queue to `sent`, and appends them to the datagram `out`. Adds at most
+    /// `budget` bytes, and never makes the datagram larger than `max_bytes`. Returns the number of
+    /// added bytes.
     fn fill(
         &mut self,
         out: &mut Vec<u8>,
@@ -342,8 +359,9 @@ impl EventQueue {
         for (rank, piece) in &self.pieces {
             let bytes = piece.encoded.len();
             let is_full = sent.len() + taken.len() == MAX_EVENTS || passed_over == MAX_PASSED_OVER;
-            // Stops at the first event that exceeds `budget`. If smaller events could overtake it, they would use up
-            // the budget in each datagram, and the large event might wait forever.
+            // Stops at the first event that exceeds `budget`. If smaller events could overtake it,
+            // they would use up the budget in each datagram, and the large event might wait
+            // forever.
             if is_full || out.len() - before + bytes > budget {
                 break;
             }
@@ -362,23 +380,24 @@ impl EventQueue {
     }
 }
 
-/// This node's state for events of applications: the Lamport clock, the anti-replay windows, the events to send, and
-/// the recent events.
+/// This node's state for events of applications: the Lamport clock, the anti-replay windows, the
+/// events to send, and the recent events.
 #[derive(Debug, Default)]
 pub(super) struct UserEvents {
     lamport: u64,
     /// The number of this node's last own event.
     number: u64,
-    /// The Lamport time in the first [`EventClock`] that this node received. Events up to this time may
-    /// date from before this node joined. This node refuses such an event, unless `windows` already has
-    /// a duplicate filter for the process that created it.
+    /// The Lamport time in the first [`EventClock`] that this node received. Events up to this time
+    /// may date from before this node joined. This node refuses such an event, unless `windows`
+    /// already has a duplicate filter for the process that created it.
     floor: Option<u64>,
-    /// The highest Lamport time that this node delivered from the processes that it has removed from
-    /// `windows`. Events up to this time may be duplicates. So this node refuses them, unless `windows`
-    /// has an entry for the process that created them. Never higher than `lamport`.
+    /// The highest Lamport time that this node delivered from the processes that it has removed
+    /// from `windows`. Events up to this time may be duplicates. So this node refuses them, unless
+    /// `windows` has an entry for the process that created them. Never higher than `lamport`.
     forgotten: u64,
-    /// The duplicate filters (*windows*) that record which events have arrived. Each node that creates
-    /// events has one window per process: at most [`MAX_PROCESSES`] windows, the oldest first.
+    /// The duplicate filters (*windows*) that record which events have arrived. Each node that
+    /// creates events has one window per process: at most [`MAX_PROCESSES`] windows, the oldest
+    /// first.
     windows: BTreeMap<NodeId, Vec<Window>>,
     /// For each member, the number of this node's last event at the time when the member joined or
     /// restarted. The member delivers only later events of this node. A missing entry means 0.
@@ -403,9 +422,9 @@ impl UserEvents {
         self.came_after.remove(node);
     }
 
-    /// Returns the duplicate filter (*window*) for one process of the node `origin`. The argument `new` is a fresh
-    /// window with that process's boot id. If the process has no window yet, stores `new`. If `origin` then has too
-    /// many windows, removes the oldest one.
+    /// Returns the duplicate filter (*window*) for one process of the node `origin`. The argument
+    /// `new` is a fresh window with that process's boot id. If the process has no window yet,
+    /// stores `new`. If `origin` then has too many windows, removes the oldest one.
     fn window_or(&mut self, origin: &NodeId, new: Window) -> &mut Window {
         let windows = self.windows.entry(origin.clone()).or_default();
         if let Some(place) = windows.iter().position(|window| window.boot == new.boot) {
@@ -421,8 +440,8 @@ impl UserEvents {
         &mut windows[place]
     }
 
-    /// Notes that the member `node` has just joined or restarted. Stores the number of this node's last event, so that
-    /// the member's new process gets only later events.
+    /// Notes that the member `node` has just joined or restarted. Stores the number of this node's
+    /// last event, so that the member's new process gets only later events.
     pub(super) fn on_came(&mut self, node: &NodeId) {
         if self.number == 0 {
             self.came_after.remove(node);
@@ -431,7 +450,8 @@ impl UserEvents {
         }
     }
 
-    /// Returns the Lamport time up to which this node refuses the events of a process that has sent no [`EventClock`].
+    /// Returns the Lamport time up to which this node refuses the events of a process that has sent
+    /// no [`EventClock`].
     fn floor_without_clock(&self) -> u64 {
         self.floor.unwrap_or(0).max(self.forgotten)
     }
@@ -446,8 +466,8 @@ impl UserEvents {
         }
     }
 
-    /// Advances this node's clock to the Lamport time of another node, but by at most [`MAX_LAMPORT_STEP`]. Returns
-    /// false if the other time is further ahead than this step.
+    /// Advances this node's clock to the Lamport time of another node, but by at most
+    /// [`MAX_LAMPORT_STEP`]. Returns false if the other time is further ahead than this step.
     fn witness(&mut self, lamport: u64) -> bool {
         let reach = (self.lamport + MAX_LAMPORT_STEP).min(MAX_LAMPORT);
         self.lamport = self.lamport.max(lamport.min(reach));
@@ -469,13 +489,13 @@ impl Recent {
 
 impl Swim {
     /// Creates the next event of this node. The caller signs the event and passes it to
-    /// [`handle_user_event`](Self::handle_user_event). The caller can also drop the event. The event's number then
-    /// stays unused, which does no harm.
+    /// [`handle_user_event`](Self::handle_user_event). The caller can also drop the event. The
+    /// event's number then stays unused, which does no harm.
     ///
     /// # Errors
     ///
-    /// Returns [`EventError`] if the event exceeds a limit or if this node is leaving. Also returns an error if too
-    /// many events of this node are waiting.
+    /// Returns [`EventError`] if the event exceeds a limit or if this node is leaving. Also returns
+    /// an error if too many events of this node are waiting.
     pub fn prepare_event(
         &mut self,
         name: &str,
@@ -508,8 +528,8 @@ impl Swim {
             return Err(EventError::TooLarge { bytes, max });
         }
 
-        // Rounds the timeout down to whole milliseconds, because the encoded event contains only milliseconds.
-        // Otherwise this node would use a different timeout than the other nodes.
+        // Rounds the timeout down to whole milliseconds, because the encoded event contains only
+        // milliseconds. Otherwise this node would use a different timeout than the other nodes.
         if let Some(query) = &mut event.query {
             let ms = u64::try_from(query.timeout.as_millis()).unwrap_or(u64::MAX);
             query.timeout = Duration::from_millis(ms);
@@ -533,8 +553,8 @@ impl Swim {
                 && self.user_events.queue.most_transmits(&self.id) < MIN_OWN_TRANSMITS)
     }
 
-    /// Returns whether this node would deliver the event if its signature is valid. The function does not verify the
-    /// signature, so a call is cheap. Counts each refused event.
+    /// Returns whether this node would deliver the event if its signature is valid. The function
+    /// does not verify the signature, so a call is cheap. Counts each refused event.
     pub fn is_new_event(&mut self, event: &UserEvent) -> bool {
         match self.classify(event) {
             Class::New => return true,
@@ -545,8 +565,9 @@ impl Swim {
         false
     }
 
-    /// Delivers an event to this node's applications and sends it to other members. The caller has verified or created
-    /// the signature. Does nothing and returns false if the event is not [new](Self::is_new_event).
+    /// Delivers an event to this node's applications and sends it to other members. The caller has
+    /// verified or created the signature. Does nothing and returns false if the event is not
+    /// [new](Self::is_new_event).
     pub fn handle_user_event(&mut self, now: Instant, verified: VerifiedEvent) -> bool {
         if self.classify(&verified.event) != Class::New {
             return false;
@@ -560,8 +581,8 @@ impl Swim {
         let window = events.window_or(&event.origin, new);
         window.numbers.mark(event.number);
 
-        // Does not store a Lamport time that is too far ahead of this node's clock. Otherwise, one false time could
-        // later make this node refuse valid events as too old.
+        // Does not store a Lamport time that is too far ahead of this node's clock. Otherwise, one
+        // false time could later make this node refuse valid events as too old.
         if is_plausible {
             window.delivered = window.delivered.max(event.lamport);
         }
@@ -581,7 +602,8 @@ impl Swim {
         true
     }
 
-    /// Returns the recent events, which this node sends again in each sync. The oldest event comes first.
+    /// Returns the recent events, which this node sends again in each sync. The oldest event comes
+    /// first.
     pub fn recent_events(&mut self, now: Instant) -> impl Iterator<Item = &VerifiedEvent> {
         let keep = self.config.sync_every(self.members.live()) * 2;
         let events = &mut self.user_events;
@@ -598,8 +620,8 @@ impl Swim {
     /// Returns the event clock to send to `peer`. It tells the peer which of this node's events to
     /// ignore, because they were created before the peer joined.
     ///
-    /// `boot` is the peer's boot id. If no live member has this name and boot id, the peer must ignore
-    /// all events that this node has created so far.
+    /// `boot` is the peer's boot id. If no live member has this name and boot id, the peer must
+    /// ignore all events that this node has created so far.
     pub fn event_clock(&self, peer: &NodeId, boot: Option<BootId>) -> EventClock {
         let events = &self.user_events;
         let is_known = self
@@ -823,7 +845,8 @@ mod tests {
             Ok(())
         }
 
-        /// Moves the clock forward by `time` and fires all timers that become due. Datagrams arrive immediately.
+        /// Moves the clock forward by `time` and fires all timers that become due. Datagrams arrive
+        /// immediately.
         fn run(&mut self, time: Duration) {
             let until = self.now + time;
             loop {
@@ -1115,8 +1138,9 @@ mod tests {
         let mut now = net.now;
         let core = net.core("n0");
         core.handle_user_event(now, event("n1", 1, 1, 5));
-        // n0 must not remember the Lamport time `u64::MAX`, which is too far ahead of its own clock.
-        // Otherwise, once n0 had forgotten n1, it would refuse every new event of n1 as too old.
+        // n0 must not remember the Lamport time `u64::MAX`, which is too far ahead of its own
+        // clock. Otherwise, once n0 had forgotten n1, it would refuse every new event of n1 as too
+        // old.
         core.handle_user_event(now, event("n1", 1, 2, u64::MAX));
         let mut left = own_record(id("n1"), 1, 2).record.clone();
         left.left = true;
@@ -1129,8 +1153,9 @@ mod tests {
             core.is_new_event(&event(origin, 1, number, lamport).event)
         };
         assert!(!is_new(core, "n1", 1, 5), "by gossip");
-        // n1 does not know that n0 has forgotten it and added it again. So it sends `number: 0`, which
-        // tells n0 to skip none of n1's events. n0 must still refuse the event that it has already seen.
+        // n1 does not know that n0 has forgotten it and added it again. So it sends `number: 0`,
+        // which tells n0 to skip none of n1's events. n0 must still refuse the event that it has
+        // already seen.
         let clock = EventClock {
             boot: vec![1; 16],
             lamport: 5,
@@ -1150,8 +1175,9 @@ mod tests {
         let is_new = |core: &mut Swim, origin, boot, number, lamport| {
             core.is_new_event(&event(origin, boot, number, lamport).event)
         };
-        // n1 runs with boot id 9. n2 sends n0 a record of an earlier process of n1 (boot id 8). n0 accepts
-        // it, because its incarnation is higher. Then n1 overrides it with an even higher incarnation.
+        // n1 runs with boot id 9. n2 sends n0 a record of an earlier process of n1 (boot id 8). n0
+        // accepts it, because its incarnation is higher. Then n1 overrides it with an even higher
+        // incarnation.
         core.handle_record(now, own_record(id("n1"), 9, 2));
         core.handle_user_event(now, event("n1", 9, 1, 5));
         core.handle_user_event(now, event("n1", 9, 3, 6));
@@ -1168,8 +1194,9 @@ mod tests {
         assert!(!is_new(core, "n1", 9, 3, 6));
         assert!(is_new(core, "n1", 9, 2, 6), "it was not heard");
         assert!(is_new(core, "n1", 9, 4, 7), "emitted since");
-        // n1 restarts twice. n0 keeps only two replay windows per node, so it drops the one for boot id 9.
-        // n0 must still refuse the events of boot id 9 that it has delivered, even after an `EventClock`.
+        // n1 restarts twice. n0 keeps only two replay windows per node, so it drops the one for
+        // boot id 9. n0 must still refuse the events of boot id 9 that it has delivered, even after
+        // an `EventClock`.
         for (boot, incarnation) in [(10, 5), (11, 6)] {
             core.handle_record(now, own_record(id("n1"), boot, incarnation));
             core.handle_user_event(now, event("n1", boot, 1, 6 + u64::from(boot)));
@@ -1198,7 +1225,8 @@ mod tests {
             net.run(5 * SECOND);
         }
         // `clock.number` is the number of n0's last event before n2 joined with the boot id `life`.
-        // It is 0 for boot id 1, a member from the start. It is 5 for boot id 9, which joins only now.
+        // It is 0 for boot id 1, a member from the start. It is 5 for boot id 9, which joins only
+        // now.
         let of_life = |net: &mut Net, life| {
             let clock = net
                 .core("n0")
@@ -1246,8 +1274,8 @@ mod tests {
         late.handle_event_clock(&id("n0"), &clock);
         assert!(!late.is_new_event(&event("n0", 1, 1, 1).event), "before");
         assert!(late.is_new_event(&event("n0", 1, 2, 2).event), "between");
-        // n9 restarts, and n0 treats it as a new member. So the new clock tells n9 to refuse both of n0's
-        // earlier events.
+        // n9 restarts, and n0 treats it as a new member. So the new clock tells n9 to refuse both
+        // of n0's earlier events.
         net.core("n0")
             .handle_record(now, own_record(id("n9"), 8, 2));
         let clock = net.core("n0").event_clock(&id("n9"), Some(BootId([8; 16])));
@@ -1272,8 +1300,8 @@ mod tests {
         assert_eq!(core.user_events.lamport, 2 * MAX_LAMPORT_STEP);
         assert!(core.is_new_event(&event("n1", 1, 2, 2).event));
         assert!(core.is_new_event(&event("n2", 1, 1, 1).event));
-        // n2 sends the highest possible event number, so n0 (`core`) refuses lower numbers from n2 as too
-        // old. The events of n1 are not affected.
+        // n2 sends the highest possible event number, so n0 (`core`) refuses lower numbers from n2
+        // as too old. The events of n1 are not affected.
         core.handle_user_event(now, event("n2", 1, u64::MAX, 1));
         assert!(!core.is_new_event(&event("n2", 1, 1, 1).event));
         let ahead = 3 * MAX_LAMPORT_STEP;
@@ -1405,9 +1433,9 @@ mod tests {
         assert_eq!(core.counters().events_dropped, received - pending);
     }
 
-    /// Fills `datagrams` datagrams of 1,000 bytes from a queue of events, each of `event_bytes` bytes.
-    /// If `others` is true, other news takes all the room that the events leave. Returns the total
-    /// bytes of events and the total bytes of other news.
+    /// Fills `datagrams` datagrams of 1,000 bytes from a queue of events, each of `event_bytes`
+    /// bytes. If `others` is true, other news takes all the room that the events leave. Returns the
+    /// total bytes of events and the total bytes of other news.
     fn shares(event_bytes: usize, others: bool, datagrams: usize) -> (usize, usize) {
         let mut events = EventQueue::default();
         for _ in 0..10_000 {

@@ -1,55 +1,65 @@
 //! Verdicts: this node decides whether a member is suspect, dead or alive.
 //!
-//! A member becomes a suspect if it does not answer this node's probe, or if another member accuses it. The suspect
-//! can *refute* the suspicion: it signs a newer record, and is then alive again. This node declares the suspect dead
-//! when both of these conditions are true:
+//! A member becomes a suspect if it does not answer this node's probe, or if another member accuses
+//! it. The suspect can *refute* the suspicion: it signs a newer record, and is then alive again.
+//! This node declares the suspect dead when both of these conditions are true:
 //!
 //! - The suspicion time is over.
 //! - This node's own latest probe of the suspect has failed.
 //!
-//! The module `suspicion` contains the rules for the suspicion time. The module `explain` stores what happens during
-//! each suspicion.
+//! The module `suspicion` contains the rules for the suspicion time. The module `explain` stores
+//! what happens during each suspicion.
 //!
-//! **Accusations.** Accusations by further members *confirm* a suspicion, and each confirmation shortens it. If
-//! another member declares the suspect dead, the suspicion also becomes shorter. Some accusations do not count:
+//! **Accusations.** Accusations by further members *confirm* a suspicion, and each confirmation
+//! shortens it. If another member declares the suspect dead, the suspicion also becomes shorter.
+//! Some accusations do not count:
 //!
-//! - An accusation can confirm a suspicion only if it comes directly from the accuser. Otherwise one member could
-//!   invent many accusers. An accusation that another member passes on can only begin a suspicion.
-//! - Each accusation names the incarnation (version number) of the accused member's record. The accusation counts
-//!   only if this node has stored the same incarnation. Nobody signs accusations, so a liar could otherwise invent an
-//!   incarnation that is too high to refute.
+//! - An accusation can confirm a suspicion only if it comes directly from the accuser. Otherwise
+//!   one member could invent many accusers. An accusation that another member passes on can only
+//!   begin a suspicion.
+//! - Each accusation names the incarnation (version number) of the accused member's record. The
+//!   accusation counts only if this node has stored the same incarnation. Nobody signs accusations,
+//!   so a liar could otherwise invent an incarnation that is too high to refute.
 //! - Accusations by a member that is dead or has left do not count.
 //!
-//! **Vetoes.** If a member has answered over its connection within the last probe interval, this answer is a *veto*.
-//! Accusations then begin no suspicion of that member, and statements that it is dead do not shorten a suspicion. This
-//! node does not forward these accusations. Instead, it tells the accused member, which can then refute them.
+//! **Vetoes.** If a member has answered over its connection within the last probe interval, this
+//! answer is a *veto*. Accusations then begin no suspicion of that member, and statements that it
+//! is dead do not shorten a suspicion. This node does not forward these accusations. Instead, it
+//! tells the accused member, which can then refute them.
 //!
-//! **Corrections.** Sometimes a member accuses another member that has left, or that this node has already declared
-//! dead. This node then sends a correction to the accuser, but at most one in each gossip interval. If the accuser
-//! has an old record of the accused member, the correction contains the latest record.
+//! **Corrections.** Sometimes a member accuses another member that has left, or that this node has
+//! already declared dead. This node then sends a correction to the accuser, but at most one in each
+//! gossip interval. If the accuser has an old record of the accused member, the correction contains
+//! the latest record.
 //!
-//! **False alarms.** A *false alarm* is an accusation that began a suspicion, and that the accused member then refuted.
-//! The usual cause is that the accuser itself loses datagrams. Such an accuser could turn healthy members into suspects
-//! again and again. So after two recent false alarms, new accusations by that accuser begin no suspicion. This node
-//! also does not forward them. Instead, this node tells the accused member and immediately probes it. If the accusation
-//! is true, this probe is the only delay in detecting the failure.
+//! **False alarms.** A *false alarm* is an accusation that began a suspicion, and that the accused
+//! member then refuted. The usual cause is that the accuser itself loses datagrams. Such an accuser
+//! could turn healthy members into suspects again and again. So after two recent false alarms, new
+//! accusations by that accuser begin no suspicion. This node also does not forward them. Instead,
+//! this node tells the accused member and immediately probes it. If the accusation is true, this
+//! probe is the only delay in detecting the failure.
 //!
-//! An attacker can forge false alarms, so that this node distrusts an honest member. The harm is small: that member's
-//! accusations still confirm suspicions, and still count if they arrive in a *sync* (a transfer of member entries).
+//! An attacker can forge false alarms, so that this node distrusts an honest member. The harm is
+//! small: that member's accusations still confirm suspicions, and still count if they arrive in a
+//! *sync* (a transfer of member entries).
 //!
-//! An accusation in a sync never counts as a false alarm, because the sender may only be repeating what it has heard.
+//! An accusation in a sync never counts as a false alarm, because the sender may only be repeating
+//! what it has heard.
 //!
-//! **Large clusters.** A cluster is *large* if it has more members than this node can have connections. This node is
-//! then connected to few members. So it rarely gets the ICMP "port unreachable" that shows that a crashed member's port
-//! is closed. These rules apply:
+//! **Large clusters.** A cluster is *large* if it has more members than this node can have
+//! connections. This node is then connected to few members. So it rarely gets the ICMP "port
+//! unreachable" that shows that a crashed member's port is closed. These rules apply:
 //!
-//! - This node ignores a failed probe of a new member to which it has never been connected. A member counts as new for
-//!   the time `Config::tombstone` (see `on_probe_failed`).
-//! - Only a few members hear an accusation. They tell the suspect, but do not pass the accusation on.
-//! - Only the statement "the suspect is dead" spreads to all members. A member sends this statement when it declares
-//!   the suspect dead. If the suspect's port is closed, the member sends it earlier, after one failed probe.
-//! - A member that hears the statement does not believe it at once, but probes the suspect. The member declares the
-//!   suspect dead only if this probe fails and no refutation comes within one probe interval.
+//! - This node ignores a failed probe of a new member to which it has never been connected. A
+//!   member counts as new for the time `Config::tombstone` (see `on_probe_failed`).
+//! - Only a few members hear an accusation. They tell the suspect, but do not pass the accusation
+//!   on.
+//! - Only the statement "the suspect is dead" spreads to all members. A member sends this statement
+//!   when it declares the suspect dead. If the suspect's port is closed, the member sends it
+//!   earlier, after one failed probe.
+//! - A member that hears the statement does not believe it at once, but probes the suspect. The
+//!   member declares the suspect dead only if this probe fails and no refutation comes within one
+//!   probe interval.
 //!
 //! # How long it takes to detect a crash
 //!
@@ -57,69 +67,80 @@
 //!
 //! - `n` is the number of live members.
 //! - `P` is the probe interval.
-//! - `S_min = mult · max(1, log₁₀ n) · P` is the minimum suspicion time. `mult` is `Config::suspicion_mult`.
-//! - `S_max = max_mult · S_min` is the maximum suspicion time. `max_mult` is `Config::suspicion_max_mult`.
-//! - `D` is the time until all members have heard of a suspicion. `D` is a few gossip intervals long.
+//! - `S_min = mult · max(1, log₁₀ n) · P` is the minimum suspicion time. `mult` is
+//!   `Config::suspicion_mult`.
+//! - `S_max = max_mult · S_min` is the maximum suspicion time. `max_mult` is
+//!   `Config::suspicion_max_mult`.
+//! - `D` is the time until all members have heard of a suspicion. `D` is a few gossip intervals
+//!   long.
 //!
-//! The calculation assumes that no host reports a closed port; the next section covers that case. It also assumes that
-//! all members are healthy, and that there were no recent refutations or false alarms. An unhealthy member's probes
-//! take longer: each point of its health score (Lifeguard's local health multiplier) adds `P`. If the crashed member
-//! has recently refuted suspicions, it gets up to four more probes. If the accuser has recently raised false alarms,
-//! each member that hears of the accusation makes one more probe.
+//! The calculation assumes that no host reports a closed port; the next section covers that case.
+//! It also assumes that all members are healthy, and that there were no recent refutations or false
+//! alarms. An unhealthy member's probes take longer: each point of its health score (Lifeguard's
+//! local health multiplier) adds `P`. If the crashed member has recently refuted suspicions, it
+//! gets up to four more probes. If the accuser has recently raised false alarms, each member that
+//! hears of the accusation makes one more probe.
 //!
 //! The members detect a crash in three steps:
 //!
-//! - The time from the crash until a probe fails is at most `(2n − 2) · P`. Each node probes all members one after
-//!   another, and changes their order after each pass. In the worst case, a node probes the member first in one pass,
-//!   and the member then crashes immediately. In the next pass, the crashed member is the last one. The time between
-//!   these two probes is `(2(n − 1) − 1) · P`, and the second probe lasts `P`. With many members, the expected time
-//!   does not grow with `n`: some member begins a probe of the crashed member after `1.6 · P`, and that probe lasts
-//!   `P`.
+//! - The time from the crash until a probe fails is at most `(2n − 2) · P`. Each node probes all
+//!   members one after another, and changes their order after each pass. In the worst case, a node
+//!   probes the member first in one pass, and the member then crashes immediately. In the next
+//!   pass, the crashed member is the last one. The time between these two probes is
+//!   `(2(n − 1) − 1) · P`, and the second probe lasts `P`. With many members, the expected time
+//!   does not grow with `n`: some member begins a probe of the crashed member after `1.6 · P`, and
+//!   that probe lasts `P`.
 //! - The other members hear of the suspicion within the time `D`.
-//! - Each of these members also probes the suspect. This probe is over after at most `S_min / 2 + P`, which is never
-//!   longer than `S_min`. The confirmations have then shortened the suspicion to `S_min`. If all confirmations are
-//!   lost, the suspicion lasts `S_max`.
+//! - Each of these members also probes the suspect. This probe is over after at most
+//!   `S_min / 2 + P`, which is never longer than `S_min`. The confirmations have then shortened the
+//!   suspicion to `S_min`. If all confirmations are lost, the suspicion lasts `S_max`.
 //!
-//! So all members know of the crash after at most `(2n − 2) · P + D + S`. Here, `S` is the suspicion time. If
-//! confirmations arrive, `S` is `S_min`. In the worst case, `S` is `S_max`. If `n < mult`, the cluster is too small for
-//! confirmations, and `S` is always `S_min`.
+//! So all members know of the crash after at most `(2n − 2) · P + D + S`. Here, `S` is the
+//! suspicion time. If confirmations arrive, `S` is `S_min`. In the worst case, `S` is `S_max`. If
+//! `n < mult`, the cluster is too small for confirmations, and `S` is always `S_min`.
 //!
-//! With three members and the `lan` profile, the maximum is 4 s + `D` + 4 s. Without packet loss, `D` is below 0.5 s,
-//! so the maximum is 8.5 s. The expected time is 6 s. With the `local` profile, the maximum is 1 s shorter. With the
-//! `wan` profile, the maximum is 20 s + `D` + 30 s.
+//! With three members and the `lan` profile, the maximum is 4 s + `D` + 4 s. Without packet loss,
+//! `D` is below 0.5 s, so the maximum is 8.5 s. The expected time is 6 s. With the `local` profile,
+//! the maximum is 1 s shorter. With the `wan` profile, the maximum is 20 s + `D` + 30 s.
 //!
 //! # How long it takes if the port is closed
 //!
-//! If a process crashes but its host continues to run, the process's port is closed. Other members continue to send
-//! pings over their connections to the crashed process. The host answers each ping with an ICMP "port unreachable",
-//! called a *report* below. The detection then has four steps:
+//! If a process crashes but its host continues to run, the process's port is closed. Other members
+//! continue to send pings over their connections to the crashed process. The host answers each ping
+//! with an ICMP "port unreachable", called a *report* below. The detection then has four steps:
 //!
-//! - Some member receives the first report. `H` is the time until then. A member sends one ping on each connection in
-//!   every ping interval. This interval is 1 s with up to 10 members, and about 5 s with 50 or more. In a large
-//!   cluster, it is 3.2 s for a member with only 8 connections. But the members ping at different moments, and the
-//!   first ping is enough. So `H` is usually only 0.1 s, or 0.3 s in a large cluster.
-//! - The member that has received the report accuses the crashed member. Every other member then sends a ping over its
-//!   own connection at once. So every member soon receives a report, even if its next regular ping is seconds away.
-//! - Each member immediately probes the crashed member, by datagram and over the connection. It does not ask other
-//!   members to ping the crashed member, because they probe it themselves. The probe lasts
-//!   `Q = max(timeout, P − timeout)`, where `timeout` is `Config::probe_timeout`.
-//! - Each member accuses the crashed member in its own datagrams, so each accusation counts as a confirmation. With
-//!   the `lan` profile, each member sends its news to three members five times per second. Two confirmations are
-//!   enough, and they arrive after two or three of these rounds. The suspicion then lasts only `P`. This time is
-//!   enough for a refutation that is already on its way, and for a process that restarts immediately.
+//! - Some member receives the first report. `H` is the time until then. A member sends one ping on
+//!   each connection in every ping interval. This interval is 1 s with up to 10 members, and about
+//!   5 s with 50 or more. In a large cluster, it is 3.2 s for a member with only 8 connections. But
+//!   the members ping at different moments, and the first ping is enough. So `H` is usually only
+//!   0.1 s, or 0.3 s in a large cluster.
+//! - The member that has received the report accuses the crashed member. Every other member then
+//!   sends a ping over its own connection at once. So every member soon receives a report, even if
+//!   its next regular ping is seconds away.
+//! - Each member immediately probes the crashed member, by datagram and over the connection. It
+//!   does not ask other members to ping the crashed member, because they probe it themselves. The
+//!   probe lasts `Q = max(timeout, P − timeout)`, where `timeout` is `Config::probe_timeout`.
+//! - Each member accuses the crashed member in its own datagrams, so each accusation counts as a
+//!   confirmation. With the `lan` profile, each member sends its news to three members five times
+//!   per second. Two confirmations are enough, and they arrive after two or three of these rounds.
+//!   The suspicion then lasts only `P`. This time is enough for a refutation that is already on its
+//!   way, and for a process that restarts immediately.
 //!
-//! The total time is `H + Q + P`, and some rounds of gossip. With the `lan` profile, the usual time is 2 s.
+//! The total time is `H + Q + P`, and some rounds of gossip. With the `lan` profile, the usual time
+//! is 2 s.
 //!
-//! If a process is paused or gets no CPU time, its port stays open. The suspicion of such a process lasts from
-//! `S_min` to `S_max`. The same is true if the whole host has failed, because nobody then reports a closed port.
+//! If a process is paused or gets no CPU time, its port stays open. The suspicion of such a process
+//! lasts from `S_min` to `S_max`. The same is true if the whole host has failed, because nobody
+//! then reports a closed port.
 //!
-//! With the `lan` profile, a cluster of up to three members is too small for confirmations. In such a cluster, this
-//! node probes the suspect again, immediately after the first failed probe. It also asks other members to ping the
-//! suspect. If the second probe also fails, the closed port shortens the suspicion from `S_min` to `P`. The second
-//! probe takes 0.5 s to 1 s. So one lost answer and one forged report are not enough to declare a member dead.
+//! With the `lan` profile, a cluster of up to three members is too small for confirmations. In such
+//! a cluster, this node probes the suspect again, immediately after the first failed probe. It also
+//! asks other members to ping the suspect. If the second probe also fails, the closed port shortens
+//! the suspicion from `S_min` to `P`. The second probe takes 0.5 s to 1 s. So one lost answer and
+//! one forged report are not enough to declare a member dead.
 //!
-//! This node uses a report of a closed port only if the report arrives on its own connection. Otherwise a lying member
-//! could shorten the suspicions of other nodes.
+//! This node uses a report of a closed port only if the report arrives on its own connection.
+//! Otherwise a lying member could shorten the suspicions of other nodes.
 
 use std::{
     collections::BTreeMap,
@@ -157,8 +178,8 @@ impl Charge {
 impl Swim {
     // ---- accusations
 
-    /// Handles a statement that a member is suspect or dead. Returns true if the accuser `from` does not know yet that
-    /// the member is dead or has left, and so needs a correction.
+    /// Handles a statement that a member is suspect or dead. Returns true if the accuser `from`
+    /// does not know yet that the member is dead or has left, and so needs a correction.
     pub(super) fn on_accusation(
         &mut self,
         now: Instant,
@@ -176,8 +197,8 @@ impl Swim {
             return false;
         }
 
-        // Ignores the accusation if the sender is not a live member, or if this node is the accuser. The
-        // accuser must be live too.
+        // Ignores the accusation if the sender is not a live member, or if this node is the
+        // accuser. The accuser must be live too.
         if self.members.get_live(from).is_none() || *accuser == self.id {
             return false;
         }
@@ -188,7 +209,8 @@ impl Swim {
             return false;
         };
 
-        // Uses the name from the member table to save memory: all clones of that name share one allocation.
+        // Uses the name from the member table to save memory: all clones of that name share one
+        // allocation.
         let node = &member.node().clone();
         let memory = self.config.refutation_memory();
         let is_doubtful = by.raises_false_alarms(now, memory);
@@ -247,8 +269,8 @@ impl Swim {
         false
     }
 
-    /// Handles a further accusation of a suspect. Returns true if the accusation confirms the suspicion, and so
-    /// shortens it.
+    /// Handles a further accusation of a suspect. Returns true if the accusation confirms the
+    /// suspicion, and so shortens it.
     pub(super) fn note_accusation(
         &mut self,
         now: Instant,
@@ -283,8 +305,8 @@ impl Swim {
     }
 
     /// Shortens the suspicion of `node` to `waits.min`, because another member has declared `node`
-    /// dead. Keeps the suspicion as it is if `node` has recently answered over the connection. Returns
-    /// true if the suspicion changed.
+    /// dead. Keeps the suspicion as it is if `node` has recently answered over the connection.
+    /// Returns true if the suspicion changed.
     pub(super) fn condemn(&mut self, now: Instant, node: &NodeId) -> bool {
         let Some(member) = self.members.get_mut(node) else {
             return false;
@@ -307,9 +329,9 @@ impl Swim {
 
         self.plan_verdict(now, node);
         if self.is_large() {
-            // Another member has declared the suspect dead. In a large cluster, this node probes the
-            // suspect only now. If every suspicion caused a probe, a slow member would get thousands
-            // of pings.
+            // Another member has declared the suspect dead. In a large cluster, this node probes
+            // the suspect only now. If every suspicion caused a probe, a slow member would get
+            // thousands of pings.
             self.ask_soon(now, node);
         }
         true
@@ -326,8 +348,8 @@ impl Swim {
         }
     }
 
-    /// Tells a member about an accusation, so that the member can refute the accusation. Sends at most one such
-    /// message to the member in each probe interval.
+    /// Tells a member about an accusation, so that the member can refute the accusation. Sends at
+    /// most one such message to the member in each probe interval.
     pub(super) fn warn_accused(&mut self, now: Instant, node: &NodeId, statement: &Statement) {
         let Some(member) = self.members.get_mut(node) else {
             return;
@@ -343,8 +365,8 @@ impl Swim {
     }
 
     /// Tells the accuser `to` that the members in `gone` are already dead or have left. `gone` maps
-    /// each of them to the incarnation that the accuser knows. Sends as many of these corrections as
-    /// fit into one datagram. The accuser gets the rest when it repeats its accusations.
+    /// each of them to the incarnation that the accuser knows. Sends as many of these corrections
+    /// as fit into one datagram. The accuser gets the rest when it repeats its accusations.
     ///
     /// Sends each accuser at most one such datagram per gossip interval. Otherwise, any node with a
     /// gossip key could forge accusations in a member's name, and make this node flood that member.
@@ -370,8 +392,9 @@ impl Swim {
         let mut payload = Vec::new();
         for (node, known) in gone.iter().take(MAX_RECORDS) {
             for piece in self.correction(node, *known) {
-                // The pieces are the record of `node` and the statement that `node` is dead. If the record does not
-                // fit, `break` skips the statement too, because the receiver would ignore it without the record.
+                // The pieces are the record of `node` and the statement that `node` is dead. If the
+                // record does not fit, `break` skips the statement too, because the receiver would
+                // ignore it without the record.
                 if payload.len() + piece.len() > self.config.max_payload_bytes {
                     break;
                 }
@@ -389,14 +412,15 @@ impl Swim {
         self.transmit(to, &Body::Gossip, payload);
     }
 
-    /// Returns the encoded news for a member that has accused `node` with outdated knowledge. `known`
-    /// is the incarnation of `node` that the accuser has. There are up to two pieces of news:
+    /// Returns the encoded news for a member that has accused `node` with outdated knowledge.
+    /// `known` is the incarnation of `node` that the accuser has. There are up to two pieces of
+    /// news:
     ///
     /// - The latest record of `node`, if it is newer than `known`.
     /// - The statement that `node` is dead, if it is dead.
     ///
-    /// The record comes first, because the accuser ignores a statement about an unknown record. There
-    /// are no pieces if `node` had already died or left when this node first heard of it.
+    /// The record comes first, because the accuser ignores a statement about an unknown record.
+    /// There are no pieces if `node` had already died or left when this node first heard of it.
     fn correction(&self, node: &NodeId, known: u64) -> Vec<Vec<u8>> {
         let Some(member) = self.members.get(node).filter(|member| !member.hearsay) else {
             return Vec::new();
@@ -415,8 +439,9 @@ impl Swim {
 
     /// Gossips that this node suspects `node`.
     ///
-    /// If the cluster is large and the port of `node` is closed, gossips that `node` is dead instead. Only "dead"
-    /// statements reach all members of a large cluster. Each receiver still probes `node` and waits for a refutation.
+    /// If the cluster is large and the port of `node` is closed, gossips that `node` is dead
+    /// instead. Only "dead" statements reach all members of a large cluster. Each receiver still
+    /// probes `node` and waits for a refutation.
     pub(super) fn accuse(&mut self, now: Instant, node: &NodeId) {
         if let Some(member) = self.members.get(node) {
             let statement = if self.is_large() && member.is_refused() {
@@ -430,8 +455,8 @@ impl Swim {
 
     // ---- suspicion
 
-    /// Turns an alive member into a suspect. `by` is the accuser. If that is another member, this node
-    /// also schedules its own probe of the suspect, except in a large cluster.
+    /// Turns an alive member into a suspect. `by` is the accuser. If that is another member, this
+    /// node also schedules its own probe of the suspect, except in a large cluster.
     pub(super) fn suspect(&mut self, now: Instant, node: &NodeId, by: NodeId, charge: Charge) {
         let Some(member) = self.members.get(node) else {
             return;
@@ -460,8 +485,8 @@ impl Swim {
         self.note_accusation(now, node, &by, charge);
         self.plan_verdict(now, node);
 
-        // If another member has accused `node`, this node plans a probe of its own. In a large cluster, it
-        // probes only once a member has declared `node` dead; see `condemn`.
+        // If another member has accused `node`, this node plans a probe of its own. In a large
+        // cluster, it probes only once a member has declared `node` dead; see `condemn`.
         if by != self.id && !waits.is_large {
             let wait = self.rng.between(Duration::ZERO, waits.min / 2);
             self.check_by(now + wait, node);
@@ -472,8 +497,8 @@ impl Swim {
         self.events.push_back(Event::Suspect { node, by });
     }
 
-    /// Returns how long a new suspicion can last. If this node's host is short of CPU time, suspicions last
-    /// longer, because refutations arrive late.
+    /// Returns how long a new suspicion can last. If this node's host is short of CPU time,
+    /// suspicions last longer, because refutations arrive late.
     fn waits(&self) -> Waits {
         let n = self.members.live();
         let late = self.slack();
@@ -488,19 +513,19 @@ impl Swim {
         }
     }
 
-    /// Sets the timer for the deadline of a suspicion. Call this function after each change that can move the
-    /// deadline.
+    /// Sets the timer for the deadline of a suspicion. Call this function after each change that
+    /// can move the deadline.
     pub(super) fn plan_verdict(&mut self, now: Instant, node: &NodeId) {
         if let Some(suspicion) = self.members.suspicion_mut(node) {
-            // The timer is never set before `now`. A timer in the past would look as if it had fired late, and this
-            // node would conclude that its process had been paused.
+            // The timer is never set before `now`. A timer in the past would look as if it had
+            // fired late, and this node would conclude that its process had been paused.
             let deadline = suspicion.deadline().max(now);
             self.timers.set(Timer::Suspicion(node.clone()), deadline);
         }
     }
 
-    /// Handles an answer from a suspect. The member stays a suspect until it signs a newer record, because only such
-    /// a record convinces the other members.
+    /// Handles an answer from a suspect. The member stays a suspect until it signs a newer record,
+    /// because only such a record convinces the other members.
     pub(super) fn on_suspect_answered(&mut self, now: Instant, node: &NodeId) {
         let Some(suspicion) = self.members.suspicion_mut(node) else {
             return;
@@ -510,20 +535,23 @@ impl Swim {
         let interval = self.config.probe_interval;
         let again = now + self.rng.between(interval * 2, interval * 4);
 
-        // Sets the suspicion timer to the deadline, or to `again` if the deadline has passed. A timer in
-        // the past would fire right after each answer, and this node would probe the suspect nonstop.
+        // Sets the suspicion timer to the deadline, or to `again` if the deadline has passed. A
+        // timer in the past would fire right after each answer, and this node would probe the
+        // suspect nonstop.
         let mut deadline = suspicion.deadline();
         if deadline <= now {
             deadline = again;
-            // The suspect answers, but does not refute the suspicion. Perhaps the suspect has forgotten this node and
-            // ignores gossip from this node. A sync tells the suspect about this node and about the accusation.
+            // The suspect answers, but does not refute the suspicion. Perhaps the suspect has
+            // forgotten this node and ignores gossip from this node. A sync tells the suspect about
+            // this node and about the accusation.
             self.actions.push_back(Action::Sync { with: node.clone() });
         }
         self.timers.set(Timer::Suspicion(node.clone()), deadline);
         self.timers.set(Timer::Check(node.clone()), again);
     }
 
-    /// Handles a failed probe of a suspect. Declares the suspect dead if the suspicion time is over.
+    /// Handles a failed probe of a suspect. Declares the suspect dead if the suspicion time is
+    /// over.
     pub(super) fn on_suspect_silent(&mut self, now: Instant, node: &NodeId) {
         let Some(suspicion) = self.members.suspicion_mut(node) else {
             return;
@@ -551,8 +579,9 @@ impl Swim {
         if suspicion.own_probe_failed() {
             self.die(now, &node);
         } else if !self.probes.is_probing(&node) {
-            // Probes the suspect first, because accusations by other members are not enough to declare the suspect
-            // dead. If this probe fails, this node immediately declares the suspect dead.
+            // Probes the suspect first, because accusations by other members are not enough to
+            // declare the suspect dead. If this probe fails, this node immediately declares the
+            // suspect dead.
             self.timers.set(Timer::Check(node), now);
         }
     }
@@ -573,8 +602,9 @@ impl Swim {
             self.counters.fast_deaths += 1;
         }
 
-        // This node gossips its own "dead" statement only a limited number of times. In a large cluster,
-        // it subtracts how often it has already forwarded another member's "dead" statement about `node`.
+        // This node gossips its own "dead" statement only a limited number of times. In a large
+        // cluster, it subtracts how often it has already forwarded another member's "dead"
+        // statement about `node`.
         let sent = if self.is_large() && suspicion.is_condemned {
             self.verdicts_sent(node)
         } else {
@@ -616,8 +646,8 @@ impl Swim {
             return;
         };
 
-        // If `hearsay` is true, the member was already dead when this node first heard of it. This node never reported
-        // `Event::Up` for the member, so it reports no `Event::Left` either.
+        // If `hearsay` is true, the member was already dead when this node first heard of it. This
+        // node never reported `Event::Up` for the member, so it reports no `Event::Left` either.
         let was_reported = !member.hearsay;
         self.bury(now, node, Belief::Left);
         if was_reported {
@@ -637,7 +667,8 @@ impl Swim {
         self.plan_expiry(now, node, Duration::ZERO);
     }
 
-    /// Cancels the timers of a suspicion of `node`. Also stops gossiping that `node` is suspect, dead or forced out.
+    /// Cancels the timers of a suspicion of `node`. Also stops gossiping that `node` is suspect,
+    /// dead or forced out.
     pub(super) fn forget_doubts(&mut self, node: &NodeId) {
         self.timers.cancel(&Timer::Suspicion(node.clone()));
         self.timers.cancel(&Timer::Check(node.clone()));

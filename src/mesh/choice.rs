@@ -14,15 +14,17 @@
 //!   connections, the older connection wins. But if the peer has moved, the connection to the new
 //!   address wins.
 //!
-//! **Late frames.** USE frames on two connections can arrive in the wrong order. For example, A and B dial each other,
-//! and A has the lower id. A first sends USE on the connection that B dialled, and then on the one that A dialled. If
-//! the first frame arrives last, B must not follow it.
+//! **Late frames.** USE frames on two connections can arrive in the wrong order. For example, A and
+//! B dial each other, and A has the lower id. A first sends USE on the connection that B dialled,
+//! and then on the one that A dialled. If the first frame arrives last, B must not follow it.
 //!
-//! So when B gets USE on a connection that A dialled, B notes which connections it has dialled up to that moment. For
-//! the next [`DIAL_GRACE`], B ignores USE on the noted connections. After that time, A may really choose one of them.
+//! So when B gets USE on a connection that A dialled, B notes which connections it has dialled up
+//! to that moment. For the next [`DIAL_GRACE`], B ignores USE on the noted connections. After that
+//! time, A may really choose one of them.
 //!
-//! **A wrong guess.** B drains the connection that it has dialled as soon as it gets USE on A's. But if A's connection
-//! ends before A has seen B's, A chooses the one that B drains. A learns that from the frame DRAINED, and drains it too.
+//! **A wrong guess.** B drains the connection that it has dialled as soon as it gets USE on A's.
+//! But if A's connection ends before A has seen B's, A chooses the one that B drains. A learns that
+//! from the frame DRAINED, and drains it too.
 
 use std::time::Instant;
 
@@ -38,12 +40,14 @@ use crate::{
     wire::close::{CloseCode, CloseReason},
 };
 
-/// The maximum number of open connections to one peer. At the limit, this node refuses further connections to the peer.
-/// Several connections can exist, for example, if two nodes dial each other at the same time.
+/// The maximum number of open connections to one peer. At the limit, this node refuses further
+/// connections to the peer. Several connections can exist, for example, if two nodes dial each
+/// other at the same time.
 pub(super) const MAX_LINKS: usize = 4;
 
-/// The maximum number of drained connections to one peer: connections that have been replaced, but still finish their
-/// work. Above the limit, this node closes the oldest one, even if it has open streams.
+/// The maximum number of drained connections to one peer: connections that have been replaced, but
+/// still finish their work. Above the limit, this node closes the oldest one, even if it has open
+/// streams.
 pub(super) const MAX_DRAINING: usize = 16;
 
 /// Why this node does not accept a new connection.
@@ -89,8 +93,9 @@ impl Mesh {
                 newest_connection,
             });
         } else if dials_crossed && contact.current.is_some() {
-            // Both nodes dialled at the same time. The peer first chose this connection, and then the one that
-            // it had dialled itself. The two USE frames arrived in the wrong order, so this one is outdated.
+            // Both nodes dialled at the same time. The peer first chose this connection, and then
+            // the one that it had dialled itself. The two USE frames arrived in the wrong order, so
+            // this one is outdated.
             self.drain(&node, connection);
             return;
         }
@@ -107,15 +112,16 @@ impl Mesh {
         self.start_dials(now);
     }
 
-    /// Handles the frame DRAINED, with which the peer says that it starts no new work on this connection.
+    /// Handles the frame DRAINED, with which the peer says that it starts no new work on this
+    /// connection.
     pub fn handle_drained(&mut self, now: Instant, connection: ConnectionId) {
         let Some(link) = self.link(connection) else {
             return;
         };
 
-        // A peer with a lower id has chosen another connection. If its USE there is still on the way,
-        // that will drain this one. Otherwise, nothing else will, and this link would keep the node
-        // from dialling once the winner is evicted.
+        // A peer with a lower id has chosen another connection. If its USE there is still on the
+        // way, that will drain this one. Otherwise, nothing else will, and this link would keep the
+        // node from dialling once the winner is evicted.
         let is_loser =
             self.peers[&link.node].announced && self.current(&link.node) != Some(connection);
         if self.me < link.node || is_loser {
@@ -148,7 +154,8 @@ impl Mesh {
 
         if !peer.needs_redial {
             peer.needs_redial = true;
-            // Resets the backoff. The peer is connected, so earlier failed dials must not delay the new dial.
+            // Resets the backoff. The peer is connected, so earlier failed dials must not delay the
+            // new dial.
             peer.failures = 0;
             self.schedule(now, &node, Redial::Soon);
         }
@@ -162,8 +169,9 @@ impl Mesh {
         self.start_dials(now);
     }
 
-    /// Dials the peer once at its advertised address, because a new connection would be better than `connection`. If that
-    /// dial fails, `connection` stays. The dial takes no slot, because behind NAT it may be hopeless.
+    /// Dials the peer once at its advertised address, because a new connection would be better than
+    /// `connection`. If that dial fails, `connection` stays. The dial takes no slot, because behind
+    /// NAT it may be hopeless.
     pub fn try_replace(&mut self, connection: ConnectionId) {
         let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
             return;
@@ -178,8 +186,9 @@ impl Mesh {
         }
     }
 
-    /// Returns why this node does not accept the new `connection` to `node`, or `None` if it does. A node gets a new
-    /// boot id when its process restarts, so `boot` shows which process is at the other end.
+    /// Returns why this node does not accept the new `connection` to `node`, or `None` if it does.
+    /// A node gets a new boot id when its process restarts, so `boot` shows which process is at the
+    /// other end.
     pub(super) fn refusal(
         &self,
         node: &NodeId,
@@ -229,8 +238,9 @@ impl Mesh {
         if self.old_peers.contains(node) || !self.has_reached_limit() {
             return true;
         }
-        // At `max_connections`, this node still accepts the new connection if it can end another peer's connection to
-        // make room. A refusal would abort the requests that the new peer may already be sending.
+        // At `max_connections`, this node still accepts the new connection if it can end another
+        // peer's connection to make room. A refusal would abort the requests that the new peer may
+        // already be sending.
         self.linked().iter().any(|other| !self.is_needed(other))
     }
 
@@ -239,8 +249,8 @@ impl Mesh {
         self.is_too_many(self.up) && self.is_too_many(self.linked().len())
     }
 
-    /// Stores a new connection as a link to its peer. If this node's id is lower than the peer's, also
-    /// decides whether the new connection or an existing one stays.
+    /// Stores a new connection as a link to its peer. If this node's id is lower than the peer's,
+    /// also decides whether the new connection or an existing one stays.
     pub(super) fn add_link(
         &mut self,
         now: Instant,
@@ -249,8 +259,8 @@ impl Mesh {
         link: Link,
     ) {
         let node = link.node.clone();
-        // Adds an unknown peer regardless of `max_peers`. That is safe because the peer is stored only while it is
-        // connected, and the number of connections is limited.
+        // Adds an unknown peer regardless of `max_peers`. That is safe because the peer is stored
+        // only while it is connected, and the number of connections is limited.
         let peer = self.peers.entry(node.clone()).or_default();
         if peer.kind == PeerKind::Hint {
             peer.kind = PeerKind::Stranger;
@@ -277,7 +287,8 @@ impl Mesh {
         }
     }
 
-    /// Stores the boot id that a handshake has shown. If the peer has restarted, closes the links to its old process.
+    /// Stores the boot id that a handshake has shown. If the peer has restarted, closes the links
+    /// to its old process.
     fn note_boot(&mut self, node: &NodeId, boot: BootId, connection: ConnectionId, side: Side) {
         let newest_connection = self.last_connection;
         let peer = self.peer_mut(node);
@@ -287,8 +298,8 @@ impl Mesh {
             return;
         }
 
-        // The peer may have restarted. A slow handshake with its old process can still finish later.
-        // So `refusal` refuses any other boot id on connections whose id is at most `met`.
+        // The peer may have restarted. A slow handshake with its old process can still finish
+        // later. So `refusal` refuses any other boot id on connections whose id is at most `met`.
         peer.contact_mut().met = Some(match side {
             Side::Dialed => newest_connection,
             Side::Accepted => connection,
@@ -318,8 +329,8 @@ impl Mesh {
         self.announce(node, connection);
     }
 
-    /// Returns true if the new `connection` should replace `rival`, the connection in use. Both lead to
-    /// the same process of the peer.
+    /// Returns true if the new `connection` should replace `rival`, the connection in use. Both
+    /// lead to the same process of the peer.
     fn wins(&self, now: Instant, connection: ConnectionId, rival: ConnectionId) -> bool {
         let (Some(new), Some(old)) = (self.link(connection), self.link(rival)) else {
             return true;
@@ -330,8 +341,8 @@ impl Mesh {
 
         match (old.side, new.side) {
             (Side::Accepted, Side::Dialed) => true,
-            // This node dialled both connections. The new one wins only if the peer has changed its address:
-            // the new connection goes to the current address, and the old one does not.
+            // This node dialled both connections. The new one wins only if the peer has changed its
+            // address: the new connection goes to the current address, and the old one does not.
             (Side::Dialed, Side::Dialed) => {
                 self.peers[&new.node].addr == Some(new.addr) && old.addr != new.addr
             }
@@ -346,8 +357,9 @@ impl Mesh {
 
     /// Emits `Connected` or `Replaced`, to report that `connection` is now in use.
     ///
-    /// A peer that has left the cluster may still accept a connection, but closes it at once. So for
-    /// such a peer, it emits `Unannounced`, and `Connected` waits until `member_up` reports that the peer is back.
+    /// A peer that has left the cluster may still accept a connection, but closes it at once. So
+    /// for such a peer, it emits `Unannounced`, and `Connected` waits until `member_up` reports
+    /// that the peer is back.
     pub(super) fn announce(&mut self, node: &NodeId, connection: ConnectionId) {
         // An earlier end of the eviction would show a healthy peer as down until its USE arrives.
         if std::mem::take(&mut self.peer_mut(node).has_evicted) {
@@ -395,8 +407,8 @@ impl Mesh {
         }
     }
 
-    /// Drains a connection that no other one replaces. If it was the only one, the peer counts as disconnected for
-    /// `reason`, and is dialled again when it is needed.
+    /// Drains a connection that no other one replaces. If it was the only one, the peer counts as
+    /// disconnected for `reason`, and is dialled again when it is needed.
     pub(super) fn drain_without_successor(
         &mut self,
         now: Instant,
@@ -424,8 +436,8 @@ impl Mesh {
 
     /// Notes whether a peer that has just finished its handshake speaks protocol version 1.
     ///
-    /// A node with too many connections ends some of them; see [`evict_link`](Self::evict_link). It never
-    /// picks such a peer, because it would redial even without need.
+    /// A node with too many connections ends some of them; see [`evict_link`](Self::evict_link). It
+    /// never picks such a peer, because it would redial even without need.
     pub fn handle_version(&mut self, node: &NodeId, is_old: bool) {
         if is_old {
             self.old_peers.insert(node.clone());
@@ -434,8 +446,8 @@ impl Mesh {
         }
     }
 
-    /// Returns true if [`handle_version`](Self::handle_version) has noted that the peer speaks protocol
-    /// version 1.
+    /// Returns true if [`handle_version`](Self::handle_version) has noted that the peer speaks
+    /// protocol version 1.
     pub fn is_old(&self, node: &NodeId) -> bool {
         self.old_peers.contains(node)
     }
@@ -486,8 +498,9 @@ impl Mesh {
         self.seeds_lost(now, &node, lasted, reason);
 
         let redial = match reason {
-            // One of the two nodes has denied the other's certificate. That certificate may soon be replaced,
-            // so this node redials with the normal backoff. `Redial::after` would choose `Redial::Slow`.
+            // One of the two nodes has denied the other's certificate. That certificate may soon be
+            // replaced, so this node redials with the normal backoff. `Redial::after` would choose
+            // `Redial::Slow`.
             CloseReason::Local(CloseCode::Denied) | CloseReason::Peer(CloseCode::Denied) => {
                 Redial::Backoff
             }

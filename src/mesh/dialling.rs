@@ -63,8 +63,8 @@ const GONE_PAUSE: Duration = Duration::from_secs(1);
 /// again soon after a network failure ends.
 pub const DEAD_RETRY: Duration = Duration::from_secs(30);
 
-/// The maximum pause between dials of a member that has left. The pause is long, because thousands of members may have
-/// left for good.
+/// The maximum pause between dials of a member that has left. The pause is long, because thousands
+/// of members may have left for good.
 const LEFT_RETRY: Duration = Duration::from_secs(60 * 60);
 
 /// Dials use exponential backoff with full jitter: after a failed dial, this node waits for a
@@ -147,8 +147,8 @@ impl Redial {
                 _ => Self::Backoff,
             },
             CloseReason::Tls { .. } | CloseReason::WrongIdentity(_) => Self::Slow,
-            // A stateless reset usually means that the peer has restarted. This node dials soon, because the
-            // new process may not know any other node.
+            // A stateless reset usually means that the peer has restarted. This node dials soon,
+            // because the new process may not know any other node.
             CloseReason::Reset => Self::Soon,
             _ => Self::Backoff,
         }
@@ -175,8 +175,8 @@ impl Peer {
     /// Draws the pause before the next dial.
     fn dial_delay(&self, now: Instant, redial: Redial, rng: &mut Rng) -> Duration {
         if self.kind == PeerKind::Gone {
-            // The pause is random. Otherwise, all nodes would dial at the same moment when a network
-            // partition ends.
+            // The pause is random. Otherwise, all nodes would dial at the same moment when a
+            // network partition ends.
             let pause = self.gone_pause(now);
             return rng.between(pause / 2, pause);
         }
@@ -196,9 +196,9 @@ impl Peer {
         }
     }
 
-    /// Returns the maximum pause before the next dial of a peer that has died or left. This maximum is
-    /// the time for which the peer has been gone. It is at least `GONE_PAUSE`, and at most `DEAD_RETRY`
-    /// (`LEFT_RETRY` if the peer left).
+    /// Returns the maximum pause before the next dial of a peer that has died or left. This maximum
+    /// is the time for which the peer has been gone. It is at least `GONE_PAUSE`, and at most
+    /// `DEAD_RETRY` (`LEFT_RETRY` if the peer left).
     pub(super) fn gone_pause(&self, now: Instant) -> Duration {
         let max = if self.has_left {
             LEFT_RETRY
@@ -213,7 +213,8 @@ impl Peer {
         }
     }
 
-    /// Returns how long the dial of a peer that is gone has waited for a slot, as a share of the time since it went.
+    /// Returns how long the dial of a peer that is gone has waited for a slot, as a share of the
+    /// time since it went.
     fn urgency(&self, now: Instant) -> f64 {
         let (Some(due), Some(gone_at)) = (self.due, self.gone_at) else {
             return 0.0;
@@ -241,8 +242,9 @@ impl Mesh {
         }
     }
 
-    /// Dials a living member, because an application needs a connection to it. The dial starts now, unless this node is
-    /// still pausing after a failed dial. This node keeps trying until a dial succeeds or `until` has passed.
+    /// Dials a living member, because an application needs a connection to it. The dial starts now,
+    /// unless this node is still pausing after a failed dial. This node keeps trying until a dial
+    /// succeeds or `until` has passed.
     pub fn ask(&mut self, now: Instant, node: &NodeId, until: Instant) {
         let Some(peer) = self.peers.get_mut(node) else {
             return;
@@ -291,8 +293,9 @@ impl Mesh {
         }
 
         let mut due = now + peer.dial_delay(now, redial, &mut self.rng);
-        // Until `grace_until`, this node normally lets the peer dial first. But a peer that has died or
-        // left may not know this node when it comes back, so this node does not wait for it.
+        // Until `grace_until`, this node normally lets the peer dial first. But a peer that has
+        // died or left may not know this node when it comes back, so this node does not wait for
+        // it.
         if let Some(grace_until) = peer.grace_until
             && peer.kind != PeerKind::Gone
         {
@@ -309,8 +312,8 @@ impl Mesh {
 
         if let Some(at) = peer.due.take() {
             let key = (at, node.clone());
-            // There is one set of planned dials for each `DialClass`. Searches all of them, because the peer's class
-            // can have changed since the dial was planned.
+            // There is one set of planned dials for each `DialClass`. Searches all of them, because
+            // the peer's class can have changed since the dial was planned.
             let was_planned = self.due.iter_mut().any(|planned| planned.remove(&key));
             debug_assert!(was_planned, "`Peer::due` and `Mesh::due` agree");
         }
@@ -350,8 +353,8 @@ impl Mesh {
     fn most_urgent_gone(&self, now: Instant, class: DialClass) -> Option<&NodeId> {
         self.next_of(class)?;
 
-        // A dozen silent hosts keep the slots busy. Those that went last are most likely to be back, and the others get
-        // their turns at intervals that grow with their age.
+        // A dozen silent hosts keep the slots busy. Those that went last are most likely to be
+        // back, and the others get their turns at intervals that grow with their age.
         self.due[class as usize]
             .iter()
             .take_while(|(at, _)| *at <= now)
@@ -365,8 +368,8 @@ impl Mesh {
             return false;
         }
 
-        // A busy host gets fewer concurrent dials, but at least two. With only one, the dial of a dead peer
-        // could block all other dials.
+        // A busy host gets fewer concurrent dials, but at least two. With only one, the dial of a
+        // dead peer could block all other dials.
         let max = self.lag.fewer(self.config.max_dials).max(2);
         let dead = self.dials_in_flight(DialClass::Dead);
         let left = self.dials_in_flight(DialClass::Left);
@@ -382,8 +385,9 @@ impl Mesh {
             DialClass::Dead => has_doubtful_slot && dead < max.div_ceil(4),
             DialClass::Left => has_doubtful_slot && (left == 0 || dead + left < max.div_ceil(4)),
             DialClass::Asked => {
-                // The dial of a silent member keeps its slot for seconds, so even a low `max_connections` needs many
-                // slots. The other half of the hard limit is for connections that are busy.
+                // The dial of a silent member keeps its slot for seconds, so even a low
+                // `max_connections` needs many slots. The other half of the hard limit is for
+                // connections that are busy.
                 let max_asked = (self.hard_limit() / 2).min(MAX_ASKED);
                 let asked = self.dials_in_flight(DialClass::Asked);
                 asked < self.lag.fewer(max_asked).max(2) && !self.is_at_hard_limit(asked)
@@ -396,15 +400,16 @@ impl Mesh {
         self.dialling[class as usize]
     }
 
-    /// Returns true if this node has reached `max_connections` and has no on-demand connection that it could evict to make
-    /// room. Dials in progress do not count towards the limit. Otherwise, a hopeless dial to a crashed node could block
-    /// a connection that an application is waiting for.
+    /// Returns true if this node has reached `max_connections` and has no on-demand connection that
+    /// it could evict to make room. Dials in progress do not count towards the limit. Otherwise, a
+    /// hopeless dial to a crashed node could block a connection that an application is waiting for.
     pub(super) fn is_full(&self) -> bool {
         self.is_too_many(self.up) && self.on_demand_links().next().is_none()
     }
 
-    /// Returns true if `count` connections reach the limit `max_connections`. Peers in `old_peers` do not
-    /// count towards the limit. They speak protocol version 1, and redial whenever this node disconnects.
+    /// Returns true if `count` connections reach the limit `max_connections`. Peers in `old_peers`
+    /// do not count towards the limit. They speak protocol version 1, and redial whenever this node
+    /// disconnects.
     pub(super) fn is_too_many(&self, count: usize) -> bool {
         let max = self.config.max_connections;
         if count < max {
@@ -455,7 +460,8 @@ impl Mesh {
     fn start_planned(&mut self, now: Instant, node: &NodeId, class: DialClass) {
         self.set_due(node, None);
         if !self.wants_dial(now, node, &self.peers[node]) {
-            // For example, the peer is no longer a neighbour, or the application has stopped waiting.
+            // For example, the peer is no longer a neighbour, or the application has stopped
+            // waiting.
             self.drop_if_unneeded(node);
         } else if self.is_addr_taken(node) {
             self.schedule(now, node, Redial::Slow);
@@ -482,7 +488,8 @@ impl Mesh {
             .is_some_and(|other| other.is_connected() && other.addr == peer.addr)
     }
 
-    /// Dials a member that is gone at once, and like a seed without a slot. The caller limits their number.
+    /// Dials a member that is gone at once, and like a seed without a slot. The caller limits their
+    /// number.
     pub fn dial_former(&mut self, node: &NodeId) -> Option<ConnectionId> {
         if self.peers.get(node)?.due.is_none() || self.is_addr_taken(node) {
             return None;
@@ -535,8 +542,9 @@ impl Mesh {
         Some(dial)
     }
 
-    /// Lets the connection `to` take the place of the dial `from`, and closes that. The caller has got `to` from
-    /// [`allocate`](Self::allocate), for another attempt at the same address. If the dial is over, closes `to` instead.
+    /// Lets the connection `to` take the place of the dial `from`, and closes that. The caller has
+    /// got `to` from [`allocate`](Self::allocate), for another attempt at the same address. If the
+    /// dial is over, closes `to` instead.
     pub(crate) fn hand_over_dial(&mut self, from: ConnectionId, to: ConnectionId) {
         let Some(dial) = self.end_dial(from) else {
             self.close(to, CloseCode::Duplicate);

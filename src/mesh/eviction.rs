@@ -1,8 +1,10 @@
-//! Keeps the number of connections near `max_connections`, by evicting on-demand connections that are idle.
+//! Keeps the number of connections near `max_connections`, by evicting on-demand connections that
+//! are idle.
 //!
-//! This module cannot see which connections are idle. So it asks the caller for one eviction at a time
-//! ([`Action::MakeRoom`]), and the caller reports whether the connection was busy. A busy connection stays, and is tried
-//! again later. So busy connections can exceed `max_connections`, up to the [hard limit](Mesh::hard_limit).
+//! This module cannot see which connections are idle. So it asks the caller for one eviction at a
+//! time ([`Action::MakeRoom`]), and the caller reports whether the connection was busy. A busy
+//! connection stays, and is tried again later. So busy connections can exceed `max_connections`, up
+//! to the [hard limit](Mesh::hard_limit).
 
 use std::{
     collections::BTreeSet,
@@ -15,11 +17,12 @@ use crate::{
     wire::close::CloseReason,
 };
 
-/// The lowest hard limit. Even a node with a small `max_connections` can afford this many connections.
+/// The lowest hard limit. Even a node with a small `max_connections` can afford this many
+/// connections.
 const MIN_HARD_LIMIT: usize = 64;
 
-/// The pause before a busy connection is tried again. It starts short, because most work takes a round trip. It doubles
-/// up to [`MAX_RETRY`], because a stream can stay open for days.
+/// The pause before a busy connection is tried again. It starts short, because most work takes a
+/// round trip. It doubles up to [`MAX_RETRY`], because a stream can stay open for days.
 const MIN_RETRY: Duration = Duration::from_millis(10);
 const MAX_RETRY: Duration = Duration::from_secs(1);
 
@@ -35,15 +38,15 @@ pub(super) enum Eviction {
 }
 
 impl Mesh {
-    /// Returns the limit for connections that are busy: twice `max_connections`, but at least 64. At this limit, this
-    /// node opens no connection for an application, and admits no new peer.
+    /// Returns the limit for connections that are busy: twice `max_connections`, but at least 64.
+    /// At this limit, this node opens no connection for an application, and admits no new peer.
     pub fn hard_limit(&self) -> usize {
         let twice = self.config.max_connections.saturating_mul(2);
         twice.max(MIN_HARD_LIMIT)
     }
 
-    /// Returns `None` below the hard limit. At the limit, returns the peers that may still connect, because they only
-    /// replace a connection.
+    /// Returns `None` below the hard limit. At the limit, returns the peers that may still connect,
+    /// because they only replace a connection.
     pub fn admitted_peers(&self) -> Option<BTreeSet<NodeId>> {
         if !self.is_at_hard_limit(0) {
             return None;
@@ -57,8 +60,8 @@ impl Mesh {
         self.up + dials >= limit && self.count_peers(|_| true) + dials >= limit
     }
 
-    /// Returns the number of peers with a link for which `counts` is true. Old peers count towards no limit, because they
-    /// cannot be evicted.
+    /// Returns the number of peers with a link for which `counts` is true. Old peers count towards
+    /// no limit, because they cannot be evicted.
     fn count_peers(&self, counts: impl Fn(&Link) -> bool) -> usize {
         let peers: BTreeSet<&NodeId> = self
             .all_links()
@@ -68,10 +71,11 @@ impl Mesh {
         peers.len()
     }
 
-    /// Asks the caller to evict a connection if this node is connected to more than `max_connections` peers.
+    /// Asks the caller to evict a connection if this node is connected to more than
+    /// `max_connections` peers.
     ///
-    /// The caller may only evict a connection that is the only one to its peer, so it may find none.
-    /// Therefore, call this function again when a peer goes from two connections to one.
+    /// The caller may only evict a connection that is the only one to its peer, so it may find
+    /// none. Therefore, call this function again when a peer goes from two connections to one.
     pub(super) fn make_room(&mut self) {
         let max = self.config.max_connections;
         let is_over_limit =
@@ -94,16 +98,17 @@ impl Mesh {
         })
     }
 
-    /// Returns the connections that this node may try to evict now, the oldest first. The result is empty if the
-    /// cluster is small enough for a connection to every member.
+    /// Returns the connections that this node may try to evict now, the oldest first. The result is
+    /// empty if the cluster is small enough for a connection to every member.
     pub fn spare(&self) -> impl Iterator<Item = ConnectionId> {
         self.on_demand_links()
             .filter(|(_, link)| link.eviction == Eviction::Possible)
             .map(|(connection, _)| connection)
     }
 
-    /// Notes that the caller is finding out whether one of the [`spare`](Self::spare) connections is idle. The caller
-    /// must then call [`evict_link`](Self::evict_link) or [`handle_busy`](Self::handle_busy).
+    /// Notes that the caller is finding out whether one of the [`spare`](Self::spare) connections
+    /// is idle. The caller must then call [`evict_link`](Self::evict_link) or
+    /// [`handle_busy`](Self::handle_busy).
     pub fn propose_eviction(&mut self, connection: ConnectionId) {
         if let Some(Phase::Up(link)) = self.connections.get_mut(&connection) {
             link.eviction = Eviction::Proposed;
@@ -159,11 +164,13 @@ impl Mesh {
             return;
         };
 
-        // Another link changes nothing as long as it is not in use. It may be the loser of two dials.
+        // Another link changes nothing as long as it is not in use. It may be the loser of two
+        // dials.
         if self.current(&node).is_none_or(|it| it == connection) {
             let peer = self.peer_mut(&node);
             peer.has_evicted = matches!(reason, CloseReason::Peer(_));
-            // The connection has worked to its end, so earlier failures say nothing about the next dial.
+            // The connection has worked to its end, so earlier failures say nothing about the next
+            // dial.
             peer.failures = 0;
         }
         self.drain_without_successor(now, &node, connection, reason);

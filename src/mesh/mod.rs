@@ -53,16 +53,18 @@ pub use seeds::{OpenAddr, RESOLVE_TIMEOUT, SEED_INTERVAL};
 /// cluster.
 pub const MAX_SEEDS: usize = 256;
 
-/// How long a node waits for a peer with a lower id to dial first. If there is still no connection after this time,
-/// the node dials the peer itself. A random delay makes the wait up to a third longer.
+/// How long a node waits for a peer with a lower id to dial first. If there is still no connection
+/// after this time, the node dials the peer itself. A random delay makes the wait up to a third
+/// longer.
 const DIAL_GRACE: Duration = Duration::from_secs(3);
 
 /// How long a connection must last to count as stable. Shorter connections count as failures, and
 /// each failure makes the pause before the next dial longer.
 pub const STABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// The time between two health pings on a connection grows by this much per living member. With 30 other members, a
-/// node pings each of them every 3 s. `Mesh::ping_interval` also applies a minimum and a maximum.
+/// The time between two health pings on a connection grows by this much per living member. With 30
+/// other members, a node pings each of them every 3 s. `Mesh::ping_interval` also applies a minimum
+/// and a maximum.
 const PING_SHARE: Duration = Duration::from_millis(100);
 
 /// The settings for the connections to other nodes. The defaults are for a cluster on one network.
@@ -71,22 +73,24 @@ pub struct Config {
     /// The maximum number of peers that this node dials at the same time. Further peers wait until
     /// a dial ends. Dials of seeds do not count.
     pub max_dials: usize,
-    /// How long this node remembers a member that is gone, and a seed from a command that does not answer. The default is
-    /// a week, which is longer than most outages. The time counts only while this node runs.
+    /// How long this node remembers a member that is gone, and a seed from a command that does not
+    /// answer. The default is a week, which is longer than most outages. The time counts only while
+    /// this node runs.
     pub remember_for: Duration,
-    /// How long a node without a majority misses a member while some other member answers. `None` means for ever.
+    /// How long a node without a majority misses a member while some other member answers. `None`
+    /// means for ever.
     pub give_up_after: Option<Duration>,
     /// The maximum number of connected peers.
     ///
     /// If the cluster has more members than this, this node stays connected only to its neighbours,
-    /// and dials the others on demand. At the limit, a new connection evicts the least recently used
-    /// on-demand connection that is idle. If there is no on-demand connection, this node refuses the new peer with
-    /// `CloseCode::Overloaded`.
+    /// and dials the others on demand. At the limit, a new connection evicts the least recently
+    /// used on-demand connection that is idle. If there is no on-demand connection, this node
+    /// refuses the new peer with `CloseCode::Overloaded`.
     pub max_connections: usize,
-    /// The maximum number of peers that [`Mesh`] stores. At this limit, this node adds no more former
-    /// members or hints (unverified addresses), and so does not dial them. Living members are always
-    /// added. The default has room for a full member table plus all former members that a node can
-    /// remember.
+    /// The maximum number of peers that [`Mesh`] stores. At this limit, this node adds no more
+    /// former members or hints (unverified addresses), and so does not dial them. Living members
+    /// are always added. The default has room for a full member table plus all former members that
+    /// a node can remember.
     pub max_peers: usize,
     /// The maximum number of hints. A hint is the address of a node that this node has heard about,
     /// but cannot verify yet. At this limit, this node ignores new hints. That does no harm,
@@ -152,7 +156,8 @@ pub enum Action {
     },
     /// This node has too many connections and must end one. Among the connections in
     /// [`Mesh::spare`], choose the one that has been unused by applications for the longest time.
-    /// If it is idle, pass it to `Cluster::evict_link`, which drains it. See also [`Mesh::propose_eviction`].
+    /// If it is idle, pass it to `Cluster::evict_link`, which drains it. See also
+    /// [`Mesh::propose_eviction`].
     MakeRoom,
 }
 
@@ -173,8 +178,8 @@ pub enum Event {
         /// The new connection.
         connection: ConnectionId,
     },
-    /// This node now uses a connection to a peer that has left the cluster. `Connected` follows only if the peer becomes
-    /// a member again.
+    /// This node now uses a connection to a peer that has left the cluster. `Connected` follows
+    /// only if the peer becomes a member again.
     Unannounced {
         /// The peer.
         node: NodeId,
@@ -218,8 +223,8 @@ pub enum Event {
         /// the list.
         failed: Vec<String>,
     },
-    /// This node has had no peers for at least 15 s, and could not reach any seed. The event repeats
-    /// every ten minutes while this node stays alone.
+    /// This node has had no peers for at least 15 s, and could not reach any seed. The event
+    /// repeats every ten minutes while this node stays alone.
     Alone {
         /// The failed seeds, each with its reason.
         failed: Vec<String>,
@@ -235,8 +240,8 @@ pub enum Event {
 enum Phase {
     Dialling(Dial),
     Up(Link),
-    /// The connection gets no new work, and only finishes what it has. Either another connection has
-    /// replaced it, or one of the two nodes has too many connections.
+    /// The connection gets no new work, and only finishes what it has. Either another connection
+    /// has replaced it, or one of the two nodes has too many connections.
     Draining(NodeId),
     /// This node has closed the connection, but the connection has not ended yet.
     Ending,
@@ -259,13 +264,13 @@ struct Link {
 pub struct PeerView {
     /// True if this node keeps a connection to the peer, also while no application needs it.
     pub is_kept: bool,
-    /// How many times this node has dialled the peer. The count returns to 0 when a connection to the peer ends after
-    /// it has lasted at least [`STABLE_AFTER`].
+    /// How many times this node has dialled the peer. The count returns to 0 when a connection to
+    /// the peer ends after it has lasted at least [`STABLE_AFTER`].
     pub dials: u64,
     /// Why the last connection or dial to the peer ended.
     pub last_error: Option<String>,
-    /// When this node will dial the peer. The time can be in the past, because a dial must wait while this node has too
-    /// many other dials or connections.
+    /// When this node will dial the peer. The time can be in the past, because a dial must wait
+    /// while this node has too many other dials or connections.
     pub next_dial: Option<Instant>,
     /// True if a connection is up and not drained. Applications may not be using it yet.
     pub has_link: bool,
@@ -294,9 +299,10 @@ pub struct Mesh {
     /// The number of members that are alive. This node is not counted.
     living: usize,
     neighbours: Neighbours,
-    /// The peers that speak protocol version 1, which wants a connection to every member. Their connections do not
-    /// count towards `max_connections` and are not closed to make room, because these peers would just dial again.
-    /// Outsiders cannot fill this set, because each peer needs a certificate of the cluster.
+    /// The peers that speak protocol version 1, which wants a connection to every member. Their
+    /// connections do not count towards `max_connections` and are not closed to make room, because
+    /// these peers would just dial again. Outsiders cannot fill this set, because each peer needs a
+    /// certificate of the cluster.
     old_peers: BTreeSet<NodeId>,
     connections: BTreeMap<ConnectionId, Phase>,
     /// The number of links to all peers together. A link is an open connection that can get new
@@ -305,8 +311,8 @@ pub struct Mesh {
     /// When to try again to evict connections that were busy.
     evictions_due: Option<Instant>,
     seeds: Seeds,
-    /// The planned dials, ordered by time. There is one set for each [`DialClass`] except `Missed`, whose dials wait
-    /// among those of `Dead`, and `Seed`, because the seeds store their own times.
+    /// The planned dials, ordered by time. There is one set for each [`DialClass`] except `Missed`,
+    /// whose dials wait among those of `Dead`, and `Seed`, because the seeds store their own times.
     due: [BTreeSet<(Instant, NodeId)>; 5],
     /// The number of dials in progress in each [`DialClass`].
     dialling: [usize; 7],
@@ -378,8 +384,8 @@ impl Mesh {
         side: Side,
         addr: SocketAddr,
     ) {
-        // A known connection that is no longer dialling was stopped during its handshake. It is already
-        // being closed, so this node ignores it.
+        // A known connection that is no longer dialling was stopped during its handshake. It is
+        // already being closed, so this node ignores it.
         if self.connections.contains_key(&connection) && self.dial(connection).is_none() {
             return;
         }
@@ -453,7 +459,8 @@ impl Mesh {
     }
 
     /// Does all work that is due at `now`. Call this function at the time that
-    /// [`poll_timeout`](Self::poll_timeout) returned. Of the members that are gone, those in `missed` are dialled first.
+    /// [`poll_timeout`](Self::poll_timeout) returned. Of the members that are gone, those in
+    /// `missed` are dialled first.
     pub fn handle_timeout(&mut self, now: Instant, missed: &BTreeSet<NodeId>) {
         self.seeds_due(now);
         self.retry_evictions(now);
@@ -461,8 +468,8 @@ impl Mesh {
         self.start_doubtful_dials(now, missed);
     }
 
-    /// Handles the current scheduling lag, which tells how short of CPU time this node is. While the lag is high,
-    /// this node dials fewer peers at the same time.
+    /// Handles the current scheduling lag, which tells how short of CPU time this node is. While
+    /// the lag is high, this node dials fewer peers at the same time.
     pub fn handle_lag(&mut self, lag: &SchedulingLag) {
         self.lag = *lag;
     }
@@ -499,8 +506,9 @@ impl Mesh {
         self.changed.pop_first()
     }
 
-    /// Returns when to call [`handle_timeout`](Self::handle_timeout). Ignores planned dials that wait
-    /// because there are too many dials or connections. They become due when another dial or connection ends.
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout). Ignores planned dials that
+    /// wait because there are too many dials or connections. They become due when another dial or
+    /// connection ends.
     pub fn poll_timeout(&self, missed: &BTreeSet<NodeId>) -> Option<Instant> {
         self.next_dial_at(missed)
             .into_iter()
@@ -515,7 +523,8 @@ impl Mesh {
         self.peers.get(node)?.contact().boot
     }
 
-    /// Returns true if this node has shaken hands with this process of `node`, and later with another one.
+    /// Returns true if this node has shaken hands with this process of `node`, and later with
+    /// another one.
     pub fn is_superseded(&self, node: &NodeId, boot: BootId) -> bool {
         self.peers
             .get(node)
@@ -550,8 +559,8 @@ impl Mesh {
             .filter_map(|node| Some((node, self.connection_to(node)?)))
     }
 
-    /// Returns the peers that have a link. Iterates over `self.connections`, because `self.peers` can
-    /// have thousands of entries.
+    /// Returns the peers that have a link. Iterates over `self.connections`, because `self.peers`
+    /// can have thousands of entries.
     fn linked(&self) -> BTreeSet<&NodeId> {
         self.all_links().map(|(_, link)| &link.node).collect()
     }
@@ -601,8 +610,8 @@ impl Mesh {
         self.dial(connection)?.node.as_ref()
     }
 
-    /// Returns true if `connection` is a dial in progress to a member that has died or left, or one of
-    /// [`try_replace`](Self::try_replace). Another node may answer at that address.
+    /// Returns true if `connection` is a dial in progress to a member that has died or left, or one
+    /// of [`try_replace`](Self::try_replace). Another node may answer at that address.
     pub fn is_long_shot(&self, connection: ConnectionId) -> bool {
         self.dial(connection).is_some_and(|dial| {
             dial.node.is_some()
@@ -628,7 +637,8 @@ impl Mesh {
         })
     }
 
-    /// Returns true if this node keeps `node` connected, but has lost the connection or failed to dial it.
+    /// Returns true if this node keeps `node` connected, but has lost the connection or failed to
+    /// dial it.
     pub fn keeps_in_vain(&self, node: &NodeId) -> bool {
         self.peers
             .get(node)
@@ -646,11 +656,12 @@ impl Mesh {
         self.dialling.iter().sum()
     }
 
-    /// Returns the interval that this node wants between health pings on a connection. It grows with
-    /// the number of living members, and on an overloaded host. It stays between `min` and `max`.
+    /// Returns the interval that this node wants between health pings on a connection. It grows
+    /// with the number of living members, and on an overloaded host. It stays between `min` and
+    /// `max`.
     pub fn ping_interval(&self, min: Duration, max: Duration) -> Duration {
-        // A node with few connections needs a short interval, because only a few peers can notice its crash. So
-        // `members` is capped at four times the number of connections.
+        // A node with few connections needs a short interval, because only a few peers can notice
+        // its crash. So `members` is capped at four times the number of connections.
         let members = u32::try_from(self.living.min(4 * self.up)).unwrap_or(u32::MAX);
         let wanted = PING_SHARE.saturating_mul(members).max(min);
         self.lag.longer(wanted).min(max)

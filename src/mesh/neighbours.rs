@@ -3,8 +3,8 @@
 //!
 //! All living members are placed on several hash rings, as in consistent hashing, in a different
 //! order on each ring. A member's places are a hash of its name, so all nodes find the same order.
-//! On each ring, a node is a neighbour of the member before it and of the one after it. So two members
-//! agree on whether they are neighbours. One ring is enough to connect the whole cluster.
+//! On each ring, a node is a neighbour of the member before it and of the one after it. So two
+//! members agree on whether they are neighbours. One ring is enough to connect the whole cluster.
 //! The other rings shorten the paths between members, and keep the cluster connected when several
 //! members fail together.
 
@@ -36,8 +36,8 @@ pub(super) struct Neighbours {
 
 impl Neighbours {
     /// Chooses the number of hash rings. Each ring adds up to two neighbours. Neighbours may use at
-    /// most two thirds of `max_connections`; the rest is for applications. There is always at least one
-    /// ring.
+    /// most two thirds of `max_connections`; the rest is for applications. There is always at least
+    /// one ring.
     pub(super) fn new(me: &NodeId, max_connections: usize) -> Self {
         let rings = (max_connections / 3).clamp(1, RINGS);
         Self {
@@ -46,7 +46,8 @@ impl Neighbours {
         }
     }
 
-    /// Returns true if `node` is a neighbour: on at least one ring, no living member lies between this node and `node`.
+    /// Returns true if `node` is a neighbour: on at least one ring, no living member lies between
+    /// this node and `node`.
     pub(super) fn contains(&self, node: &NodeId) -> bool {
         self.next
             .iter()

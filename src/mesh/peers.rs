@@ -1,8 +1,10 @@
 //! Stores the peers that this node knows, and why this node knows each of them.
 //!
-//! - *Members* are nodes of the cluster. They are alive, or they are *gone*: they have died or left.
-//! - A *former member* is a dead member that was removed from the member table, at the latest after a day. This node
-//!   still dials it, by default for a week, so that the two can connect again after a long outage.
+//! - *Members* are nodes of the cluster. They are alive, or they are *gone*: they have died or
+//!   left.
+//! - A *former member* is a dead member that was removed from the member table, at the latest after
+//!   a day. This node still dials it, by default for a week, so that the two can connect again
+//!   after a long outage.
 //! - A *hint* is the address of a node that this node has heard about, but cannot verify yet.
 //! - All other connected peers are *strangers*.
 
@@ -63,18 +65,20 @@ pub(super) struct Peer {
     /// may have restarted, or the connection may need new keys.
     pub(super) needs_redial: bool,
     pub(super) failures: u32,
-    /// When the peer died or left. The longer the peer has been gone, the less often this node dials it.
+    /// When the peer died or left. The longer the peer has been gone, the less often this node
+    /// dials it.
     pub(super) gone_at: Option<Instant>,
     /// True if the peer left. False if it died.
     pub(super) has_left: bool,
-    /// When this node will dial the peer. `Mesh::due` holds a copy of this time. Only `Mesh::set_due` changes the
-    /// field, so that the two always agree.
+    /// When this node will dial the peer. `Mesh::due` holds a copy of this time. Only
+    /// `Mesh::set_due` changes the field, so that the two always agree.
     pub(super) due: Option<Instant>,
     /// This node does not dial the peer before this time. The peer has the lower id, so it gets the
     /// chance to dial first.
     pub(super) grace_until: Option<Instant>,
-    /// True if the peer had too many connections and therefore closed its connection to this node. This node then dials
-    /// the peer only when an application needs it. It holds until another connection is in use.
+    /// True if the peer had too many connections and therefore closed its connection to this node.
+    /// This node then dials the peer only when an application needs it. It holds until another
+    /// connection is in use.
     pub(super) has_evicted: bool,
     /// `None` until the first call of `contact_mut`. This saves memory, because this node
     /// never dials most members of a large cluster.
@@ -86,8 +90,9 @@ pub(super) struct Peer {
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// Connections up to this id began before this node learned the peer's current `boot` id, so they
-    /// may lead to the peer's old process. This node refuses them if they show another boot id.
+    /// Connections up to this id began before this node learned the peer's current `boot` id, so
+    /// they may lead to the peer's old process. This node refuses them if they show another boot
+    /// id.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
     /// each of them. If one of them connects again while the new process is connected, two running
@@ -100,11 +105,11 @@ pub(super) struct Contact {
     pub(super) current: Option<ConnectionId>,
     pub(super) last_use: Option<LastUse>,
     pub(super) dialling: Option<ConnectionId>,
-    /// If this node considers the peer dead but the peer answers pings, this node starts a sync with
-    /// it. To limit the rate, the next such sync must wait until this time.
+    /// If this node considers the peer dead but the peer answers pings, this node starts a sync
+    /// with it. To limit the rate, the next such sync must wait until this time.
     pub(super) next_sync: Option<Instant>,
-    /// The peer that has taken over this peer's address. It is set when a dial of this peer reaches a
-    /// node with another name.
+    /// The peer that has taken over this peer's address. It is set when a dial of this peer reaches
+    /// a node with another name.
     pub(super) taken_by: Option<NodeId>,
     /// How many times this node has dialled the peer since their last stable connection ended. A
     /// connection is stable if it lasted at least [`STABLE_AFTER`](super::STABLE_AFTER).
@@ -112,13 +117,13 @@ pub(super) struct Contact {
     pub(super) last_error: Option<String>,
     /// True if the peer has refused the last dial, because it is at its hard limit of connections.
     pub(super) is_full: bool,
-    /// An application needs a connection to this peer until this time. Becomes `None` when a connection
-    /// comes up.
+    /// An application needs a connection to this peer until this time. Becomes `None` when a
+    /// connection comes up.
     pub(super) asked_until: Option<Instant>,
 }
 
-/// When the peer last sent USE on a connection that it had dialled. `Mesh::handle_used` needs this to recognise an
-/// older USE that arrives late.
+/// When the peer last sent USE on a connection that it had dialled. `Mesh::handle_used` needs this
+/// to recognise an older USE that arrives late.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LastUse {
     pub(super) at: Instant,
@@ -127,7 +132,8 @@ pub(super) struct LastUse {
 }
 
 impl Peer {
-    /// Returns what is known from dials and connections. Allocates nothing for a peer that was never contacted.
+    /// Returns what is known from dials and connections. Allocates nothing for a peer that was
+    /// never contacted.
     pub(super) fn contact(&self) -> &Contact {
         static NEVER_CONTACTED: LazyLock<Contact> = LazyLock::new(Contact::default);
         match &self.contact {
@@ -190,8 +196,8 @@ impl Mesh {
             return;
         }
 
-        // Adds the entry even if there are already `max_peers`. Otherwise, entries of dead peers could
-        // leave no room for a living member. The number of members has its own limit.
+        // Adds the entry even if there are already `max_peers`. Otherwise, entries of dead peers
+        // could leave no room for a living member. The number of members has its own limit.
         self.peers.entry(node.clone()).or_default();
         let grace = self.draw_grace(now, node);
         let is_dialled_here = self.links(node).iter().any(|link| self.is_dialled(*link));
@@ -216,8 +222,8 @@ impl Mesh {
             peer.failures = 0;
         }
 
-        // If an open connection may lead to the member's old process or old address, this node must dial the member
-        // again.
+        // If an open connection may lead to the member's old process or old address, this node must
+        // dial the member again.
         let may_be_stale = restarted || (moved && is_dialled_here);
         if may_be_stale && peer.is_connected() {
             peer.needs_redial = true;
@@ -225,8 +231,8 @@ impl Mesh {
             peer.needs_redial = false;
         }
 
-        // Stops the dial to an old address, because another node could answer there now. A hint may have changed the
-        // peer's address after the dial began.
+        // Stops the dial to an old address, because another node could answer there now. A hint may
+        // have changed the peer's address after the dial began.
         if let Some(dial) = peer.contact().dialling
             && self.dial(dial).is_some_and(|dial| dial.addr != addr)
         {
@@ -299,8 +305,8 @@ impl Mesh {
         self.reschedule(now, was_small, affected);
     }
 
-    /// Plans the dials of the `affected` peers again, after the neighbours have changed. If the cluster has just
-    /// become large or small, that affects all peers.
+    /// Plans the dials of the `affected` peers again, after the neighbours have changed. If the
+    /// cluster has just become large or small, that affects all peers.
     fn reschedule(&mut self, now: Instant, was_small: bool, mut affected: Vec<NodeId>) {
         if was_small != self.is_small() {
             affected = self.peers.keys().cloned().collect();
@@ -315,13 +321,14 @@ impl Mesh {
     }
 
     /// Returns true if `max_connections` allows a connection to every living member, and one more.
-    /// Without the spare connection, a network partition might never heal: each node could use all its
-    /// connections within its own partition, and refuse the nodes from the other one.
+    /// Without the spare connection, a network partition might never heal: each node could use all
+    /// its connections within its own partition, and refuse the nodes from the other one.
     pub(super) fn is_small(&self) -> bool {
         self.living < self.config.max_connections
     }
 
-    /// Returns true if this node keeps a connection to the peer, also while no application needs it.
+    /// Returns true if this node keeps a connection to the peer, also while no application needs
+    /// it.
     pub(super) fn keeps(&self, node: &NodeId, peer: &Peer) -> bool {
         !peer.has_evicted && (self.is_small() || self.neighbours.contains(node))
     }
@@ -343,7 +350,8 @@ impl Mesh {
         true
     }
 
-    /// Stops dialling a member. Call this function when the member is neither in the member table nor in the roster.
+    /// Stops dialling a member. Call this function when the member is neither in the member table
+    /// nor in the roster.
     pub fn member_forgotten(&mut self, now: Instant, node: &NodeId) {
         let kind = self.kind_of(node);
         if !kind.is_member() {
@@ -377,8 +385,8 @@ impl Mesh {
 
         let peer = self.peer_mut(node);
         peer.kind = PeerKind::Gone;
-        // `addr` comes from the roster of past members. If the peer already has an address, that one is
-        // newer and stays.
+        // `addr` comes from the roster of past members. If the peer already has an address, that
+        // one is newer and stays.
         peer.addr.get_or_insert(addr);
         peer.gone_at = now.checked_sub(gone_for);
         self.schedule(now, node, Redial::Backoff);

@@ -1,22 +1,25 @@
 //! Dials the seeds. A seed is an address through which this node joins or rejoins the cluster.
 //!
-//! **Attempts.** In each attempt, this node looks up the seed's host name and dials its addresses. It begins the next
-//! dial when one has failed, or after [`NEXT_ADDRESS_DELAY`], so that dead addresses do not hold up the others. A new
-//! peer does not end the attempt, because it may know no more than this node. But while this node has any connection, it
-//! skips the addresses of living members, except in a seed's very first dial. If a dial finds a peer that is already connected, this node closes the
-//! duplicate connection.
-//! Attempts for different seeds do not wait for each other.
+//! **Attempts.** In each attempt, this node looks up the seed's host name and dials its addresses.
+//! It begins the next dial when one has failed, or after [`NEXT_ADDRESS_DELAY`], so that dead
+//! addresses do not hold up the others. A new peer does not end the attempt, because it may know no
+//! more than this node. But while this node has any connection, it skips the addresses of living
+//! members, except in a seed's very first dial. If a dial finds a peer that is already connected,
+//! this node closes the duplicate connection. Attempts for different seeds do not wait for each
+//! other.
 //!
-//! **Pauses.** This node tries every seed again and again, for as long as it runs. Each attempt can reach a different
-//! node, for example through a load balancer. So the attempts can unite parts of a cluster that have lost contact or
-//! have never met.
+//! **Pauses.** This node tries every seed again and again, for as long as it runs. Each attempt can
+//! reach a different node, for example through a load balancer. So the attempts can unite parts of
+//! a cluster that have lost contact or have never met.
 //!
-//! The larger the cluster, the longer each node pauses between two attempts. So all nodes together try a seed about
-//! once in each [`SEED_INTERVAL`]. A node without peers follows another rule: its pause starts short, and grows with
-//! every failure up to 10 s. While the host name has no address, such a node pauses for at most 2 s.
+//! The larger the cluster, the longer each node pauses between two attempts. So all nodes together
+//! try a seed about once in each [`SEED_INTERVAL`]. A node without peers follows another rule: its
+//! pause starts short, and grows with every failure up to 10 s. While the host name has no address,
+//! such a node pauses for at most 2 s.
 //!
-//! **Seeds from a command** are in no setting from which an operator could remove them. So this node forgets such a seed
-//! when it has failed for `remember_for`, unless this node is alone and may need it.
+//! **Seeds from a command** are in no setting from which an operator could remove them. So this
+//! node forgets such a seed when it has failed for `remember_for`, unless this node is alone and
+//! may need it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -52,8 +55,9 @@ const UNKNOWN_RETRY: Duration = Duration::from_secs(2);
 /// host names have hundreds of addresses. This node then takes a random selection.
 const MAX_SEED_ADDRS: usize = 8;
 
-/// How long a dial of a seed's address runs alone before the next address is dialled too. RFC 8305 recommends this time.
-/// It is usually enough for the first peer to name the members at the other addresses.
+/// How long a dial of a seed's address runs alone before the next address is dialled too. RFC 8305
+/// recommends this time. It is usually enough for the first peer to name the members at the other
+/// addresses.
 pub(super) const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
 /// The maximum number of calls of [`Mesh::join`] in progress. Further calls fail immediately.
@@ -120,8 +124,8 @@ struct Seed {
     error: Option<String>,
     node: Option<NodeId>,
     /// The number of failed attempts since the last stable connection to `node`. A connection that
-    /// lasts less than `STABLE_AFTER` also counts as a failure. Otherwise, this node would redial many
-    /// times a second if the seed closed every connection.
+    /// lasts less than `STABLE_AFTER` also counts as a failure. Otherwise, this node would redial
+    /// many times a second if the seed closed every connection.
     failures: u32,
     last_error: Option<String>,
 }
@@ -210,8 +214,8 @@ impl Seeds {
 }
 
 impl Mesh {
-    /// Adds `seeds` from the settings, and tries them immediately. Returns the id of this attempt to join. An
-    /// [`Event::JoinRoundOver`] with the same id later reports the result.
+    /// Adds `seeds` from the settings, and tries them immediately. Returns the id of this attempt
+    /// to join. An [`Event::JoinRoundOver`] with the same id later reports the result.
     pub fn join(&mut self, now: Instant, seeds: Vec<String>) -> u64 {
         self.begin_round(now, seeds, false)
     }
@@ -269,8 +273,9 @@ impl Mesh {
         id
     }
 
-    /// Returns true if a dial of the seed still runs, although this node has reached the peer at that address in another
-    /// way. An attempt looks for such a peer only when it begins, and its dial may yet fail.
+    /// Returns true if a dial of the seed still runs, although this node has reached the peer at
+    /// that address in another way. An attempt looks for such a peer only when it begins, and its
+    /// dial may yet fail.
     fn is_dialling_reached_peer(&self, name: &str) -> bool {
         let Some(seed) = self.seeds.table.get(name) else {
             return false;
@@ -333,7 +338,8 @@ impl Mesh {
         }
 
         let seed = self.seeds.seed_mut(name);
-        // A container has its name a moment before it listens. Failed lookups must not delay the second dial.
+        // A container has its name a moment before it listens. Failed lookups must not delay the
+        // second dial.
         if seed.is_unknown && !is_unknown {
             seed.failures = 0;
         }
@@ -346,8 +352,8 @@ impl Mesh {
         self.try_next_address(now, name);
     }
 
-    /// Returns the seeds ordered by name, without those that point to this node itself. If all seeds
-    /// point to this node, returns them all, so that the user can see why this node is alone.
+    /// Returns the seeds ordered by name, without those that point to this node itself. If all
+    /// seeds point to this node, returns them all, so that the user can see why this node is alone.
     pub fn others(&self) -> impl Iterator<Item = SeedInfo> {
         let has_other = self.seeds().any(|seed| !seed.is_this_node());
         self.seeds()
@@ -381,8 +387,8 @@ impl Mesh {
         {
             return Some(node.clone());
         }
-        // A seed also counts as connected if a connected peer has the seed's address. For example, this node failed
-        // to dial the peer, but the peer then dialled this node.
+        // A seed also counts as connected if a connected peer has the seed's address. For example,
+        // this node failed to dial the peer, but the peer then dialled this node.
         self.peer_at(name.parse().ok()?)
     }
 
@@ -427,7 +433,8 @@ impl Mesh {
 
     /// Returns true if this node expects a connection soon, and so need not hurry to dial its seeds
     /// again. In a large cluster, a seed drains its connection to a joining node after sending the
-    /// member list. That node then has no peer for a moment, until it has dialled some of the members.
+    /// member list. That node then has no peer for a moment, until it has dialled some of the
+    /// members.
     fn has_prospects(&self) -> bool {
         if self
             .connections
@@ -465,8 +472,8 @@ impl Mesh {
         }
     }
 
-    /// Updates the failure counts of the seeds that lead to `node`, after the last connection to `node`
-    /// has ended. `lasted` is how long the connection was up, and `reason` is why it ended.
+    /// Updates the failure counts of the seeds that lead to `node`, after the last connection to
+    /// `node` has ended. `lasted` is how long the connection was up, and `reason` is why it ended.
     pub(super) fn seeds_lost(
         &mut self,
         now: Instant,
@@ -505,8 +512,8 @@ impl Mesh {
         self.end_exhausted_rounds();
     }
 
-    /// Handles a dial of the seed `name` that has made a new connection to `node`. The next address waits for its turn,
-    /// because `node` may tell this node who is there.
+    /// Handles a dial of the seed `name` that has made a new connection to `node`. The next address
+    /// waits for its turn, because `node` may tell this node who is there.
     pub(super) fn seed_found_new_peer(
         &mut self,
         now: Instant,
@@ -639,8 +646,8 @@ impl Mesh {
             untried.retain(|addr| *addr != self.addr);
         }
 
-        // The module `dialling` is responsible for the addresses of living members. But a new seed is asked even if
-        // another one was faster and has listed it, because it may know more.
+        // The module `dialling` is responsible for the addresses of living members. But a new seed
+        // is asked even if another one was faster and has listed it, because it may know more.
         let is_needed = is_first_dial && !untried.iter().any(|addr| self.is_connected_to(*addr));
         if self.up > 0 && !is_needed {
             untried.retain(|addr| !self.is_member_at(*addr));
@@ -679,11 +686,12 @@ impl Mesh {
         seed.has_been_tried = true;
 
         let reason = seed.error.take().unwrap_or_else(|| ITSELF.to_owned());
-        // A dial can take seconds to fail. An earlier answer proves nothing if all connections have ended meanwhile.
+        // A dial can take seconds to fail. An earlier answer proves nothing if all connections have
+        // ended meanwhile.
         let is_cut_off = self.up == 0 && reason != ITSELF;
         if std::mem::take(&mut seed.is_reached) && !is_cut_off {
-            // One of the seed's addresses has answered, so the attempt has succeeded. `join` calls that
-            // began after that answer are still waiting for this seed. They succeed now.
+            // One of the seed's addresses has answered, so the attempt has succeeded. `join` calls
+            // that began after that answer are still waiting for this seed. They succeed now.
             self.end_rounds_that_reached(name);
             return;
         }
@@ -781,9 +789,9 @@ impl Mesh {
             .map(|(node, _)| node.clone())
     }
 
-    /// Returns true if the peer is connected, or if it is alive and this node dials it only on demand.
-    /// An on-demand peer counts only while this node has a connection to some peer. A node with no
-    /// connections may be cut off from the network.
+    /// Returns true if the peer is connected, or if it is alive and this node dials it only on
+    /// demand. An on-demand peer counts only while this node has a connection to some peer. A node
+    /// with no connections may be cut off from the network.
     fn is_reached(&self, node: &NodeId, peer: &Peer) -> bool {
         if peer.is_connected() {
             return true;

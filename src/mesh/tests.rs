@@ -580,8 +580,8 @@ fn a_use_that_was_overtaken_by_one_on_the_lower_ids_dial_means_nothing_if_it_com
     let connection = dialled;
     assert_eq!(story.actions(), [Action::Drain { connection }]);
     assert_eq!(story.mesh.current(&id("a")), Some(accepted));
-    // Repeats the scenario, but now the accepted connection ends before `a` sends USE on the dialled
-    // one. So this node switches to the dialled connection.
+    // Repeats the scenario, but now the accepted connection ends before `a` sends USE on the
+    // dialled one. So this node switches to the dialled connection.
     let mut story = Story::new();
     story.member("a", 1);
     let dialled = story.dial_within(5 * SECOND);
@@ -759,8 +759,8 @@ fn a_handshake_that_began_before_the_present_life_was_met_does_not_end_it() {
             Side::Accepted => story.mesh.allocate(),
             Side::Dialed => story.dial_within(SECOND),
         };
-        // The connection `late` belongs to the old process of `z` (boot id 1). Its handshake finishes
-        // after the new process (boot id 2) has connected.
+        // The connection `late` belongs to the old process of `z` (boot id 1). Its handshake
+        // finishes after the new process (boot id 2) has connected.
         let fresh = story.accept("z", 2);
         story.actions();
         story.events();
@@ -770,8 +770,8 @@ fn a_handshake_that_began_before_the_present_life_was_met_does_not_end_it() {
         assert_eq!(story.actions(), [Action::Close { connection, code }]);
         assert_eq!(story.events(), [], "{side:?}");
         assert_eq!(story.mesh.current(&id("z")), Some(fresh));
-        // The old process (boot id 1) connects again. This handshake began after process 2 connected, so it
-        // proves that process 1 is running now.
+        // The old process (boot id 1) connects again. This handshake began after process 2
+        // connected, so it proves that process 1 is running now.
         let again = story.accept("z", 1);
         assert_eq!(story.mesh.current(&id("z")), Some(again), "{side:?}");
     }
@@ -786,8 +786,8 @@ fn a_handshake_that_began_during_the_dial_which_met_the_present_life_does_not_en
     story.up(dial, "z", 2, Side::Dialed);
     story.up(late[0], "z", 1, Side::Accepted);
     assert_eq!(story.mesh.current(&id("z")), Some(dial));
-    // `late[1]` also comes from the old process of `z` (boot id 1). This node refuses it, even after
-    // the connection to the new process (boot id 2) has ended.
+    // `late[1]` also comes from the old process of `z` (boot id 1). This node refuses it, even
+    // after the connection to the new process (boot id 2) has ended.
     story.down(dial, CloseReason::Idle);
     story.up(late[1], "z", 1, Side::Accepted);
     assert_eq!(story.mesh.current(&id("z")), None);
@@ -945,7 +945,8 @@ fn a_peer_is_dialled_soon_after_its_certificate_was_denied_and_slowly_once_the_n
         let mut story = Story::new();
         let connection = story.connect("z");
         story.down(connection, denied.clone());
-        // The denied certificate may have been renewed in the meantime, so the first redial comes soon.
+        // The denied certificate may have been renewed in the meantime, so the first redial comes
+        // soon.
         let connection = story.dial_within(SECOND);
         story.down(connection, denied);
         assert!(story.next_dial("z").unwrap() >= 10 * SECOND);
@@ -1080,8 +1081,8 @@ fn a_new_life_starts_with_a_clean_backoff() {
 #[test]
 fn who_is_gone_is_dialled_soon_then_in_pauses_that_grow_with_the_absence_and_most_if_it_left() {
     for (has_left, most) in [(false, 30 * SECOND), (true, 3_600 * SECOND)] {
-        // This node is `m`. It usually lets a peer with a lower id, such as `a`, dial first. But it must
-        // not wait for a peer that is gone, because that peer may have forgotten `m`.
+        // This node is `m`. It usually lets a peer with a lower id, such as `a`, dial first. But it
+        // must not wait for a peer that is gone, because that peer may have forgotten `m`.
         for name in ["a", "z"] {
             let mut story = Story::new();
             story.member(name, 1);
@@ -2267,13 +2268,13 @@ fn connections_that_nobody_needs_make_room() {
     assert_eq!(story.dials().len(), 1);
 }
 
-/// Returns a mesh with one peer too many, whose other on-demand peers have two connections each. Also returns the used
-/// and the unused connection of one of them.
+/// Returns a mesh with one peer too many, whose other on-demand peers have two connections each.
+/// Also returns the used and the unused connection of one of them.
 fn crowded_by_duplicates() -> (Story, ConnectionId, ConnectionId) {
     let (mut story, names) = crowded();
     let near = story.connect_all();
-    // Picks far peers with a lower id than this node (`m`). If such a peer has two connections to this
-    // node, the peer decides which one stays.
+    // Picks far peers with a lower id than this node (`m`). If such a peer has two connections to
+    // this node, the peer decides which one stays.
     let far = names.iter().filter(|name| !near.contains(name));
     let far: Vec<_> = far.filter(|name| name.as_str() < "m").collect();
     let room = 6 - near.len();
@@ -2326,7 +2327,8 @@ fn a_cluster_that_shrinks_is_fully_connected_again() {
 
 // ---- many members that are gone
 
-/// Returns a mesh whose slots for members that are gone are taken by these dials, while 58 more are overdue.
+/// Returns a mesh whose slots for members that are gone are taken by these dials, while 58 more are
+/// overdue.
 fn with_many_gone() -> (Story, Vec<ConnectionId>) {
     let mut story = Story::new();
     for number in 0..60 {
@@ -2408,7 +2410,8 @@ impl Story {
         self.gone(name, true);
     }
 
-    /// Lets each dial time out after 5 s, for this many seconds. Returns the seconds in which each address was dialled.
+    /// Lets each dial time out after 5 s, for this many seconds. Returns the seconds in which each
+    /// address was dialled.
     fn meet_silence(&mut self, seconds: u32) -> BTreeMap<SocketAddr, Vec<u32>> {
         let mut dialled: BTreeMap<SocketAddr, Vec<u32>> = BTreeMap::new();
         let mut running = Vec::new();

@@ -24,31 +24,36 @@ use crate::{
     trust::{Identity, Issuer, Policy},
 };
 
-/// The lowest `max_connections` that works. Two connections keep the node on the ring of a large cluster, and the third
-/// serves applications.
+/// The lowest `max_connections` that works. Two connections keep the node on the ring of a large
+/// cluster, and the third serves applications.
 const MIN_CONNECTIONS: usize = 3;
 
-/// The default of [`Builder::state_capacity`]. It has room for about 100 members that use their whole limit.
+/// The default of [`Builder::state_capacity`]. It has room for about 100 members that use their
+/// whole limit.
 const STATE_CAPACITY: usize = 256 << 20;
 
-/// Returns the default of [`Builder::state_capacity`]. It leaves most of a container's memory to the application and to the buffers of connections.
+/// Returns the default of [`Builder::state_capacity`]. It leaves most of a container's memory to
+/// the application and to the buffers of connections.
 #[allow(unreachable_pub, reason = "it is exported only for the program")]
 pub fn default_state_capacity() -> usize {
     group::memory().map_or(STATE_CAPACITY, |all| STATE_CAPACITY.min(all / 4))
 }
 
-/// The speed of the failure detector, which probes the members to find dead ones. If a member does not answer a direct
-/// probe in time, other members probe it too. The times are the defaults of HashiCorp's memberlist.
+/// The speed of the failure detector, which probes the members to find dead ones. If a member does
+/// not answer a direct probe in time, other members probe it too. The times are the defaults of
+/// HashiCorp's memberlist.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Profile {
-    /// For nodes in one data centre. A node probes one member each second, and waits half a second for a direct answer.
+    /// For nodes in one data centre. A node probes one member each second, and waits half a second
+    /// for a direct answer.
     #[default]
     Lan,
-    /// For nodes on several continents. A node probes one member every 5 s, and waits 3 s for a direct answer.
-    /// Connections are pinged as rarely.
+    /// For nodes on several continents. A node probes one member every 5 s, and waits 3 s for a
+    /// direct answer. Connections are pinged as rarely.
     Wan,
-    /// For nodes on one machine. A node probes one member each second, and waits 200 ms for a direct answer. The node
-    /// declares a suspected member dead earlier than with [`Lan`](Self::Lan).
+    /// For nodes on one machine. A node probes one member each second, and waits 200 ms for a
+    /// direct answer. The node declares a suspected member dead earlier than with
+    /// [`Lan`](Self::Lan).
     Local,
 }
 
@@ -97,12 +102,13 @@ impl fmt::Debug for Builder {
     }
 }
 
-/// A drop guard for the applications that were registered on the builder. It ends them if the node never starts.
+/// A drop guard for the applications that were registered on the builder. It ends them if the node
+/// never starts.
 #[derive(Debug)]
 pub(super) struct Unstarted {
     pub(super) context: Arc<AppContext>,
-    /// True after the node has started. The node is then responsible for ending the applications, and `drop` does
-    /// nothing.
+    /// True after the node has started. The node is then responsible for ending the applications,
+    /// and `drop` does nothing.
     pub(super) is_started: bool,
 }
 
@@ -117,17 +123,18 @@ impl Drop for Unstarted {
 
 /// # Addresses and seeds
 impl Builder {
-    /// Sets the local address for QUIC connections. With port 0, the system chooses a free port. Default:
-    /// `127.0.0.1:0`.
+    /// Sets the local address for QUIC connections. With port 0, the system chooses a free port.
+    /// Default: `127.0.0.1:0`.
     ///
-    /// Other nodes dial this address, so they must be able to reach it. With an unspecified address such as `0.0.0.0`,
-    /// this node advertises the local IP address from which it reaches its seeds. Until it has reached a seed, it
-    /// advertises its local IP address on the default route. With a specific address, this node also dials from there,
-    /// unless a peer answers only to the address that the system chooses.
+    /// Other nodes dial this address, so they must be able to reach it. With an unspecified address
+    /// such as `0.0.0.0`, this node advertises the local IP address from which it reaches its
+    /// seeds. Until it has reached a seed, it advertises its local IP address on the default route.
+    /// With a specific address, this node also dials from there, unless a peer answers only to the
+    /// address that the system chooses.
     ///
-    /// With the address `[::]`, the node accepts both IPv4 and IPv6. But the node can advertise only one address. If
-    /// the advertised address is an IPv6 address, nodes with only IPv4 cannot dial this node. So this node must be able
-    /// to dial them.
+    /// With the address `[::]`, the node accepts both IPv4 and IPv6. But the node can advertise
+    /// only one address. If the advertised address is an IPv6 address, nodes with only IPv4 cannot
+    /// dial this node. So this node must be able to dial them.
     ///
     /// # How a node chooses its addresses
     ///
@@ -156,42 +163,44 @@ impl Builder {
         self
     }
 
-    /// Sets the local address for gossip datagrams. Default: the IP address of [`bind`](Self::bind) and the next port,
-    /// for example 7947 after 7946. If the port of `bind` is 0, the system chooses a free port.
+    /// Sets the local address for gossip datagrams. Default: the IP address of [`bind`](Self::bind)
+    /// and the next port, for example 7947 after 7946. If the port of `bind` is 0, the system
+    /// chooses a free port.
     pub fn gossip_bind(mut self, addr: SocketAddr) -> Self {
         self.addresses.gossip_bind = Some(addr);
         self
     }
 
-    /// Sets the address that other nodes use to dial this node. Set this address if other nodes cannot reach the
-    /// address of [`bind`](Self::bind), for example behind NAT or in a container. If the port is 0, this node
-    /// advertises the port to which it is bound. Default: the address of `bind`.
+    /// Sets the address that other nodes use to dial this node. Set this address if other nodes
+    /// cannot reach the address of [`bind`](Self::bind), for example behind NAT or in a container.
+    /// If the port is 0, this node advertises the port to which it is bound. Default: the address
+    /// of `bind`.
     pub fn advertise(mut self, addr: SocketAddr) -> Self {
         self.addresses.advertise = Some(addr);
         self
     }
 
-    /// Like [`advertise`](Self::advertise), but with a host name, as `HOST:PORT`. The node looks up the name every ten
-    /// seconds. If the address has changed, the node tells the other nodes.
+    /// Like [`advertise`](Self::advertise), but with a host name, as `HOST:PORT`. The node looks up
+    /// the name every ten seconds. If the address has changed, the node tells the other nodes.
     pub fn advertise_name(mut self, name: impl Into<String>) -> Self {
         self.addresses.advertise_name = Some(name.into());
         self
     }
 
     /// Sets the address to which other nodes send gossip datagrams. Default: the IP address of
-    /// [`advertise`](Self::advertise) and the port of the gossip socket. If `advertise` is not set, the default is the
-    /// address of the gossip socket.
+    /// [`advertise`](Self::advertise) and the port of the gossip socket. If `advertise` is not set,
+    /// the default is the address of the gossip socket.
     pub fn gossip_advertise(mut self, addr: SocketAddr) -> Self {
         self.addresses.gossip_advertise = Some(addr);
         self
     }
 
-    /// Adds a seed: the QUIC address of another node, as `HOST:PORT`. This node joins the cluster through its seeds. If
-    /// the host is a name, the node looks up the name at every attempt. The node then tries up to eight of the found
-    /// addresses.
+    /// Adds a seed: the QUIC address of another node, as `HOST:PORT`. This node joins the cluster
+    /// through its seeds. If the host is a name, the node looks up the name at every attempt. The
+    /// node then tries up to eight of the found addresses.
     ///
-    /// With the feature `srv`, a seed can also be the name of DNS SRV records, such as `_nodosum._udp.example.org`.
-    /// These records contain the hosts and the ports.
+    /// With the feature `srv`, a seed can also be the name of DNS SRV records, such as
+    /// `_nodosum._udp.example.org`. These records contain the hosts and the ports.
     ///
     /// Unless an SRV name ends with a dot, the node also tries it in each search domain, as
     /// `search` and `ndots` in `/etc/resolv.conf` say. It reads only that file, and not the
@@ -218,8 +227,9 @@ impl Builder {
 
 /// # Membership
 impl Builder {
-    /// Adds a tag: a key and a value that every member of the cluster can read. The tags of a node can have 512 bytes
-    /// in total. Each tag counts as the length of its key and its value, plus six bytes.
+    /// Adds a tag: a key and a value that every member of the cluster can read. The tags of a node
+    /// can have 512 bytes in total. Each tag counts as the length of its key and its value, plus
+    /// six bytes.
     pub fn tag(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.tags.insert(key.into(), value.into());
         self
@@ -238,7 +248,8 @@ impl Builder {
         self
     }
 
-    /// Makes this a node of a test cluster. Its timers are as short as a busy host allows without false deaths.
+    /// Makes this a node of a test cluster. Its timers are as short as a busy host allows without
+    /// false deaths.
     #[cfg(feature = "testing")]
     pub(crate) fn in_test_network(mut self, gate: Gate) -> Self {
         self.gate = gate;
@@ -256,42 +267,47 @@ impl Builder {
         self
     }
 
-    /// Sets the directory in which this node saves the members that it knows. After a restart, the node can find these
-    /// members without a seed. The node also saves the version number of its own record, which contains its addresses
-    /// and tags. So after a restart, the other nodes immediately accept its new record.
+    /// Sets the directory in which this node saves the members that it knows. After a restart, the
+    /// node can find these members without a seed. The node also saves the version number of its
+    /// own record, which contains its addresses and tags. So after a restart, the other nodes
+    /// immediately accept its new record.
     ///
-    /// If the directory does not exist, the node creates it. Each node needs its own directory. A relative path refers to
-    /// the working directory at the start. Default: the node saves nothing.
+    /// If the directory does not exist, the node creates it. Each node needs its own directory. A
+    /// relative path refers to the working directory at the start. Default: the node saves nothing.
     pub fn state_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.state_dir = Some(path.into());
         self.state_lock = None;
         self
     }
 
-    /// Sets how long this node remembers a member that has died or left. Until then, the node dials the member from time to
-    /// time, so the two find each other again after an outage. For the first day of that time, it also lists the member, keeps
-    /// its traffic counters, and reports a dead one as a [problem](Node::problems). A member that has left is forgotten after
-    /// that day.
+    /// Sets how long this node remembers a member that has died or left. Until then, the node dials
+    /// the member from time to time, so the two find each other again after an outage. For the
+    /// first day of that time, it also lists the member, keeps its traffic counters, and reports a
+    /// dead one as a [problem](Node::problems). A member that has left is forgotten after that day.
     ///
-    /// Choose a few minutes if new names come and go all day. A partition still heals if it lasts longer, because a node
-    /// without a majority forgets nobody whom it misses; see [`give_up_after`](Self::give_up_after). The time while this node is
-    /// stopped does not count. A member is remembered for at least five probe intervals. Default: a week.
+    /// Choose a few minutes if new names come and go all day. A partition still heals if it lasts
+    /// longer, because a node without a majority forgets nobody whom it misses; see
+    /// [`give_up_after`](Self::give_up_after). The time while this node is stopped does not count.
+    /// A member is remembered for at least five probe intervals. Default: a week.
     ///
-    /// A member that has died is dialled every 15 to 30 s, and one that has left with a backoff of up to an hour. If too
-    /// many members are gone to dial them all, the node prefers those that it misses, and then those that have gone most
-    /// recently. If the table of members is full, a member that is gone makes room for a living one. The node also keeps a
-    /// hash of the last 4,096 processes that it has forgotten, so that stale gossip does not revive them.
+    /// A member that has died is dialled every 15 to 30 s, and one that has left with a backoff of
+    /// up to an hour. If too many members are gone to dial them all, the node prefers those that it
+    /// misses, and then those that have gone most recently. If the table of members is full, a
+    /// member that is gone makes room for a living one. The node also keeps a hash of the last
+    /// 4,096 processes that it has forgotten, so that stale gossip does not revive them.
     pub fn remember_for(mut self, duration: Duration) -> Self {
         self.mesh.remember_for = duration;
         self
     }
 
-    /// Lets a node that has lost half of the members or more give up on each after `duration`, and so regain
-    /// [contact](Node::contact) without an operator. The time runs only while some other member answers.
+    /// Lets a node that has lost half of the members or more give up on each after `duration`, and
+    /// so regain [contact](Node::contact) without an operator. The time runs only while some other
+    /// member answers.
     ///
-    /// The price: two or more nodes that are cut off for longer call themselves a cluster. They keep dialling the
-    /// others for a week, however short [`remember_for`](Self::remember_for) is, so the partition still heals. Leases and
-    /// [`Node::majority`] are not affected. Ten minutes suit most clusters. Default: the node never gives up.
+    /// The price: two or more nodes that are cut off for longer call themselves a cluster. They
+    /// keep dialling the others for a week, however short [`remember_for`](Self::remember_for) is,
+    /// so the partition still heals. Leases and [`Node::majority`] are not affected. Ten minutes
+    /// suit most clusters. Default: the node never gives up.
     pub fn give_up_after(mut self, duration: Duration) -> Self {
         self.mesh.give_up_after = Some(duration);
         self
@@ -300,39 +316,42 @@ impl Builder {
 
 /// # Connections
 impl Builder {
-    /// Lets open [streams](crate::Stream) wait this long for a silent peer, as TCP connections do. They then survive a
-    /// switch that restarts, or a process that pauses. **Both nodes need the setting.** A value above one day counts as one
-    /// day. Default: streams fail a few seconds after their peer has fallen silent, when it is declared dead.
+    /// Lets open [streams](crate::Stream) wait this long for a silent peer, as TCP connections do.
+    /// They then survive a switch that restarts, or a process that pauses. **Both nodes need the
+    /// setting.** A value above one day counts as one day. Default: streams fail a few seconds
+    /// after their peer has fallen silent, when it is declared dead.
     ///
-    /// Nothing else waits. The peer is declared dead as usual, its leases expire, requests fail, and messages in flight are
-    /// reported as lost. A stream also fails at once if the peer has restarted, or if its host says that the port is closed.
-    /// So it does if the peer is forced out of the cluster. `open_stream` fails while the peer is
-    /// dead.
+    /// Nothing else waits. The peer is declared dead as usual, its leases expire, requests fail,
+    /// and messages in flight are reported as lost. A stream also fails at once if the peer has
+    /// restarted, or if its host says that the port is closed. So it does if the peer is forced out
+    /// of the cluster. `open_stream` fails while the peer is dead.
     ///
     /// After an outage, the streams that have waited stay on their old connection, while new work
     /// gets a new one. A node keeps at most 16 old connections to a peer. If it would have to keep
     /// a 17th, it closes the oldest, and the streams on that one fail.
     ///
-    /// The price: a read or a write without a timeout blocks for `duration` if the peer's host is gone for good, and the
-    /// connection keeps its thread and its socket for as long.
+    /// The price: a read or a write without a timeout blocks for `duration` if the peer's host is
+    /// gone for good, and the connection keeps its thread and its socket for as long.
     pub fn keep_streams_for(mut self, duration: Duration) -> Self {
         let max = Duration::from_millis(transport::MAX_WAIT_MS);
         self.transport.keep_streams_for = Some(duration.min(max));
         self
     }
 
-    /// Sets the maximum number of peers that are connected at the same time. By default, each peer that applications
-    /// use needs a thread; see [`workers`](Self::workers). Each peer also needs up to four file descriptors. Many
-    /// systems allow only 1,024 file descriptors for each process by default.
+    /// Sets the maximum number of peers that are connected at the same time. By default, each peer
+    /// that applications use needs a thread; see [`workers`](Self::workers). Each peer also needs
+    /// up to four file descriptors. Many systems allow only 1,024 file descriptors for each process
+    /// by default.
     ///
-    /// If the cluster has more members than `count`, the node keeps persistent connections to at most 8 of them. It
-    /// connects to any other member when an application sends something to that member. To make room, it evicts the
-    /// idle connection that has been unused for the longest time.
+    /// If the cluster has more members than `count`, the node keeps persistent connections to at
+    /// most 8 of them. It connects to any other member when an application sends something to that
+    /// member. To make room, it evicts the idle connection that has been unused for the longest
+    /// time.
     ///
-    /// A connection with messages, requests or streams in flight is never evicted. So busy connections can exceed
-    /// `count`, up to a *hard limit* of twice `count`, but at least 64. At the hard limit, a call that needs another
-    /// connection waits until one becomes idle. At its timeout, it fails with
-    /// [`TooManyConnections`](crate::SendErrorKind::TooManyConnections).
+    /// A connection with messages, requests or streams in flight is never evicted. So busy
+    /// connections can exceed `count`, up to a *hard limit* of twice `count`, but at least 64. At
+    /// the hard limit, a call that needs another connection waits until one becomes idle. At its
+    /// timeout, it fails with [`TooManyConnections`](crate::SendErrorKind::TooManyConnections).
     ///
     /// A node closes no connection while it has fewer than `count`, so a cluster that has grown
     /// past that number keeps its old connections.
@@ -341,11 +360,11 @@ impl Builder {
     /// If more members than that do not answer, the dials to them delay calls to other members,
     /// until the silent ones are declared dead.
     ///
-    /// Connections to nodes that speak protocol version 1 do not count towards the limit, because those nodes
-    /// insist on a connection to every member.
+    /// Connections to nodes that speak protocol version 1 do not count towards the limit, because
+    /// those nodes insist on a connection to every member.
     ///
-    /// A `count` below 3 is raised to 3, with a warning. If `count` is below 24, the persistent connections leave little
-    /// room for other connections. Default: 256.
+    /// A `count` below 3 is raised to 3, with a warning. If `count` is below 24, the persistent
+    /// connections leave little room for other connections. Default: 256.
     pub fn max_connections(mut self, count: usize) -> Self {
         self.mesh.max_connections = count.max(MIN_CONNECTIONS);
         if count < MIN_CONNECTIONS {
@@ -355,29 +374,33 @@ impl Builder {
         self
     }
 
-    /// Sets the number of threads that all connections share, up to 256. With 0, each connection that applications use
-    /// has its own thread, and all other connections share two threads. Default: 0.
+    /// Sets the number of threads that all connections share, up to 256. With 0, each connection
+    /// that applications use has its own thread, and all other connections share two threads.
+    /// Default: 0.
     ///
-    /// Keep the default for up to about eight busy peers. With dozens of busy peers, set `workers` to 1 or to the number
-    /// of CPUs, which saves memory and context switches. It does not reliably raise the rate, and can raise the tail
-    /// latency, so measure both with `nodosum bench`. A handler from
-    /// [`App::on_inline_request`](crate::App::on_inline_request) then also delays all connections that share its thread.
+    /// Keep the default for up to about eight busy peers. With dozens of busy peers, set `workers`
+    /// to 1 or to the number of CPUs, which saves memory and context switches. It does not reliably
+    /// raise the rate, and can raise the tail latency, so measure both with `nodosum bench`. A
+    /// handler from [`App::on_inline_request`](crate::App::on_inline_request) then also delays all
+    /// connections that share its thread.
     pub fn workers(mut self, workers: usize) -> Self {
         self.transport.workers = workers;
         self
     }
 
-    /// Sets whether the node uses the post-quantum key exchange X25519MLKEM768 for its connections. It protects against
-    /// somebody who records a connection now and decrypts it with a quantum computer later.
+    /// Sets whether the node uses the post-quantum key exchange X25519MLKEM768 for its connections.
+    /// It protects against somebody who records a connection now and decrypts it with a quantum
+    /// computer later.
     ///
-    /// With `false`, the node uses only X25519, which needs less CPU time. Two nodes with different settings also
-    /// use only X25519. Default: true.
+    /// With `false`, the node uses only X25519, which needs less CPU time. Two nodes with different
+    /// settings also use only X25519. Default: true.
     pub fn post_quantum(mut self, enabled: bool) -> Self {
         self.transport.post_quantum = enabled;
         self
     }
 
-    /// Replaces all settings of the QUIC transport. Tests use this function to reach the limits of the transport.
+    /// Replaces all settings of the QUIC transport. Tests use this function to reach the limits of
+    /// the transport.
     #[doc(hidden)]
     pub fn transport(mut self, config: transport::Config) -> Self {
         self.transport = config;
@@ -387,37 +410,39 @@ impl Builder {
 
 /// # Certificates
 impl Builder {
-    /// Sets the node name that you expect in the certificate. The node does not start if the certificate contains
-    /// another name.
+    /// Sets the node name that you expect in the certificate. The node does not start if the
+    /// certificate contains another name.
     pub fn expect_node(mut self, name: impl Into<String>) -> Self {
         self.expected.node = Some(name.into());
         self
     }
 
-    /// Sets the cluster name that you expect in the certificate. The node does not start if the certificate contains
-    /// another cluster name.
+    /// Sets the cluster name that you expect in the certificate. The node does not start if the
+    /// certificate contains another cluster name.
     pub fn expect_cluster(mut self, name: impl Into<String>) -> Self {
         self.expected.cluster = Some(name.into());
         self
     }
 
-    /// Revokes these certificates, by a deny-list. The node refuses other nodes that use them, even if the cluster's certificate
-    /// authority issued the certificates. [`Node::set_denied`] changes the list while the node is running. Default:
-    /// none.
+    /// Revokes these certificates, by a deny-list. The node refuses other nodes that use them, even
+    /// if the cluster's certificate authority issued the certificates. [`Node::set_denied`] changes
+    /// the list while the node is running. Default: none.
     pub fn denied(mut self, certificates: impl IntoIterator<Item = Fingerprint>) -> Self {
         self.denied = certificates.into_iter().collect();
         self
     }
 
-    /// Makes this node an *issuer*. It renews the certificates of all members, and gives certificates to new nodes that
-    /// have a [`JoinToken`](crate::JoinToken). The other nodes need no setting. Default: the node issues nothing.
+    /// Makes this node an *issuer*. It renews the certificates of all members, and gives
+    /// certificates to new nodes that have a [`JoinToken`](crate::JoinToken). The other nodes need
+    /// no setting. Default: the node issues nothing.
     ///
-    /// Two or three issuers are enough. Whoever breaks into one of them has the CA, and can be any node.
+    /// Two or three issuers are enough. Whoever breaks into one of them has the CA, and can be any
+    /// node.
     ///
     /// The issuer accepts the certificates and tokens of those CAs in its
-    /// [PEM](crate::ca::CertificateAuthority::from_pem) that the node trusts. It issues nothing if the node does not
-    /// trust its own CA, or has a hand-made certificate of another one. It then logs an error, and
-    /// [`issuer_error`](crate::CertificateStatus::issuer_error) says why.
+    /// [PEM](crate::ca::CertificateAuthority::from_pem) that the node trusts. It issues nothing if
+    /// the node does not trust its own CA, or has a hand-made certificate of another one. It then
+    /// logs an error, and [`issuer_error`](crate::CertificateStatus::issuer_error) says why.
     #[cfg(feature = "ca")]
     pub fn issuer(mut self, authority: &crate::ca::CertificateAuthority) -> Self {
         self.issuer = Some(authority.to_issuer());
@@ -432,16 +457,18 @@ impl Builder {
         self
     }
 
-    /// Sets how long the certificates of this issuer are valid, at least 5 s. Nodes renew them after about half of that
-    /// time, so the cluster works for a third of it without any issuer. Default: 90 days.
+    /// Sets how long the certificates of this issuer are valid, at least 5 s. Nodes renew them
+    /// after about half of that time, so the cluster works for a third of it without any issuer.
+    /// Default: 90 days.
     #[cfg(feature = "ca")]
     pub fn certificate_lifetime(mut self, lifetime: Duration) -> Self {
         self.policy.lifetime = lifetime;
         self
     }
 
-    /// Sets how long after its expiry this issuer still renews a certificate. A node can be stopped for that long, and a
-    /// stolen key stays useful for that long unless it is denied. Default: 365 days.
+    /// Sets how long after its expiry this issuer still renews a certificate. A node can be stopped
+    /// for that long, and a stolen key stays useful for that long unless it is denied. Default: 365
+    /// days.
     #[cfg(feature = "ca")]
     pub fn renewal_grace(mut self, grace: Duration) -> Self {
         self.policy.grace = grace;
@@ -451,18 +478,20 @@ impl Builder {
 
 /// # Leases
 impl Builder {
-    /// Sets the voters: the nodes that decide together who holds a [lease](Node::lease). A quorum, more than half of
-    /// them, must be alive, so name three or five. Default: none, and then there are no leases.
+    /// Sets the voters: the nodes that decide together who holds a [lease](Node::lease). A quorum,
+    /// more than half of them, must be alive, so name three or five. Default: none, and then there
+    /// are no leases.
     ///
-    /// **All nodes of the cluster need the same list.** Nodes that each name only themselves would all hold the same
-    /// lease. Members compare their lists, and log a warning if they differ.
+    /// **All nodes of the cluster need the same list.** Nodes that each name only themselves would
+    /// all hold the same lease. Members compare their lists, and log a warning if they differ.
     ///
     /// After its start, a voter waits for one [`lease_time`](Self::lease_time) before it votes; see
     /// [`Node::wait_voting`].
     ///
-    /// Change the list by one voter at a time, while all voters run. Start a new voter before the other nodes list it, and stop
-    /// an old one only when no node lists it any more. Once all nodes have the new list, wait for one `lease_time`, and until
-    /// none of them reports a [problem](Node::problems), before you make the next change.
+    /// Change the list by one voter at a time, while all voters run. Start a new voter before the
+    /// other nodes list it, and stop an old one only when no node lists it any more. Once all nodes
+    /// have the new list, wait for one `lease_time`, and until none of them reports a
+    /// [problem](Node::problems), before you make the next change.
     pub fn voters(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.voters = nodes.into_iter().map(Into::into).collect();
         self
@@ -476,9 +505,10 @@ impl Builder {
             .map_err(|error| StartError::Config(format!("voter {error}")))
     }
 
-    /// Sets how long a lease lasts unless this node renews it. If a holder crashes, other nodes must wait this long for
-    /// the lease. All nodes of the cluster must use the same value. A value below 0.5 s counts as 0.5 s, and one above
-    /// 10 min as 10 min. Default: 10 s, and 2 s with [`Profile::Local`].
+    /// Sets how long a lease lasts unless this node renews it. If a holder crashes, other nodes
+    /// must wait this long for the lease. All nodes of the cluster must use the same value. A value
+    /// below 0.5 s counts as 0.5 s, and one above 10 min as 10 min. Default: 10 s, and 2 s with
+    /// [`Profile::Local`].
     pub fn lease_time(mut self, time: Duration) -> Self {
         self.lease_time = Some(time);
         self
@@ -488,11 +518,12 @@ impl Builder {
 /// # Status page, metrics and health checks
 #[cfg(feature = "http")]
 impl Builder {
-    /// Starts an HTTP server at this address. The server provides the page `/debug/quic`, metrics at `/metrics`, and
-    /// health checks. With port 0, the system chooses a free port. Default: no HTTP server.
+    /// Starts an HTTP server at this address. The server provides the page `/debug/quic`, metrics
+    /// at `/metrics`, and health checks. With port 0, the system chooses a free port. Default: no
+    /// HTTP server.
     ///
-    /// The server uses no encryption and no password. Everybody who can reach the address can read everything. So use a
-    /// loopback address, or a network that only operators can reach.
+    /// The server uses no encryption and no password. Everybody who can reach the address can read
+    /// everything. So use a loopback address, or a network that only operators can reach.
     ///
     /// With an HTTP server, the node also measures how long the requests of applications take.
     pub fn http(mut self, addr: SocketAddr) -> Self {
@@ -500,9 +531,10 @@ impl Builder {
         self
     }
 
-    /// Adds a host name under which clients can reach the HTTP server. The server refuses a request that names any host
-    /// other than an added name, an IP address or `localhost`. This check protects against DNS rebinding, in which a
-    /// web site reaches the server through a visitor's browser.
+    /// Adds a host name under which clients can reach the HTTP server. The server refuses a request
+    /// that names any host other than an added name, an IP address or `localhost`. This check
+    /// protects against DNS rebinding, in which a web site reaches the server through a visitor's
+    /// browser.
     pub fn http_name(mut self, name: impl Into<String>) -> Self {
         self.http_names.push(name.into());
         self
@@ -511,14 +543,16 @@ impl Builder {
 
 /// # Applications, events and shared state
 impl Builder {
-    /// Subscribes to all events from the start of the node, including those before [`start`](Self::start) returns.
-    /// [`Node::events`] misses these early events. If the node does not start, the subscription ends.
+    /// Subscribes to all events from the start of the node, including those before
+    /// [`start`](Self::start) returns. [`Node::events`] misses these early events. If the node does
+    /// not start, the subscription ends.
     pub fn events(&self) -> Events {
         self.subscribers.subscribe()
     }
 
-    /// Registers an application before the node starts; see [`Node::register`]. Set its handlers before you call
-    /// [`start`](Self::start). Then no message or request can arrive before its handler is set.
+    /// Registers an application before the node starts; see [`Node::register`]. Set its handlers
+    /// before you call [`start`](Self::start). Then no message or request can arrive before its
+    /// handler is set.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -533,9 +567,9 @@ impl Builder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// If a handler needs the [`Node`], give the handler an empty [`OnceLock`](std::sync::OnceLock), and put a
-    /// [`WeakNode`](crate::WeakNode) into it after the start. If the node does not start, the handlers of the
-    /// application stop.
+    /// If a handler needs the [`Node`], give the handler an empty
+    /// [`OnceLock`](std::sync::OnceLock), and put a [`WeakNode`](crate::WeakNode) into it after the
+    /// start. If the node does not start, the handlers of the application stop.
     ///
     /// # Errors
     ///
@@ -544,7 +578,8 @@ impl Builder {
         App::register(&self.apps.context, name)
     }
 
-    /// Returns a client before the start, for handlers that call other applications; see [`Node::client`].
+    /// Returns a client before the start, for handlers that call other applications; see
+    /// [`Node::client`].
     ///
     /// # Errors
     ///
@@ -553,17 +588,18 @@ impl Builder {
         App::client(&self.apps.context, name)
     }
 
-    /// Returns the node's shared state before the start; see [`Node::state`]. Other members get what you write now as
-    /// one first version.
+    /// Returns the node's shared state before the start; see [`Node::state`]. Other members get
+    /// what you write now as one first version.
     pub fn state(&self) -> State {
         self.state.clone()
     }
 
-    /// Sets how many bytes of memory the shared state of all other members may take on this node. Default: 256 MiB, or a
-    /// quarter of the container's memory if that is less.
+    /// Sets how many bytes of memory the shared state of all other members may take on this node.
+    /// Default: 256 MiB, or a quarter of the container's memory if that is less.
     ///
-    /// The state of a member that does not fit is missing as a whole, and this node does not pass it on. The node logs a
-    /// warning, names the member in [`State::stats`], and fetches the state as soon as there is room.
+    /// The state of a member that does not fit is missing as a whole, and this node does not pass
+    /// it on. The node logs a warning, names the member in [`State::stats`], and fetches the state
+    /// as soon as there is room.
     pub fn state_capacity(mut self, bytes: usize) -> Self {
         self.state_capacity = bytes;
         self

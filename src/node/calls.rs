@@ -28,7 +28,8 @@ use crate::{
     wire::framing::is_app_name,
 };
 
-/// The maximum time that a call waits for the reactor. Normally, the reactor answers within microseconds.
+/// The maximum time that a call waits for the reactor. Normally, the reactor answers within
+/// microseconds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of [`Node::join_cluster`].
@@ -45,8 +46,9 @@ impl Node {
     /// Subscribes to all events from now on. To get every event since the node started, use
     /// [`Builder::events`](crate::Builder::events).
     ///
-    /// Each subscriber has its own channel with room for 1,024 events. If a subscriber reads too slowly, the node drops
-    /// events for this subscriber only, and tells it with [`EventKind::Lagged`](crate::EventKind::Lagged).
+    /// Each subscriber has its own channel with room for 1,024 events. If a subscriber reads too
+    /// slowly, the node drops events for this subscriber only, and tells it with
+    /// [`EventKind::Lagged`](crate::EventKind::Lagged).
     ///
     /// A node can have up to 256 subscribers. Any further subscriber gets only the event
     /// [`EventKind::TooManySubscribers`](crate::EventKind::TooManySubscribers).
@@ -54,18 +56,19 @@ impl Node {
         self.handle.shared.subscribers.subscribe()
     }
 
-    /// Returns the past events that the node has kept, and subscribes to all later ones. Only the program `nodosum`
-    /// uses this call.
+    /// Returns the past events that the node has kept, and subscribes to all later ones. Only the
+    /// program `nodosum` uses this call.
     #[doc(hidden)]
     pub fn replay(&self) -> (VecDeque<Arc<Event>>, Events) {
         self.handle.shared.subscribers.replay()
     }
 
-    /// Registers an application. The name has 1 to 64 characters: letters, digits, `.`, `_` and `-`. A node that only calls
-    /// the application uses [`client`](Self::client) instead.
+    /// Registers an application. The name has 1 to 64 characters: letters, digits, `.`, `_` and
+    /// `-`. A node that only calls the application uses [`client`](Self::client) instead.
     ///
-    /// The application ends when all clones of the returned [`App`] are dropped, and its handlers end with it. So keep
-    /// the [`App`] in a variable: `node.register("echo")?.on_request(…)?;` ends the application at the semicolon.
+    /// The application ends when all clones of the returned [`App`] are dropped, and its handlers
+    /// end with it. So keep the [`App`] in a variable: `node.register("echo")?.on_request(…)?;`
+    /// ends the application at the semicolon.
     ///
     /// You can use the name again after [`App::close`], or after the end of the application.
     ///
@@ -80,15 +83,18 @@ impl Node {
         App::register(&self.handle.shared.apps, name)
     }
 
-    /// Returns an [`App`] that only calls the application `name`: it sends messages and requests, and opens streams.
+    /// Returns an [`App`] that only calls the application `name`: it sends messages and requests,
+    /// and opens streams.
     ///
     /// Unlike [`register`](Self::register), this does not put the node among the application's
-    /// [`members`](App::members), so nobody takes it for a replica. A client has no handlers, and its channels are
-    /// disconnected. A node can have several clients of one name, also beside the registered application.
+    /// [`members`](App::members), so nobody takes it for a replica. A client has no handlers, and
+    /// its channels are disconnected. A node can have several clients of one name, also beside the
+    /// registered application.
     ///
     /// # Errors
     ///
-    /// [`RegisterError`] if the name is invalid or belongs to this library, or if the node has stopped.
+    /// [`RegisterError`] if the name is invalid or belongs to this library, or if the node has
+    /// stopped.
     pub fn client(&self, name: &str) -> Result<App, RegisterError> {
         App::client(&self.handle.shared.apps, name)
     }
@@ -105,20 +111,22 @@ impl Node {
         self.handle.shared.counts.lock().owns_process = true;
     }
 
-    /// Adds seeds, which are addresses of other nodes, and dials them. Waits until one seed has answered, or until
-    /// every seed has failed once.
+    /// Adds seeds, which are addresses of other nodes, and dials them. Waits until one seed has
+    /// answered, or until every seed has failed once.
     ///
     /// The node goes on dialling these seeds. It forgets one that has not answered for
-    /// [`remember_for`](crate::Builder::remember_for), unless it has no peer. [`edit_seeds`](Self::edit_seeds) removes one at
-    /// once, and adds seeds for good.
-    /// If the member at such an address dies, the node reports only the dead member, and no
-    /// unreachable seed.
+    /// [`remember_for`](crate::Builder::remember_for), unless it has no peer.
+    /// [`edit_seeds`](Self::edit_seeds) removes one at once, and adds seeds for good. If the member
+    /// at such an address dies, the node reports only the dead member, and no unreachable seed.
     ///
     /// # Errors
     ///
-    /// - [`CommandError::JoinFailed`] if every seed has failed. The error contains the reason for each seed.
-    /// - [`CommandError::InvalidSeed`] or [`CommandError::TooManySeeds`]. The node then adds no seed.
-    /// - [`CommandError::Timeout`] if there is no result in time. The node then continues to dial the seeds.
+    /// - [`CommandError::JoinFailed`] if every seed has failed. The error contains the reason for
+    ///   each seed.
+    /// - [`CommandError::InvalidSeed`] or [`CommandError::TooManySeeds`]. The node then adds no
+    ///   seed.
+    /// - [`CommandError::Timeout`] if there is no result in time. The node then continues to dial
+    ///   the seeds.
     pub fn join_cluster(
         &self,
         seeds: &[impl AsRef<str>],
@@ -138,7 +146,8 @@ impl Node {
         Ok(JoinOutcome::Joined)
     }
 
-    /// The earlier form of [`join_cluster`](Self::join_cluster). Returns 1 if a seed has answered, and otherwise 0.
+    /// The earlier form of [`join_cluster`](Self::join_cluster). Returns 1 if a seed has answered,
+    /// and otherwise 0.
     #[doc(hidden)]
     pub fn join(
         &self,
@@ -151,13 +160,14 @@ impl Node {
         }
     }
 
-    /// Removes the seeds in `remove` and adds the seeds in `add`. The node immediately dials the new seeds, but this
-    /// call does not wait for the result. All existing connections stay open, even the connections to removed seeds.
+    /// Removes the seeds in `remove` and adds the seeds in `add`. The node immediately dials the
+    /// new seeds, but this call does not wait for the result. All existing connections stay open,
+    /// even the connections to removed seeds.
     ///
     /// # Errors
     ///
-    /// [`CommandError::InvalidSeed`], [`CommandError::TooManySeeds`] or [`CommandError::Left`]. After these errors, the
-    /// seeds are unchanged.
+    /// [`CommandError::InvalidSeed`], [`CommandError::TooManySeeds`] or [`CommandError::Left`].
+    /// After these errors, the seeds are unchanged.
     pub fn edit_seeds(&self, add: Vec<String>, remove: Vec<String>) -> Result<(), CommandError> {
         for seed in &add {
             check_seed(seed)?;
@@ -172,20 +182,21 @@ impl Node {
         self.ask(move |reactor, now| reactor.edit_seeds(now, add, &remove))?
     }
 
-    /// Declares that a dead member will not come back. All nodes then treat the member as if it had left the cluster,
-    /// and stop dialling it. If this node only remembers the member, and no longer lists it, it
-    /// forgets the member and tells nobody.
+    /// Declares that a dead member will not come back. All nodes then treat the member as if it had
+    /// left the cluster, and stop dialling it. If this node only remembers the member, and no
+    /// longer lists it, it forgets the member and tells nobody.
     ///
     /// # Errors
     ///
-    /// [`CommandError::NotDead`] if the member is not dead. [`CommandError::UnknownMember`] if there is no such member.
+    /// [`CommandError::NotDead`] if the member is not dead. [`CommandError::UnknownMember`] if
+    /// there is no such member.
     pub fn force_leave(&self, node: &NodeId) -> Result<(), CommandError> {
         let node = node.clone();
         self.ask(move |reactor, now| reactor.cluster.force_leave(now, &node))?
     }
 
-    /// Explains why this node considers a member alive, suspect or dead. The explanation contains the accusations, the
-    /// probes by this node, and the state of the connection to the member.
+    /// Explains why this node considers a member alive, suspect or dead. The explanation contains
+    /// the accusations, the probes by this node, and the state of the connection to the member.
     ///
     /// # Errors
     ///
@@ -194,11 +205,12 @@ impl Node {
         self.handle.shared.explain(node, CALL_TIMEOUT)
     }
 
-    /// Returns the gossip keys of this node. For each key, the result contains the number of members that have the key.
-    /// [`Keys::is_settled`] returns true if all members have the newest key.
+    /// Returns the gossip keys of this node. For each key, the result contains the number of
+    /// members that have the key. [`Keys::is_settled`] returns true if all members have the newest
+    /// key.
     ///
-    /// In a large cluster, this node dials the members whose keys it does not know, and the call waits up to a second
-    /// for them. If members are still missing in the result, call again.
+    /// In a large cluster, this node dials the members whose keys it does not know, and the call
+    /// waits up to a second for them. If members are still missing in the result, call again.
     ///
     /// # Errors
     ///
@@ -209,14 +221,16 @@ impl Node {
         })
     }
 
-    /// Makes a new gossip key, sends the key to the other nodes, and returns the id of the key. A node encrypts gossip
-    /// with the old key until all connected members have the new key. Each node passes the key on, so it
-    /// also reaches the members without a connection to this node. [`keys`](Self::keys) shows who has confirmed it. A
-    /// member that is away gets the new key when it connects again.
+    /// Makes a new gossip key, sends the key to the other nodes, and returns the id of the key. A
+    /// node encrypts gossip with the old key until all connected members have the new key. Each
+    /// node passes the key on, so it also reaches the members without a connection to this node.
+    /// [`keys`](Self::keys) shows who has confirmed it. A member that is away gets the new key when
+    /// it connects again.
     ///
     /// # Errors
     ///
-    /// [`CommandError::Keys`] if there is no key yet. [`CommandError::Left`] if this node has left the cluster.
+    /// [`CommandError::Keys`] if there is no key yet. [`CommandError::Left`] if this node has left
+    /// the cluster.
     pub fn rotate_key(&self) -> Result<KeyId, CommandError> {
         self.ask(|reactor, now| {
             let key = reactor.rotate_key(now)?;
@@ -225,13 +239,15 @@ impl Node {
         })?
     }
 
-    /// Removes a gossip key and all older keys, on all nodes. If a node is disconnected now, it removes these keys when
-    /// it connects again. [`Keys::removal_unconfirmed`] names the members that may still have them.
+    /// Removes a gossip key and all older keys, on all nodes. If a node is disconnected now, it
+    /// removes these keys when it connects again. [`Keys::removal_unconfirmed`] names the members
+    /// that may still have them.
     ///
     /// # Errors
     ///
-    /// [`CommandError::KeyInUse`] if this node encrypts gossip with one of these keys. [`CommandError::UnknownKey`] if
-    /// this node does not have the key. [`CommandError::Left`] if this node has left the cluster.
+    /// [`CommandError::KeyInUse`] if this node encrypts gossip with one of these keys.
+    /// [`CommandError::UnknownKey`] if this node does not have the key. [`CommandError::Left`] if
+    /// this node has left the cluster.
     pub fn remove_key(&self, id: KeyId) -> Result<(), CommandError> {
         self.ask(move |reactor, now| {
             reactor.remove_key(now, id)?;
@@ -243,22 +259,26 @@ impl Node {
     /// Sends a small event to all nodes, including this node. Subscribers get the event as
     /// [`EventKind::UserEvent`](crate::EventKind::UserEvent).
     ///
-    /// The name has 1 to 64 characters: letters, digits, `.`, `_` and `-`. The name and the payload together can have
-    /// up to [`MAX_EVENT_BYTES`](membership::MAX_EVENT_BYTES) bytes. This node signs the event.
+    /// The name has 1 to 64 characters: letters, digits, `.`, `_` and `-`. The name and the payload
+    /// together can have up to [`MAX_EVENT_BYTES`](membership::MAX_EVENT_BYTES) bytes. This node
+    /// signs the event.
     ///
-    /// The event travels over the open connections at once, and gossip repairs what they miss. So a member needs no
-    /// connection to this node. A member never gets the event twice. But it can miss the event, and this node does not
-    /// notice that. Nodes that join later do not get the event.
+    /// The event travels over the open connections at once, and gossip repairs what they miss. So a
+    /// member needs no connection to this node. A member never gets the event twice. But it can
+    /// miss the event, and this node does not notice that. Nodes that join later do not get the
+    /// event.
     ///
-    /// A burst can have 1,024 events, or 64 while a living member speaks a protocol version below 3. Gossip limits
-    /// the sustained rate to between a few and some tens of events a second, by their size.
+    /// A burst can have 1,024 events, or 64 while a living member speaks a protocol version
+    /// below 3. Gossip limits the sustained rate to between a few and some tens of events a second,
+    /// by their size.
     ///
-    /// Events can arrive in any order. If the order matters, sort them by their Lamport times. If a payload is large or
-    /// must arrive, use [`App::send`] instead.
+    /// Events can arrive in any order. If the order matters, sort them by their Lamport times. If a
+    /// payload is large or must arrive, use [`App::send`] instead.
     ///
-    /// A job that joins, emits an event and stops must first wait for [`Ready::Joined`](crate::Ready::Joined), so that it knows the
-    /// members, and then for [`Ready::FullMesh`](crate::Ready::FullMesh). Otherwise,
-    /// perhaps only its seed gets the event, even if the report of the stop is clean.
+    /// A job that joins, emits an event and stops must first wait for
+    /// [`Ready::Joined`](crate::Ready::Joined), so that it knows the members, and then for
+    /// [`Ready::FullMesh`](crate::Ready::FullMesh). Otherwise, perhaps only its seed gets the
+    /// event, even if the report of the stop is clean.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -273,23 +293,24 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`EventError`]. After [`EventError::Timeout`], the node may still send the event. After any other error, the
-    /// node does not send the event.
+    /// [`EventError`]. After [`EventError::Timeout`], the node may still send the event. After any
+    /// other error, the node does not send the event.
     pub fn emit_event(&self, name: &str, payload: impl Into<Vec<u8>>) -> Result<(), EventError> {
         self.emit(name, payload.into(), None)
     }
 
-    /// Sends a question to all nodes that match `filter`. If this node matches, it also gets the question. Returns an
-    /// iterator over the answers. The iterator ends after `timeout`, or earlier if all nodes have answered.
-    /// If a node dies before it answers, the iterator waits for the whole `timeout`.
+    /// Sends a question to all nodes that match `filter`. If this node matches, it also gets the
+    /// question. Returns an iterator over the answers. The iterator ends after `timeout`, or
+    /// earlier if all nodes have answered. If a node dies before it answers, the iterator waits for
+    /// the whole `timeout`.
     ///
-    /// The question spreads like an [event](Self::emit_event). Each answer arrives over the connection between this
-    /// node and the node that answers.
+    /// The question spreads like an [event](Self::emit_event). Each answer arrives over the
+    /// connection between this node and the node that answers.
     ///
     /// # Errors
     ///
-    /// [`EventError`]. After [`EventError::Timeout`], the node may still send the question. After any other error, the
-    /// node does not send the question.
+    /// [`EventError`]. After [`EventError::Timeout`], the node may still send the question. After
+    /// any other error, the node does not send the question.
     pub fn query(
         &self,
         name: &str,
@@ -323,14 +344,17 @@ impl Node {
         })?
     }
 
-    /// Sets the handler for queries with this name. The handler runs on its own thread until the node stops.
+    /// Sets the handler for queries with this name. The handler runs on its own thread until the
+    /// node stops.
     ///
     /// The node sends the return value of the handler to the asking node. An answer can have up to
-    /// [`MAX_ANSWER_BYTES`](crate::MAX_ANSWER_BYTES) bytes. If the handler returns `None`, panics or returns a larger
-    /// answer, the asking node gets a refusal. A node that has no handler for the name also sends a refusal.
+    /// [`MAX_ANSWER_BYTES`](crate::MAX_ANSWER_BYTES) bytes. If the handler returns `None`, panics
+    /// or returns a larger answer, the asking node gets a refusal. A node that has no handler for
+    /// the name also sends a refusal.
     ///
-    /// Queries wait for the handler as requests do. If more arrive than it can answer in time, the node refuses the excess
-    /// with the reason `overloaded`, and reports a [problem](Self::problems). The asking node finds that reason in
+    /// Queries wait for the handler as requests do. If more arrive than it can answer in time, the
+    /// node refuses the excess with the reason `overloaded`, and reports a
+    /// [problem](Self::problems). The asking node finds that reason in
     /// [`QueryReport::refused`](crate::QueryReport::refused).
     ///
     /// # Errors
@@ -355,9 +379,9 @@ impl Node {
         self.handle.shared.queries.on_query(name, Arc::new(handler))
     }
 
-    /// Sets a handler for queries with this name that can answer later, from any thread, with the [`QueryResponder`].
-    /// So a slow answer does not delay the next query, and a refusal can have a reason. The handler runs on its own
-    /// thread until the result is dropped or the node stops.
+    /// Sets a handler for queries with this name that can answer later, from any thread, with the
+    /// [`QueryResponder`]. So a slow answer does not delay the next query, and a refusal can have a
+    /// reason. The handler runs on its own thread until the result is dropped or the node stops.
     ///
     /// # Errors
     ///
@@ -377,23 +401,25 @@ impl Node {
     }
 
     /// Replaces all tags of this node. Every member of the cluster can read them. The tags can have
-    /// [`MAX_TAG_BYTES`](crate::MAX_TAG_BYTES) bytes in total. Each tag counts as the length of its key and its value,
-    /// plus six bytes.
+    /// [`MAX_TAG_BYTES`](crate::MAX_TAG_BYTES) bytes in total. Each tag counts as the length of its
+    /// key and its value, plus six bytes.
     ///
     /// # Errors
     ///
-    /// [`CommandError::TagsTooLarge`] or [`CommandError::Left`]. After these errors, the node keeps its old tags.
+    /// [`CommandError::TagsTooLarge`] or [`CommandError::Left`]. After these errors, the node keeps
+    /// its old tags.
     pub fn set_tags(&self, tags: BTreeMap<String, String>) -> Result<(), CommandError> {
         self.ask(|reactor, now| reactor.change_tags(now, |it| *it = tags))?
             .map(drop)
     }
 
-    /// Removes the tags in `delete`, and then adds or replaces the tags in `set`. Returns all tags of this node after
-    /// the change.
+    /// Removes the tags in `delete`, and then adds or replaces the tags in `set`. Returns all tags
+    /// of this node after the change.
     ///
     /// # Errors
     ///
-    /// [`CommandError::TagsTooLarge`] or [`CommandError::Left`]. After these errors, the node keeps its old tags.
+    /// [`CommandError::TagsTooLarge`] or [`CommandError::Left`]. After these errors, the node keeps
+    /// its old tags.
     pub fn edit_tags(
         &self,
         set: BTreeMap<String, String>,
@@ -407,13 +433,14 @@ impl Node {
         })?
     }
 
-    /// Sends a health ping over the connection to a peer, and waits for the answer. Returns the time between the ping
-    /// and the answer. Like a request, the call first waits for a connection to a living member; see [`App`].
+    /// Sends a health ping over the connection to a peer, and waits for the answer. Returns the
+    /// time between the ping and the answer. Like a request, the call first waits for a connection
+    /// to a living member; see [`App`].
     ///
     /// # Errors
     ///
-    /// [`RequestError::NotConnected`] if there is no connection in time, if the connection breaks before the answer, or if 64
-    /// later pings to this peer are unanswered too.
+    /// [`RequestError::NotConnected`] if there is no connection in time, if the connection breaks
+    /// before the answer, or if 64 later pings to this peer are unanswered too.
     /// [`RequestError::Timeout`], [`RequestError::Stopped`], [`RequestError::ToItself`] or
     /// [`RequestError::WouldDeadlock`].
     pub fn ping(&self, node: &NodeId, timeout: Duration) -> Result<Duration, RequestError> {

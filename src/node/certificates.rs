@@ -23,21 +23,24 @@ use crate::{
 
 /// # Certificates
 impl Node {
-    /// Replaces this node's certificate while the node is running. The new certificate must contain the same node name
-    /// and the same cluster name. Peers stay connected. New connections use the new certificate and the new
-    /// certificate authority. From now on, the node makes all its signatures with the new key.
+    /// Replaces this node's certificate while the node is running. The new certificate must contain
+    /// the same node name and the same cluster name. Peers stay connected. New connections use the
+    /// new certificate and the new certificate authority. From now on, the node makes all its
+    /// signatures with the new key.
     ///
     /// If `identity` no longer trusts a CA, the node treats that CA's certificates like
-    /// [denied ones](Self::set_denied). It also replaces the connections that renewed members opened under that CA.
-    /// Messages and requests are not affected, but a stream on such a connection ends after 10 s.
+    /// [denied ones](Self::set_denied). It also replaces the connections that renewed members
+    /// opened under that CA. Messages and requests are not affected, but a stream on such a
+    /// connection ends after 10 s.
     ///
-    /// If an issuer has renewed the certificate in `identity` meanwhile, the node keeps the renewed one. An
-    /// [issuer](crate::Builder::issuer) stops issuing while `identity` does not trust its CA.
+    /// If an issuer has renewed the certificate in `identity` meanwhile, the node keeps the renewed
+    /// one. An [issuer](crate::Builder::issuer) stops issuing while `identity` does not trust its
+    /// CA.
     ///
     /// # Errors
     ///
-    /// [`RenewError`]. After a timeout, the node may already use the new certificate. After any other error, the node
-    /// keeps the old certificate.
+    /// [`RenewError`]. After a timeout, the node may already use the new certificate. After any
+    /// other error, the node keeps the old certificate.
     pub fn renew_identity(&self, identity: Identity) -> Result<(), RenewError> {
         self.install(move |current| {
             current.with_identity(
@@ -63,7 +66,8 @@ impl Node {
         })
     }
 
-    /// Installs what `change` makes of the current credentials. It runs on the reactor, so no renewal comes between.
+    /// Installs what `change` makes of the current credentials. It runs on the reactor, so no
+    /// renewal comes between.
     fn install(
         &self,
         change: impl FnOnce(&Credentials) -> Result<Credentials, IdentityError> + Send + 'static,
@@ -80,7 +84,8 @@ impl Node {
             let identity = own.identity();
             let denied = Arc::clone(&shared.context.denied.lock());
 
-            // The certificate in use may have expired. The node must still be able to become an issuer, and renew it.
+            // The certificate in use may have expired. The node must still be able to become an
+            // issuer, and renew it.
             let is_kept = identity.certificate_der() == current.identity().certificate_der();
             if is_kept && own.issuer().is_some() {
                 identity.check_not_denied(&denied)?;
@@ -92,8 +97,9 @@ impl Node {
         installed.map_err(RenewError::Command)?
     }
 
-    /// Makes this node renew its certificate now, instead of when it is due. Does not wait for the result.
-    /// [`status`](Self::status) has it, in [`is_renewal_requested`](crate::CertificateStatus::is_renewal_requested) and
+    /// Makes this node renew its certificate now, instead of when it is due. Does not wait for the
+    /// result. [`status`](Self::status) has it, in
+    /// [`is_renewal_requested`](crate::CertificateStatus::is_renewal_requested) and
     /// [`request_error`](crate::CertificateStatus::request_error).
     pub fn request_renewal(&self) {
         if fork::refuses() {
@@ -115,7 +121,8 @@ impl Node {
         self.handle.shared.issuing.set_reload_error(error);
     }
 
-    /// Asks `nodes` about their certificates and CAs. Returns each one's report, or why there is none.
+    /// Asks `nodes` about their certificates and CAs. Returns each one's report, or why there is
+    /// none.
     #[doc(hidden)]
     pub fn trust_reports(
         &self,
@@ -126,15 +133,16 @@ impl Node {
         self.handle.shared.ask_for_reports(nodes, question, timeout)
     }
 
-    /// Replaces the deny-list, with which this node revokes certificates. Use this call if somebody has stolen the key of a node or has broken
-    /// into its host. This node then refuses the certificates in the list, even if the cluster's certificate authority
-    /// issued them.
+    /// Replaces the deny-list, with which this node revokes certificates. Use this call if somebody
+    /// has stolen the key of a node or has broken into its host. This node then refuses the
+    /// certificates in the list, even if the cluster's certificate authority issued them.
     ///
-    /// The node closes all connections that use a denied certificate. It also removes the members with a denied
-    /// certificate, and reports each of them as [`EventKind::MemberLeft`](crate::EventKind::MemberLeft). These members
-    /// still know the gossip key. So if the list contains newly denied certificates, the node makes a new gossip key
-    /// within 10 s. So does each start with a list, in case a restart has come between.
-    /// A removed node can join again under the same name if it has a new certificate.
+    /// The node closes all connections that use a denied certificate. It also removes the members
+    /// with a denied certificate, and reports each of them as
+    /// [`EventKind::MemberLeft`](crate::EventKind::MemberLeft). These members still know the gossip
+    /// key. So if the list contains newly denied certificates, the node makes a new gossip key
+    /// within 10 s. So does each start with a list, in case a restart has come between. A removed
+    /// node can join again under the same name if it has a new certificate.
     ///
     /// | entry | denies |
     /// |---|---|
@@ -145,8 +153,8 @@ impl Node {
     /// | a [certificate](crate::MemberInfo::certificate) | that one, and its key if this node has ever seen it |
     /// | the key of an intermediate CA | every certificate below it |
     ///
-    /// In a cluster with issuers, do not name a certificate. A new issuer has not seen it, and would renew another one
-    /// for the same key.
+    /// In a cluster with issuers, do not name a certificate. A new issuer has not seen it, and
+    /// would renew another one for the same key.
     ///
     /// The list applies only to this node, so deny the certificates on all other nodes too.
     ///

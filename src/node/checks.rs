@@ -21,12 +21,13 @@ pub(super) struct ExpectedNames {
 
 /// # Checking the settings
 impl Builder {
-    /// Checks the settings without opening a file or a socket. [`start`](Self::start) begins with the same checks.
+    /// Checks the settings without opening a file or a socket. [`start`](Self::start) begins with
+    /// the same checks.
     ///
     /// # Errors
     ///
-    /// [`StartError::Identity`] if the node cannot use the certificate. [`StartError::Config`] if another setting is
-    /// invalid.
+    /// [`StartError::Identity`] if the node cannot use the certificate. [`StartError::Config`] if
+    /// another setting is invalid.
     pub fn check(&self) -> Result<(), StartError> {
         check_identity(&self.identity, &self.expected, &self.denied)?;
         self.check_other_settings()
@@ -62,8 +63,8 @@ impl Builder {
     }
 }
 
-/// Checks that a node can use `identity`. The certificate must be valid now, and must have the `expected` names. It
-/// must not be denied, because peers would refuse it.
+/// Checks that a node can use `identity`. The certificate must be valid now, and must have the
+/// `expected` names. It must not be denied, because peers would refuse it.
 pub(super) fn check_identity(
     identity: &Identity,
     expected: &ExpectedNames,

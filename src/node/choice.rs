@@ -15,11 +15,12 @@ use crate::{
 
 /// # Choosing members and checking contact
 impl Node {
-    /// Waits until this node can reach at least `count` members for which `is_wanted` returns true. Returns all such
-    /// members, ordered by name.
+    /// Waits until this node can reach at least `count` members for which `is_wanted` returns true.
+    /// Returns all such members, ordered by name.
     ///
-    /// This node can always reach itself. It can reach an alive or suspected member if it has a connection to that
-    /// member, or would open one on demand (in a large cluster). A peer that has begun to stop does not count.
+    /// This node can always reach itself. It can reach an alive or suspected member if it has a
+    /// connection to that member, or would open one on demand (in a large cluster). A peer that has
+    /// begun to stop does not count.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -36,9 +37,9 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`NotReady::Timeout`] if this node cannot reach enough wanted members within `timeout`. The error names the
-    /// wanted members that this node knows but cannot reach. [`NotReady::Failed`] and [`NotReady::Stopped`] if the node
-    /// has stopped.
+    /// [`NotReady::Timeout`] if this node cannot reach enough wanted members within `timeout`. The
+    /// error names the wanted members that this node knows but cannot reach. [`NotReady::Failed`]
+    /// and [`NotReady::Stopped`] if the node has stopped.
     pub fn wait_for(
         &self,
         count: usize,
@@ -49,24 +50,29 @@ impl Node {
         snapshot.wait_for(count, is_wanted, timeout)
     }
 
-    /// Returns the owners of `key`: the members that are responsible for it. Chooses up to `count` of the members for
-    /// which `may_own` returns true. The first one is the main owner. Suspected members count as alive.
+    /// Returns the owners of `key`: the members that are responsible for it. Chooses up to `count`
+    /// of the members for which `may_own` returns true. The first one is the main owner. Suspected
+    /// members count as alive.
     ///
-    /// With [`usize::MAX`] as `count`, the result contains every living member for which `may_own` returns true.
+    /// With [`usize::MAX`] as `count`, the result contains every living member for which `may_own`
+    /// returns true.
     ///
-    /// Every node that sees the same members returns the same result, whichever version of nodosum it runs. If a member
-    /// dies, only the keys that it owned get new owners. For some seconds after a change, two nodes can return
-    /// different results.
+    /// Every node that sees the same members returns the same result, whichever version of nodosum
+    /// it runs. If a member dies, only the keys that it owned get new owners. For some seconds
+    /// after a change, two nodes can return different results.
     ///
-    /// The owners change only when a member comes, begins to stop, dies or leaves ([`MemberUp`](crate::EventKind::MemberUp),
-    /// [`MemberUpdated`](crate::EventKind::MemberUpdated), [`MemberDead`](crate::EventKind::MemberDead),
-    /// [`MemberLeft`](crate::EventKind::MemberLeft)), and when the answers of `may_own` change. When a subscriber gets
-    /// such an event, this function already returns the new owners. A node that has just started knows only itself. So
-    /// first wait for [`Ready::InContact`](crate::Ready::InContact), or call [`wait_for`](Self::wait_for). No event reports a
-    /// change of this node's own tags.
+    /// The owners change only when a member comes, begins to stop, dies or leaves
+    /// ([`MemberUp`](crate::EventKind::MemberUp),
+    /// [`MemberUpdated`](crate::EventKind::MemberUpdated),
+    /// [`MemberDead`](crate::EventKind::MemberDead), [`MemberLeft`](crate::EventKind::MemberLeft)),
+    /// and when the answers of `may_own` change. When a subscriber gets such an event, this
+    /// function already returns the new owners. A node that has just started knows only itself. So
+    /// first wait for [`Ready::InContact`](crate::Ready::InContact), or call
+    /// [`wait_for`](Self::wait_for). No event reports a change of this node's own tags.
     ///
-    /// Only members that [can take work](MemberInfo::can_take_work) own keys. So this node owns none from the event
-    /// [`Leaving`](crate::EventKind::Leaving) on, and on the last node the result is then empty.
+    /// Only members that [can take work](MemberInfo::can_take_work) own keys. So this node owns
+    /// none from the event [`Leaving`](crate::EventKind::Leaving) on, and on the last node the
+    /// result is then empty.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -80,16 +86,19 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// Use owners to spread data or load. **For a job that only one node may run, take a [`lease`](Self::lease).** Two
-    /// nodes can each see themselves as the owner, even while both have a [`majority`](Self::majority). "Spreading leases
-    /// over the nodes" in `docs/LEASES.md` combines the two.
+    /// Use owners to spread data or load. **For a job that only one node may run, take a
+    /// [`lease`](Self::lease).** Two nodes can each see themselves as the owner, even while both
+    /// have a [`majority`](Self::majority). "Spreading leases over the nodes" in `docs/LEASES.md`
+    /// combines the two.
     ///
-    /// Let `may_own` depend only on what all nodes see in the same way, for example on the tags or the name of the
-    /// member. Do not use the fields `connected` and [`apps`](MemberInfo::apps), because nodes can see different values
-    /// there. The same holds for `rtt`, which can also be 100 ms old here.
+    /// Let `may_own` depend only on what all nodes see in the same way, for example on the tags or
+    /// the name of the member. Do not use the fields `connected` and [`apps`](MemberInfo::apps),
+    /// because nodes can see different values there. The same holds for `rtt`, which can also be
+    /// 100 ms old here.
     ///
-    /// **Method** (rendezvous hashing): the value of a member is the SHA-256 hash of the key, a zero byte and the name
-    /// of the member. The members with the highest values are responsible. All versions of nodosum use this method.
+    /// **Method** (rendezvous hashing): the value of a member is the SHA-256 hash of the key, a
+    /// zero byte and the name of the member. The members with the highest values are responsible.
+    /// All versions of nodosum use this method.
     pub fn owners(
         &self,
         key: impl AsRef<[u8]>,
@@ -104,15 +113,17 @@ impl Node {
         rank(key.as_ref(), count, candidates)
     }
 
-    /// Returns whether this node is in contact with its cluster. Without contact, its [`members`](Self::members) say
-    /// little: a node that is cut off sees all others die. [`Ready::InContact`](crate::Ready::InContact) waits for it.
+    /// Returns whether this node is in contact with its cluster. Without contact, its
+    /// [`members`](Self::members) say little: a node that is cut off sees all others die.
+    /// [`Ready::InContact`](crate::Ready::InContact) waits for it.
     ///
-    /// A node is in contact if it has joined through its seeds, and more than half of the members answer it. Members
-    /// that have left do not count. Nor do those that died while a majority still answered, so a cluster can shrink by a
-    /// minority at a time. A node that knows no other member, and has no seed but itself, is in contact too.
+    /// A node is in contact if it has joined through its seeds, and more than half of the members
+    /// answer it. Members that have left do not count. Nor do those that died while a majority
+    /// still answered, so a cluster can shrink by a minority at a time. A node that knows no other
+    /// member, and has no seed but itself, is in contact too.
     ///
-    /// A node notices that it is cut off after about 3 s in a cluster of up to ten members, and after 8 s with fifty or
-    /// more. To let only one node act, take a [`lease`](Self::lease).
+    /// A node notices that it is cut off after about 3 s in a cluster of up to ten members, and
+    /// after 8 s with fifty or more. To let only one node act, take a [`lease`](Self::lease).
     ///
     /// # Crash loops
     ///
@@ -136,30 +147,33 @@ impl Node {
         self.snapshot().standing().contact
     }
 
-    /// Returns true if more than half of all members answer this node. Unlike for [`contact`](Self::contact), every dead
-    /// member counts towards the total, until this node forgets it; see
-    /// [`Builder::remember_for`](crate::Builder::remember_for). So if a dead member will not come back, call
-    /// [`force_leave`](Self::force_leave).
+    /// Returns true if more than half of all members answer this node. Unlike for
+    /// [`contact`](Self::contact), every dead member counts towards the total, until this node
+    /// forgets it; see [`Builder::remember_for`](crate::Builder::remember_for). So if a dead member
+    /// will not come back, call [`force_leave`](Self::force_leave).
     ///
-    /// Once the nodes have noticed a partition, normally at most one side has a majority. But this function is not a
-    /// consensus protocol. To let only one node act, take a [`lease`](Self::lease), because of these limits:
+    /// Once the nodes have noticed a partition, normally at most one side has a majority. But this
+    /// function is not a consensus protocol. To let only one node act, take a
+    /// [`lease`](Self::lease), because of these limits:
     ///
-    /// - Until a node notices the partition, both sides can have a majority in their own view. It can also happen that no
-    ///   side has one.
+    /// - Until a node notices the partition, both sides can have a majority in their own view. It
+    ///   can also happen that no side has one.
     /// - The smaller side gains a majority if enough new members join it, or once it has
     ///   [given up](crate::Builder::give_up_after) on the others and forgotten them.
-    /// - In a cluster that is larger than [`max_connections`](crate::Builder::max_connections), a node judges by the
-    ///   connections that it has. If the cluster splits into two large parts, that sample can mislead it until the
-    ///   members on the other side are declared dead.
+    /// - In a cluster that is larger than [`max_connections`](crate::Builder::max_connections), a
+    ///   node judges by the connections that it has. If the cluster splits into two large parts,
+    ///   that sample can mislead it until the members on the other side are declared dead.
     /// - A node that starts during a partition knows the members on the other side only from its
-    ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it does not count them. The result is
-    ///   false while the node reaches none of its seeds, but without seeds it is a majority all by itself.
+    ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it does not count them.
+    ///   The result is false while the node reaches none of its seeds, but without seeds it is a
+    ///   majority all by itself.
     pub fn majority(&self) -> bool {
         self.snapshot().standing().has_majority
     }
 }
 
-/// Ranks the nodes for `key` by rendezvous hashing, and returns the first `count`. The highest hash comes first.
+/// Ranks the nodes for `key` by rendezvous hashing, and returns the first `count`. The highest hash
+/// comes first.
 fn rank<'a>(key: &[u8], count: usize, nodes: impl Iterator<Item = &'a NodeId>) -> Vec<NodeId> {
     let mut prefix = digest::Context::new(&digest::SHA256);
     prefix.update(key);
@@ -197,7 +211,8 @@ mod tests {
             .collect()
     }
 
-    /// Another program has computed these results. They must never change, because nodes of all versions must agree.
+    /// Another program has computed these results. They must never change, because nodes of all
+    /// versions must agree.
     #[test]
     fn the_owners_of_a_key_are_the_same_for_ever() {
         let names = |key: &str| {

@@ -1,16 +1,21 @@
 //! Finishes the work of a node that stops, while it is still a full member.
 //!
-//! Work begets work: a handler sends messages, asks its own node, or hands over to a thread of the program. The node cannot
-//! tell such a thread from one that would call for ever. So it narrows its [`Admission`] in three steps:
+//! Work begets work: a handler sends messages, asks its own node, or hands over to a thread of the
+//! program. The node cannot tell such a thread from one that would call for ever. So it narrows its
+//! [`Admission`] in three steps:
 //!
-//! 1. It refuses peers, and waits for the work that it has accepted. The program can do everything meanwhile.
-//!    Messages still get in while requests are open, because a reply may depend on them, as in Raft. After that, those get
-//!    in that are already on their way. [One rule](crate::delivery::stop_rule) says when each is confirmed.
-//! 2. It takes new work only from its handler threads, and waits for what the first step has left behind.
-//! 3. It takes only the messages of reply callbacks, and waits until its peers have what it has sent.
+//! 1. It refuses peers, and waits for the work that it has accepted. The program can do everything
+//!    meanwhile. Messages still get in while requests are open, because a reply may depend on them,
+//!    as in Raft. After that, those get in that are already on their way.
+//!    [One rule](crate::delivery::stop_rule) says when each is confirmed.
+//! 2. It takes new work only from its handler threads, and waits for what the first step has left
+//!    behind.
+//! 3. It takes only the messages of reply callbacks, and waits until its peers have what it has
+//!    sent.
 //!
-//! All steps share one deadline. Before it, the node gives up only what stands still, and may never move; see [`Limits`].
-//! It polls, so that a running node need not signal the end of each piece of work.
+//! All steps share one deadline. Before it, the node gives up only what stands still, and may never
+//! move; see [`Limits`]. It polls, so that a running node need not signal the end of each piece of
+//! work.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,22 +37,26 @@ use crate::{
     transport::must_not_wait,
 };
 
-/// The pause between two surveys is a tenth of the time that the stop has taken, within these limits.
+/// The pause between two surveys is a tenth of the time that the stop has taken, within these
+/// limits.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(20);
 
 /// The end of the timeout, which is kept for the leave and the close. They need a few round trips.
 pub(super) const LEAVE_RESERVE: Duration = Duration::from_secs(1);
 
-/// A shorter pause can be a lost packet or a busy host. The upper limit lets a stop without a real timeout end.
+/// A shorter pause can be a lost packet or a busy host. The upper limit lets a stop without a real
+/// timeout end.
 const MIN_STANDSTILL: Duration = Duration::from_secs(1);
 const MAX_STANDSTILL: Duration = Duration::from_secs(60);
 
-/// The time without progress after which a dropped node gives up its program's streams and channels.
+/// The time without progress after which a dropped node gives up its program's streams and
+/// channels.
 const DROP_STANDSTILL: Duration = Duration::from_millis(50);
 
-/// How long a dropped node stays for flushed bytes. A program that flushes and returns from `main` expects them to arrive, as
-/// they would on a socket. This is enough for a full queue and a reader of 50 kB a second.
+/// How long a dropped node stays for flushed bytes. A program that flushes and returns from `main`
+/// expects them to arrive, as they would on a socket. This is enough for a full queue and a reader
+/// of 50 kB a second.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(28);
 
 /// How long a stop waits.
@@ -195,7 +204,8 @@ impl<'a> Drain<'a> {
         drain
     }
 
-    /// Takes the three steps. The first also lasts while `has_jobs` returns true, which learns whether the node is busy.
+    /// Takes the three steps. The first also lasts while `has_jobs` returns true, which learns
+    /// whether the node is busy.
     pub(super) fn finish(&mut self, has_jobs: &dyn Fn(bool) -> bool) {
         let registry = &self.shared.snapshot.registry;
 
@@ -225,7 +235,8 @@ impl<'a> Drain<'a> {
             is_busy || sent.has_streams || (is_moving && sent != SentWork::default())
         });
 
-        // Without a refusal, the callers of what is left could not know that it is safe to ask another node.
+        // Without a refusal, the callers of what is left could not know that it is safe to ask
+        // another node.
         registry.stop_requests_by(Some(Instant::now()));
         if !self.is_aborted.load(Relaxed) {
             let stop = Stop {
@@ -245,8 +256,8 @@ impl<'a> Drain<'a> {
         self.limits.lingers
     }
 
-    /// Waits for finished streams, and for the flushed bytes of those at rest. A stream that a thread goes on writing is cut
-    /// in any case.
+    /// Waits for finished streams, and for the flushed bytes of those at rest. A stream that a
+    /// thread goes on writing is cut in any case.
     pub(super) fn linger(&mut self) {
         self.deadline = self.started_at + LINGER_TIMEOUT;
         let mut resting = Standstill::new(0);
@@ -257,13 +268,14 @@ impl<'a> Drain<'a> {
         });
     }
 
-    /// Counts what the node gives up if it closes its connections now. The caller adds the messages of handlers,
-    /// which go on meanwhile.
+    /// Counts what the node gives up if it closes its connections now. The caller adds the messages
+    /// of handlers, which go on meanwhile.
     pub(super) fn unfinished(&mut self) -> Unfinished {
         self.deadline = Instant::now();
         let registry = &self.shared.snapshot.registry;
         let local = self.survey_local(Scope::All);
-        // The node refuses queries until its end. Such a refusal is no work of the program, even if it waits for a connection.
+        // The node refuses queries until its end. Such a refusal is no work of the program, even if
+        // it waits for a connection.
         let sent = self.survey_connections(self.shared.apps.deferred.count_of_program());
         let lost = registry.lost_messages.load(Relaxed) - self.lost_before;
 
@@ -277,7 +289,8 @@ impl<'a> Drain<'a> {
     }
 
     fn wait_while(&mut self, mut is_busy: impl FnMut(&mut Self) -> bool) {
-        // A survey takes time, and can miss work that moves from one application to another meanwhile.
+        // A survey takes time, and can miss work that moves from one application to another
+        // meanwhile.
         while (0..2).any(|_| is_busy(self)) {
             let remaining = self.deadline.saturating_duration_since(Instant::now());
             if remaining.is_zero()
@@ -319,8 +332,9 @@ impl<'a> Drain<'a> {
         }
     }
 
-    /// Returns false if an inbox needs most of the time that is left. To avoid a deadlock, the node may have to confirm a further
-    /// message before it is taken. That one could then be dropped, whereas a refusal tells its sender.
+    /// Returns false if an inbox needs most of the time that is left. To avoid a deadlock, the node
+    /// may have to confirm a further message before it is taken. That one could then be dropped,
+    /// whereas a refusal tells its sender.
     fn has_time_for_more(&mut self) -> bool {
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         let min_sample = self.limits.total / 20;
@@ -371,7 +385,8 @@ impl<'a> Drain<'a> {
         members
     }
 
-    /// Returns the peers that have stopped reading the program's messages or streams. They may read on only after a `flush`.
+    /// Returns the peers that have stopped reading the program's messages or streams. They may read
+    /// on only after a `flush`.
     fn stalled_receivers(&mut self) -> Vec<NodeId> {
         let now = Instant::now();
         let earlier = mem::take(&mut self.output);
@@ -389,7 +404,8 @@ impl<'a> Drain<'a> {
         peers
     }
 
-    /// A sender that falls silent awaits its confirmations, is frozen, or is too old to say that it has no more.
+    /// A sender that falls silent awaits its confirmations, is frozen, or is too old to say that it
+    /// has no more.
     fn awaits_arrivals(&mut self, arrivals: &Arrivals) -> bool {
         let is_moving = self.arrivals.observe(arrivals.progress) < MIN_STANDSTILL;
         arrivals.senders > 0
@@ -418,7 +434,8 @@ impl<'a> Drain<'a> {
         self.local.observe(work) < self.limits.standstill_of(&work)
     }
 
-    /// Frees the handlers that wait for a lease in vain. While other work ends, their turn may still come.
+    /// Frees the handlers that wait for a lease in vain. While other work ends, their turn may
+    /// still come.
     fn end_stalled_lease_waits(&self) {
         let Some(leases) = &self.shared.leases else {
             return;
@@ -438,7 +455,8 @@ impl<'a> Drain<'a> {
 
     fn survey_local(&self, scope: Scope) -> LocalWork {
         let mut work = LocalWork::default();
-        // Connections come first. They deliver under their locks, so all that they have admitted is in an inbox afterwards.
+        // Connections come first. They deliver under their locks, so all that they have admitted is
+        // in an inbox afterwards.
         for connection in self.shared.snapshot.links() {
             connection.survey_local(scope, self.deadline, &mut work);
         }

@@ -1,4 +1,5 @@
-//! Gets a valid certificate before a node starts: with a join token, with an expired certificate, or from its own CA.
+//! Gets a valid certificate before a node starts: with a join token, with an expired certificate,
+//! or from its own CA.
 
 use std::{
     io::ErrorKind,
@@ -67,14 +68,16 @@ impl Enrollment {
         }
     }
 
-    /// Adds nodes to ask, as in [`Builder::seed`]. Any member will do, because it passes the request on to an issuer.
+    /// Adds nodes to ask, as in [`Builder::seed`]. Any member will do, because it passes the
+    /// request on to an issuer.
     pub fn seeds(mut self, seeds: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.seeds.extend(seeds.into_iter().map(Into::into));
         self
     }
 
-    /// Keeps the identity in this directory, as [`Identity::from_dir`] reads it. If the directory has one already, the
-    /// token is not used. If it has only `ca.pem`, the node trusts those CAs instead of the token's. Default: the identity stays in memory, so each start is a new node.
+    /// Keeps the identity in this directory, as [`Identity::from_dir`] reads it. If the directory
+    /// has one already, the token is not used. If it has only `ca.pem`, the node trusts those CAs
+    /// instead of the token's. Default: the identity stays in memory, so each start is a new node.
     pub fn dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.dir = Some(path.into());
         self
@@ -100,11 +103,13 @@ impl Enrollment {
         self
     }
 
-    /// Returns the identity. Asks the seeds again and again until `timeout`, to which the time of a slow DNS lookup is added.
+    /// Returns the identity. Asks the seeds again and again until `timeout`, to which the time of a
+    /// slow DNS lookup is added.
     ///
     /// # Errors
     ///
-    /// [`EnrollError`]. Only after [`EnrollError::Unavailable`] can another call succeed without a change.
+    /// [`EnrollError`]. Only after [`EnrollError::Unavailable`] can another call succeed without a
+    /// change.
     pub fn identity(&self, timeout: Duration) -> Result<Identity, EnrollError> {
         if let Some(dir) = &self.dir
             && dir.join("node.pem").exists()
@@ -266,18 +271,20 @@ fn members_to_ask(image: &Image) -> Vec<String> {
 
 /// # Renewing an expired certificate
 impl Builder {
-    /// Makes sure that the node has a valid certificate, if issuers can provide one. [`start`](Self::start) calls this
-    /// with a timeout of 30 s. Call it yourself to wait longer, or in steps.
+    /// Makes sure that the node has a valid certificate, if issuers can provide one.
+    /// [`start`](Self::start) calls this with a timeout of 30 s. Call it yourself to wait longer,
+    /// or in steps.
     ///
     /// An issuer renews its own certificate. Any other node asks its seeds and the members in its
-    /// [`state_dir`](Self::state_dir), if its certificate has expired, or is from an issuer and not valid yet. It asks
-    /// only once if it has never met an issuer. Before it asks, it locks the state directory, until the
-    /// builder or its node is dropped.
+    /// [`state_dir`](Self::state_dir), if its certificate has expired, or is from an issuer and not
+    /// valid yet. It asks only once if it has never met an issuer. Before it asks, it locks the
+    /// state directory, until the builder or its node is dropped.
     ///
     /// # Errors
     ///
-    /// [`StartError::Enroll`] if the issuers refuse or do not answer. [`StartError::Identity`] if the certificate has
-    /// expired in a cluster without issuers. [`StartError::StateDir`] or [`StartError::Config`].
+    /// [`StartError::Enroll`] if the issuers refuse or do not answer. [`StartError::Identity`] if
+    /// the certificate has expired in a cluster without issuers. [`StartError::StateDir`] or
+    /// [`StartError::Config`].
     pub fn renew_if_expired(&mut self, timeout: Duration) -> Result<(), StartError> {
         if fork::refuses() {
             return Err(StartError::Forked);
@@ -292,7 +299,8 @@ impl Builder {
             return Ok(());
         }
 
-        // Nothing is written for a node that another process runs, or into the directory of another node.
+        // Nothing is written for a node that another process runs, or into the directory of another
+        // node.
         let (cluster, node) = (own.identity().cluster(), own.identity().node());
         let image = match self.lock_state_dir()? {
             Some(dir) => dir.load(cluster, node)?,
@@ -346,7 +354,8 @@ impl Builder {
         }
     }
 
-    /// Gives the builder the lock of its [`state_dir`](Self::state_dir), which the program has taken earlier.
+    /// Gives the builder the lock of its [`state_dir`](Self::state_dir), which the program has
+    /// taken earlier.
     #[doc(hidden)]
     pub fn state_lock(mut self, lock: Option<StateLock>) -> Self {
         self.state_lock = lock;

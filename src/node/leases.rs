@@ -15,16 +15,17 @@ use crate::{
 impl Node {
     /// Waits until this node holds the lease `name`, but not longer than `timeout`.
     ///
-    /// A lease is a cluster-wide lock that expires unless its holder renews it. At most one node holds it at a time,
-    /// even if the network, hosts or processes fail. So use leases for jobs that only one node may do.
+    /// A lease is a cluster-wide lock that expires unless its holder renews it. At most one node
+    /// holds it at a time, even if the network, hosts or processes fail. So use leases for jobs
+    /// that only one node may do.
     ///
-    /// This node renews the lease as long as you keep the returned [`Lease`]. When you drop it, a waiting node gets the
-    /// lease at once. This node loses the lease if it cannot reach a quorum of the
-    /// [voters](crate::Builder::voters), or if it stops.
+    /// This node renews the lease as long as you keep the returned [`Lease`]. When you drop it, a
+    /// waiting node gets the lease at once. This node loses the lease if it cannot reach a quorum
+    /// of the [voters](crate::Builder::voters), or if it stops.
     ///
-    /// A `timeout` of zero means "only if it is free". The call then fails as soon as it learns that another node holds
-    /// the lease, and waits up to a second for the voters to answer. While a quorum of them is connected or being dialled,
-    /// and has not answered, it waits up to 6 s.
+    /// A `timeout` of zero means "only if it is free". The call then fails as soon as it learns
+    /// that another node holds the lease, and waits up to a second for the voters to answer. While
+    /// a quorum of them is connected or being dialled, and has not answered, it waits up to 6 s.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -51,22 +52,23 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// Two threads of the same node cannot hold the same lease either: the second one waits for the first. Do not call
-    /// this function in an inline handler.
+    /// Two threads of the same node cannot hold the same lease either: the second one waits for the
+    /// first. Do not call this function in an inline handler.
     ///
     /// # Errors
     ///
-    /// [`LeaseError`]. After an error, this node no longer waits for the lease. A [`campaign`](Self::campaign) keeps its
-    /// place in the queue instead.
+    /// [`LeaseError`]. After an error, this node no longer waits for the lease. A
+    /// [`campaign`](Self::campaign) keeps its place in the queue instead.
     pub fn lease(&self, name: &str, timeout: Duration) -> Result<Lease, LeaseError> {
         Campaign::acquire(self.lease_service()?, name, timeout)
     }
 
-    /// Waits for the lease `name` in the background, without a timeout. Use it to elect a leader: each candidate
-    /// campaigns for the same name, and the others find the winner with [`watch_lease`](Self::watch_lease).
+    /// Waits for the lease `name` in the background, without a timeout. Use it to elect a leader:
+    /// each candidate campaigns for the same name, and the others find the winner with
+    /// [`watch_lease`](Self::watch_lease).
     ///
-    /// The campaign keeps its place in the queue until it gains the lease. When you drop that [`Lease`], after a loss or
-    /// to resign, the campaign joins the queue again at the end.
+    /// The campaign keeps its place in the queue until it gains the lease. When you drop that
+    /// [`Lease`], after a loss or to resign, the campaign joins the queue again at the end.
     ///
     /// ```
     /// # use std::{sync::atomic::{AtomicBool, Ordering::Relaxed}, time::Duration};
@@ -87,9 +89,10 @@ impl Node {
     /// }
     /// ```
     ///
-    /// To stop, set the flag, join the thread that runs this function, and only then call [`shutdown`](Self::shutdown). A stop
-    /// does not give back a lease that the program still has, so the next leader would have to wait until it expires.
-    /// A loop with other work reads [`Campaign::receiver`] instead, as `examples/leader.rs` does.
+    /// To stop, set the flag, join the thread that runs this function, and only then call
+    /// [`shutdown`](Self::shutdown). A stop does not give back a lease that the program still has,
+    /// so the next leader would have to wait until it expires. A loop with other work reads
+    /// [`Campaign::receiver`] instead, as `examples/leader.rs` does.
     ///
     /// # Errors
     ///
@@ -98,9 +101,11 @@ impl Node {
         Campaign::begin(self.lease_service()?, name)
     }
 
-    /// Asks the voters who holds the lease `name`, without competing for it. That takes one round trip, after
-    /// a handshake if the voters are dialled [on demand](crate::Builder::max_connections). Without a quorum,
-    /// the answer is [`LeaseState::Unknown`], after `timeout` at the latest. Do not call this function in an inline handler.
+    /// Asks the voters who holds the lease `name`, without competing for it. That takes one round
+    /// trip, after a handshake if the voters are dialled
+    /// [on demand](crate::Builder::max_connections). Without a quorum, the answer is
+    /// [`LeaseState::Unknown`], after `timeout` at the latest. Do not call this function in an
+    /// inline handler.
     ///
     /// # Errors
     ///
@@ -110,8 +115,9 @@ impl Node {
         self.watch_lease(name)?.first_answer(timeout)
     }
 
-    /// Follows who holds the lease `name`, without competing for it. The voters report each change at once. Voters that
-    /// speak protocol version 2 are asked five times in each lease time instead.
+    /// Follows who holds the lease `name`, without competing for it. The voters report each change
+    /// at once. Voters that speak protocol version 2 are asked five times in each lease time
+    /// instead.
     ///
     /// # Errors
     ///
@@ -121,8 +127,8 @@ impl Node {
         LeaseWatch::begin(self.lease_service()?, name)
     }
 
-    /// Asks the voters for all held leases. Returns when each voter has answered or cannot be reached, or after
-    /// `timeout`. Do not call this function in an inline handler.
+    /// Asks the voters for all held leases. Returns when each voter has answered or cannot be
+    /// reached, or after `timeout`. Do not call this function in an inline handler.
     ///
     /// # Errors
     ///
@@ -131,19 +137,21 @@ impl Node {
         self.lease_service()?.list(timeout)
     }
 
-    /// Returns [`VoterState::Starting`] or [`VoterState::Voting`] if this node is a voter, and otherwise `None`.
+    /// Returns [`VoterState::Starting`] or [`VoterState::Voting`] if this node is a voter, and
+    /// otherwise `None`.
     pub fn voter_state(&self) -> Option<VoterState> {
         self.lease_service().ok()?.own_state()
     }
 
-    /// Waits until this node votes, which is one [`lease_time`](crate::Builder::lease_time) after its start, and is in
-    /// [contact](Self::contact) with its cluster, so that its votes reach somebody. Returns at once if this node is no
-    /// voter. In a rolling restart, wait for this before you stop the next voter.
+    /// Waits until this node votes, which is one [`lease_time`](crate::Builder::lease_time) after
+    /// its start, and is in [contact](Self::contact) with its cluster, so that its votes reach
+    /// somebody. Returns at once if this node is no voter. In a rolling restart, wait for this
+    /// before you stop the next voter.
     ///
     /// # Errors
     ///
-    /// [`NotReady::Timeout`], [`NotReady::Failed`] or [`NotReady::Stopped`]. A voter gives the last as soon as it begins
-    /// to stop, because its votes are about to end.
+    /// [`NotReady::Timeout`], [`NotReady::Failed`] or [`NotReady::Stopped`]. A voter gives the last
+    /// as soon as it begins to stop, because its votes are about to end.
     pub fn wait_voting(&self, timeout: Duration) -> Result<(), NotReady> {
         if fork::refuses() {
             return Err(NotReady::Stopped);

@@ -62,19 +62,22 @@ pub use enrollment::{Enrollment, StateLock, roster_in};
 pub use state::{State, StateChange, StateEntry, StateUpdate, StateWatch};
 pub use stop::ShutdownReport;
 
-/// A running node. All clones of a `Node` refer to the same node, and cloning is cheap. When the last clone is dropped,
-/// the node shuts down within a second, or within 30 s if a stream that nobody goes on writing has flushed bytes left to send.
+/// A running node. All clones of a `Node` refer to the same node, and cloning is cheap. When the
+/// last clone is dropped, the node shuts down within a second, or within 30 s if a stream that
+/// nobody goes on writing has flushed bytes left to send.
 ///
-/// Call [`shutdown`](Self::shutdown) before the end of `main`. When `main` ends, Rust drops neither a `Node` in a
-/// `static` nor a clone that another thread still has. Messages that are waiting to be sent would then be lost.
+/// Call [`shutdown`](Self::shutdown) before the end of `main`. When `main` ends, Rust drops neither
+/// a `Node` in a `static` nor a clone that another thread still has. Messages that are waiting to
+/// be sent would then be lost.
 ///
-/// A handler that runs on this node must not own a clone of the `Node`, because the last clone would then never be
-/// dropped. Give the handler a [`WeakNode`].
+/// A handler that runs on this node must not own a clone of the `Node`, because the last clone
+/// would then never be dropped. Give the handler a [`WeakNode`].
 ///
 /// Every function of `Node` that waits has a timeout. The functions come in these groups:
 ///
 /// - [Starting](#starting)
-/// - [Applications, events and cluster commands](#applications-events-and-cluster-commands), with seeds, gossip keys, queries and tags
+/// - [Applications, events and cluster commands](#applications-events-and-cluster-commands), with
+///   seeds, gossip keys, queries and tags
 /// - [Certificates](#certificates)
 /// - [Choosing members and checking contact](#choosing-members-and-checking-contact)
 /// - [Locks and leader election](#locks-and-leader-election)
@@ -86,8 +89,8 @@ pub struct Node {
     handle: Arc<ParentOwned<Handle>>,
 }
 
-/// Refers to a node, but does not keep it running. [`Node::downgrade`] returns this value. Use it in the node's
-/// handlers, where a [`Node`] would keep the node from stopping.
+/// Refers to a node, but does not keep it running. [`Node::downgrade`] returns this value. Use it
+/// in the node's handlers, where a [`Node`] would keep the node from stopping.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -125,8 +128,8 @@ struct Handle {
     reactor: Mutex<Option<threads::Handle>>,
     has_left: AtomicBool,
     is_aborted: AtomicBool,
-    /// The report of the first shutdown. The lock is held during that shutdown, so a second shutdown waits for the
-    /// first.
+    /// The report of the first shutdown. The lock is held during that shutdown, so a second
+    /// shutdown waits for the first.
     ended: Mutex<Option<ShutdownReport>>,
     /// `None` once the node has stopped.
     claim: Mutex<Option<Claim>>,
@@ -135,7 +138,8 @@ struct Handle {
     http: Mutex<Option<http::Server>>,
 }
 
-/// What a forked child learns about the node. It dates from the start, because the present values lie behind locks.
+/// What a forked child learns about the node. It dates from the start, because the present values
+/// lie behind locks.
 struct ForChild {
     status: Status,
     gossip_addr: SocketAddr,
@@ -185,13 +189,15 @@ impl Node {
         &self.handle.shared.cluster
     }
 
-    /// Returns the boot id, which identifies this process of the node. After a restart, the node has a new boot id.
+    /// Returns the boot id, which identifies this process of the node. After a restart, the node
+    /// has a new boot id.
     pub fn boot_id(&self) -> BootId {
         self.handle.shared.context.boot
     }
 
-    /// Returns the address at which other nodes connect to this node. Other nodes can use this address as a seed. The
-    /// address can change if the settings do not fix it; see [`Builder::bind`].
+    /// Returns the address at which other nodes connect to this node. Other nodes can use this
+    /// address as a seed. The address can change if the settings do not fix it; see
+    /// [`Builder::bind`].
     pub fn quic_addr(&self) -> SocketAddr {
         if fork::is_child() {
             return self.handle.for_child.status.quic_addr;
@@ -212,21 +218,22 @@ impl Node {
         self.handle.shared.http_addr
     }
 
-    /// Waits until the node has reached the state that the argument `ready` describes, but not longer than `timeout`.
+    /// Waits until the node has reached the state that the argument `ready` describes, but not
+    /// longer than `timeout`.
     ///
     /// # Errors
     ///
-    /// [`NotReady::Timeout`] if the node has not reached the state in time. The error lists the missing conditions.
-    /// [`NotReady::Failed`] and [`NotReady::Stopped`] if the node cannot become ready any more. In these two cases, the
-    /// call returns immediately.
+    /// [`NotReady::Timeout`] if the node has not reached the state in time. The error lists the
+    /// missing conditions. [`NotReady::Failed`] and [`NotReady::Stopped`] if the node cannot become
+    /// ready any more. In these two cases, the call returns immediately.
     pub fn wait_ready(&self, ready: Ready, timeout: Duration) -> Result<(), NotReady> {
         self.snapshot().wait(ready, timeout)
     }
 
     /// Returns all members that this node knows, including this node, ordered by name.
     ///
-    /// This call copies all data of each member. To choose a node for each request, use [`App::members`](crate::App::members)
-    /// or [`owners`](Self::owners).
+    /// This call copies all data of each member. To choose a node for each request, use
+    /// [`App::members`](crate::App::members) or [`owners`](Self::owners).
     pub fn members(&self) -> Vec<MemberInfo> {
         self.snapshot().members()
     }
@@ -250,8 +257,9 @@ impl Node {
             .collect()
     }
 
-    /// Returns all connections. Members without a connection also get an entry, with two exceptions: members that have
-    /// left the cluster, and members to which this node connects only on demand.
+    /// Returns all connections. Members without a connection also get an entry, with two
+    /// exceptions: members that have left the cluster, and members to which this node connects only
+    /// on demand.
     pub fn connections(&self) -> Vec<ConnectionInfo> {
         if fork::refuses() {
             return Vec::new();
@@ -259,8 +267,9 @@ impl Node {
         self.handle.shared.connections()
     }
 
-    /// Returns the 64 connections that ended most recently, the oldest first. Failed handshakes are also in the list.
-    /// If several handshakes with one peer failed for the same reason, they share one row.
+    /// Returns the 64 connections that ended most recently, the oldest first. Failed handshakes are
+    /// also in the list. If several handshakes with one peer failed for the same reason, they share
+    /// one row.
     pub fn closed_connections(&self) -> Vec<ClosedConnection> {
         self.snapshot().closed()
     }
@@ -273,9 +282,10 @@ impl Node {
         self.handle.shared.status()
     }
 
-    /// Returns what is wrong with the node now, the critical problems first. The status page, `nodosum status`,
-    /// `nodosum doctor` and the metric `nodosum_problems` show the same list. The call asks no other node.
-    /// The node logs a problem that lasts, when it begins and when it ends.
+    /// Returns what is wrong with the node now, the critical problems first. The status page,
+    /// `nodosum status`, `nodosum doctor` and the metric `nodosum_problems` show the same list. The
+    /// call asks no other node. The node logs a problem that lasts, when it begins and when it
+    /// ends.
     ///
     /// ```no_run
     /// # fn report(node: &nodosum::Node) {
@@ -297,11 +307,12 @@ impl Node {
         *self.handle.shared.program_problems.lock() = problems;
     }
 
-    /// Returns the counters of this node, which never decrease. The result also contains some current
-    /// values, such as the number of bytes that are waiting to be sent.
+    /// Returns the counters of this node, which never decrease. The result also contains some
+    /// current values, such as the number of bytes that are waiting to be sent.
     ///
-    /// Timing the requests of applications has a small cost. So a node does that only if it serves metrics over HTTP.
-    /// On other nodes, the result contains no request durations, and the number of open requests is 0.
+    /// Timing the requests of applications has a small cost. So a node does that only if it serves
+    /// metrics over HTTP. On other nodes, the result contains no request durations, and the number
+    /// of open requests is 0.
     pub fn stats(&self) -> Stats {
         if fork::refuses() {
             return Stats::default();
@@ -315,9 +326,9 @@ impl Node {
         self.stats()
     }
 
-    /// Returns the round-trip times that this node and its connected peers have measured. The first key is the node
-    /// that has measured the time. The second key is the peer of that node. If a node does not answer within `timeout`,
-    /// its measurements are missing.
+    /// Returns the round-trip times that this node and its connected peers have measured. The first
+    /// key is the node that has measured the time. The second key is the peer of that node. If a
+    /// node does not answer within `timeout`, its measurements are missing.
     pub fn round_trip_times(
         &self,
         timeout: Duration,

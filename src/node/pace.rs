@@ -9,7 +9,8 @@ use crate::delivery::inbox::Inbox;
 
 pub(super) struct Pace {
     inbox: Arc<Inbox>,
-    /// The measurement begins when a message has been handled, because the program may have been busy with something else.
+    /// The measurement begins when a message has been handled, because the program may have been
+    /// busy with something else.
     measured_since: Option<Instant>,
     handled_before: u64,
 }

@@ -17,13 +17,15 @@ use crate::{
     },
 };
 
-/// How long a start waits for a port that is in use. A port outlives the node that closed it if another thread is
-/// spawning a process, because the child has a copy of every socket until its `exec`. That takes milliseconds.
+/// How long a start waits for a port that is in use. A port outlives the node that closed it if
+/// another thread is spawning a process, because the child has a copy of every socket until its
+/// `exec`. That takes milliseconds.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The addresses in the settings. [`Builder`](super::Builder) has a method of the same name for each.
+/// The addresses in the settings. [`Builder`](super::Builder) has a method of the same name for
+/// each.
 #[derive(Debug)]
 pub(super) struct AddressSettings {
     pub(super) bind: SocketAddr,
@@ -95,8 +97,8 @@ impl AddressSettings {
         };
         let quic = reachable(advertised(quic, bound))?;
 
-        // Advertises the same IP address for gossip as for QUIC, if `advertise` is set or the gossip socket listens on
-        // all addresses. `gossip_advertise` overrides this choice.
+        // Advertises the same IP address for gossip as for QUIC, if `advertise` is set or the
+        // gossip socket listens on all addresses. `gossip_advertise` overrides this choice.
         let is_gossip_wildcard = sockets.gossip.addr.ip().is_unspecified();
         let gossip = match self.gossip_advertise {
             Some(addr) => Some(addr),
@@ -156,7 +158,8 @@ fn bind<T>(
     }
 }
 
-/// Returns the address with the next port. For the ports 0 and 65,535 the result has port 0, so the system chooses one.
+/// Returns the address with the next port. For the ports 0 and 65,535 the result has port 0, so the
+/// system chooses one.
 fn next_port(addr: SocketAddr) -> SocketAddr {
     match addr.port() {
         0 | u16::MAX => with_port(addr, 0),
@@ -180,8 +183,8 @@ fn reachable(addr: SocketAddr) -> Result<SocketAddr, StartError> {
         ip if ip.is_unspecified() => {
             format!("others cannot reach {addr}; bind to an address or advertise one")
         }
-        // A link-local address is usable only with a scope id, which names a network interface of this host. That id
-        // means nothing on other hosts.
+        // A link-local address is usable only with a scope id, which names a network interface of
+        // this host. That id means nothing on other hosts.
         IpAddr::V6(ip) if ip.is_unicast_link_local() => {
             format!("{addr} is link-local: others would not know on which link")
         }

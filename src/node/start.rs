@@ -43,18 +43,20 @@ use crate::{
     wire::record::{PROTOCOL_VERSIONS, Record, VerifiedRecord, fitting_apps},
 };
 
-/// The maximum number of calls that other threads can queue for the reactor. A small number is enough, because each
-/// thread sends one call and then waits for the result.
+/// The maximum number of calls that other threads can queue for the reactor. A small number is
+/// enough, because each thread sends one call and then waits for the result.
 const COMMAND_CAPACITY: usize = 64;
 
-/// The maximum number of notices from connections that can be queued for the reactor. While the queue is full, each
-/// connection holds its notices back, and reads less from its peer (backpressure).
+/// The maximum number of notices from connections that can be queued for the reactor. While the
+/// queue is full, each connection holds its notices back, and reads less from its peer
+/// (backpressure).
 ///
-/// The channel allocates memory for all its slots at the start. To keep the slots small, each notice is boxed.
+/// The channel allocates memory for all its slots at the start. To keep the slots small, each
+/// notice is boxed.
 const NOTICE_CAPACITY: usize = 4_096;
 
-/// The maximum size of a gossip datagram in bytes, without the IP and UDP headers. Every path that QUIC can use carries
-/// datagrams of this size (RFC 9000 §14).
+/// The maximum size of a gossip datagram in bytes, without the IP and UDP headers. Every path that
+/// QUIC can use carries datagrams of this size (RFC 9000 §14).
 const MAX_GOSSIP_DATAGRAM_BYTES: usize = 1_200;
 
 /// The shortest lease time. A busy host could not renew a shorter lease before it expires.
@@ -64,19 +66,21 @@ const MIN_LEASE_TIME: Duration = Duration::from_millis(500);
 /// lease time before they can take over. A longer wait would make the lease useless.
 const MAX_LEASE_TIME: Duration = Duration::from_secs(600);
 
-/// How long the start waits for the renewal of an expired certificate. Issuers that start at the same time need less.
+/// How long the start waits for the renewal of an expired certificate. Issuers that start at the
+/// same time need less.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// # Starting
 impl Builder {
-    /// Starts the node. This call checks the settings, opens the sockets and starts the threads of the node. The call
-    /// does not wait until the node has joined the cluster. Call [`Node::wait_ready`] to wait for that. It only waits if the
-    /// certificate has expired; see [`renew_if_expired`](Self::renew_if_expired).
+    /// Starts the node. This call checks the settings, opens the sockets and starts the threads of
+    /// the node. The call does not wait until the node has joined the cluster. Call
+    /// [`Node::wait_ready`] to wait for that. It only waits if the certificate has expired; see
+    /// [`renew_if_expired`](Self::renew_if_expired).
     ///
     /// # Errors
     ///
-    /// [`StartError`] for every problem that would make the node useless, for example if a port is already in use.
-    /// After an error, no part of the node is running.
+    /// [`StartError`] for every problem that would make the node useless, for example if a port is
+    /// already in use. After an error, no part of the node is running.
     pub fn start(mut self) -> Result<Node, StartError> {
         if fork::refuses() {
             return Err(StartError::Forked);
@@ -153,7 +157,8 @@ impl Builder {
         #[cfg(feature = "http")]
         if let Some(listener) = sockets.http {
             let watch = http::Watch::new(Arc::clone(&handle.shared));
-            // If the HTTP server does not start, `handle` is dropped, which ends the threads of the node.
+            // If the HTTP server does not start, `handle` is dropped, which ends the threads of the
+            // node.
             let server = http::Server::start(listener, self.http_names, watch)?;
             *handle.http.lock() = Some(server);
         }
@@ -171,8 +176,9 @@ impl Builder {
         let record = Record {
             cluster: self.identity.cluster().clone(),
             node: self.identity.node().clone(),
-            // The version number of this record. It must be higher than the number that the previous process of this
-            // node used. If that number was not saved, this node learns it from the other nodes.
+            // The version number of this record. It must be higher than the number that the
+            // previous process of this node used. If that number was not saved, this node learns it
+            // from the other nodes.
             incarnation: image.map_or(1, |image| image.incarnation + 1),
             boot,
             quic_addr: addresses.quic,
@@ -230,7 +236,8 @@ impl Builder {
         }))
     }
 
-    /// Starts the internal applications and the writer of the state directory. Returns what all threads share.
+    /// Starts the internal applications and the writer of the state directory. Returns what all
+    /// threads share.
     fn start_services(
         &self,
         context: Arc<Context>,

@@ -27,25 +27,28 @@ const DROP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long `abort` waits for a shutdown in progress to count its work and end by itself.
 const ABORT_GRACE: Duration = Duration::from_millis(200);
 
-/// The maximum time that a node that leaves waits for connections to the voters, to tell them that it wants no lease.
+/// The maximum time that a node that leaves waits for connections to the voters, to tell them that
+/// it wants no lease.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of [`Node::shutdown`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShutdownReport {
-    /// True if all connected peers have confirmed that this node leaves the cluster. Also true if [`Node::leave`] has
-    /// returned `Ok` before, even if some peers did not confirm.
+    /// True if all connected peers have confirmed that this node leaves the cluster. Also true if
+    /// [`Node::leave`] has returned `Ok` before, even if some peers did not confirm.
     pub left: bool,
-    /// The names of the threads that did not end in time, for example because a handler is running. Each of these
-    /// threads ends when it has finished its current work.
+    /// The names of the threads that did not end in time, for example because a handler is running.
+    /// Each of these threads ends when it has finished its current work.
     pub threads_stuck: Vec<String>,
-    /// The number of streams that the node has reported as [lost](crate::EventKind::StreamsLost) since its start. It
-    /// includes the finished ones that had not reached their peer by the end of the shutdown.
+    /// The number of streams that the node has reported as [lost](crate::EventKind::StreamsLost)
+    /// since its start. It includes the finished ones that had not reached their peer by the end of
+    /// the shutdown.
     ///
-    /// So 0 does not prove that every stream was read. The number leaves out the streams that the program had not
-    /// finished, those that wait at their peer for a reader, and those that a peer of version 0.1.2 or older has reset.
-    /// A stream to this node itself counts only if no application has taken it.
+    /// So 0 does not prove that every stream was read. The number leaves out the streams that the
+    /// program had not finished, those that wait at their peer for a reader, and those that a peer
+    /// of version 0.1.2 or older has reset. A stream to this node itself counts only if no
+    /// application has taken it.
     pub streams_lost: u64,
     /// The other work that the node has given up. It also logs a warning unless this is empty.
     pub unfinished: Unfinished,
@@ -65,19 +68,22 @@ enum StopMode<'a> {
 
 /// # Stopping
 impl Node {
-    /// Finishes the node's work and leaves the cluster, as [`shutdown`](Self::shutdown) does, but ends no thread.
+    /// Finishes the node's work and leaves the cluster, as [`shutdown`](Self::shutdown) does, but
+    /// ends no thread.
     ///
-    /// The node cannot join the cluster again. It keeps running without connections until you shut it down.
+    /// The node cannot join the cluster again. It keeps running without connections until you shut
+    /// it down.
     ///
     /// # Errors
     ///
-    /// [`CommandError::Stopped`] if the node has stopped. A peer that does not confirm in time causes no error. The
-    /// report lists such peers.
+    /// [`CommandError::Stopped`] if the node has stopped. A peer that does not confirm in time
+    /// causes no error. The report lists such peers.
     pub fn leave(&self, timeout: Duration) -> Result<LeaveReport, CommandError> {
         self.leave_with_jobs(timeout, &|_| false)
     }
 
-    /// Takes `has_jobs` as [`shutdown_with_jobs`](Self::shutdown_with_jobs) does. Only the program `nodosum` uses this call.
+    /// Takes `has_jobs` as [`shutdown_with_jobs`](Self::shutdown_with_jobs) does. Only the program
+    /// `nodosum` uses this call.
     #[doc(hidden)]
     pub fn leave_with_jobs(
         &self,
@@ -98,7 +104,8 @@ impl Node {
         report.unfinished.unhandled_messages += shared.snapshot.registry.take_unhandled_messages();
         threads::log_safely(|| self.handle.warn_of(&report.unfinished));
 
-        // Closes the connections. Otherwise, they would stay open, because the reactor keeps running after `leave`.
+        // Closes the connections. Otherwise, they would stay open, because the reactor keeps
+        // running after `leave`.
         let deadline = deadline.max(Instant::now() + DROP_TIMEOUT);
         shared.send_command(
             deadline,
@@ -111,20 +118,24 @@ impl Node {
         Ok(report)
     }
 
-    /// Stops the node gracefully, within `timeout`. It refuses new work at once, finishes what it has accepted while it is
-    /// still a full member, and then leaves the cluster and ends its threads.
+    /// Stops the node gracefully, within `timeout`. It refuses new work at once, finishes what it
+    /// has accepted while it is still a full member, and then leaves the cluster and ends its
+    /// threads.
     ///
-    /// The requests, messages and streams of peers are refused, so that they can go to another node. Handlers work through
-    /// their inboxes, and open streams go on. They can call other nodes, take leases and write state meanwhile. When they are
-    /// done, the program's new calls fail with `Stopped`, and the node delivers what it has sent.
+    /// The requests, messages and streams of peers are refused, so that they can go to another
+    /// node. Handlers work through their inboxes, and open streams go on. They can call other
+    /// nodes, take leases and write state meanwhile. When they are done, the program's new calls
+    /// fail with `Stopped`, and the node delivers what it has sent.
     ///
-    /// Choose a `timeout` of three times what your longest job and a full inbox take together, plus two seconds. A job that can
-    /// take a minute belongs in a handler. The report counts what is left.
+    /// Choose a `timeout` of three times what your longest job and a full inbox take together, plus
+    /// two seconds. A job that can take a minute belongs in a handler. The report counts what is
+    /// left.
     ///
     /// # Limits
     ///
-    /// The last second of `timeout` is kept for the leave, or half of it if that is less. In the rest, the stop waits as
-    /// follows. *A third* means a third of `timeout`, but at least a second and at most a minute.
+    /// The last second of `timeout` is kept for the leave, or half of it if that is less. In the
+    /// rest, the stop waits as follows. *A third* means a third of `timeout`, but at least a second
+    /// and at most a minute.
     ///
     /// | work | the stop waits |
     /// |---|---|
@@ -134,26 +145,29 @@ impl Node {
     /// | messages that a peer has sent before it knew of the stop | for up to a third, and no longer than half of the time that is left; not once an inbox needs most of that time |
     /// | a sender that has fallen silent, or that waits for the reader of a [closed](crate::App::close) application | for a second |
     ///
-    /// [`App::flush`](crate::App::flush) says when the messages that arrive during a stop are confirmed. The stop does not wait
-    /// for what is left in the channel of a closed application, so join its reader before the process exits.
+    /// [`App::flush`](crate::App::flush) says when the messages that arrive during a stop are
+    /// confirmed. The stop does not wait for what is left in the channel of a closed application,
+    /// so join its reader before the process exits.
     ///
-    /// Dropping the last `Node` is a shutdown of one second, which waits for nothing that is idle. It stays for up to 30 s only
-    /// for the flushed bytes of streams that nobody goes on writing.
+    /// Dropping the last `Node` is a shutdown of one second, which waits for nothing that is idle.
+    /// It stays for up to 30 s only for the flushed bytes of streams that nobody goes on writing.
     ///
     /// # Leases and further calls
     ///
-    /// Campaigns that wait in the background end at once. Drop a leader's [`Lease`](crate::Lease) before this call. A lease that
-    /// you still have at the end is lost, but other nodes must wait until it expires, because your work may still be running.
+    /// Campaigns that wait in the background end at once. Drop a leader's [`Lease`](crate::Lease)
+    /// before this call. A lease that you still have at the end is lost, but other nodes must wait
+    /// until it expires, because your work may still be running.
     ///
-    /// A second call waits for the first one, up to its own `timeout`, and returns the same report. If it gives up, its
-    /// report only names `nd-reactor` as stuck. From a handler of this node,
-    /// a second call returns immediately, and a first one waits for handlers only while one of them returns each second.
+    /// A second call waits for the first one, up to its own `timeout`, and returns the same report.
+    /// If it gives up, its report only names `nd-reactor` as stuck. From a handler of this node, a
+    /// second call returns immediately, and a first one waits for handlers only while one of them
+    /// returns each second.
     pub fn shutdown(&self, timeout: Duration) -> ShutdownReport {
         self.shutdown_with_jobs(timeout, &|_| false)
     }
 
-    /// Also stays a member while `has_jobs` returns true, whose argument is true while the node has accepted work of its own.
-    /// Only the program `nodosum` uses this call.
+    /// Also stays a member while `has_jobs` returns true, whose argument is true while the node has
+    /// accepted work of its own. Only the program `nodosum` uses this call.
     #[doc(hidden)]
     pub fn shutdown_with_jobs(
         &self,
@@ -165,7 +179,8 @@ impl Node {
             .shutdown(timeout, StopMode::Graceful { limits, has_jobs })
     }
 
-    /// Gives up idle streams and channels after `idle`, because the timeout of a test is long only for slow hosts.
+    /// Gives up idle streams and channels after `idle`, because the timeout of a test is long only
+    /// for slow hosts.
     #[cfg(feature = "testing")]
     pub(crate) fn shutdown_in_test(&self, timeout: Duration, idle: Duration) {
         let mode = StopMode::Graceful {
@@ -175,7 +190,8 @@ impl Node {
         self.handle.shutdown(timeout, mode);
     }
 
-    /// Returns true if an application has a message, request or query in hand. Only the program `nodosum` uses this call.
+    /// Returns true if an application has a message, request or query in hand. Only the program
+    /// `nodosum` uses this call.
     #[doc(hidden)]
     pub fn has_work(&self) -> bool {
         let shared = &self.handle.shared;
@@ -184,8 +200,9 @@ impl Node {
         work.items() + shared.queries.unanswered() > 0
     }
 
-    /// Stops the node immediately, like `kill -9`. The node does not tell its peers that it stops. Use this call to
-    /// test how the other nodes react, or to end a [`shutdown`](Self::shutdown) that takes too long.
+    /// Stops the node immediately, like `kill -9`. The node does not tell its peers that it stops.
+    /// Use this call to test how the other nodes react, or to end a [`shutdown`](Self::shutdown)
+    /// that takes too long.
     pub fn abort(&self) {
         if fork::refuses() {
             return;
@@ -220,8 +237,8 @@ impl Handle {
         }
         self.shared.receipts.flush(&self.shared.node, halfway);
 
-        // If a peer does not confirm the leave, the reactor replies only at `deadline`. So this function
-        // must wait a little longer than that.
+        // If a peer does not confirm the leave, the reactor replies only at `deadline`. So this
+        // function must wait a little longer than that.
         let reply_timeout = time_until(deadline).saturating_add(DROP_TIMEOUT / 2);
         let report = self.shared.await_reply(reply_timeout, |reply| {
             Command::Leave(LeaveWaiter { deadline, reply })
@@ -291,9 +308,9 @@ impl Handle {
         report
     }
 
-    /// Waits until the peers have the last replies and refusals, and leaves time for closing the connections. All
-    /// connections share the time, so the delays of slow peers do not add up. The peers in `unconfirmed` have not answered
-    /// the leave.
+    /// Waits until the peers have the last replies and refusals, and leaves time for closing the
+    /// connections. All connections share the time, so the delays of slow peers do not add up. The
+    /// peers in `unconfirmed` have not answered the leave.
     fn await_last_words(&self, unconfirmed: &[NodeId], deadline: Instant) {
         let spare = LEAVE_RESERVE.min(time_until(deadline) / 2);
         let soon = Instant::now() + spare;
@@ -330,7 +347,8 @@ impl Handle {
             stuck.extend(threads::join_by(reactor, deadline));
         }
 
-        // The reactor also ends the subscriptions when it stops. This call is for the case that the reactor hangs.
+        // The reactor also ends the subscriptions when it stops. This call is for the case that the
+        // reactor hangs.
         self.shared.subscribers.close();
         if let Some(leases) = &self.shared.leases {
             leases.stop();
@@ -338,8 +356,8 @@ impl Handle {
         let deadline = self.await_handlers(deadline);
         stuck.extend(self.shared.apps.workers.await_end(deadline));
 
-        // Waits for the thread that writes to the state directory. Until it has ended, no other process can use the
-        // directory.
+        // Waits for the thread that writes to the state directory. Until it has ended, no other
+        // process can use the directory.
         stuck.extend(self.shared.writer.await_end(deadline));
 
         // The HTTP server ends only now, so that health checks can see that the node is stopping.
@@ -358,7 +376,8 @@ impl Handle {
         stuck
     }
 
-    /// Waits for the handler threads, and returns the deadline for the rest of the stop. An abort brings that forward.
+    /// Waits for the handler threads, and returns the deadline for the rest of the stop. An abort
+    /// brings that forward.
     fn await_handlers(&self, deadline: Instant) -> Instant {
         while self.shared.apps.workers.has_others() && Instant::now() < deadline {
             if self.is_aborted.load(Relaxed) {

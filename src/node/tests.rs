@@ -28,8 +28,8 @@ use crate::{
     wire::close::CloseCode,
 };
 
-/// In a debug build, quiche walks through all streams for each packet. With the usual number, a test that opens streams
-/// as fast as it can would take minutes.
+/// In a debug build, quiche walks through all streams for each packet. With the usual number, a
+/// test that opens streams as fast as it can would take minutes.
 const FEW_STREAMS: usize = 128;
 
 impl Node {
@@ -84,11 +84,12 @@ fn connected_with(count: usize, config: &transport::Config) -> Vec<Node> {
     nodes
 }
 
-/// A second connection replaces the first one, and a third connection replaces the second one. The second connection
-/// ends, but the first one still has an unacknowledged message. `flush` on the third connection must wait until the
-/// peer has acknowledged this message.
+/// A second connection replaces the first one, and a third connection replaces the second one. The
+/// second connection ends, but the first one still has an unacknowledged message. `flush` on the
+/// third connection must wait until the peer has acknowledged this message.
 ///
-/// In a cluster, this can happen after a reconnect. The test simulates it with connections to three different peers.
+/// In a cluster, this can happen after a reconnect. The test simulates it with connections to three
+/// different peers.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "timeouts are real")]
 fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
@@ -253,8 +254,8 @@ fn a_connection_to_a_dead_member_lasts_while_it_answers_and_not_until_the_idle_t
     for node in &nodes {
         node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
     }
-    // Waits for `MemberUp` first. On that event, `n1` sends `Doubt(false)` to its connection to `n2`,
-    // which would undo the command `Doubt(true)` below.
+    // Waits for `MemberUp` first. On that event, `n1` sends `Doubt(false)` to its connection to
+    // `n2`, which would undo the command `Doubt(true)` below.
     let is_up =
         |kind: &EventKind| matches!(kind, EventKind::MemberUp { node } if *node == *nodes[1].id());
     until(&events, is_up);
@@ -279,9 +280,9 @@ fn a_connection_to_a_dead_member_lasts_while_it_answers_and_not_until_the_idle_t
     drop(standstill);
 }
 
-/// Two threads renew the node's certificate at the same time. Afterwards, TLS must use the certificate whose
-/// fingerprint is in the node's record. The two new certificates have different end dates, so the end date shows which
-/// one TLS uses.
+/// Two threads renew the node's certificate at the same time. Afterwards, TLS must use the
+/// certificate whose fingerprint is in the node's record. The two new certificates have different
+/// end dates, so the end date shows which one TLS uses.
 #[test]
 fn of_two_renewals_at_once_tls_and_the_record_have_the_same() {
     let authority = authority();
@@ -298,8 +299,8 @@ fn of_two_renewals_at_once_tls_and_the_record_have_the_same() {
         });
         let valid_until = node.shared().certificate.lock().1;
         let of_tls = renewed.iter().find(|it| it.not_after() == valid_until);
-        // `keys` serves only as a barrier: the reactor answers it after it has handled both renewals. So
-        // `members` then returns the newest record.
+        // `keys` serves only as a barrier: the reactor answers it after it has handled both
+        // renewals. So `members` then returns the newest record.
         node.keys().unwrap();
         let members = node.members();
         let of_record = members[0].certificate;
@@ -310,7 +311,8 @@ fn of_two_renewals_at_once_tls_and_the_record_have_the_same() {
     }
 }
 
-/// Receives events until the `wanted` event arrives. Returns all these events, including the `wanted` event.
+/// Receives events until the `wanted` event arrives. Returns all these events, including the
+/// `wanted` event.
 fn until(events: &Events, wanted: impl Fn(&EventKind) -> bool) -> Vec<EventKind> {
     let mut seen = Vec::new();
     while !seen.last().is_some_and(&wanted) {
@@ -481,7 +483,8 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
                 None
             },
         ];
-        // The caller threads stop when `running` is dropped. That also happens if this thread panics.
+        // The caller threads stop when `running` is dropped. That also happens if this thread
+        // panics.
         let running = Arc::new(());
         let errors = std::thread::scope(|scope| {
             let callers = calls.map(|call| {
@@ -495,7 +498,8 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
                 let (snapshot, peer) = (&nodes[0].shared().snapshot, nodes[1].id());
                 let deadline = || Instant::now() + TIMEOUT;
                 let connection = snapshot.await_connection(peer, deadline()).unwrap();
-                // This request may fail, because the nodes may be replacing the connection right now.
+                // This request may fail, because the nodes may be replacing the connection right
+                // now.
                 let _ = here.request(to, "x", TIMEOUT);
                 let cut = transport::Command::Close(CloseCode::Internal);
                 assert!(connection.command(cut));

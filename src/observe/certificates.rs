@@ -26,7 +26,8 @@ named! {
         Invalid = "invalid",
         /// The issuer's CA has not made the token or the certificate.
         Untrusted = "untrusted",
-        /// The token has expired, or the certificate has expired longer ago than the issuer's grace period.
+        /// The token has expired, or the certificate has expired longer ago than the issuer's grace
+        /// period.
         Expired = "expired",
         /// The deny-list has the token, the certificate, its key or its name.
         Denied = "denied",
@@ -73,7 +74,8 @@ pub struct CertificateStatus {
     pub source: CertificateSource,
     /// True if this node trusts a shared secret. Every holder of that secret can be any node.
     pub trusts_secret: bool,
-    /// The issuers that are alive or suspect, ordered by name. This node is among them if it is one.
+    /// The issuers that are alive or suspect, ordered by name. This node is among them if it is
+    /// one.
     pub issuers: Vec<NodeId>,
     /// The number of times that this process has renewed its certificate.
     pub renewals: u64,
@@ -81,7 +83,8 @@ pub struct CertificateStatus {
     pub renewal_failures: u64,
     /// Why the last attempt has failed. `None` once the node has a new certificate, or needs none.
     pub renewal_error: Option<String>,
-    /// True from [`Node::request_renewal`](crate::Node::request_renewal) until that attempt has ended.
+    /// True from [`Node::request_renewal`](crate::Node::request_renewal) until that attempt has
+    /// ended.
     pub is_renewal_requested: bool,
     /// Why the last requested renewal has failed.
     pub request_error: Option<String>,
@@ -89,7 +92,8 @@ pub struct CertificateStatus {
     pub save_error: Option<String>,
     /// Why this node issues nothing, although it has a CA.
     pub issuer_error: Option<String>,
-    /// The CAs above the certificate, from the one that has signed it to the one that this node trusts.
+    /// The CAs above the certificate, from the one that has signed it to the one that this node
+    /// trusts.
     pub chain: Vec<CaId>,
     /// When the first of these CAs expires.
     pub ca_expiry: Option<CaExpiry>,
@@ -99,11 +103,13 @@ pub struct CertificateStatus {
     pub signs_with: Option<CaId>,
     /// The number of certificates that this node has issued to others.
     pub issued: u64,
-    /// The number of requests of others that this node has refused, as an issuer or on their way to one.
+    /// The number of requests of others that this node has refused, as an issuer or on their way to
+    /// one.
     pub refused: BTreeMap<IssuerRefusal, u64>,
 }
 
-/// The expiry of the CAs above a certificate. No handshake succeeds after it, whatever the certificate's own dates are.
+/// The expiry of the CAs above a certificate. No handshake succeeds after it, whatever the
+/// certificate's own dates are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CaExpiry {
@@ -126,8 +132,8 @@ pub struct TrustReport {
     pub expiries: BTreeMap<CaId, u64>,
     /// See [`CertificateStatus::signs_with`].
     pub signs_with: Option<CaId>,
-    /// The CAs that have signed the certificates of the living members, as far as it knows them, and the trusted CAs without
-    /// which it would no longer trust one of those.
+    /// The CAs that have signed the certificates of the living members, as far as it knows them,
+    /// and the trusted CAs without which it would no longer trust one of those.
     pub of_members: Vec<CaId>,
     /// Why it would not come back from a restart as it is now.
     pub problem: Option<String>,

@@ -1,4 +1,5 @@
-//! Why a node is out of contact with its cluster, and why its view of the shared state is incomplete.
+//! Why a node is out of contact with its cluster, and why its view of the shared state is
+//! incomplete.
 
 use std::{fmt, time::Instant};
 
@@ -7,7 +8,8 @@ use crate::{
     sys::fork,
 };
 
-/// The reason why a node is not in contact with its cluster; see [`Node::contact`](crate::Node::contact).
+/// The reason why a node is not in contact with its cluster; see
+/// [`Node::contact`](crate::Node::contact).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NoContact {
@@ -15,8 +17,9 @@ pub enum NoContact {
     Joining,
     /// The node has seeds other than itself, and has not met any member since its start.
     NoSeedReached,
-    /// At most half of the members answer. The node cannot tell whether the others have crashed, or are cut off from it.
-    /// If they are gone for good, call [`force_leave`](crate::Node::force_leave) for each, or set
+    /// At most half of the members answer. The node cannot tell whether the others have crashed, or
+    /// are cut off from it. If they are gone for good, call
+    /// [`force_leave`](crate::Node::force_leave) for each, or set
     /// [`give_up_after`](crate::Builder::give_up_after).
     #[non_exhaustive]
     Minority {
@@ -31,7 +34,8 @@ pub enum NoContact {
     /// It does not notice that its whole host has slept, and then trusts its old view for some
     /// seconds.
     Stalled,
-    /// The node is leaving the cluster, has left it, or has stopped. Or this process is a [forked child](crate#the-host-program).
+    /// The node is leaving the cluster, has left it, or has stopped. Or this process is a
+    /// [forked child](crate#the-host-program).
     Left,
 }
 
@@ -76,11 +80,14 @@ impl std::error::Error for NoContact {}
 pub enum Incomplete {
     /// The node is not in contact with its cluster.
     NoContact(NoContact),
-    /// These members may be alive although this node does not hear from them. It finds out within seconds.
+    /// These members may be alive although this node does not hear from them. It finds out within
+    /// seconds.
     Unaccounted(SomeNodes),
-    /// These members have state that has not arrived, or of which this node has only a stale version.
+    /// These members have state that has not arrived, or of which this node has only a stale
+    /// version.
     NotArrived(SomeNodes),
-    /// The state of these members does not fit into [`state_capacity`](crate::Builder::state_capacity).
+    /// The state of these members does not fit into
+    /// [`state_capacity`](crate::Builder::state_capacity).
     Omitted(SomeNodes),
 }
 
@@ -109,7 +116,8 @@ impl fmt::Display for Incomplete {
 
 impl std::error::Error for Incomplete {}
 
-/// A member that may be alive although this node does not hear from it; see [`Status::missing`](crate::Status::missing).
+/// A member that may be alive although this node does not hear from it; see
+/// [`Status::missing`](crate::Status::missing).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MissingMember {

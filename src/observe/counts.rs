@@ -1,10 +1,12 @@
 //! The counters and measured times of a node.
 //!
-//! Only the first [`MAX_APPS_COUNTED`] application names have their own counters. All other names share the counters of
-//! the name [`OTHERS`]. If a peer sends data to an application that is not registered here, that data also counts under
-//! `OTHERS`. So a peer cannot fill the memory with counters for invented names.
+//! Only the first [`MAX_APPS_COUNTED`] application names have their own counters. All other names
+//! share the counters of the name [`OTHERS`]. If a peer sends data to an application that is not
+//! registered here, that data also counts under `OTHERS`. So a peer cannot fill the memory with
+//! counters for invented names.
 //!
-//! If an application is closed and registered again, its counters continue. So no counter ever decreases.
+//! If an application is closed and registered again, its counters continue. So no counter ever
+//! decreases.
 
 use std::{
     collections::BTreeMap,
@@ -30,12 +32,12 @@ pub use self::{
 };
 
 /// The maximum number of application names that have their own counters. A node can have
-/// [`MAX_APPS`](crate::delivery::inbox::MAX_APPS) applications at a time. The limit here is twice as high, because
-/// closed applications keep their counters.
+/// [`MAX_APPS`](crate::delivery::inbox::MAX_APPS) applications at a time. The limit here is twice
+/// as high, because closed applications keep their counters.
 pub(crate) const MAX_APPS_COUNTED: usize = 64;
 
-/// This name stands for all applications or peers that have no counters of their own. No real application or peer can
-/// have this name.
+/// This name stands for all applications or peers that have no counters of their own. No real
+/// application or peer can have this name.
 pub const OTHERS: &str = "(others)";
 
 /// The upper limits of the intervals in the histogram [`Durations`], in microseconds.
@@ -47,8 +49,8 @@ const BOUNDS: [u64; 18] = [
 /// The number of intervals in the histogram [`Durations`]. The last interval has no upper limit.
 const INTERVALS: usize = BOUNDS.len() + 1;
 
-/// A histogram of durations: it counts how many durations fall into each interval. The upper limits of the intervals go
-/// from 25 µs to 10 s.
+/// A histogram of durations: it counts how many durations fall into each interval. The upper limits
+/// of the intervals go from 25 µs to 10 s.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Durations {
     counts: [u64; INTERVALS],
@@ -73,19 +75,19 @@ impl Durations {
         Duration::from_nanos(self.sum_nanos)
     }
 
-    /// Returns the histogram's intervals (buckets). Each entry has the upper limit of the interval and the number of
-    /// durations in it. The last interval has no upper limit.
+    /// Returns the histogram's intervals (buckets). Each entry has the upper limit of the interval
+    /// and the number of durations in it. The last interval has no upper limit.
     pub fn intervals(&self) -> impl Iterator<Item = (Option<Duration>, u64)> + '_ {
         let ends = BOUNDS.map(|end| Some(Duration::from_micros(end)));
         ends.into_iter().chain([None]).zip(self.counts)
     }
 
-    /// Returns a quantile of the durations. For example, if `share` is 0.9, at least 90 % of the durations are not
-    /// longer than the result.
+    /// Returns a quantile of the durations. For example, if `share` is 0.9, at least 90 % of the
+    /// durations are not longer than the result.
     ///
-    /// The result is the upper limit of an interval, so it can be longer than the exact quantile. It is at most 2.5
-    /// times as long, except in the first interval, which ends at 25 µs. Returns `None` if there are no durations, or
-    /// if the quantile is longer than 10 s.
+    /// The result is the upper limit of an interval, so it can be longer than the exact quantile.
+    /// It is at most 2.5 times as long, except in the first interval, which ends at 25 µs. Returns
+    /// `None` if there are no durations, or if the quantile is longer than 10 s.
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let wanted = ((self.count() as f64 * share.clamp(0.0, 1.0)).ceil() as u64).max(1);
         let mut seen = 0;
@@ -106,8 +108,8 @@ impl Durations {
         self.sum_nanos = self.sum_nanos.saturating_add(other.sum_nanos);
     }
 
-    /// Returns the durations that are in this histogram, but not in `earlier`. `earlier` must be an older copy of this
-    /// histogram.
+    /// Returns the durations that are in this histogram, but not in `earlier`. `earlier` must be an
+    /// older copy of this histogram.
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
             counts: std::array::from_fn(|i| self.counts[i].saturating_sub(earlier.counts[i])),
@@ -137,24 +139,28 @@ named! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     #[non_exhaustive]
     pub enum DropReason {
-        /// A datagram arrived, but the inbox of the application was closed or already contained 1,024 datagrams. Or a
-        /// stream was refused as [overloaded](crate::StreamError::Overloaded), which both nodes count.
+        /// A datagram arrived, but the inbox of the application was closed or already contained
+        /// 1,024 datagrams. Or a stream was refused as
+        /// [overloaded](crate::StreamError::Overloaded), which both nodes count.
         InboxFull = "inbox_full",
         /// Data was for an application that the receiving node does not have. Both nodes count it.
         NoApplication = "no_application",
-        /// The connection ended before the peer had acknowledged the message, or had read the stream. The peer has
-        /// possibly received it.
+        /// The connection ended before the peer had acknowledged the message, or had read the
+        /// stream. The peer has possibly received it.
         Unacknowledged = "unacknowledged",
-        /// This node could not send its reply, because the requester read too slowly or the connection had ended.
+        /// This node could not send its reply, because the requester read too slowly or the
+        /// connection had ended.
         Reply = "reply",
         /// The requester had stopped waiting before a handler could start.
         Expired = "expired",
-        /// This node refused a request or a query, because it had waited too long for a handler. Or a handler refused it.
+        /// This node refused a request or a query, because it had waited too long for a handler. Or
+        /// a handler refused it.
         Overloaded = "overloaded",
-        /// This node refused a request, or took a message back from its inbox, because it was stopping.
+        /// This node refused a request, or took a message back from its inbox, because it was
+        /// stopping.
         Stopping = "stopping",
-        /// A call that sends a message or opens a stream has failed at its timeout. After `send_confirmed`, the message
-        /// may still arrive.
+        /// A call that sends a message or opens a stream has failed at its timeout. After
+        /// `send_confirmed`, the message may still arrive.
         Timeout = "timeout",
     }
 }
@@ -169,18 +175,20 @@ pub struct AppStats {
     pub received: u64,
     /// The number of requests that this application has received.
     pub requests_received: u64,
-    /// The number of messages, streams, datagrams, requests and replies that were not delivered, for each reason.
+    /// The number of messages, streams, datagrams, requests and replies that were not delivered,
+    /// for each reason.
     pub dropped: BTreeMap<DropReason, u64>,
-    /// The number of requests of this application that are waiting for a reply. Always 0 if the node does not measure
-    /// requests; see [`Node::stats`](crate::Node::stats).
+    /// The number of requests of this application that are waiting for a reply. Always 0 if the
+    /// node does not measure requests; see [`Node::stats`](crate::Node::stats).
     pub in_flight: u64,
-    /// The durations of this application's requests, for each result. Empty if the node does not measure requests; see
-    /// [`Node::stats`](crate::Node::stats).
+    /// The durations of this application's requests, for each result. Empty if the node does not
+    /// measure requests; see [`Node::stats`](crate::Node::stats).
     pub requests: BTreeMap<RequestOutcome, Durations>,
-    /// How long the requests that this application has answered waited in its inbox. Inline handlers have no queue.
+    /// How long the requests that this application has answered waited in its inbox. Inline
+    /// handlers have no queue.
     pub queue_times: Durations,
-    /// How long this application took from the start of a handler to its reply. Inline handlers count only if the node
-    /// measures requests.
+    /// How long this application took from the start of a handler to its reply. Inline handlers
+    /// count only if the node measures requests.
     pub handler_times: Durations,
     /// The number of times that a handler of this application has panicked.
     pub handler_panics: u64,
@@ -208,20 +216,23 @@ impl AppStats {
 pub struct InboxStats {
     /// The number of received messages that the application has not taken yet.
     pub messages: usize,
-    /// The size in bytes of all messages that wait in the inbox or that the application has taken and not yet dropped.
-    /// The value can exceed [`capacity_bytes`](Self::capacity_bytes), because an empty inbox accepts a message of any
-    /// size.
+    /// The size in bytes of all messages that wait in the inbox or that the application has taken
+    /// and not yet dropped. The value can exceed [`capacity_bytes`](Self::capacity_bytes), because
+    /// an empty inbox accepts a message of any size.
     pub message_bytes: usize,
-    /// True if a message waits for room. With large messages, that happens long before the inbox is full.
+    /// True if a message waits for room. With large messages, that happens long before the inbox is
+    /// full.
     pub(crate) is_blocked: bool,
     /// The number of requests that wait for a handler.
     pub requests: usize,
     /// The size in bytes of all requests that wait for a handler. The value can exceed
-    /// [`capacity_bytes`](Self::capacity_bytes), because a full inbox still has room for a caller below its share.
+    /// [`capacity_bytes`](Self::capacity_bytes), because a full inbox still has room for a caller
+    /// below its share.
     pub request_bytes: usize,
     /// The number of requests that handlers are answering.
     pub running_requests: usize,
-    /// True if requests have waited for a handler until they expired or were refused, now or in the last 10 s.
+    /// True if requests have waited for a handler until they expired or were refused, now or in the
+    /// last 10 s.
     pub is_overloaded: bool,
     /// The number of incoming streams that the application has not accepted yet.
     pub streams: usize,
@@ -273,23 +284,24 @@ impl PeerStats {
     }
 }
 
-/// The counters of the failure detector, which checks whether the members are alive. All counters start at 0 when the
-/// node starts.
+/// The counters of the failure detector, which checks whether the members are alive. All counters
+/// start at 0 when the node starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GossipStats {
-    /// The number of probes for each result. With a probe, this node checks whether a member is alive. These are the
-    /// results:
+    /// The number of probes for each result. With a probe, this node checks whether a member is
+    /// alive. These are the results:
     ///
     /// - `direct`: the member answered this node by datagram.
     /// - `indirect`: the member answered another member, which probed it for this node.
     /// - `connection`: the member answered the probe's own ping over the QUIC connection.
-    /// - `evidence`: the probe ended early, because the member answered something else over the QUIC connection.
+    /// - `evidence`: the probe ended early, because the member answered something else over the
+    ///   QUIC connection.
     /// - `failed`: there was no answer in time.
     /// - `abandoned`: the probe ended without a result, for example because the member left.
     pub probes: BTreeMap<&'static str, u64>,
-    /// The round-trip times of the probes. A probe checks whether a member is alive. Probes without an answer do not
-    /// count.
+    /// The round-trip times of the probes. A probe checks whether a member is alive. Probes without
+    /// an answer do not count.
     pub probe_times: Durations,
     /// The number of times that this node began to suspect a member.
     pub suspicions: u64,
@@ -303,7 +315,8 @@ pub struct GossipStats {
     pub received: BTreeMap<&'static str, u64>,
     /// The number of bytes in the gossip datagrams that this node has sent.
     pub sent_bytes: u64,
-    /// The number of bytes in the gossip datagrams that this node has received. Refused datagrams count too.
+    /// The number of bytes in the gossip datagrams that this node has received. Refused datagrams
+    /// count too.
     pub received_bytes: u64,
 }
 
@@ -311,8 +324,8 @@ pub struct GossipStats {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueStats {
-    /// The name of the queue. `notices` contains reports from connections, and `commands` contains calls from other
-    /// threads. The node's thread `nd-reactor` reads both queues.
+    /// The name of the queue. `notices` contains reports from connections, and `commands` contains
+    /// calls from other threads. The node's thread `nd-reactor` reads both queues.
     pub name: &'static str,
     /// The number of items in the queue.
     pub length: usize,
@@ -328,13 +341,14 @@ pub struct ConnectionStats {
     pub opened_dialed: u64,
     /// The number of connections that this node has accepted and established since its start.
     pub opened_accepted: u64,
-    /// The number of established connections that have ended, for each reason. The key is one word for the reason.
+    /// The number of established connections that have ended, for each reason. The key is one word
+    /// for the reason.
     pub closed: BTreeMap<&'static str, u64>,
-    /// The number of connections and handshakes that ended because of a fault. The key is one word for the reason, as
-    /// in `closed`.
+    /// The number of connections and handshakes that ended because of a fault. The key is one word
+    /// for the reason, as in `closed`.
     pub errors: BTreeMap<&'static str, u64>,
-    /// The number of finished attempts to connect, for each result. The key is `ok`, or one word for the reason of the
-    /// failure.
+    /// The number of finished attempts to connect, for each result. The key is `ok`, or one word
+    /// for the reason of the failure.
     pub dials: BTreeMap<&'static str, u64>,
 }
 
@@ -342,27 +356,30 @@ pub struct ConnectionStats {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// The counters of each application. The entry [`OTHERS`] counts all applications that have no entry of their own.
+    /// The counters of each application. The entry [`OTHERS`] counts all applications that have no
+    /// entry of their own.
     pub apps: BTreeMap<String, AppStats>,
     /// The traffic with each peer. At most 1,000 peers have an entry.
     pub peers: BTreeMap<NodeId, PeerStats>,
-    /// The traffic with all peers that have no entry in `peers`. When this node forgets a former member, it removes the
-    /// member's entry and adds the traffic here.
+    /// The traffic with all peers that have no entry in `peers`. When this node forgets a former
+    /// member, it removes the member's entry and adds the traffic here.
     pub other_peers: PeerStats,
     /// The numbers of connections, and of attempts to connect.
     pub connections: ConnectionStats,
     /// The durations of successful handshakes.
     pub handshakes: Durations,
-    /// The round-trip times of the health pings, which the node regularly sends over its connections.
+    /// The round-trip times of the health pings, which the node regularly sends over its
+    /// connections.
     pub pings: Durations,
     /// The counters of the failure detector.
     pub gossip: GossipStats,
     /// The queues between threads.
     pub queues: Vec<QueueStats>,
-    /// The number of bytes that are waiting to be sent, on all connections of this process. A process can contain
-    /// several nodes.
+    /// The number of bytes that are waiting to be sent, on all connections of this process. A
+    /// process can contain several nodes.
     pub outbox_bytes: usize,
-    /// The limit for `outbox_bytes`. At this limit, applications must wait before they can send more.
+    /// The limit for `outbox_bytes`. At this limit, applications must wait before they can send
+    /// more.
     pub outbox_capacity_bytes: usize,
     /// The number of threads of this node, for each role.
     pub threads: BTreeMap<&'static str, usize>,
@@ -406,8 +423,8 @@ impl SharedAppStats {
     }
 }
 
-/// Measures one request that this node sends. When the `Flight` is dropped, it records the result and the duration of
-/// the request. So each request is counted exactly once.
+/// Measures one request that this node sends. When the `Flight` is dropped, it records the result
+/// and the duration of the request. So each request is counted exactly once.
 #[derive(Debug)]
 pub(crate) struct Flight {
     stats: Arc<SharedAppStats>,
@@ -446,8 +463,9 @@ impl Drop for Flight {
 pub(crate) struct AppTable(Mutex<BTreeMap<String, Arc<SharedAppStats>>>);
 
 impl AppTable {
-    /// Returns the counters for an application that this node registers. If `name` is new and the table already has
-    /// `MAX_APPS_COUNTED` application names, returns the counters of [`OTHERS`] instead.
+    /// Returns the counters for an application that this node registers. If `name` is new and the
+    /// table already has `MAX_APPS_COUNTED` application names, returns the counters of [`OTHERS`]
+    /// instead.
     pub(crate) fn of(&self, name: &str) -> Arc<SharedAppStats> {
         let mut all = self.0.lock();
         let named = all.keys().filter(|name| *name != OTHERS).count();

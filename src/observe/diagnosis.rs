@@ -1,4 +1,5 @@
-//! Decides what is wrong with a node. The page, `status`, `doctor` and the alerts only show the result.
+//! Decides what is wrong with a node. The page, `status`, `doctor` and the alerts only show the
+//! result.
 
 use std::{
     cmp::Reverse,
@@ -19,7 +20,8 @@ use crate::names::NodeId;
 /// From this scheduling lag on, failure detection is noticeably slower.
 const HIGH_LAG: Duration = Duration::from_millis(100);
 
-/// Failed probes raise the health score, so a dead peer can briefly cause a score of 1 or 2 on a healthy node.
+/// Failed probes raise the health score, so a dead peer can briefly cause a score of 1 or 2 on a
+/// healthy node.
 const UNHEALTHY_SCORE: u32 = 3;
 
 /// The number of health pings in a row without an answer that packet loss no longer explains.
@@ -34,7 +36,8 @@ const FURTHER_NAMES_SINCE: u32 = 4;
 const MISTAKEN_JOIN: &str = "check that a node of this cluster runs there and that UDP gets through; if the address was \
                              given to 'nodosum join' by mistake, 'nodosum reload' removes it";
 
-/// The last error of a seed or a connection whose peer has locked this node out. The rows keep errors only as text.
+/// The last error of a seed or a connection whose peer has locked this node out. The rows keep
+/// errors only as text.
 const DENIED_BY_PEER: &str = "closed by the peer: certificate denied";
 
 const LOCKED_OUT: &str = "that peer has this node on its deny-list, or no longer trusts its CA; look at 'denied_file' \
@@ -74,7 +77,8 @@ pub(crate) struct LocalFacts {
 }
 
 impl Facts<'_> {
-    /// Returns the critical problems first, and otherwise the node's own before those of other members.
+    /// Returns the critical problems first, and otherwise the node's own before those of other
+    /// members.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         if let Some(why) = &self.local.failure {
             return vec![Problem::new(
@@ -153,7 +157,8 @@ impl Facts<'_> {
     }
 
     fn of_seeds(&self) -> Vec<Problem> {
-        // The last node of a cluster whose other members have all left is alone, but still in contact.
+        // The last node of a cluster whose other members have all left is alone, but still in
+        // contact.
         let is_isolated = self.status.connections.established == 0 && self.status.contact.is_err();
 
         let mut problems = Vec::new();
@@ -166,7 +171,8 @@ impl Facts<'_> {
             } else if !seed.from_command {
                 problems.push(Problem::new(Kind::SeedUnreachable, message));
             } else if seed.node.is_none() {
-                // An address that has led to a member has done its job, and that member's fate is reported by itself.
+                // An address that has led to a member has done its job, and that member's fate is
+                // reported by itself.
                 problems.push(Problem {
                     remedy: MISTAKEN_JOIN.to_owned(),
                     ..Problem::new(Kind::SeedUnreachable, message)

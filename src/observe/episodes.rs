@@ -1,8 +1,10 @@
-//! Decides which problems the log reports: one that lasts, once when it begins and once when it ends.
+//! Decides which problems the log reports: one that lasts, once when it begins and once when it
+//! ends.
 //!
-//! An *episode* is the time for which a node has problems of one kind. It gets a warning when it has lasted longer than that kind
-//! does on an ordinary day. So a hundred peers that are down make one line, and a restart makes none. An expiry gets worse by
-//! itself, and therefore also gets reminders.
+//! An *episode* is the time for which a node has problems of one kind. It gets a warning when it
+//! has lasted longer than that kind does on an ordinary day. So a hundred peers that are down make
+//! one line, and a restart makes none. An expiry gets worse by itself, and therefore also gets
+//! reminders.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +18,8 @@ use super::{
 };
 use crate::names::NodeId;
 
-/// A shorter loss of contact happens whenever the only peer restarts, or a first one connects. A cut of 3 s can cost over 2 s.
+/// A shorter loss of contact happens whenever the only peer restarts, or a first one connects. A
+/// cut of 3 s can cost over 2 s.
 const CONTACT_AFTER: Duration = Duration::from_secs(3);
 
 /// Voters that start together find each other sooner.
@@ -28,7 +31,8 @@ const WARNING_AFTER: Duration = Duration::from_secs(60);
 /// Longer than the reboot of another host, or a busy spell of this one.
 const HOST_AFTER: Duration = Duration::from_secs(5 * 60);
 
-/// Tools renew a certificate just when its last third begins. They get this part of its validity for that, up to the maximum.
+/// Tools renew a certificate just when its last third begins. They get this part of its validity
+/// for that, up to the maximum.
 const RENEWAL_PART: u32 = 48;
 const MAX_RENEWAL_TIME: Duration = Duration::from_secs(60 * 60);
 
@@ -71,7 +75,8 @@ enum Beginning {
 
 struct Episode {
     since: Instant,
-    /// The member with which it began. In a rolling restart, there is always one that is down, but none for long.
+    /// The member with which it began. In a rolling restart, there is always one that is down, but
+    /// none for long.
     member: Option<NodeId>,
     logged_at: Option<Instant>,
 }
@@ -153,7 +158,8 @@ impl Episodes {
 }
 
 impl Findings {
-    /// Returns the problems of an episode. Being displaced is one of the reasons for having no contact.
+    /// Returns the problems of an episode. Being displaced is one of the reasons for having no
+    /// contact.
     fn of(&self, kind: Kind) -> impl Iterator<Item = &Problem> {
         self.problems.iter().filter(move |problem| {
             problem.kind == kind || (problem.kind == Kind::Displaced && kind == Kind::NoContact)
@@ -250,7 +256,8 @@ impl Findings {
     }
 }
 
-/// Returns true if a node lacks contact for a reason that does not pass by itself, and is not its seeds.
+/// Returns true if a node lacks contact for a reason that does not pass by itself, and is not its
+/// seeds.
 pub(crate) fn is_cut_off(contact: Result<(), NoContact>) -> bool {
     matches!(
         contact,
@@ -258,7 +265,8 @@ pub(crate) fn is_cut_off(contact: Result<(), NoContact>) -> bool {
     )
 }
 
-/// Returns the worse kind that takes the place of `kind` in the list of problems. That is not its end.
+/// Returns the worse kind that takes the place of `kind` in the list of problems. That is not its
+/// end.
 fn hidden_by(kind: Kind) -> Option<Kind> {
     match kind {
         Kind::CertificateExpiring => Some(Kind::CertificateExpired),

@@ -1,6 +1,7 @@
 //! The state of a node as plain data. People and tools can read this data.
 
-/// Defines enums in which each variant has a fixed name for JSON, metrics and logs. `as_str` returns that name.
+/// Defines enums in which each variant has a fixed name for JSON, metrics and logs. `as_str`
+/// returns that name.
 macro_rules! named {
     ($(
         $(#[$about:meta])*

@@ -23,7 +23,8 @@ named! {
         Failed = "failed",
         /// The node is about to leave the cluster, has left it, or was shut down.
         Left = "left",
-        /// The node is still joining, or is not [in contact](crate::Node::contact) with its cluster.
+        /// The node is still joining, or is not [in contact](crate::Node::contact) with its
+        /// cluster.
         NoContact = "no_contact",
         /// Another process with this node's name has taken its place.
         Displaced = "displaced",
@@ -71,7 +72,8 @@ named! {
         MemberSuspect = "member_suspect",
         /// A member is dead.
         MemberDead = "member_dead",
-        /// An application gets more requests, or a handler more queries, than it can answer in time or keep in memory.
+        /// An application gets more requests, or a handler more queries, than it can answer in time
+        /// or keep in memory.
         Overloaded = "overloaded",
         /// An application is slower than its senders, which wait.
         InboxFull = "inbox_full",

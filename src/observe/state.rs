@@ -8,7 +8,8 @@ use crate::names::NodeId;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StateStats {
-    /// The members whose state this node has, including this node. A member that has never written is missing.
+    /// The members whose state this node has, including this node. A member that has never written
+    /// is missing.
     pub members: BTreeMap<NodeId, MemberState>,
     /// The memory that the state of all other members takes.
     pub held_bytes: usize,
@@ -16,7 +17,8 @@ pub struct StateStats {
     pub capacity_bytes: usize,
     /// The members whose state this node does not hold, because it would exceed `capacity_bytes`.
     pub omitted: Vec<NodeId>,
-    /// The number of members that have a newer version than this node, or whose changes no peer can pass on.
+    /// The number of members that have a newer version than this node, or whose changes no peer can
+    /// pass on.
     pub behind: usize,
     /// The longest time for which this node has been waiting for one of those versions.
     pub lag: Duration,
@@ -24,7 +26,8 @@ pub struct StateStats {
     pub sent_bytes: u64,
     /// The bytes that this node has received to replicate state.
     pub received_bytes: u64,
-    /// The offers, fetches and answers that were malformed, beyond a limit, or not signed by their owner.
+    /// The offers, fetches and answers that were malformed, beyond a limit, or not signed by their
+    /// owner.
     pub refused: u64,
 }
 

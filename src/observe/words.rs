@@ -31,7 +31,8 @@ pub fn plural<N: PartialEq + From<u8> + Display>(number: N, one: &str) -> String
     format!("{number} {one}{s}")
 }
 
-/// Stands for a payload in `Debug` output, which ends up in logs. A payload can be large, and private.
+/// Stands for a payload in `Debug` output, which ends up in logs. A payload can be large, and
+/// private.
 pub(crate) struct Length<'a>(pub(crate) &'a [u8]);
 
 impl fmt::Debug for Length<'_> {

@@ -1,11 +1,13 @@
 //! Keeps this node's advertised address up to date, unless the settings contain a fixed address.
 //!
-//! If the node is bound to an unspecified address such as `0.0.0.0`, it first advertises a guessed address. The first
-//! connection *settles* the address: this node takes the local address from which it reaches that peer. Each later
-//! connection can change it, if the host has lost the address, or if the new peer shows a better one. A node on
-//! `0.0.0.0` can dial over IPv6, but does not listen there. So such a connection changes nothing.
+//! If the node is bound to an unspecified address such as `0.0.0.0`, it first advertises a guessed
+//! address. The first connection *settles* the address: this node takes the local address from
+//! which it reaches that peer. Each later connection can change it, if the host has lost the
+//! address, or if the new peer shows a better one. A node on `0.0.0.0` can dial over IPv6, but does
+//! not listen there. So such a connection changes nothing.
 //!
-//! If the settings contain a host name to advertise, the node looks up this name in DNS at regular intervals.
+//! If the settings contain a host name to advertise, the node looks up this name in DNS at regular
+//! intervals.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -18,8 +20,8 @@ use crate::{
     sys::{address, interfaces},
 };
 
-/// The time between two DNS look-ups of the host name that this node advertises. If the name gets a new address, other
-/// nodes dial the old address until the next look-up.
+/// The time between two DNS look-ups of the host name that this node advertises. If the name gets a
+/// new address, other nodes dial the old address until the next look-up.
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The origin of the address that this node advertises.
@@ -30,7 +32,8 @@ pub(crate) enum Source {
     Settings,
     /// The address comes from the host's routing table.
     Routes {
-        /// True if the address comes from the route to an actual peer. False while it is only a guess.
+        /// True if the address comes from the route to an actual peer. False while it is only a
+        /// guess.
         is_settled: bool,
     },
     Name {
@@ -45,8 +48,8 @@ pub(crate) enum Source {
 #[derive(Debug, Default)]
 pub(crate) struct Advertised {
     pub(crate) source: Source,
-    /// True if the settings contain a fixed gossip address to advertise. Otherwise, the gossip address has the same IP
-    /// address as the advertised QUIC address, and changes with it.
+    /// True if the settings contain a fixed gossip address to advertise. Otherwise, the gossip
+    /// address has the same IP address as the advertised QUIC address, and changes with it.
     pub(crate) is_gossip_fixed: bool,
 }
 
@@ -62,8 +65,8 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// Returns whether this address should replace `current`. A tie keeps `current`, because every change makes the
-    /// members dial again.
+    /// Returns whether this address should replace `current`. A tie keeps `current`, because every
+    /// change makes the members dial again.
     fn beats(self, current: Self) -> bool {
         if self.is_host_only != current.is_host_only {
             return current.is_host_only;
@@ -80,9 +83,9 @@ impl Candidate {
 }
 
 impl Reactor {
-    /// Advertises the local address from which this host reaches `peer`, if that is better than the current address.
-    /// `connection` has just finished its handshake with the peer. Does nothing if the settings specify the address or
-    /// host name to advertise.
+    /// Advertises the local address from which this host reaches `peer`, if that is better than the
+    /// current address. `connection` has just finished its handshake with the peer. Does nothing if
+    /// the settings specify the address or host name to advertise.
     pub(super) fn settle_address(
         &mut self,
         now: Instant,
@@ -115,7 +118,8 @@ impl Reactor {
         }
     }
 
-    /// Returns whether `new`, which leads to a peer that is just connecting, should replace `current`.
+    /// Returns whether `new`, which leads to a peer that is just connecting, should replace
+    /// `current`.
     fn is_better(&self, new: IpAddr, current: IpAddr) -> bool {
         let mut sources = vec![new];
         for (_, connection) in self.cluster.mesh.connected() {
@@ -149,8 +153,8 @@ impl Reactor {
         }
     }
 
-    /// Handles the `result` of a DNS look-up. `found` is the host name that was looked up. If this node
-    /// advertises that name, updates the advertised address.
+    /// Handles the `result` of a DNS look-up. `found` is the host name that was looked up. If this
+    /// node advertises that name, updates the advertised address.
     pub(super) fn on_own_name(
         &mut self,
         now: Instant,
@@ -167,8 +171,8 @@ impl Reactor {
         match result {
             Ok(addrs) => {
                 let same = addrs.iter().find(|addr| addr.is_ipv4() == own.is_ipv4());
-                // Keeps the current address as long as the name resolves to it. DNS can return several addresses, in a
-                // new order each time.
+                // Keeps the current address as long as the name resolves to it. DNS can return
+                // several addresses, in a new order each time.
                 if let Some(addr) = same.or_else(|| addrs.first())
                     && !addrs.contains(&own)
                 {

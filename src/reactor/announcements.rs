@@ -1,7 +1,9 @@
-//! Tells peers of a change in what a handshake shows: this node's intermediate CAs, or its gossip keys.
+//! Tells peers of a change in what a handshake shows: this node's intermediate CAs, or its gossip
+//! keys.
 //!
-//! A handshake that begins after the change shows it by itself. Every other connection gets frames: at once if it is
-//! up, and otherwise when it comes up. So it does not matter which of several connections to a peer stays.
+//! A handshake that begins after the change shows it by itself. Every other connection gets frames:
+//! at once if it is up, and otherwise when it comes up. So it does not matter which of several
+//! connections to a peer stays.
 
 use crate::{names::ConnectionId, reactor::Reactor, wire::control::Control};
 
@@ -19,7 +21,8 @@ impl Reactor {
         }
     }
 
-    /// Returns the frames that a new connection needs, because its handshake may show what is outdated.
+    /// Returns the frames that a new connection needs, because its handshake may show what is
+    /// outdated.
     pub(super) fn missed_announcements(&self, connection: ConnectionId) -> Vec<Control> {
         if self.announced_before.is_none_or(|first| connection > first) {
             return Vec::new();

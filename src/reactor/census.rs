@@ -1,12 +1,13 @@
 //! Finds out which gossip keys the members have to which this node keeps no connection.
 //!
-//! Keys spread over the standing connections by themselves, but a member reports its keys only to its peers. So in a
-//! large cluster, this node takes a *census*: it dials each member whose report is missing or outdated. On the new
-//! connection, the two nodes merge their keyrings and report their keys. Nodes of every version do that.
+//! Keys spread over the standing connections by themselves, but a member reports its keys only to
+//! its peers. So in a large cluster, this node takes a *census*: it dials each member whose report
+//! is missing or outdated. On the new connection, the two nodes merge their keyrings and report
+//! their keys. Nodes of every version do that.
 //!
-//! A census costs a handshake for each such member. So it runs only on the node that gets a call about keys, or that
-//! needs the handshakes themselves. A census asks each member once. The next call starts another census for those that
-//! did not answer.
+//! A census costs a handshake for each such member. So it runs only on the node that gets a call
+//! about keys, or that needs the handshakes themselves. A census asks each member once. The next
+//! call starts another census for those that did not answer.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,16 +18,19 @@ use crossbeam_channel::Sender;
 
 use crate::{names::NodeId, observe::rows::Keys, reactor::Reactor};
 
-/// The maximum number of members that a census waits for at the same time. Applications need dials too.
+/// The maximum number of members that a census waits for at the same time. Applications need dials
+/// too.
 const MAX_PENDING: usize = 8;
 
 /// How long a census waits for one member before it turns to the next. A later report still counts.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the call that has started a census waits for it. The call then returns what is known so far.
+/// How long the call that has started a census waits for it. The call then returns what is known so
+/// far.
 const CALL_WAIT: Duration = Duration::from_secs(1);
 
-/// A call does not wait if the last census has ended less than this time ago. Its caller is probably polling.
+/// A call does not wait if the last census has ended less than this time ago. Its caller is
+/// probably polling.
 const RECENT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -83,7 +87,8 @@ impl Reactor {
             .collect();
     }
 
-    /// Makes a handshake with every member to which this node keeps no connection, at the pace of a census.
+    /// Makes a handshake with every member to which this node keeps no connection, at the pace of a
+    /// census.
     pub(super) fn dial_on_demand_members(&mut self) {
         let members: Vec<NodeId> = self.living_others().cloned().collect();
         for node in &members {

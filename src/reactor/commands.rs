@@ -23,14 +23,16 @@ use crate::{
     sys::threads,
 };
 
-/// The maximum time that one cycle of the reactor's loop spends on each of its two queues: calls from other threads, and
-/// reports from connections. Without this limit, a long queue could delay gossip.
+/// The maximum time that one cycle of the reactor's loop spends on each of its two queues: calls
+/// from other threads, and reports from connections. Without this limit, a long queue could delay
+/// gossip.
 pub(super) const QUEUE_TIME: Duration = Duration::from_millis(5);
 
 /// The maximum time that a shutdown waits for all connections to end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What other threads send to the reactor, over a crossbeam channel. It runs them in the order in which they arrive.
+/// What other threads send to the reactor, over a crossbeam channel. It runs them in the order in
+/// which they arrive.
 pub(crate) enum Command {
     Join {
         seeds: Vec<String>,
@@ -59,7 +61,8 @@ impl Command {
 pub struct LeaveReport {
     /// The peers that have confirmed that this node leaves the cluster.
     pub confirmed: Vec<NodeId>,
-    /// The peers that have not confirmed in time that this node leaves. They learn it later by gossip.
+    /// The peers that have not confirmed in time that this node leaves. They learn it later by
+    /// gossip.
     pub unconfirmed: Vec<NodeId>,
     /// The work that the node has given up.
     pub unfinished: Unfinished,
@@ -112,8 +115,9 @@ impl Reactor {
         false
     }
 
-    /// Dials the members to which applications need a connection. In a large cluster, also puts the names of this
-    /// node's applications into its record, so that members without a connection learn them.
+    /// Dials the members to which applications need a connection. In a large cluster, also puts the
+    /// names of this node's applications into its record, so that members without a connection
+    /// learn them.
     pub(super) fn serve_on_demand_members(&mut self, now: Instant) {
         for (node, until) in self.shared.snapshot.take_asked() {
             self.cluster.mesh.ask(now, &node, until);
@@ -136,8 +140,8 @@ impl Reactor {
         self.joins.insert(round, reply);
     }
 
-    /// Returns an error if this node is leaving the cluster or has left it. New tags or gossip keys would then not
-    /// reach the other nodes.
+    /// Returns an error if this node is leaving the cluster or has left it. New tags or gossip keys
+    /// would then not reach the other nodes.
     pub(crate) fn not_left(&self) -> Result<(), CommandError> {
         if self.cluster.leaving().is_some() {
             return Err(CommandError::Left);
@@ -145,8 +149,8 @@ impl Reactor {
         Ok(())
     }
 
-    /// Sends an event to every member. If `query` is set, the event asks the members a question. The [`Slot`] in
-    /// `query` collects their answers.
+    /// Sends an event to every member. If `query` is set, the event asks the members a question.
+    /// The [`Slot`] in `query` collects their answers.
     pub(crate) fn emit_event(
         &mut self,
         now: Instant,
@@ -207,10 +211,11 @@ impl Reactor {
         let mut tags = self.cluster.swim.me().record.tags.clone();
         change(&mut tags);
         self.cluster.swim.set_tags(tags.clone())?;
-        // Tags and application names share the limited space in the record, so names that did not fit may
-        // fit now. So `serve_on_demand_members` must copy the names into the record again.
+        // Tags and application names share the limited space in the record, so names that did not
+        // fit may fit now. So `serve_on_demand_members` must copy the names into the record again.
         self.advertised_apps = None;
-        // Publishes the change now. So the caller finds the new tags in the list of members when this function returns.
+        // Publishes the change now. So the caller finds the new tags in the list of members when
+        // this function returns.
         self.execute_all(now);
         Ok(tags)
     }
@@ -241,7 +246,8 @@ impl Reactor {
         }
     }
 
-    /// Starts to leave the cluster. The caller gets the reply when every peer has confirmed, or at the deadline.
+    /// Starts to leave the cluster. The caller gets the reply when every peer has confirmed, or at
+    /// the deadline.
     fn leave(&mut self, now: Instant, waiter: LeaveWaiter) {
         let deadline = waiter.deadline;
         self.leave_waiters.push(waiter);
@@ -273,16 +279,16 @@ impl Reactor {
         });
     }
 
-    /// Closes every connection and then ends the reactor thread. The reply contains the connection threads that
-    /// may still run. If `silently` is true, this node tells its peers nothing, like a process that was
-    /// killed.
+    /// Closes every connection and then ends the reactor thread. The reply contains the connection
+    /// threads that may still run. If `silently` is true, this node tells its peers nothing, like a
+    /// process that was killed.
     fn shut_down(&mut self, now: Instant, silently: bool, reply: Sender<Vec<threads::Handle>>) {
         log::debug!(target: "node", node:% = self.shared.node; "closing connections");
         self.endpoint.stop_accepting();
         self.cluster.mesh.stop();
 
-        // Lets `cluster` process its pending membership events first, so that the saved roster shows the members that
-        // died or left just now.
+        // Lets `cluster` process its pending membership events first, so that the saved roster
+        // shows the members that died or left just now.
         self.cluster.pass_on(now);
         self.shutdown = Some(Shutdown {
             deadline: now + CLOSE_TIMEOUT,

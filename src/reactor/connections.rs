@@ -1,5 +1,5 @@
-//! Opens and closes connections, and handles what they report to the reactor. A report is a [`Notice`]. It can contain
-//! a control frame ([`Control`]) from a peer.
+//! Opens and closes connections, and handles what they report to the reactor. A report is a
+//! [`Notice`]. It can contain a control frame ([`Control`]) from a peer.
 
 use std::{
     net::SocketAddr,
@@ -24,8 +24,9 @@ use crate::{
     },
 };
 
-/// Limits the warnings about handshakes in which a certificate was refused, so that strangers cannot fill the log. In
-/// one minute, this node logs at most one warning for each remote address, and at most 1,024 in total.
+/// Limits the warnings about handshakes in which a certificate was refused, so that strangers
+/// cannot fill the log. In one minute, this node logs at most one warning for each remote address,
+/// and at most 1,024 in total.
 pub(super) const REFUSAL_LINES: Rate = Rate {
     max: 1_024,
     period: Duration::from_secs(60),
@@ -61,7 +62,8 @@ impl Reactor {
                 if trust::denies_chain(&chain, &denied)
                     || !self.admit_certificate(connection, chain)
                 {
-                    // The certificate passed the handshake, but an operator has denied it or removed its CA since then.
+                    // The certificate passed the handshake, but an operator has denied it or
+                    // removed its CA since then.
                     let close = WorkerCommand::Close(CloseCode::Denied);
                     self.endpoint.command(connection, close);
                     return;
@@ -93,8 +95,8 @@ impl Reactor {
                 let is_kept =
                     cluster.handle_up(now, connection, &peer, boot, side, addr, rings_differ);
 
-                // Handles the peer's records that arrived before this handshake. They had to wait for the peer's
-                // certificate, which this node needs to verify them.
+                // Handles the peer's records that arrived before this handshake. They had to wait
+                // for the peer's certificate, which this node needs to verify them.
                 for record in self.verifier.take_verified(&fingerprint.0) {
                     cluster.swim.handle_heard(now, &peer, record);
                 }
@@ -171,8 +173,9 @@ impl Reactor {
         }
     }
 
-    /// Returns the cause if a peer has refused this node because both have the same name. The peer sends only a code, but
-    /// its certificate has shown the name. A node that has dialled itself gets another code.
+    /// Returns the cause if a peer has refused this node because both have the same name. The peer
+    /// sends only a code, but its certificate has shown the name. A node that has dialled itself
+    /// gets another code.
     fn explain_refusal(&self, connection: ConnectionId, reason: CloseReason) -> CloseReason {
         let link = self.endpoint.connection(connection);
         let is_namesake = link.is_some_and(|link| link.peer() == Some(&self.shared.node));
@@ -182,7 +185,8 @@ impl Reactor {
         reason
     }
 
-    /// Tells the cluster and the applications that a connection carries no more messages and requests.
+    /// Tells the cluster and the applications that a connection carries no more messages and
+    /// requests.
     fn handle_down(
         &mut self,
         now: Instant,
@@ -220,14 +224,15 @@ impl Reactor {
     fn on_up(&mut self, connection: ConnectionId, peer: &NodeId) {
         let member = self.cluster.swim.member(peer);
         if member.is_some_and(|member| member.status == MemberStatus::Dead) {
-            // This node considers the member dead. The handshake does not disprove that, because it can
-            // succeed while other threads of the member hang. `doubt` makes the new connection close as soon
-            // as the member stops answering.
+            // This node considers the member dead. The handshake does not disprove that, because it
+            // can succeed while other threads of the member hang. `doubt` makes the new connection
+            // close as soon as the member stops answering.
             self.doubt(peer, true);
         }
         if self.cluster.mesh.links(peer) == [connection] {
-            // There was no other connection to the peer, so the peer may have restarted and lost its gossip keys. This
-            // node forgets which keys the peer had. The peer reports its keys on every new connection.
+            // There was no other connection to the peer, so the peer may have restarted and lost
+            // its gossip keys. This node forgets which keys the peer had. The peer reports its keys
+            // on every new connection.
             self.keyring.forget(peer);
         }
 
@@ -236,8 +241,9 @@ impl Reactor {
         self.tell(connection, frames);
     }
 
-    /// Tells each connection to `node` whether `node` is considered dead. A connection to such a node
-    /// closes as soon as the node stops answering, so that requests fail before the idle timeout.
+    /// Tells each connection to `node` whether `node` is considered dead. A connection to such a
+    /// node closes as soon as the node stops answering, so that requests fail before the idle
+    /// timeout.
     pub(super) fn doubt(&self, node: &NodeId, is_dead: bool) {
         for connection in self.cluster.mesh.links(node) {
             let doubt = WorkerCommand::Doubt(is_dead);
@@ -274,10 +280,12 @@ impl Reactor {
         log::debug!(target: "transport", peer, addr:%, side = side.as_str(), reason:%; "{what}");
         self.shared.snapshot.fold(link);
 
-        // Another node may use the last known address of a dead or former member now, so a wrong certificate is normal there.
+        // Another node may use the last known address of a dead or former member now, so a wrong
+        // certificate is normal there.
         let is_refusal = matches!(reason.kind(), "tls" | "identity" | "denied");
         let is_expected = is_refusal && self.cluster.mesh.is_long_shot(connection);
-        // A late packet of an abandoned handshake looks like the first of a new one, which then cannot be decrypted.
+        // A late packet of an abandoned handshake looks like the first of a new one, which then
+        // cannot be decrypted.
         let is_stray = side == Side::Accepted
             && info.received_bytes == 0
             && matches!(reason, CloseReason::Transport { .. });
@@ -333,8 +341,8 @@ impl Reactor {
         }
     }
 
-    /// Logs a warning that this node has refused a peer's certificate, or that the peer has refused this node's
-    /// certificate. Each address causes at most one such warning in a minute.
+    /// Logs a warning that this node has refused a peer's certificate, or that the peer has refused
+    /// this node's certificate. Each address causes at most one such warning in a minute.
     fn log_refused_handshake(
         &mut self,
         now: Instant,
@@ -342,7 +350,8 @@ impl Reactor {
         side: Side,
         why: &CloseReason,
     ) {
-        // Incoming connections come from a new port each time. So the rate limit ignores their port.
+        // Incoming connections come from a new port each time. So the rate limit ignores their
+        // port.
         let key = match side {
             Side::Dialed => addr,
             Side::Accepted => SocketAddr::new(addr.ip(), 0),
@@ -450,8 +459,8 @@ impl Reactor {
 
                 let old = self.shared.snapshot.peer(&node).map(|old| old.history());
                 let name = full_name(&node, &self.shared.cluster);
-                // Uses INFO only for a peer that this node keeps connected, and only if it was not connected
-                // already. On-demand connections come and go all the time.
+                // Uses INFO only for a peer that this node keeps connected, and only if it was not
+                // connected already. On-demand connections come and go all the time.
                 let is_kept = self.cluster.mesh.peer(&node).is_some_and(|it| it.is_kept);
                 let level = if is_kept && old.is_none() {
                     log::Level::Info

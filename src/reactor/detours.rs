@@ -1,7 +1,9 @@
-//! Replaces a *detour*: a connection to a seed whose address is not the one that the member there advertises.
+//! Replaces a *detour*: a connection to a seed whose address is not the one that the member there
+//! advertises.
 //!
-//! Such a seed may be a virtual address or a load balancer, and the connection would break when that moves on. So this node
-//! dials the advertised address once. Behind NAT that dial can fail, and the detour then stays.
+//! Such a seed may be a virtual address or a load balancer, and the connection would break when
+//! that moves on. So this node dials the advertised address once. Behind NAT that dial can fail,
+//! and the detour then stays.
 //!
 //! It also stays while programs use it. Calls that cannot wait, such as those of inline handlers,
 //! fail while a connection is being replaced, and this node cannot know whether the peer makes such
@@ -20,14 +22,16 @@ use crate::{
     sys::address,
 };
 
-/// The time before each check of a connection. Within the mesh's grace of 3 s, the peer would take the new connection for a
-/// crossed dial, and keep the old one.
+/// The time before each check of a connection. Within the mesh's grace of 3 s, the peer would take
+/// the new connection for a crossed dial, and keep the old one.
 ///
-/// It is no round number, because the timers of a program often start with the connection. With 4 s, the first pause of a
-/// program that works every 5, 6 or 8 s would end just as the move begins.
+/// It is no round number, because the timers of a program often start with the connection. With
+/// 4 s, the first pause of a program that works every 5, 6 or 8 s would end just as the move
+/// begins.
 const CHECK_INTERVAL: Duration = Duration::from_millis(4300);
 
-/// The connections to seeds that may be detours, each with the time at which to check it, the earliest first.
+/// The connections to seeds that may be detours, each with the time at which to check it, the
+/// earliest first.
 #[derive(Default)]
 pub(super) struct SeedLinks(VecDeque<(Instant, ConnectionId)>);
 
@@ -81,8 +85,9 @@ impl Reactor {
             return false;
         }
 
-        // A node that chooses its own address advertises the one that leads to its seeds, but only while a connection uses
-        // it. Moving this connection to another network would make that address flap.
+        // A node that chooses its own address advertises the one that leads to its seeds, but only
+        // while a connection uses it. Moving this connection to another network would make that
+        // address flap.
         let own = Some(self.cluster.swim.me().record.quic_addr.ip());
         let holds_own_address = matches!(self.advertised.source, Source::Routes { .. })
             && address::towards(seed) == own

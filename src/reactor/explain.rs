@@ -1,8 +1,8 @@
 //! Explains why this node considers a member alive, suspect or dead.
 //!
-//! The module [`membership`] knows why a member has its status, but knows nothing about connections. So this module
-//! adds the state of this node's connection to the member at three times: now, when the suspicion began, and when this
-//! node declared the member dead.
+//! The module [`membership`] knows why a member has its status, but knows nothing about
+//! connections. So this module adds the state of this node's connection to the member at three
+//! times: now, when the suspicion began, and when this node declared the member dead.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Instant};
 
@@ -18,17 +18,18 @@ use crate::{
 /// At this limit, a new one replaces the oldest.
 const MAX_MOMENTS: usize = 256;
 
-/// The reasons why a node considers a member alive, suspect or dead; see [`Node::explain`](crate::Node::explain).
+/// The reasons why a node considers a member alive, suspect or dead; see
+/// [`Node::explain`](crate::Node::explain).
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Explanation {
-    /// What the failure detector knows: who has accused the member of being dead, how this node's probes of it ended,
-    /// and what this node decided.
+    /// What the failure detector knows: who has accused the member of being dead, how this node's
+    /// probes of it ended, and what this node decided.
     pub membership: membership::Explanation,
     /// The current state of the connection to the member.
     pub connection: ConnectionInfo,
-    /// True if this node connects to the member only when an application needs the connection. It is then normal that
-    /// the connection is down.
+    /// True if this node connects to the member only when an application needs the connection. It
+    /// is then normal that the connection is down.
     pub on_demand: bool,
     /// The state of the connection when this node most recently began to suspect the member.
     pub when_suspected: Option<Moment>,
@@ -42,8 +43,9 @@ pub struct Explanation {
 pub struct Moment {
     /// The time at which the connection had this state.
     pub at: Instant,
-    /// The state of the connection at the time `at`. If the connection was down, `connection.last_error` tells why. The
-    /// delay in `connection.next_dial` counts from `at`, not from now.
+    /// The state of the connection at the time `at`. If the connection was down,
+    /// `connection.last_error` tells why. The delay in `connection.next_dial` counts from `at`, not
+    /// from now.
     pub connection: ConnectionInfo,
 }
 
@@ -84,8 +86,8 @@ impl Reactor {
         note(&mut self.moments, node, status, Moment { at, connection });
     }
 
-    /// Returns the state of the connection to a member. If there is no connection, `last_error` in the result tells
-    /// why.
+    /// Returns the state of the connection to a member. If there is no connection, `last_error` in
+    /// the result tells why.
     fn connection_to(&self, now: Instant, node: &NodeId) -> ConnectionInfo {
         let cluster = &self.cluster;
         let link = cluster
@@ -109,8 +111,8 @@ impl Reactor {
         info
     }
 
-    /// Returns why this node has declared a member dead. Either the member's host reported closed ports (ICMP "port
-    /// unreachable"), or the member did not prove in time that it was alive.
+    /// Returns why this node has declared a member dead. Either the member's host reported closed
+    /// ports (ICMP "port unreachable"), or the member did not prove in time that it was alive.
     pub(super) fn why_dead(&self, node: &NodeId) -> &'static str {
         let verdict = self
             .cluster

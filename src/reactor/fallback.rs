@@ -1,11 +1,13 @@
 //! Dials from the address of `bind`, and falls back to the address that the system chooses.
 //!
-//! Firewalls admit the address of `bind`, and the system may choose one that moves to another host. But a peer on another
-//! network may have no route to the address of `bind`. Only trying tells, and a dial that fails first would take 5 s.
+//! Firewalls admit the address of `bind`, and the system may choose one that moves to another host.
+//! But a peer on another network may have no route to the address of `bind`. Only trying tells, and
+//! a dial that fails first would take 5 s.
 //!
-//! So if the two addresses differ, and the *first* attempt gets no answer within [`FALLBACK_AFTER`] or fails, a *second* one
-//! starts from the system's address. The attempt that comes up first stays. The dial has failed when the second attempt has,
-//! unless the first has got an answer by then. The mesh knows only one of the two as its dial.
+//! So if the two addresses differ, and the *first* attempt gets no answer within [`FALLBACK_AFTER`]
+//! or fails, a *second* one starts from the system's address. The attempt that comes up first
+//! stays. The dial has failed when the second attempt has, unless the first has got an answer by
+//! then. The mesh knows only one of the two as its dial.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +25,8 @@ use crate::{
 /// How long the first attempt runs alone without an answer. RFC 8305 recommends this time.
 const FALLBACK_AFTER: Duration = Duration::from_millis(250);
 
-/// The dials in progress that have a second source, by their first attempt. The mesh limits the number of dials.
+/// The dials in progress that have a second source, by their first attempt. The mesh limits the
+/// number of dials.
 #[derive(Default)]
 pub(super) struct Fallbacks(BTreeMap<ConnectionId, Fallback>);
 
@@ -114,7 +117,8 @@ impl Reactor {
         }
     }
 
-    /// Closes the other attempt, if `winner` is one of two. Call this before the mesh hears that `winner` is up.
+    /// Closes the other attempt, if `winner` is one of two. Call this before the mesh hears that
+    /// `winner` is up.
     pub(super) fn end_race_with_winner(&mut self, winner: ConnectionId) {
         match self.fallbacks.take_first_of(winner) {
             Some(first) => self.cluster.hand_over_dial(first, winner),
@@ -122,7 +126,8 @@ impl Reactor {
         }
     }
 
-    /// Decides whether a dial goes on without the attempt `failed`. Call this before the mesh hears of the failure.
+    /// Decides whether a dial goes on without the attempt `failed`. Call this before the mesh hears
+    /// of the failure.
     pub(super) fn end_race_with_failure(&mut self, failed: ConnectionId, reason: &CloseReason) {
         if let Some(first) = self.fallbacks.take_first_of(failed) {
             if !self.has_got_answer(first) {

@@ -1,12 +1,13 @@
 //! Fetches the certificate of a member whose signatures this node cannot verify.
 //!
-//! After a renewal, a member signs with a new key, and its records and events can arrive before its certificate. This
-//! node then holds them back, and asks for the certificate with exponential backoff. It asks by a sync, which peers of
-//! every version answer. If the first syncs do not help, it also dials the member, because a handshake brings the
-//! certificate together with its intermediates.
+//! After a renewal, a member signs with a new key, and its records and events can arrive before its
+//! certificate. This node then holds them back, and asks for the certificate with exponential
+//! backoff. It asks by a sync, which peers of every version answer. If the first syncs do not help,
+//! it also dials the member, because a handshake brings the certificate together with its
+//! intermediates.
 //!
-//! Anybody with the gossip key can forge the signs that start a fetch. So everything here has a limit, and a failed
-//! fetch is followed by a pause.
+//! Anybody with the gossip key can forge the signs that start a fetch. So everything here has a
+//! limit, and a failed fetch is followed by a pause.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,28 +21,30 @@ use crate::{
     trust,
 };
 
-/// The maximum number of members whose certificates this node fetches at the same time. Others need no fetch of their
-/// own, because a sync brings all missing certificates.
+/// The maximum number of members whose certificates this node fetches at the same time. Others need
+/// no fetch of their own, because a sync brings all missing certificates.
 const MAX_FETCHES: usize = 64;
 
 /// The pause after the first attempt. It doubles with each attempt.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 
-/// The number of attempts, which take 15 s together. Afterwards, only the regular syncs can bring the certificate.
+/// The number of attempts, which take 15 s together. Afterwards, only the regular syncs can bring
+/// the certificate.
 const ATTEMPTS: u32 = 5;
 
-/// The number of attempts before this node also dials the member. Without this delay, every renewal in a large cluster
-/// would make hundreds of nodes dial one member.
+/// The number of attempts before this node also dials the member. Without this delay, every renewal
+/// in a large cluster would make hundreds of nodes dial one member.
 const ATTEMPTS_WITHOUT_DIAL: u32 = 2;
 
 /// The pause between a failed fetch and the next fetch for the same member.
 const COOLDOWN: Duration = Duration::from_secs(30);
 
-/// The maximum number of events that wait for a certificate, at most 256 KiB. If more arrive, this node refuses the
-/// oldest. A later sync can bring those again.
+/// The maximum number of events that wait for a certificate, at most 256 KiB. If more arrive, this
+/// node refuses the oldest. A later sync can bring those again.
 const MAX_HELD_EVENTS: usize = 256;
 
-/// Limits the warnings about certificates of members: one a minute for each member, and 16 in total.
+/// Limits the warnings about certificates of members: one a minute for each member, and 16 in
+/// total.
 pub(super) const CERTIFICATE_LINES: Rate = Rate {
     max: 16,
     period: Duration::from_secs(60),
@@ -50,7 +53,8 @@ pub(super) const CERTIFICATE_LINES: Rate = Rate {
 #[derive(Default)]
 pub(super) struct Fetches {
     by_member: BTreeMap<NodeId, Fetch>,
-    /// The events whose signature matches no known certificate, each with its origin, the oldest first.
+    /// The events whose signature matches no known certificate, each with its origin, the oldest
+    /// first.
     held_events: VecDeque<(NodeId, SignedEvent)>,
 }
 
@@ -75,7 +79,8 @@ impl Fetches {
         self.by_member.values().map(|fetch| fetch.due_at).min()
     }
 
-    /// Starts to fetch the certificate of `member`. Returns whether a fetch is in progress afterwards.
+    /// Starts to fetch the certificate of `member`. Returns whether a fetch is in progress
+    /// afterwards.
     pub(super) fn start(&mut self, now: Instant, member: &NodeId) -> bool {
         if let Some(fetch) = self.by_member.get(member) {
             return !matches!(fetch.phase, Phase::CoolingDown);
@@ -117,7 +122,8 @@ impl Fetches {
 }
 
 impl Reactor {
-    /// Holds back an event whose signature matches no known certificate of `origin`, and fetches the certificate.
+    /// Holds back an event whose signature matches no known certificate of `origin`, and fetches
+    /// the certificate.
     pub(super) fn hold_event(&mut self, now: Instant, origin: NodeId, event: SignedEvent) {
         if !self.fetches.start(now, &origin) {
             return;
@@ -196,12 +202,13 @@ impl Reactor {
         self.fetches.by_member.insert(member, fetch);
     }
 
-    /// Logs that this node has refused a certificate that another node passed on. The line is a warning if the refusal
-    /// mutes a living member.
+    /// Logs that this node has refused a certificate that another node passed on. The line is a
+    /// warning if the refusal mutes a living member.
     pub(super) fn log_refused_certificate(&mut self, now: Instant, der: &[u8], error: &str) {
         let certificates = &self.verifier.certificates;
         let fingerprint = trust::fingerprint(der);
-        // A stored certificate is refused only because it has expired, and its signatures still count.
+        // A stored certificate is refused only because it has expired, and its signatures still
+        // count.
         let is_expected =
             certificates.is_denied(&fingerprint) || certificates.der(&fingerprint).is_some();
 

@@ -1,13 +1,14 @@
-//! Tells applications when messages from a peer may be missing ([`EventKind::MessagesMissed`]), or when their own
-//! streams are lost ([`EventKind::StreamsLost`]).
+//! Tells applications when messages from a peer may be missing ([`EventKind::MessagesMissed`]), or
+//! when their own streams are lost ([`EventKind::StreamsLost`]).
 //!
-//! Messages go missing for two reasons. A connection can end, or be overtaken by another, with messages in flight, which its session
-//! notices. Or a peer has considered this node dead, and has therefore sent it nothing. Only the peer knows that, so it
-//! says so with the frame `GaveUp` as soon as the two are in contact again. It repeats the frame on each new connection
-//! until it is acknowledged, because the first connection may be a leftover that the other end has closed.
+//! Messages go missing for two reasons. A connection can end, or be overtaken by another, with
+//! messages in flight, which its session notices. Or a peer has considered this node dead, and has
+//! therefore sent it nothing. Only the peer knows that, so it says so with the frame `GaveUp` as
+//! soon as the two are in contact again. It repeats the frame on each new connection until it is
+//! acknowledged, because the first connection may be a leftover that the other end has closed.
 //!
-//! In a large cluster, a node dials for this purpose only if a broadcast has left the member out. Otherwise, the end of
-//! a partition would make half the cluster dial the other half.
+//! In a large cluster, a node dials for this purpose only if a broadcast has left the member out.
+//! Otherwise, the end of a partition would make half the cluster dial the other half.
 
 use std::{
     sync::atomic::Ordering::Relaxed,
@@ -30,11 +31,12 @@ use crate::{
 /// The first protocol version with the frame `GaveUp`.
 const FIRST_VERSION: u32 = 3;
 
-/// How long this node keeps dialling a member only to tell it of a gap. Any later connection brings the news too.
+/// How long this node keeps dialling a member only to tell it of a gap. Any later connection brings
+/// the news too.
 const DIAL_FOR: Duration = Duration::from_secs(30);
 
-/// How many forgotten members this node would still tell of a gap. Most have been killed for good, and each takes about
-/// 150 bytes.
+/// How many forgotten members this node would still tell of a gap. Most have been killed for good,
+/// and each takes about 150 bytes.
 const MAX_FORGOTTEN: usize = 1_024;
 
 /// The rate limit for the warning that streams are lost: once a minute for each peer.
@@ -100,7 +102,8 @@ impl Reactor {
         self.given_up.insert(node.clone(), given_up);
     }
 
-    /// If this node had given up the member, tells it so, or asks for the connection that this takes.
+    /// If this node had given up the member, tells it so, or asks for the connection that this
+    /// takes.
     pub(super) fn report_giving_up(&mut self, now: Instant, node: &NodeId) {
         let Some(given_up) = self.given_up.get_mut(node) else {
             return;
@@ -143,7 +146,8 @@ impl Reactor {
         self.report_gap(peer, format!("a connection ended: {reason}"));
     }
 
-    /// Handles messages that were dropped to keep the order. Their connection may still end as if nothing were missing.
+    /// Handles messages that were dropped to keep the order. Their connection may still end as if
+    /// nothing were missing.
     pub(super) fn on_overtaken(&self, connection: ConnectionId) {
         if let Some(peer) = self.cluster.peer_of(connection) {
             let reason = "messages on another connection have overtaken them";
@@ -175,7 +179,8 @@ impl Reactor {
         }
     }
 
-    /// Reports the streams to this node itself that no application has taken. Their inbox has counted them as dropped.
+    /// Reports the streams to this node itself that no application has taken. Their inbox has
+    /// counted them as dropped.
     pub(super) fn report_refused_own_streams(&mut self, now: Instant) {
         let refused = std::mem::take(&mut *self.shared.snapshot.refused_own_streams.lock());
         for (app, streams) in refused {

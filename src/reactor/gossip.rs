@@ -20,14 +20,17 @@ use crate::{
 
 /// The maximum number of gossip datagrams that the reactor reads in one cycle of its loop.
 const GOSSIP_BUDGET: usize = 256;
-/// The maximum number of datagrams that the reactor reads from the QUIC listener in one cycle of its loop.
+/// The maximum number of datagrams that the reactor reads from the QUIC listener in one cycle of
+/// its loop.
 const LISTENER_BUDGET: usize = 64;
 
-/// The maximum size of a gossip datagram that this node can read. Nodes of this version send at most 1,200 bytes.
+/// The maximum size of a gossip datagram that this node can read. Nodes of this version send at
+/// most 1,200 bytes.
 const MAX_GOSSIP_BYTES: usize = 2_048;
 
-/// The maximum time for gossip in one cycle of the reactor's loop. Verifying a signature is slow. So without this limit,
-/// a member could block the reactor by sending many signed records or events.
+/// The maximum time for gossip in one cycle of the reactor's loop. Verifying a signature is slow.
+/// So without this limit, a member could block the reactor by sending many signed records or
+/// events.
 const GOSSIP_TIME: Duration = Duration::from_millis(10);
 
 /// The maximum number of forced leaves that this node verifies from one datagram. A *forced leave*
@@ -43,8 +46,8 @@ pub(super) const KEY_SYNCS: Rate = Rate {
 };
 
 impl Reactor {
-    /// Reads the waiting gossip datagrams, within the limits [`GOSSIP_BUDGET`] and [`GOSSIP_TIME`]. Returns `true` if
-    /// it has reached a limit. More datagrams may then be waiting.
+    /// Reads the waiting gossip datagrams, within the limits [`GOSSIP_BUDGET`] and [`GOSSIP_TIME`].
+    /// Returns `true` if it has reached a limit. More datagrams may then be waiting.
     pub(super) fn read_gossip(&mut self, now: Instant) -> bool {
         let mut buffer = [0; MAX_GOSSIP_BYTES];
         for _ in 0..GOSSIP_BUDGET {
@@ -91,9 +94,9 @@ impl Reactor {
         }
     }
 
-    /// Handles forced leaves, which are signed statements that remove dead members. Verifying a signature is slow, so
-    /// this function first skips every statement that would change nothing. Verifies at most `most` of the other
-    /// statements, and refuses the rest.
+    /// Handles forced leaves, which are signed statements that remove dead members. Verifying a
+    /// signature is slow, so this function first skips every statement that would change nothing.
+    /// Verifies at most `most` of the other statements, and refuses the rest.
     pub(super) fn handle_forced_leaves(
         &mut self,
         now: Instant,
@@ -123,8 +126,9 @@ impl Reactor {
         }
     }
 
-    /// Accepts an event of an application if the event is new and its signature is valid. Most events are copies of
-    /// known events. So this function looks for copies first, and verifies the signature last.
+    /// Accepts an event of an application if the event is new and its signature is valid. Most
+    /// events are copies of known events. So this function looks for copies first, and verifies the
+    /// signature last.
     pub(super) fn handle_event(&mut self, now: Instant, signed: membership::SignedEvent) {
         let cluster = &mut self.cluster;
         let refusal = match membership::UserEvent::decode(&signed.payload) {
@@ -173,15 +177,16 @@ impl Reactor {
             && from == gossip_addr
             && self.limiters.key_syncs.try_acquire_for(now, &sender)
         {
-            // This node lacks the key of the datagram. A sync fetches it, because a sync also carries the gossip keys.
+            // This node lacks the key of the datagram. A sync fetches it, because a sync also
+            // carries the gossip keys.
             self.cluster.sync_with(now, &sender);
         }
         let message = membership::Message::decode(&sender, &payload?)?;
         Ok((sender, message))
     }
 
-    /// Stores a certificate that another node has passed on. Then verifies the records that were waiting for this
-    /// certificate, and returns the valid ones.
+    /// Stores a certificate that another node has passed on. Then verifies the records that were
+    /// waiting for this certificate, and returns the valid ones.
     pub(super) fn learn(&mut self, now: Instant, certificate: &[u8]) -> Vec<Arc<VerifiedRecord>> {
         let is_new = self.is_new_certificate(certificate);
         let fingerprint = match self
@@ -219,11 +224,12 @@ impl Reactor {
             .is_none()
     }
 
-    /// Verifies the records of members, and returns the valid ones. A record is a node's signed description of itself.
+    /// Verifies the records of members, and returns the valid ones. A record is a node's signed
+    /// description of itself.
     ///
-    /// This node can verify a record only with the certificate of the record's node. If the certificate is missing,
-    /// this node fetches it for a member. For a new node, it dials the address in the record, because the handshake
-    /// brings the certificate.
+    /// This node can verify a record only with the certificate of the record's node. If the
+    /// certificate is missing, this node fetches it for a member. For a new node, it dials the
+    /// address in the record, because the handshake brings the certificate.
     pub(super) fn verify(
         &mut self,
         now: Instant,
@@ -259,8 +265,8 @@ impl Reactor {
     }
 
     pub(super) fn send_gossip(&mut self, transmit: &membership::Transmit) {
-        // Drops the datagram if this node has no gossip key to encrypt it, or if the receiver is no longer in the list
-        // of members.
+        // Drops the datagram if this node has no gossip key to encrypt it, or if the receiver is no
+        // longer in the list of members.
         let member = self.cluster.swim.member(&transmit.to);
         let (Some(key), Some(member)) = (self.keyring.send_key(), member) else {
             self.shared.counts.lock().lost.gossip += 1;
@@ -282,8 +288,8 @@ impl Reactor {
         }
     }
 
-    /// Reads the waiting datagrams from the QUIC listener, but at most [`LISTENER_BUDGET`]. Returns `true` if it has
-    /// reached this limit. More datagrams may then be waiting.
+    /// Reads the waiting datagrams from the QUIC listener, but at most [`LISTENER_BUDGET`]. Returns
+    /// `true` if it has reached this limit. More datagrams may then be waiting.
     pub(super) fn read_listener(&mut self, now: Instant) -> bool {
         for _ in 0..LISTENER_BUDGET {
             match self.endpoint.socket().recv(&mut self.listened) {

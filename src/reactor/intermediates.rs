@@ -13,7 +13,8 @@ impl Reactor {
         }
         self.on_intermediates_changed();
 
-        // In a large cluster, most members hear of a joiner only from others, and need its CA before that.
+        // In a large cluster, most members hear of a joiner only from others, and need its CA
+        // before that.
         if self.cluster.swim.is_large() {
             for (_, connection) in self.cluster.mesh.connected() {
                 self.tell(
@@ -24,8 +25,8 @@ impl Reactor {
         }
     }
 
-    /// Returns a frame for each CA that this node shows in a handshake. They have the order of the table, because the
-    /// peer verifies them one by one.
+    /// Returns a frame for each CA that this node shows in a handshake. They have the order of the
+    /// table, because the peer verifies them one by one.
     pub(super) fn own_intermediates(&self) -> Vec<Control> {
         let presented = self.identity.presented_der();
         let mut own = self.verifier.certificates.intermediates();

@@ -1,8 +1,10 @@
-//! Drives the core [`credentials`](crate::credentials): gets certificates for this node, and for those that ask it.
+//! Drives the core [`credentials`](crate::credentials): gets certificates for this node, and for
+//! those that ask it.
 //!
-//! An issuer's own certificate says that it is one, so every member knows the issuers. A node asks them through an
-//! internal application. If its certificate has expired, it cannot open ordinary connections. It then asks any member
-//! in the way of a node that joins with a token. That member passes the request on.
+//! An issuer's own certificate says that it is one, so every member knows the issuers. A node asks
+//! them through an internal application. If its certificate has expired, it cannot open ordinary
+//! connections. It then asks any member in the way of a node that joins with a token. That member
+//! passes the request on.
 //!
 //! Each exchange has a thread of its own, so a node without issuers has none.
 
@@ -39,7 +41,8 @@ use crate::{
     },
 };
 
-/// The maximum number of requests that this node handles for strangers at once, each on a thread. Others get `Busy`.
+/// The maximum number of requests that this node handles for strangers at once, each on a thread.
+/// Others get `Busy`.
 const MAX_RELAYS: usize = 16;
 
 /// The time for one issuer to answer.
@@ -48,13 +51,15 @@ const ISSUER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for all issuers. It fits into the five seconds that a stranger's connection lasts.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(4_500);
 
-/// The maximum number of members that a node with an expired certificate asks in one attempt, besides its seeds.
+/// The maximum number of members that a node with an expired certificate asks in one attempt,
+/// besides its seeds.
 pub(crate) const MAX_MEMBERS_ASKED: usize = 8;
 
 /// The maximum time that a renewal waits for the reactor.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The rate limit for the warning about a denied request. Whoever holds a closed token must not fill the log.
+/// The rate limit for the warning about a denied request. Whoever holds a closed token must not
+/// fill the log.
 const DENIAL_LINES: Rate = Rate {
     max: 10,
     period: Duration::from_secs(60),
@@ -202,7 +207,8 @@ impl Issuing {
         reply
     }
 
-    /// Counts and logs a refused request. A denial is a warning, because somebody who was locked out tries to get in.
+    /// Counts and logs a refused request. A denial is a warning, because somebody who was locked
+    /// out tries to get in.
     pub(super) fn note_refusal(&self, refusal: IssuerRefusal) {
         let mut state = self.state.lock();
         *state.refused.entry(refusal).or_default() += 1;
@@ -219,8 +225,8 @@ impl Issuing {
         });
     }
 
-    /// Asks the issuers until `accept` takes a reply. The order is random, also if this node is one of them. So a
-    /// stranger that asks again gets past an issuer with a wrong clock.
+    /// Asks the issuers until `accept` takes a reply. The order is random, also if this node is one
+    /// of them. So a stranger that asks again gets past an issuer with a wrong clock.
     fn ask_issuers<T>(
         &self,
         shared: &Shared,
@@ -288,7 +294,8 @@ impl Issuing {
         match self.ask_issuers(shared, &request, |reply| {
             applicant.accept(reply, SystemTime::now())
         }) {
-            // The issuer of this node's own CA may be among those to which it can no longer connect.
+            // The issuer of this node's own CA may be among those to which it can no longer
+            // connect.
             Err(Setback::Refused(IssuerRefusal::NoIssuer | IssuerRefusal::Untrusted))
                 if !identity.is_current(SystemTime::now()) => {}
             outcome => return outcome,
@@ -382,8 +389,8 @@ fn warn_if_idle(own: &Credentials) {
 }
 
 impl Reactor {
-    /// Replaces the credentials in TLS and in the reactor. Both change here, on one thread, so that two renewals at the
-    /// same time cannot leave them with different certificates.
+    /// Replaces the credentials in TLS and in the reactor. Both change here, on one thread, so that
+    /// two renewals at the same time cannot leave them with different certificates.
     pub(crate) fn install(&mut self, now: Instant, own: Credentials) -> Result<(), RenewError> {
         self.not_left().map_err(RenewError::Command)?;
         let shared = Arc::clone(&self.shared);
@@ -408,8 +415,8 @@ impl Reactor {
         Ok(())
     }
 
-    /// Does the same as [`install`](Self::install) with what the program or the operator's files say. A renewal that is not
-    /// saved yet must not overwrite a certificate from there.
+    /// Does the same as [`install`](Self::install) with what the program or the operator's files
+    /// say. A renewal that is not saved yet must not overwrite a certificate from there.
     pub(crate) fn reload(&mut self, now: Instant, own: Credentials) -> Result<(), RenewError> {
         let before = self.identity.certificate_fingerprint();
         self.install(now, own)?;
@@ -481,8 +488,8 @@ impl Reactor {
         }
     }
 
-    /// Returns the addresses of a few members, first the issuers. Dead ones count too: a node with an expired
-    /// certificate cannot reach those that have restarted, so it takes them for dead.
+    /// Returns the addresses of a few members, first the issuers. Dead ones count too: a node with
+    /// an expired certificate cannot reach those that have restarted, so it takes them for dead.
     fn members_to_ask(&self) -> Vec<String> {
         let certificates = &self.verifier.certificates;
         let mut records: Vec<_> = self

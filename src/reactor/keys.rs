@@ -21,9 +21,10 @@ use crate::{
 
 /// This node lets peers change its set of gossip keys at most eight times per second.
 ///
-/// Each key has a generation number, which each rotation raises by one. A malicious member could send one new key after
-/// another, until the generation reaches its maximum. No further rotation would then be possible. With this rate limit,
-/// the attack takes seventeen years. Honest members stay far below the limit.
+/// Each key has a generation number, which each rotation raises by one. A malicious member could
+/// send one new key after another, until the generation reaches its maximum. No further rotation
+/// would then be possible. With this rate limit, the attack takes seventeen years. Honest members
+/// stay far below the limit.
 pub(super) const RING_CHANGES: Rate = Rate {
     max: 8,
     period: Duration::from_secs(1),
@@ -39,8 +40,8 @@ pub(super) const RING_ANSWERS: Rate = Rate {
 /// The maximum number of names in [`KeyInfo::missing`].
 const MAX_MISSING_NAMED: usize = 32;
 
-/// The maximum number of members with denied certificates that the reactor removes in one cycle of its loop. Removing
-/// 256 members takes a few milliseconds.
+/// The maximum number of members with denied certificates that the reactor removes in one cycle of
+/// its loop. Removing 256 members takes a few milliseconds.
 const MAX_EXPELLED: usize = 256;
 
 impl Reactor {
@@ -51,7 +52,8 @@ impl Reactor {
         peer: &NodeId,
         bytes: &[u8],
     ) {
-        // The peer of a stale connection could plant a key that it knows, or get this node's keys as the answer.
+        // The peer of a stale connection could plant a key that it knows, or get this node's keys
+        // as the answer.
         if self.trust.is_stale(connection) {
             return;
         }
@@ -61,8 +63,8 @@ impl Reactor {
             return;
         };
 
-        // While this node has no key, it always accepts the peer's keys, because it cannot send gossip without one. The
-        // rate limit `RING_CHANGES` applies only to later changes.
+        // While this node has no key, it always accepts the peer's keys, because it cannot send
+        // gossip without one. The rate limit `RING_CHANGES` applies only to later changes.
         let is_first = self.keyring.is_empty();
         if !is_first && offer.moves(&self.keyring) && !self.limiters.ring_changes.try_acquire(now) {
             self.shared.counts.lock().refused.keyrings += 1;
@@ -72,8 +74,8 @@ impl Reactor {
 
         let newest_before = self.keyring.newest();
         let merged = self.keyring.merge(&offer);
-        // Notes that the peer has the keys that it has just sent. A delayed offer can contain removed keys that the
-        // peer no longer has.
+        // Notes that the peer has the keys that it has just sent. A delayed offer can contain
+        // removed keys that the peer no longer has.
         let offered = self.keyring.unremoved_ids(&offer);
         self.keyring.confirm_also(peer, &offered);
         if merged.changed {
@@ -83,7 +85,8 @@ impl Reactor {
         } else if offer.digest() != self.keyring.digest()
             && self.limiters.ring_answers.try_acquire(now)
         {
-            // The peer has different keys, so this node sends its own keys back. The peer then adds them to its set.
+            // The peer has different keys, so this node sends its own keys back. The peer then adds
+            // them to its set.
             self.tell(connection, vec![Control::Keyring(self.keyring.encode())]);
         }
 
@@ -167,29 +170,32 @@ impl Reactor {
         Ok(())
     }
 
-    /// Handles a change of this node's gossip keys. Sends the keys to all peers, and each peer adds them to its own.
-    /// The exchange ends when all nodes have the same keys.
+    /// Handles a change of this node's gossip keys. Sends the keys to all peers, and each peer adds
+    /// them to its own. The exchange ends when all nodes have the same keys.
     pub(super) fn on_keyring_changed(&mut self, now: Instant) {
         *self.shared.context.keyring_digest.lock() = self.keyring.digest().to_vec();
         self.announce(&[Control::Keyring(self.keyring.encode()), self.keys_held()]);
         self.rekey.handle_changed(now, &self.keyring);
     }
 
-    /// Replaces the list of denied certificates. Closes the connections to nodes with a denied certificate, and removes
-    /// these nodes from the member list. If the list of denied certificates has new entries, this node later makes a
-    /// new gossip key. The denied nodes do not get this key, so they can no longer read gossip.
+    /// Replaces the list of denied certificates. Closes the connections to nodes with a denied
+    /// certificate, and removes these nodes from the member list. If the list of denied
+    /// certificates has new entries, this node later makes a new gossip key. The denied nodes do
+    /// not get this key, so they can no longer read gossip.
     pub(crate) fn deny(&mut self, now: Instant, denied: DenyList) {
         let before =
             std::mem::replace(&mut *self.shared.context.denied.lock(), Arc::clone(&denied));
 
-        // Connections and members are matched by fingerprint, and the list may name them in another way.
+        // Connections and members are matched by fingerprint, and the list may name them in another
+        // way.
         let mut all = BTreeSet::clone(&denied);
         for der in self.displaced_certificates() {
             if trust::is_denied(der, &denied) {
                 all.insert(Fingerprint(trust::fingerprint(der)));
             }
         }
-        // The table may not have the CA that a peer has shown, for example because its certificate is too large.
+        // The table may not have the CA that a peer has shown, for example because its certificate
+        // is too large.
         for chain in self.trust.presented_chains() {
             if trust::denies_chain(chain, &denied) {
                 all.insert(Fingerprint(trust::fingerprint(&chain[0])));
@@ -217,7 +223,8 @@ impl Reactor {
         }
     }
 
-    /// Returns a CA on this deny-list that is above a trusted CA. Its denial would leave the nodes below that one in.
+    /// Returns a CA on this deny-list that is above a trusted CA. Its denial would leave the nodes
+    /// below that one in.
     pub(crate) fn denied_above_trusted(&self, denied: &BTreeSet<Fingerprint>) -> Option<CaId> {
         self.verifier.certificates.denied_above_trusted(denied)
     }
@@ -228,7 +235,8 @@ impl Reactor {
         stored.chain(self.displaced_certificates())
     }
 
-    /// Returns the certificates of connections and of members' records that renewals have pushed out of the table.
+    /// Returns the certificates of connections and of members' records that renewals have pushed
+    /// out of the table.
     fn displaced_certificates(&self) -> impl Iterator<Item = &[u8]> {
         let certificates = &self.verifier.certificates;
         let members = self.cluster.swim.members();
@@ -238,12 +246,14 @@ impl Reactor {
             .filter(|der| certificates.der(&trust::fingerprint(der)).is_none())
     }
 
-    /// Schedules a rotation of the gossip key, because this node has stopped trusting somebody who may know the key.
+    /// Schedules a rotation of the gossip key, because this node has stopped trusting somebody who
+    /// may know the key.
     pub(super) fn request_rekey(&mut self, now: Instant) {
         self.rekey.request(now, &self.keyring);
     }
 
-    /// Removes at most `MAX_EXPELLED` members with denied certificates. Returns `true` if such members still remain.
+    /// Removes at most `MAX_EXPELLED` members with denied certificates. Returns `true` if such
+    /// members still remain.
     pub(super) fn expel(&mut self, now: Instant) -> bool {
         if !self.is_expelling {
             return false;
@@ -290,8 +300,8 @@ impl Reactor {
         }
     }
 
-    /// Forgets which keys a member has confirmed, because it may have restarted without keys. A connected member
-    /// reports its keys by itself.
+    /// Forgets which keys a member has confirmed, because it may have restarted without keys. A
+    /// connected member reports its keys by itself.
     pub(super) fn forget_confirmations(&mut self, node: &NodeId) {
         if self.cluster.mesh.links(node).is_empty() {
             self.keyring.forget(node);
@@ -303,8 +313,9 @@ impl Reactor {
         Control::KeysHeld(self.keyring.ids().iter().flat_map(|id| id.0).collect())
     }
 
-    /// Chooses the key with which this node encrypts gossip: the newest key that all connected members say they have.
-    /// Disconnected members do not count, because they get the key when they connect again.
+    /// Chooses the key with which this node encrypts gossip: the newest key that all connected
+    /// members say they have. Disconnected members do not count, because they get the key when they
+    /// connect again.
     pub(super) fn select_key(&mut self) {
         let Cluster { swim, mesh, .. } = &self.cluster;
         let connected = mesh.connected().map(|(node, _)| node).filter(|node| {

@@ -1,4 +1,5 @@
-//! Handles events about members, and saves the list of members that this node remembers after a restart.
+//! Handles events about members, and saves the list of members that this node remembers after a
+//! restart.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Instant};
 
@@ -17,7 +18,8 @@ use crate::{
 impl Reactor {
     /// Deletes the certificates of nodes that are neither members nor connected.
     ///
-    /// Does nothing while a sync is arriving, because a sync brings certificates of nodes that will soon be members.
+    /// Does nothing while a sync is arriving, because a sync brings certificates of nodes that will
+    /// soon be members.
     pub(super) fn forget_strangers(&mut self) {
         let cluster = &self.cluster;
         if self.syncs.is_empty() && self.has_strangers {
@@ -164,8 +166,8 @@ impl Reactor {
         }
     }
 
-    /// Returns the log level for a message about the departure of `node`: INFO for the first message,
-    /// then DEBUG until the node comes back. A death is always logged at INFO.
+    /// Returns the log level for a message about the departure of `node`: INFO for the first
+    /// message, then DEBUG until the node comes back. A death is always logged at INFO.
     pub(super) fn departure_level(&mut self, node: &NodeId) -> log::Level {
         // A peer that is not a member always gets INFO. Its departure causes only one log line,
         // "disconnected".
@@ -181,11 +183,13 @@ impl Reactor {
         }
     }
 
-    /// Adapts pings and handshakes to the load. On a busy host, this node chooses a longer ping interval and accepts
-    /// fewer handshakes at the same time. The interval is also longer if the cluster has many live members.
+    /// Adapts pings and handshakes to the load. On a busy host, this node chooses a longer ping
+    /// interval and accepts fewer handshakes at the same time. The interval is also longer if the
+    /// cluster has many live members.
     pub(super) fn pass_on_lag(&mut self) {
         let context = &self.shared.context;
-        // Pings keep an idle connection open. So the time between two pings must be shorter than the idle timeout.
+        // Pings keep an idle connection open. So the time between two pings must be shorter than
+        // the idle timeout.
         let most = context.config.idle_timeout / 3;
         let mesh = &self.cluster.mesh;
         let interval = mesh.ping_interval(context.config.ping_interval, most);

@@ -1,15 +1,17 @@
 //! The reactor: the main thread of a node, which makes all decisions.
 //!
-//! The reactor owns the gossip socket, the QUIC listener, the gossip keys and the [`Cluster`]. The `Cluster` decides
-//! which members are alive and to which nodes this node connects. But the `Cluster` has no socket, key or clock. So the
-//! reactor passes every input to the `Cluster`, and carries out the actions that the `Cluster` requests.
+//! The reactor owns the gossip socket, the QUIC listener, the gossip keys and the [`Cluster`]. The
+//! `Cluster` decides which members are alive and to which nodes this node connects. But the
+//! `Cluster` has no socket, key or clock. So the reactor passes every input to the `Cluster`, and
+//! carries out the actions that the `Cluster` requests.
 //!
-//! The reactor works in a loop. In each cycle, it first reads gossip datagrams, so that other work cannot delay the
-//! failure detector. Then it handles reports from connections, calls from other threads, and datagrams from the QUIC
-//! listener. If there is no more work, it sleeps until a socket, another thread or a deadline wakes it.
+//! The reactor works in a loop. In each cycle, it first reads gossip datagrams, so that other work
+//! cannot delay the failure detector. Then it handles reports from connections, calls from other
+//! threads, and datagrams from the QUIC listener. If there is no more work, it sleeps until a
+//! socket, another thread or a deadline wakes it.
 //!
-//! When something changes, the reactor first updates the state that applications can read. Then it sends the event
-//! about the change. So an application that gets the event finds the new state.
+//! When something changes, the reactor first updates the state that applications can read. Then it
+//! sends the event about the change. So an application that gets the event finds the new state.
 //!
 //! The reactor never waits for another thread. Other threads look up host names and run handshakes.
 
@@ -99,7 +101,8 @@ use crate::{
 /// The queue for look-ups of host names must have room for all seeds at the same time.
 const _: () = assert!(resolver::CAPACITY >= mesh::MAX_SEEDS);
 
-/// The size of the buffer for one datagram from the QUIC listener. Every UDP datagram fits into this buffer.
+/// The size of the buffer for one datagram from the QUIC listener. Every UDP datagram fits into
+/// this buffer.
 const MAX_LISTENED_BYTES: usize = 65_536;
 
 /// All rate limiters of the reactor. Each rate stands beside the code that it limits.
@@ -143,7 +146,8 @@ pub(crate) struct Reactor {
     resolver: Resolver,
     verifier: Verifier,
     trust: Trust,
-    /// Connections below this id began their handshake before the last [announcement](announcements).
+    /// Connections below this id began their handshake before the last
+    /// [announcement](announcements).
     announced_before: Option<ConnectionId>,
     fetches: Fetches,
     saved: Saved,
@@ -154,20 +158,22 @@ pub(crate) struct Reactor {
     sealer: Sealer,
     opener: Opener,
     joins: BTreeMap<u64, Sender<Result<usize, CommandError>>>,
-    /// The sync messages that have begun to arrive from peers, but are not complete yet. Each is a peer's request for
-    /// records, or a peer's answer to such a request.
+    /// The sync messages that have begun to arrive from peers, but are not complete yet. Each is a
+    /// peer's request for records, or a peer's answer to such a request.
     syncs: BTreeMap<SyncKey, Incoming>,
-    /// The connections that this node is closing, because the peer had too many unfinished syncs at the same time.
+    /// The connections that this node is closing, because the peer had too many unfinished syncs at
+    /// the same time.
     overloading: BTreeSet<ConnectionId>,
     limiters: RateLimiters,
-    /// This node's record lists its applications, but only in a large cluster. This is the version of
-    /// the application registry from which that list was copied. `None` forces a new copy.
+    /// This node's record lists its applications, but only in a large cluster. This is the version
+    /// of the application registry from which that list was copied. `None` forces a new copy.
     advertised_apps: Option<u64>,
     rekey: Rekey,
     /// For each disconnected member, the history of its earlier connections. The next connection
     /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
     pasts: BTreeMap<NodeId, History>,
-    /// The members that this node has considered dead, and that have not acknowledged this news yet.
+    /// The members that this node has considered dead, and that have not acknowledged this news
+    /// yet.
     given_up: BTreeMap<NodeId, gaps::GivenUp>,
     /// The members that were in `given_up` when this node forgot them, the oldest first.
     given_up_and_forgotten: VecDeque<NodeId>,
@@ -190,14 +196,16 @@ pub(crate) struct Reactor {
 /// The name of the reactor thread.
 pub(crate) const THREAD: &str = crate::snapshot::REACTOR_THREAD;
 
-/// Runs the reactor until the node stops. Then tells all waiting threads that the node has stopped, even after a panic.
+/// Runs the reactor until the node stops. Then tells all waiting threads that the node has stopped,
+/// even after a panic.
 pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>) {
     let shared = Arc::clone(&reactor.shared);
     let snapshot = &shared.snapshot;
     let commands = reactor.commands.clone();
 
-    // The application's logger runs on this thread too, and may call methods of the node. Such a method must not wait
-    // for a connection, because only this thread could open it. `run_inline` prevents the wait.
+    // The application's logger runs on this thread too, and may call methods of the node. Such a
+    // method must not wait for a connection, because only this thread could open it. `run_inline`
+    // prevents the wait.
     let drive = move || run_inline(|| reactor.drive(seeds, image));
     match catch(drive) {
         Ok(()) => snapshot.set_stage(Stage::Stopped),
@@ -205,7 +213,8 @@ pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>
             log_safely(|| {
                 log::error!(target: "reactor", panic:% = why; "the reactor panicked; the node stops");
             });
-            // Closes the connections. Otherwise, the peers would notice the end of this node only after a timeout.
+            // Closes the connections. Otherwise, the peers would notice the end of this node only
+            // after a timeout.
             for connection in snapshot.links() {
                 connection.command(WorkerCommand::Close(CloseCode::Internal));
             }
@@ -217,8 +226,8 @@ pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>
         snapshot.set_peer(node, None);
     }
 
-    // Drops the commands that nobody will run any more, together with their reply channels. The threads that wait for a
-    // reply thus get an error immediately.
+    // Drops the commands that nobody will run any more, together with their reply channels. The
+    // threads that wait for a reply thus get an error immediately.
     while commands.try_recv().is_ok() {}
     drop(commands);
     shared.writer.close();
@@ -288,7 +297,8 @@ impl Reactor {
             commands,
         };
 
-        // Publishes this node's own row now, so that applications find it in the list of members from the start.
+        // Publishes this node's own row now, so that applications find it in the list of members
+        // from the start.
         reactor.publish_changes(Instant::now());
         reactor.publish_limits();
         reactor
@@ -410,13 +420,15 @@ impl Reactor {
         self.answer_leave(now);
     }
 
-    /// Carries out all actions that the [`Cluster`] requests. Also handles its events, and sends its gossip datagrams.
+    /// Carries out all actions that the [`Cluster`] requests. Also handles its events, and sends
+    /// its gossip datagrams.
     fn execute_all(&mut self, now: Instant) {
         self.execute_all_after_close(now, 0);
     }
 
-    /// Does the same as [`execute_all`](Self::execute_all) after a connection has ended with `unacknowledged` messages.
-    /// The event `Disconnected` reports them. Returns their number if no such event has come, and otherwise 0.
+    /// Does the same as [`execute_all`](Self::execute_all) after a connection has ended with
+    /// `unacknowledged` messages. The event `Disconnected` reports them. Returns their number if no
+    /// such event has come, and otherwise 0.
     fn execute_all_after_close(&mut self, now: Instant, mut unacknowledged: u64) -> u64 {
         loop {
             self.cluster.pass_on(now);
@@ -431,8 +443,8 @@ impl Reactor {
                     }
                     cluster::Event::Peer(event) => self.on_peer(now, event, &mut unacknowledged),
                     cluster::Event::Met { node } => {
-                        // The peer may be a seed that this node failed to dial earlier. The published list of seeds
-                        // must now show it as connected.
+                        // The peer may be a seed that this node failed to dial earlier. The
+                        // published list of seeds must now show it as connected.
                         self.publish_seeds();
                         self.check_loopback_against(&node);
                         self.emit(EventKind::Connected { node });

@@ -1,8 +1,8 @@
 //! Keeps the connections of which only streams are left, because their peer was silent; see
 //! [`Builder::keep_streams_for`](crate::Builder::keep_streams_for).
 //!
-//! The cluster has forgotten such a *parked* connection, as if it had ended. So this module must close it when the process
-//! for which its streams wait cannot come back.
+//! The cluster has forgotten such a *parked* connection, as if it had ended. So this module must
+//! close it when the process for which its streams wait cannot come back.
 
 use std::time::Instant;
 
@@ -14,8 +14,8 @@ use crate::{
     wire::close::{CloseCode, CloseReason},
 };
 
-/// The most parked connections to one peer. Each outage can add one, which then stays for as long as one of its streams does.
-/// Above the limit, this node closes the oldest.
+/// The most parked connections to one peer. Each outage can add one, which then stays for as long
+/// as one of its streams does. Above the limit, this node closes the oldest.
 const MAX_PARKED: usize = 16;
 
 pub(super) struct Parked {
@@ -53,7 +53,8 @@ impl Reactor {
         );
         self.end_streams_if_restarted(&node);
 
-        // A replaced connection is parked only at its idle timeout, and an operator can be quicker than that.
+        // A replaced connection is parked only at its idle timeout, and an operator can be quicker
+        // than that.
         if let Some(member) = self.cluster.swim.member(&node)
             && member.status == MemberStatus::Left
             && !member.record.record.left

@@ -1,7 +1,7 @@
 //! Looks at the node's problems from time to time, and logs what [`Episodes`] decides.
 //!
-//! A look goes through all members, so it is rare. It comes sooner if contact or gossip changes, while a problem has yet to prove
-//! that it lasts, and when the certificate expires.
+//! A look goes through all members, so it is rare. It comes sooner if contact or gossip changes,
+//! while a problem has yet to prove that it lasts, and when the certificate expires.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -14,7 +14,8 @@ use crate::{
     reactor::Reactor,
 };
 
-/// The time between two looks. It grows by this much for each [`MEMBERS_PER_INTERVAL`], up to [`MAX_INTERVAL`].
+/// The time between two looks. It grows by this much for each [`MEMBERS_PER_INTERVAL`], up to
+/// [`MAX_INTERVAL`].
 const INTERVAL: Duration = Duration::from_secs(10);
 const MEMBERS_PER_INTERVAL: usize = 100;
 const MAX_INTERVAL: Duration = Duration::from_secs(60);

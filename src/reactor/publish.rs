@@ -1,4 +1,5 @@
-//! Publishes the status and the counters of a node. So other threads can read them without waiting for the reactor.
+//! Publishes the status and the counters of a node. So other threads can read them without waiting
+//! for the reactor.
 
 use std::{
     collections::BTreeMap,
@@ -33,10 +34,12 @@ use crate::{
     transport::{Connection, IDLE_THREADS, QUICHE_VERSION},
 };
 
-/// How long a caller waits for fresh figures of all connections. A cycle takes less, unless its thread has lost the CPU.
+/// How long a caller waits for fresh figures of all connections. A cycle takes less, unless its
+/// thread has lost the CPU.
 const INFO_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How many missing members the status names. The list is made in each cycle, and thousands can be missing.
+/// How many missing members the status names. The list is made in each cycle, and thousands can be
+/// missing.
 const MAX_MISSING_SHOWN: usize = 64;
 
 impl Reactor {
@@ -63,8 +66,8 @@ impl Reactor {
         self.shared.snapshot.publish_seeds(seeds);
     }
 
-    /// Publishes all members that have changed. The caller sends the events about these changes only afterwards. So an
-    /// application that gets an event can already read the new state.
+    /// Publishes all members that have changed. The caller sends the events about these changes
+    /// only afterwards. So an application that gets an event can already read the new state.
     pub(super) fn publish_changes(&mut self, now: Instant) {
         let changed: Vec<NodeId> = std::iter::from_fn(|| self.cluster.poll_changed()).collect();
         for node in &changed {
@@ -115,9 +118,9 @@ impl Reactor {
     }
 
     pub(super) fn on_started(&mut self, now: Instant) {
-        // Makes the first gossip key only if this node has no seeds, or is itself the first seed in alphabetical order.
-        // All other nodes get the key from a seed. If each of many new nodes made a key, their peers would have to
-        // merge all these keys.
+        // Makes the first gossip key only if this node has no seeds, or is itself the first seed in
+        // alphabetical order. All other nodes get the key from a seed. If each of many new nodes
+        // made a key, their peers would have to merge all these keys.
         let first_seed = self.cluster.mesh.seeds().next();
         if first_seed.is_none_or(|seed| seed.is_this_node()) {
             self.ensure_key(now);

@@ -12,7 +12,8 @@ pub(super) struct Rate {
     pub(super) period: Duration,
 }
 
-/// A sliding-window rate limiter. It can also allow only one action for each key, such as a node or an address.
+/// A sliding-window rate limiter. It can also allow only one action for each key, such as a node or
+/// an address.
 pub(super) struct RateLimiter<K = ()> {
     rate: Rate,
     /// The actions of the last period, the oldest first.
@@ -51,7 +52,8 @@ impl RateLimiter {
 }
 
 impl<K: Clone + PartialEq> RateLimiter<K> {
-    /// Counts an action and returns true, if the rate allows it now and `key` has had none within the period.
+    /// Counts an action and returns true, if the rate allows it now and `key` has had none within
+    /// the period.
     pub(super) fn try_acquire_for(&mut self, now: Instant, key: &K) -> bool {
         if !self.has_room(now) || self.recent.iter().any(|(_, other)| other == key) {
             return false;

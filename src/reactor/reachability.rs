@@ -1,6 +1,7 @@
 //! Finds out why other hosts cannot reach this node, if its own addresses show that.
 //!
-//! The reactor checks, and not the caller of `Node::problems`, because that thread can be in another network namespace.
+//! The reactor checks, and not the caller of `Node::problems`, because that thread can be in
+//! another network namespace.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -78,7 +79,8 @@ impl Reactor {
         }
     }
 
-    /// Checks at once if this node advertises loopback and its new `peer` does not, because that is a common first mistake.
+    /// Checks at once if this node advertises loopback and its new `peer` does not, because that is
+    /// a common first mistake.
     pub(super) fn check_loopback_against(&self, peer: &NodeId) {
         let swim = &self.cluster.swim;
         if swim.me().record.quic_addr.ip().is_loopback()
@@ -94,7 +96,8 @@ impl Reactor {
         let own = &cluster.swim.me().record;
         let bind = self.endpoint.socket().addr;
 
-        // An address from a command may be mistyped. If it is right, it leads to a member, which counts.
+        // An address from a command may be mistyped. If it is right, it leads to a member, which
+        // counts.
         let seeds = cluster.mesh.seeds().filter(|it| !it.from_command);
         let seeds = seeds.filter_map(|it| it.seed.parse().ok());
         let members = cluster.swim.members().map(|it| it.record.record.quic_addr);
@@ -102,8 +105,9 @@ impl Reactor {
         wrong_address(bind, &advertised, seeds.chain(members)).or_else(|| self.find_useless_guess())
     }
 
-    /// Notices that this node listens on IPv4 alone, while its cluster seems to have only IPv6. A guessed IPv4 address can
-    /// be right although all connections use IPv6, so the failure of gossip must show that it is not.
+    /// Notices that this node listens on IPv4 alone, while its cluster seems to have only IPv6. A
+    /// guessed IPv4 address can be right although all connections use IPv6, so the failure of
+    /// gossip must show that it is not.
     fn find_useless_guess(&self) -> Option<WrongAddress> {
         let is_guess = matches!(self.advertised.source, Source::Routes { is_settled: false });
         let is_ipv4_only = self.endpoint.socket().addr.is_ipv4();

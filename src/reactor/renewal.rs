@@ -1,16 +1,19 @@
 //! Applies a new identity: a renewed certificate, other CAs, or both.
 //!
-//! **A new certificate** goes to every connected peer in a sync. A member that misses it sees a record that it cannot
-//! verify, and fetches it; see `fetching`. Nothing shows a member that it has missed **a new chain** above the same
-//! certificate, so the chain goes to every connection; see `announcements`.
+//! **A new certificate** goes to every connected peer in a sync. A member that misses it sees a
+//! record that it cannot verify, and fetches it; see `fetching`. Nothing shows a member that it has
+//! missed **a new chain** above the same certificate, so the chain goes to every connection; see
+//! `announcements`.
 //!
-//! **A removed CA** invalidates what this node has accepted under it. So this node checks all known certificates again,
-//! and treats those of the removed CA like denied ones: it removes their members and rotates the gossip key.
+//! **A removed CA** invalidates what this node has accepted under it. So this node checks all known
+//! certificates again, and treats those of the removed CA like denied ones: it removes their
+//! members and rotates the gossip key.
 //!
-//! A connection is *stale* if the peer proved its name with a certificate of a removed CA. That is normal for a member
-//! that was renewed after the handshake. But the holder of a stolen CA key can have such a connection too, under any
-//! name. Only a new handshake tells the two apart. So this node replaces a stale connection, sends no gossip keys on
-//! it, and closes it after [`STALE_GRACE`].
+//! A connection is *stale* if the peer proved its name with a certificate of a removed CA. That is
+//! normal for a member that was renewed after the handshake. But the holder of a stolen CA key can
+//! have such a connection too, under any name. Only a new handshake tells the two apart. So this
+//! node replaces a stale connection, sends no gossip keys on it, and closes it after
+//! [`STALE_GRACE`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,16 +29,16 @@ use crate::{
     wire::{close::CloseCode, record::VerifiedRecord},
 };
 
-/// How long a stale connection stays. The time is enough for a new handshake on a busy host, and for the requests in
-/// flight.
+/// How long a stale connection stays. The time is enough for a new handshake on a busy host, and
+/// for the requests in flight.
 const STALE_GRACE: Duration = Duration::from_secs(10);
 
-/// The pause between two attempts to replace a stale connection. One attempt is not enough, because the mesh prefers
-/// a young connection to its replacement.
+/// The pause between two attempts to replace a stale connection. One attempt is not enough, because
+/// the mesh prefers a young connection to its replacement.
 const REPLACE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The maximum number of certificates that the reactor checks again in one cycle of its loop. They take a few
-/// milliseconds.
+/// The maximum number of certificates that the reactor checks again in one cycle of its loop. They
+/// take a few milliseconds.
 const RECHECK_BUDGET: usize = 16;
 
 /// What this node needs to act on the removal of a CA.
@@ -48,8 +51,8 @@ pub(super) struct Trust {
     stale: BTreeMap<ConnectionId, Stale>,
     /// The known certificates that this node has not checked since the last removal of a CA.
     unchecked: BTreeSet<Arc<[u8]>>,
-    /// The members that this node continues to dial after it has removed them, because it has changed to a CA that they
-    /// may get later.
+    /// The members that this node continues to dial after it has removed them, because it has
+    /// changed to a CA that they may get later.
     left_behind: Vec<Arc<VerifiedRecord>>,
 }
 
@@ -99,7 +102,8 @@ impl Reactor {
             self.on_foreign_certificate();
         }
 
-        // An unchanged chain is sent too, because a peer has dropped it if it did not trust the root yet.
+        // An unchanged chain is sent too, because a peer has dropped it if it did not trust the
+        // root yet.
         let intermediates = self.own_intermediates();
         if !intermediates.is_empty() {
             self.announce(&intermediates);
@@ -136,8 +140,8 @@ impl Reactor {
         self.cluster.swim.renew_record();
         self.execute_all(now);
 
-        // Only a handshake brings intermediate certificates to peers before protocol version 4, and an older certificate
-        // than the known ones to those before version 3.
+        // Only a handshake brings intermediate certificates to peers before protocol version 4, and
+        // an older certificate than the known ones to those before version 3.
         let needs_handshake = self.identity.not_before() < before.not_before()
             || !self.identity.shares_intermediates_with(before);
 
@@ -164,7 +168,8 @@ impl Reactor {
         self.trust.removed_before = Some(self.cluster.mesh.allocate());
         self.queue_recheck();
 
-        // The connections cannot wait for later cycles, because the next command may rotate the gossip key.
+        // The connections cannot wait for later cycles, because the next command may rotate the
+        // gossip key.
         let mut stale = Vec::new();
         for (connection, chain) in &self.trust.presented {
             if !self.trust.is_stale(*connection)
@@ -218,8 +223,8 @@ impl Reactor {
             .command(connection, WorkerCommand::Close(CloseCode::Denied));
     }
 
-    /// Notes the certificates of a peer after a handshake. Returns `false` if this node has stopped trusting the
-    /// certificate's CA during the handshake.
+    /// Notes the certificates of a peer after a handshake. Returns `false` if this node has stopped
+    /// trusting the certificate's CA during the handshake.
     pub(super) fn admit_certificate(
         &mut self,
         connection: ConnectionId,
@@ -281,8 +286,8 @@ impl Reactor {
         true
     }
 
-    /// Keeps the addresses of the members in `left_behind`. Without them, nodes that change their CA in one step would
-    /// forget each other.
+    /// Keeps the addresses of the members in `left_behind`. Without them, nodes that change their
+    /// CA in one step would forget each other.
     fn keep_dialling_left_behind(&mut self, now: Instant) {
         for last in std::mem::take(&mut self.trust.left_behind) {
             let record = &last.record;

@@ -1,4 +1,5 @@
-//! Asks the members about their certificates and CAs, and answers them. A question can also ask for a renewal.
+//! Asks the members about their certificates and CAs, and answers them. A question can also ask for
+//! a renewal.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +17,8 @@ use crate::{
     wire::trust::{Question, decode_report, encode_report},
 };
 
-/// The maximum number of members that are asked at once. In a large cluster, each needs a connection.
+/// The maximum number of members that are asked at once. In a large cluster, each needs a
+/// connection.
 const MAX_IN_FLIGHT: usize = 32;
 
 /// The time for one member to answer. It allows for a handshake on a busy host.

@@ -7,8 +7,8 @@ use crate::{
 };
 
 impl Reactor {
-    /// Tries to evict the least recently used of the connections that the mesh does not need. A new connection counts
-    /// as just used.
+    /// Tries to evict the least recently used of the connections that the mesh does not need. A new
+    /// connection counts as just used.
     pub(super) fn make_room(&mut self) {
         let mut oldest: Option<(u64, ConnectionId)> = None;
         for connection in self.cluster.mesh.spare() {
@@ -40,7 +40,8 @@ impl Reactor {
         self.cluster.mesh.handle_busy(now, connection);
     }
 
-    /// Tells handshakes and applications whether this node has reached its hard limit of connections.
+    /// Tells handshakes and applications whether this node has reached its hard limit of
+    /// connections.
     pub(super) fn publish_limits(&self) {
         let mesh = &self.cluster.mesh;
         let admitted = mesh.admitted_peers();

@@ -1,7 +1,8 @@
 //! Restores the members from the roster file, which this node saved before its restart.
 //!
-//! The deny-list or the trusted CAs may have changed while this node was stopped. This node then forgets the members
-//! that it no longer trusts. If their CA was removed, it rotates the gossip key, as each start with a deny-list does.
+//! The deny-list or the trusted CAs may have changed while this node was stopped. This node then
+//! forgets the members that it no longer trusts. If their CA was removed, it rotates the gossip
+//! key, as each start with a deny-list does.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -16,8 +17,8 @@ use crate::{
     wire::record::Record,
 };
 
-/// The maximum number of members from the roster file whose signatures the reactor verifies in one cycle of its loop.
-/// Verifying 16 members takes a few milliseconds.
+/// The maximum number of members from the roster file whose signatures the reactor verifies in one
+/// cycle of its loop. Verifying 16 members takes a few milliseconds.
 const SAVED_BUDGET: usize = 16;
 
 /// The progress of verifying the roster file.
@@ -31,8 +32,8 @@ pub(super) struct Saved {
 }
 
 impl Reactor {
-    /// Prepares to dial the members in the roster file. Their signatures are verified later, a few at a time, because
-    /// verifying all of them together would take too long.
+    /// Prepares to dial the members in the roster file. Their signatures are verified later, a few
+    /// at a time, because verifying all of them together would take too long.
     pub(super) fn remember(&mut self, now: Instant, image: Image) {
         log::info!(target: "node", members = image.entries.len(),
             incarnation = image.incarnation; "members restored from the state directory");
@@ -62,7 +63,8 @@ impl Reactor {
         }
     }
 
-    /// Verifies the next few members from the roster file. Returns `false` if no saved member remains.
+    /// Verifies the next few members from the roster file. Returns `false` if no saved member
+    /// remains.
     pub(super) fn verify_saved(&mut self, now: Instant) -> bool {
         for _ in 0..SAVED_BUDGET {
             let Some(entry) = self.saved.unverified.pop_front() else {
@@ -77,8 +79,8 @@ impl Reactor {
         true
     }
 
-    /// Keeps the member's certificate, so that this node can immediately verify its gossip. If a valid record says that
-    /// the member has left the cluster, this node remembers that.
+    /// Keeps the member's certificate, so that this node can immediately verify its gossip. If a
+    /// valid record says that the member has left the cluster, this node remembers that.
     fn verify_entry(&mut self, now: Instant, entry: &Entry) {
         let records = self.learn(now, &entry.certificate);
 
@@ -114,8 +116,8 @@ impl Reactor {
 
         self.request_rekey(now);
 
-        // If no member is trusted, the whole cluster may have changed its CA while it was stopped. The saved addresses
-        // are then the only way back.
+        // If no member is trusted, the whole cluster may have changed its CA while it was stopped.
+        // The saved addresses are then the only way back.
         if !self.saved.has_trusted_member {
             return;
         }

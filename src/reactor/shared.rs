@@ -39,7 +39,8 @@ pub(crate) struct Counts {
     pub(crate) lag: Duration,
     /// True if other members answer over QUIC connections, but not by gossip datagrams.
     pub(super) gossip_blocked: bool,
-    /// True if the process exists only to run this node, so that all its threads count as the node's.
+    /// True if the process exists only to run this node, so that all its threads count as the
+    /// node's.
     pub(crate) owns_process: bool,
     pub(super) refused: RefusedCounts,
     pub(super) lost: DroppedCounts,
@@ -73,7 +74,8 @@ pub(crate) struct Shared {
     pub(crate) streams_lost: AtomicU64,
     pub(crate) subscribers: Arc<Subscribers>,
     pub(crate) queries: Arc<Queries>,
-    /// Asks other nodes for the round-trip times that they have measured, and answers the same question from them.
+    /// Asks other nodes for the round-trip times that they have measured, and answers the same
+    /// question from them.
     pub(crate) rtts: Rtts,
     pub(crate) receipts: Receipts,
     /// `None` if the node has no list of voters.
@@ -126,24 +128,26 @@ impl Shared {
         })
     }
 
-    /// Sends the reactor the command that `command` makes of a channel, and waits for a reply on that channel.
+    /// Sends the reactor the command that `command` makes of a channel, and waits for a reply on
+    /// that channel.
     pub(crate) fn await_reply<T: Send + 'static>(
         &self,
         timeout: Duration,
         command: impl FnOnce(Sender<T>) -> Command,
     ) -> Result<T, CommandError> {
-        // The application's logger may call this function from inside the library. In two cases, waiting
-        // for the reactor could then deadlock, so the timeout is zero:
+        // The application's logger may call this function from inside the library. In two cases,
+        // waiting for the reactor could then deadlock, so the timeout is zero:
         // - This thread is the reactor itself.
-        // - This thread holds the lock of a connection. The reactor may be waiting for that lock, inside
-        //   its own call of the logger.
+        // - This thread holds the lock of a connection. The reactor may be waiting for that lock,
+        //   inside its own call of the logger.
         let is_here = thread::current().name() == Some(THREAD) || holds_lock();
         let timeout = if is_here { Duration::ZERO } else { timeout };
         let deadline = deadline_after(Instant::now(), timeout);
         let (reply, answer) = crossbeam_channel::bounded(1);
         self.send_command(deadline, command(reply))?;
         if is_here && answer.is_empty() {
-            // The channel would yield the CPU before it looks at the deadline, which takes long on a busy host.
+            // The channel would yield the CPU before it looks at the deadline, which takes long on
+            // a busy host.
             return Err(CommandError::Timeout(timeout));
         }
         answer.recv_deadline(deadline).map_err(|error| match error {

@@ -1,7 +1,8 @@
-//! Drives the replication of shared state: signs this node's map, verifies those of others, and publishes the results.
+//! Drives the replication of shared state: signs this node's map, verifies those of others, and
+//! publishes the results.
 //!
-//! The frames travel on the control stream. So shared state costs no thread, opens no connection, and does not count as
-//! the use of one.
+//! The frames travel on the control stream. So shared state costs no thread, opens no connection,
+//! and does not count as the use of one.
 
 use std::{
     sync::Arc,
@@ -23,8 +24,9 @@ use crate::{
     wire::{control::Control, record::Signed, state::StateFrame},
 };
 
-/// The minimum time between two versions that this node publishes. The writes in between are merged, so a program that
-/// writes in a loop costs each member at most 50 signature checks a second.
+/// The minimum time between two versions that this node publishes. The writes in between are
+/// merged, so a program that writes in a loop costs each member at most 50 signature checks a
+/// second.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Limits the warnings about state that does not fit.
@@ -156,8 +158,8 @@ impl Reactor {
             .handle_distrust(now, &members, is_trusted);
     }
 
-    /// Lets applications see whether this node is in contact, the maps that have changed, and whether those are all.
-    /// The cluster must have no changes left to report.
+    /// Lets applications see whether this node is in contact, the maps that have changed, and
+    /// whether those are all. The cluster must have no changes left to report.
     pub(super) fn show_contact_and_state(&mut self, now: Instant) {
         let snapshot = &self.shared.snapshot;
         let standing = self.cluster.standing(now);
@@ -234,7 +236,8 @@ impl Reactor {
         let me = &self.shared.node;
         let replication = &mut self.replication;
 
-        // Members forget an old certificate, and joiners never learn it. So the map needs a new signature.
+        // Members forget an old certificate, and joiners never learn it. So the map needs a new
+        // signature.
         let certificate = self.identity.certificate_fingerprint().0;
         if replication
             .signed_with

@@ -1,5 +1,5 @@
-//! Sends and receives syncs. In a *sync*, a node asks a peer for the member records that the node lacks. The request
-//! and the answer are both called a *sync message* here.
+//! Sends and receives syncs. In a *sync*, a node asks a peer for the member records that the node
+//! lacks. The request and the answer are both called a *sync message* here.
 
 use std::time::{Duration, Instant};
 
@@ -23,8 +23,9 @@ use crate::{
 /// further statements arrive again with the next sync.
 const MAX_FORCED: usize = 256;
 
-/// The maximum number of sync messages that this node receives at the same time. This bounds memory: each message can
-/// hold [`MAX_FORCED`] forced leaves, plus 8 bytes for each member that the peer knows.
+/// The maximum number of sync messages that this node receives at the same time. This bounds
+/// memory: each message can hold [`MAX_FORCED`] forced leaves, plus 8 bytes for each member that
+/// the peer knows.
 const MAX_SYNCS: usize = 128;
 
 /// The maximum number of unfinished syncs on one connection, for each of its two nodes. A node
@@ -38,17 +39,19 @@ pub(super) struct SyncKey {
     pub(super) stream: u64,
 }
 
-/// A sync message that has begun to arrive. Its entries are not stored here, because this node handles each at once.
+/// A sync message that has begun to arrive. Its entries are not stored here, because this node
+/// handles each at once.
 #[derive(Default)]
 pub(super) struct Incoming {
     /// True if this node ignores this message, because `MAX_SYNCS` others were already arriving.
     is_rejected: bool,
     members: usize,
-    /// The forced leaves (signed statements that remove dead members) that have arrived in this sync so
-    /// far. This node verifies them at the end, because a signer's certificate may still follow.
+    /// The forced leaves (signed statements that remove dead members) that have arrived in this
+    /// sync so far. This node verifies them at the end, because a signer's certificate may still
+    /// follow.
     forced: Vec<membership::ForcedLeave>,
-    /// The records that the peer already has. The peer lists them when it asks this node for a sync, and this node
-    /// leaves them out of its answer. Empty if this node is the one that asked.
+    /// The records that the peer already has. The peer lists them when it asks this node for a
+    /// sync, and this node leaves them out of its answer. Empty if this node is the one that asked.
     known: Known,
 }
 
@@ -61,7 +64,8 @@ impl Reactor {
         entries: Vec<membership::SyncEntry>,
     ) {
         if let SyncKind::Response { .. } = kind {
-            // A new cluster has no gossip key yet. The node that answers a sync creates the first one.
+            // A new cluster has no gossip key yet. The node that answers a sync creates the first
+            // one.
             self.ensure_key(now);
         }
         let keyring = if self.trust.is_stale(connection) {
@@ -102,8 +106,8 @@ impl Reactor {
             return;
         };
         if let SyncFrame::Keyring(bytes) = frame {
-            // Accepts gossip keys even if there is no room for the rest of the sync. The keys are small, and this node
-            // cannot gossip without one.
+            // Accepts gossip keys even if there is no room for the rest of the sync. The keys are
+            // small, and this node cannot gossip without one.
             self.merge_keyring(now, connection, &peer, &bytes);
             return;
         }
@@ -131,7 +135,8 @@ impl Reactor {
     }
 
     fn handle_sync_entry(&mut self, now: Instant, key: SyncKey, entry: Entry) {
-        // Verifies each entry immediately. Verifying thousands of entries together would delay gossip for seconds.
+        // Verifies each entry immediately. Verifying thousands of entries together would delay
+        // gossip for seconds.
         let mut released = Vec::new();
         if !entry.certificate.is_empty() {
             released = self.learn(now, &entry.certificate);
@@ -145,8 +150,8 @@ impl Reactor {
             swim.handle_unverified(now, &peer, &entry.record, entry.status);
         }
 
-        // `released` holds the records that were waiting for this entry's certificate. Drops those that
-        // the entry's own record makes obsolete: same node, and no higher incarnation.
+        // `released` holds the records that were waiting for this entry's certificate. Drops those
+        // that the entry's own record makes obsolete: same node, and no higher incarnation.
         if let Some(VerifiedRecord { record, .. }) = verified.as_deref() {
             released.retain(|it| {
                 it.record.node != record.node || it.record.incarnation > record.incarnation
@@ -192,8 +197,8 @@ impl Reactor {
         self.cluster.handle_entries(now, key.connection, entries);
     }
 
-    /// Returns true if this node has room to receive the data of one more sync. Closes the connection if the peer has
-    /// left too many syncs unfinished.
+    /// Returns true if this node has room to receive the data of one more sync. Closes the
+    /// connection if the peer has left too many syncs unfinished.
     fn admit_sync(&mut self, key: SyncKey, peer: &NodeId) -> bool {
         let connection = key.connection;
         let is_own = self.is_own_sync(key);
@@ -214,8 +219,9 @@ impl Reactor {
 
         let has_room = self.syncs.values().filter(|sync| !sync.is_rejected).count() < MAX_SYNCS;
         if !has_room {
-            // Marks this sync, so that its later frames are ignored too. Otherwise, this node could accept
-            // the rest of the sync once there is room, and would not know that the beginning is missing.
+            // Marks this sync, so that its later frames are ignored too. Otherwise, this node could
+            // accept the rest of the sync once there is room, and would not know that the beginning
+            // is missing.
             self.syncs.entry(key).or_default().is_rejected = true;
             self.shared.counts.lock().refused.syncs += 1;
             log::debug!(target: "swim", peer:%; "too many syncs at once; this one is rejected");
@@ -223,13 +229,15 @@ impl Reactor {
         has_room
     }
 
-    /// Returns true if this node has started the sync on this stream. What the peer sends on it is then the answer.
+    /// Returns true if this node has started the sync on this stream. What the peer sends on it is
+    /// then the answer.
     fn is_own_sync(&self, SyncKey { connection, stream }: SyncKey) -> bool {
         let is_dialler = self
             .endpoint
             .connection(connection)
             .is_some_and(|link| link.side == Side::Dialed);
-        // The node that dialled opens streams with even ids. The other node opens streams with odd ids (RFC 9000 §2.1).
+        // The node that dialled opens streams with even ids. The other node opens streams with odd
+        // ids (RFC 9000 §2.1).
         is_dialler == (stream & 1 == 0)
     }
 
@@ -245,9 +253,9 @@ impl Reactor {
             return;
         };
 
-        // `is_rejected` means that this node ignored the message, because too many were arriving at once.
-        // If the ignored message was an answer, the sync has failed. If it was a request, this node still
-        // answers, as if the peer knew no members.
+        // `is_rejected` means that this node ignored the message, because too many were arriving at
+        // once. If the ignored message was an answer, the sync has failed. If it was a request,
+        // this node still answers, as if the peer knew no members.
         if is_whole && (!sync.is_rejected || !is_answer) {
             log::debug!(target: "swim", peer:%, members = sync.members; "sync received");
             self.handle_forced_leaves(now, sync.forced, MAX_FORCED);

@@ -33,7 +33,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Starts `count` nodes with the names `n1`, `n2` and so on. Waits until each node is connected to all others.
+/// Starts `count` nodes with the names `n1`, `n2` and so on. Waits until each node is connected to
+/// all others.
 fn nodes(count: usize) -> Vec<Node> {
     nodes_of(&Authority::new(), count)
 }
@@ -139,8 +140,8 @@ fn what_an_event_says_can_be_read_when_it_arrives_in_a_large_cluster_too() {
     }
 }
 
-/// Lets `count` members join and leave the cluster, and waits until the node has forgotten them. Returns how many
-/// entries of its member table the node has read during this time.
+/// Lets `count` members join and leave the cluster, and waits until the node has forgotten them.
+/// Returns how many entries of its member table the node has read during this time.
 fn looks(count: usize) -> u64 {
     let node = nodes(1).remove(0);
     let authority = Authority::new();
@@ -207,7 +208,8 @@ fn one_denial_after_the_other_does_not_put_off_a_new_key() {
             reactor.deny(at, Arc::new(denied.clone()));
             reactor.rekey_if_due(at);
         }
-        // The node that was denied last may know the newest key. So `rekey_if_due` must make another key.
+        // The node that was denied last may know the newest key. So `rekey_if_due` must make
+        // another key.
         let last = reactor.keyring.keys().last().unwrap().generation();
         reactor.rekey_if_due(now + 100 * SECOND);
         (last, reactor.keyring.keys().last().unwrap().generation())
@@ -283,10 +285,11 @@ fn a_forced_leave_is_taken_from_a_sync_that_names_its_signer_later() {
     let authority = Authority::new();
     let start = |name| Node::builder(authority.identity(name)).start().unwrap();
     let (member, joiner) = (start("n1"), start("n2"));
-    // The node `z` will force `m` out of the cluster. A sync sends members in the order of their names,
-    // so the forced leave of `m` arrives before the record of its signer `z`.
+    // The node `z` will force `m` out of the cluster. A sync sends members in the order of their
+    // names, so the forced leave of `m` arrives before the record of its signer `z`.
     let [m, z] = ["m", "z"].map(|name| authority.identity(name));
-    // `m` and `z` get the addresses of these sockets. Nobody reads them, so both nodes seem to be dead.
+    // `m` and `z` get the addresses of these sockets. Nobody reads them, so both nodes seem to be
+    // dead.
     let silent = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
     let addrs = silent.each_ref().map(|it| it.local_addr().unwrap());
     let gone = m.node().clone();
@@ -464,7 +467,8 @@ fn a_connection_of_a_removed_ca_gets_no_key_and_is_closed_if_no_handshake_replac
     first.wait_ready(Ready::Members(2), TIMEOUT).unwrap();
     first.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
 
-    // The member's record names a certificate of the new CA, which the peer cannot show in a handshake.
+    // The member's record names a certificate of the new CA, which the peer cannot show in a
+    // handshake.
     let genuine = new.identity("n2");
     let trusts_new = new.identity("n1");
     let key = on_reactor(&first, move |reactor, now| {
@@ -613,7 +617,8 @@ fn strangers(authority: &Authority) -> [Node; 2] {
     })
 }
 
-/// Dials `addr`, and handles the notices before the `wanted` one. Returns that one, with its connection.
+/// Dials `addr`, and handles the notices before the `wanted` one. Returns that one, with its
+/// connection.
 fn dial_until(
     reactor: &mut Reactor,
     addr: SocketAddr,
@@ -626,7 +631,8 @@ fn dial_until(
     handle_until(reactor, wanted)
 }
 
-/// Handles the notices before the `wanted` one, and returns that one. No timer runs meanwhile, so no sync starts.
+/// Handles the notices before the `wanted` one, and returns that one. No timer runs meanwhile, so
+/// no sync starts.
 fn handle_until(reactor: &mut Reactor, wanted: fn(&Notice) -> bool) -> (ConnectionId, Notice) {
     let now = Instant::now();
     loop {
@@ -701,8 +707,9 @@ fn a_certificate_that_is_denied_at_the_end_of_its_handshake_is_refused() {
     });
 }
 
-/// Lets `n1` lose its connection to `n2` and dial again. `change` gets `n2` between its HELLO and the READY of `n1`.
-/// Returns the CAs and keyrings that `n2` then sends. Neither node has a reason for a sync.
+/// Lets `n1` lose its connection to `n2` and dial again. `change` gets `n2` between its HELLO and
+/// the READY of `n1`. Returns the CAs and keyrings that `n2` then sends. Neither node has a reason
+/// for a sync.
 fn announced_after_handshake(
     authority: &Authority,
     change: impl FnOnce(&Node) + Send + 'static,

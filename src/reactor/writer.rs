@@ -1,7 +1,8 @@
-//! Writes all files of a running node on one thread, because a write can fail, take seconds, or hang.
+//! Writes all files of a running node on one thread, because a write can fail, take seconds, or
+//! hang.
 //!
-//! [`Saves`] decides what is written when. A node without a state directory has only its certificate to save, so it starts
-//! the thread at its first renewal.
+//! [`Saves`] decides what is written when. A node without a state directory has only its
+//! certificate to save, so it starts the thread at its first renewal.
 
 use std::{
     io,
@@ -28,7 +29,8 @@ use crate::{
 /// The name of the file with the notes of [`Denials`](crate::credentials::Denials).
 pub(crate) const DENIED_KEYS: &str = "denied-keys";
 
-/// How long a caller waits for a write that it would like to report as done. A healthy disk needs milliseconds.
+/// How long a caller waits for a write that it would like to report as done. A healthy disk needs
+/// milliseconds.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) enum Content {
@@ -137,7 +139,8 @@ impl Writer {
         self.queue.state.lock().thread.is_some()
     }
 
-    /// Hands the new content of a file to the thread, if the node has a place for it. Never waits for the disk.
+    /// Hands the new content of a file to the thread, if the node has a place for it. Never waits
+    /// for the disk.
     pub(crate) fn save(&self, content: Content) {
         let file = content.file();
         let mut state = self.queue.state.lock();
@@ -147,7 +150,8 @@ impl Writer {
 
         state.saves.request(Instant::now(), file, content);
         if state.thread.is_none() {
-            // Without a thread, the write is soon reported as overdue, and the next renewal tries again.
+            // Without a thread, the write is soon reported as overdue, and the next renewal tries
+            // again.
             state.thread = self.spawn(None).ok();
         }
         self.queue.changed.notify_all();
@@ -200,8 +204,8 @@ impl Writer {
         self.queue.changed.notify_all();
     }
 
-    /// Waits until the thread has ended and has released the directory. Returns the name of the thread if it is still
-    /// running at `deadline`.
+    /// Waits until the thread has ended and has released the directory. Returns the name of the
+    /// thread if it is still running at `deadline`.
     pub(crate) fn await_end(&self, deadline: Instant) -> Option<String> {
         let thread = self.queue.state.lock().thread.take()?;
         threads::join_by(thread, deadline)

@@ -9,8 +9,8 @@
 //!
 //! A user who can write to the directory could give the node a false roster. So the node refuses a
 //! directory that other users can write to. There is one exception: a group can have write access
-//! if the directory has the `setgid` bit. The bit shows that somebody gave the directory to the group
-//! on purpose, as Kubernetes does with the volume of a pod (`fsGroup`).
+//! if the directory has the `setgid` bit. The bit shows that somebody gave the directory to the
+//! group on purpose, as Kubernetes does with the volume of a pod (`fsGroup`).
 //!
 //! The users in such a group can replace the roster. So they can give the node false addresses, or
 //! prevent its start. But they cannot add false members to the cluster, because each member must
@@ -311,8 +311,8 @@ mod tests {
     fn a_volume_that_was_given_to_a_group_is_taken_and_nothing_of_others_in_it_is_written_to() {
         let folder = Folder::new("volume");
         save(&folder, 7).unwrap();
-        // Simulates Kubernetes: each time it mounts a volume, it makes all files writable for the group
-        // `fsGroup`.
+        // Simulates Kubernetes: each time it mounts a volume, it makes all files writable for the
+        // group `fsGroup`.
         let allow = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
         allow(&folder.0, 0o2770).unwrap();
         for file in [LOCK, ROSTER] {
@@ -340,7 +340,8 @@ mod tests {
     fn a_failed_write_leaves_the_old_roster_alone() {
         let folder = Folder::new("failed");
         save(&folder, 7).unwrap();
-        // A directory now occupies the path of the temporary file. So every write fails, even for root.
+        // A directory now occupies the path of the temporary file. So every write fails, even for
+        // root.
         fs::create_dir(folder.0.join(TEMPORARY)).unwrap();
         assert!(save(&folder, 8).is_err());
         fs::remove_dir(folder.0.join(TEMPORARY)).unwrap();

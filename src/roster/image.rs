@@ -27,8 +27,9 @@ use crate::{
 /// The maximum number of members in a file. The module `membership` has the same limit by default.
 pub const MAX_ENTRIES: usize = 16_384;
 
-/// The maximum size of a frame in bytes. A frame contains a record, its signature, and a certificate. The module
-/// `trust` accepts certificates of at most 2 KiB. The remaining space is for fields of later versions.
+/// The maximum size of a frame in bytes. A frame contains a record, its signature, and a
+/// certificate. The module `trust` accepts certificates of at most 2 KiB. The remaining space is
+/// for fields of later versions.
 const MAX_FRAME_BYTES: usize = 4_096;
 
 /// The maximum size of a roster file in bytes. It allows for [`MAX_ENTRIES`] members with frames of
@@ -160,7 +161,8 @@ impl Image {
     }
 }
 
-/// Checks the size, the magic number, the checksum and the version of a file. Returns the bytes of its frames.
+/// Checks the size, the magic number, the checksum and the version of a file. Returns the bytes of
+/// its frames.
 fn checked_frames(bytes: &[u8]) -> Result<&[u8], DecodeError> {
     if bytes.len() > MAX_FILE_BYTES {
         return Err(malformed("too large"));

@@ -2,9 +2,10 @@
 //! the list survives a restart.
 //!
 //! A member is *gone* if it is dead or has left. The module `membership` forgets a dead member
-//! after a day at most, and forgets all members when the process ends. The roster has a longer memory.
-//! It stores which members are gone, and since when. A saved roster also contains all alive and suspect
-//! members, and the last version number of this node's own record. The roster helps in three ways:
+//! after a day at most, and forgets all members when the process ends. The roster has a longer
+//! memory. It stores which members are gone, and since when. A saved roster also contains all alive
+//! and suspect members, and the last version number of this node's own record. The roster helps in
+//! three ways:
 //!
 //! - After a restart, this node immediately gives its own record a higher version number than
 //!   before the restart. Otherwise, other members would ignore the new record.
@@ -76,8 +77,8 @@ impl Retention {
 /// The last record of a member that is gone.
 #[derive(Debug)]
 enum Last {
-    /// The record comes from the member table, and shares its allocation with that table. Copies would
-    /// need much memory if half of a large cluster failed.
+    /// The record comes from the member table, and shares its allocation with that table. Copies
+    /// would need much memory if half of a large cluster failed.
     Heard(Arc<VerifiedRecord>),
     /// The record comes from the roster file, and nobody has verified it.
     Restored(Box<Unverified>),
@@ -143,7 +144,8 @@ pub struct Roster {
     changed: bool,
     /// The earliest time for the next save.
     save_after: Instant,
-    /// Not later than the expiry of any entry. It stays when a member comes back, so the search may find nothing.
+    /// Not later than the expiry of any entry. It stays when a member comes back, so the search may
+    /// find nothing.
     expire_at: Option<Instant>,
     dropped: u64,
 }
@@ -163,8 +165,8 @@ impl Roster {
         }
     }
 
-    /// Adds an entry from a roster file. `record` is the decoded record of the entry, whose signature nobody has
-    /// verified yet. Returns `false` if the member has been gone for too long.
+    /// Adds an entry from a roster file. `record` is the decoded record of the entry, whose
+    /// signature nobody has verified yet. Returns `false` if the member has been gone for too long.
     pub fn restore(&mut self, now: Instant, record: &Record, entry: &Entry) -> bool {
         let left = entry.status == MemberStatus::Left;
         if !entry.status.is_here() && entry.gone_for >= self.retention.of(left) {
@@ -201,8 +203,8 @@ impl Roster {
         self.changed = true;
     }
 
-    /// Removes the members whose certificate is on the deny-list, and returns their names. `is_denied`
-    /// gets the fingerprint of a member's certificate.
+    /// Removes the members whose certificate is on the deny-list, and returns their names.
+    /// `is_denied` gets the fingerprint of a member's certificate.
     pub fn expel(&mut self, is_denied: impl Fn(&[u8; 32]) -> bool) -> Vec<NodeId> {
         self.remove_where(|gone| is_denied(&gone.last.record().certificate))
     }
@@ -235,7 +237,8 @@ impl Roster {
             .map(|(node, _)| node)
     }
 
-    /// Returns the members that are dead or have left, those first that have been gone for the shortest time.
+    /// Returns the members that are dead or have left, those first that have been gone for the
+    /// shortest time.
     pub fn latest_first(&self, now: Instant) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = self.gone.keys().cloned().collect();
         nodes.sort_by_cached_key(|node| self.gone[node].gone_for(now));
@@ -289,8 +292,9 @@ impl Roster {
         Some(self.save_after + (REFRESH_INTERVAL - SAVE_INTERVAL))
     }
 
-    /// Forgets the members whose entries have expired or have no room, and returns them. The entries of the dead members in
-    /// `missed` stay until [`handle_given_up`](Self::handle_given_up).
+    /// Forgets the members whose entries have expired or have no room, and returns them. The
+    /// entries of the dead members in `missed` stay until
+    /// [`handle_given_up`](Self::handle_given_up).
     pub fn take_expired(&mut self, now: Instant, missed: &BTreeSet<NodeId>) -> Vec<NodeId> {
         if self.expire_at.is_none_or(|at| now < at) {
             return Vec::new();
@@ -311,7 +315,8 @@ impl Roster {
         expired
     }
 
-    /// Keeps the members that are most likely to come back: the missed ones, and then those that have gone last.
+    /// Keeps the members that are most likely to come back: the missed ones, and then those that
+    /// have gone last.
     fn remove_surplus(&mut self, now: Instant, missed: &BTreeSet<NodeId>) -> Vec<NodeId> {
         if self.gone.len() <= MAX_ENTRIES {
             return Vec::new();
@@ -355,8 +360,8 @@ impl Roster {
     /// or have left. `here` must contain all members that are alive or suspect, except this node.
     /// `certificate` must return the certificate with the given fingerprint.
     ///
-    /// A dead member that this node still misses is saved as suspect, so that a restart does not make a node forget that
-    /// it is cut off.
+    /// A dead member that this node still misses is saved as suspect, so that a restart does not
+    /// make a node forget that it is cut off.
     pub fn entries<'a>(
         &mut self,
         now: Instant,
@@ -394,8 +399,8 @@ impl Roster {
         entries
     }
 
-    /// Marks all changes as saved. The caller must call this function whenever a save is due, even on a node that has
-    /// no roster file. Otherwise, the save stays due forever.
+    /// Marks all changes as saved. The caller must call this function whenever a save is due, even
+    /// on a node that has no roster file. Otherwise, the save stays due forever.
     pub fn handle_saved(&mut self, now: Instant) {
         self.changed = false;
         self.save_after = now + SAVE_INTERVAL;

@@ -1,35 +1,39 @@
-//! Divides a budget of memory among buffers, so that those which stand still leave room for those which move.
+//! Divides a budget of memory among buffers, so that those which stand still leave room for those
+//! which move.
 //!
 //! Both directions use the same [`share`]: what one buffer may hold shrinks as the budget fills.
 //!
-//! - **Sending.** What an application sends to one peer may queue up to the share; see [`queue_limit`].
-//! - **Receiving.** A stream whose reader keeps up may have the share unread, and any other a small part of it; see
-//!   [`window`].
+//! - **Sending.** What an application sends to one peer may queue up to the share; see
+//!   [`queue_limit`].
+//! - **Receiving.** A stream whose reader keeps up may have the share unread, and any other a small
+//!   part of it; see [`window`].
 //!
-//! A switch gives each queue a fixed fraction of its free memory. That relies on queues which drain. Here, a buffer can stand
-//! still for ever, and a few hundred fixed fractions would leave nothing. A share that is halved step by step lasts longer:
-//! twice as many stalled buffers take only one more step. Of 256 MiB, the share is 64 MiB while 64 MiB are used, 4 MiB at
-//! 128 MiB, and 256 KiB at 192 MiB.
+//! A switch gives each queue a fixed fraction of its free memory. That relies on queues which
+//! drain. Here, a buffer can stand still for ever, and a few hundred fixed fractions would leave
+//! nothing. A share that is halved step by step lasts longer: twice as many stalled buffers take
+//! only one more step. Of 256 MiB, the share is 64 MiB while 64 MiB are used, 4 MiB at 128 MiB, and
+//! 256 KiB at 192 MiB.
 
 /// The share is halved each time that another of this many parts of the budget is used.
 const STEPS: usize = 16;
 
-/// Each stream may always buffer this much, which is about one packet. So none depends on another one to move.
+/// Each stream may always buffer this much, which is about one packet. So none depends on another
+/// one to move.
 pub(crate) const MIN_BYTES: usize = 1 << 10;
 
-/// A stream whose reader does not keep up gets this part of the share. Beside a thousand such streams, the share is then
-/// still several megabytes.
+/// A stream whose reader does not keep up gets this part of the share. Beside a thousand such
+/// streams, the share is then still several megabytes.
 const PAUSED_PART: usize = 256;
 
-/// The window that a reader earns with each byte. So a header earns next to nothing, but a download gets from the smallest
-/// window to a megabyte in two round trips.
+/// The window that a reader earns with each byte. So a header earns next to nothing, but a download
+/// gets from the smallest window to a megabyte in two round trips.
 const EARNED_PER_BYTE: usize = 32;
 
 /// The most that the streams of one application queue for one peer, however empty the budget is.
 const MAX_APP_QUEUE_BYTES: usize = 32 << 20;
 
-/// Returns how much one buffer may hold while `used` bytes of a budget are taken. Returns `None` within the first quarter,
-/// where nobody has to save.
+/// Returns how much one buffer may hold while `used` bytes of a budget are taken. Returns `None`
+/// within the first quarter, where nobody has to save.
 pub(crate) fn share(budget: usize, used: usize) -> Option<usize> {
     let quarter = budget / 4;
     let beyond = used.checked_sub(quarter)?;
@@ -41,15 +45,17 @@ pub(crate) fn share(budget: usize, used: usize) -> Option<usize> {
     Some((quarter >> halvings).min(budget - used))
 }
 
-/// Returns the share of a stream whose reader keeps up. Its bytes do not stay, so it keeps the initial window however many
-/// others have paused. But it may be the next to pause. So that window too runs out, at one and a half budgets.
+/// Returns the share of a stream whose reader keeps up. Its bytes do not stay, so it keeps the
+/// initial window however many others have paused. But it may be the next to pause. So that window
+/// too runs out, at one and a half budgets.
 pub(crate) fn share_of_moving(budget: usize, used: usize, initial_window: usize) -> Option<usize> {
     let reserve = budget.saturating_add(budget / 2).saturating_sub(used);
     let floor = initial_window.min(reserve / STEPS);
     Some(share(budget, used)?.max(floor))
 }
 
-/// Returns how many large units of one kind are read at a time while they take turns: as many as surely fit into half of the budget.
+/// Returns how many large units of one kind are read at a time while they take turns: as many as
+/// surely fit into half of the budget.
 pub(crate) fn turns(budget: usize, max_unit_bytes: usize) -> usize {
     (budget / 2 / max_unit_bytes.max(1)).max(1)
 }
@@ -59,8 +65,8 @@ pub(crate) fn smaller_share(first: Option<usize>, second: Option<usize>) -> Opti
     first.into_iter().chain(second).min()
 }
 
-/// Returns how many unread bytes a stream may have. `kept_up_bytes` is what its reader had read when it last wanted more than
-/// was there, or 0 if it has paused since.
+/// Returns how many unread bytes a stream may have. `kept_up_bytes` is what its reader had read
+/// when it last wanted more than was there, or 0 if it has paused since.
 pub(crate) fn window(share: usize, kept_up_bytes: u64) -> usize {
     let earned = usize::try_from(kept_up_bytes)
         .unwrap_or(usize::MAX)
@@ -68,14 +74,14 @@ pub(crate) fn window(share: usize, kept_up_bytes: u64) -> usize {
     earned.clamp(share / PAUSED_PART, share).max(MIN_BYTES)
 }
 
-/// Returns true if an application has left so much of one peer's streams unread that their windows may fall below the
-/// initial one. Until then, it does not pay for the pauses of others.
+/// Returns true if an application has left so much of one peer's streams unread that their windows
+/// may fall below the initial one. Until then, it does not pay for the pauses of others.
 pub(crate) fn has_backlog(unread_bytes: usize, initial_window: usize) -> bool {
     unread_bytes > 2 * initial_window
 }
 
-/// Returns how many bytes may wait on a stream, while `others_bytes` wait on the application's other streams to that peer.
-/// If those have taken the whole share, it still gets a part.
+/// Returns how many bytes may wait on a stream, while `others_bytes` wait on the application's
+/// other streams to that peer. If those have taken the whole share, it still gets a part.
 pub(crate) fn queue_limit(
     share: usize,
     others_bytes: usize,
@@ -84,8 +90,8 @@ pub(crate) fn queue_limit(
 ) -> usize {
     let of_app = share.min(MAX_APP_QUEUE_BYTES);
 
-    // Stalled streams keep the larger parts that they got when fewer were open. So the open ones divide only a quarter, and
-    // none gets more than all could have at once.
+    // Stalled streams keep the larger parts that they got when fewer were open. So the open ones
+    // divide only a quarter, and none gets more than all could have at once.
     let parts = (4 * open_streams).min(max_streams);
     let own_part = (of_app / parts).clamp(MIN_BYTES, MAX_APP_QUEUE_BYTES / max_streams);
     of_app.saturating_sub(others_bytes).max(own_part)
@@ -110,7 +116,8 @@ mod tests {
         assert_eq!(share(usize::MAX, usize::MAX - 1), Some(1));
     }
 
-    /// Returns what streams hold if they fill their windows one after the other, which is the worst order.
+    /// Returns what streams hold if they fill their windows one after the other, which is the worst
+    /// order.
     fn unread_bytes(streams: usize, kept_up_bytes: u64) -> usize {
         let mut used = 0;
         for _ in 0..streams {

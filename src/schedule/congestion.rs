@@ -1,12 +1,13 @@
 //! Keeps requests from collapsing at their caller, if the network is the bottleneck.
 //!
-//! A send queue has the same fault as the queue of a service: it grows until each request leaves just before its
-//! deadline. The evidence is a request that has timed out unsent. From then on, requests with a similar timeout are
-//! dropped while most of their time is left.
+//! A send queue has the same fault as the queue of a service: it grows until each request leaves
+//! just before its deadline. The evidence is a request that has timed out unsent. From then on,
+//! requests with a similar timeout are dropped while most of their time is left.
 //!
-//! That ends when none was dropped for as long as one may wait. So once the queue has been empty, nothing more is dropped,
-//! because a request that comes afterwards needs just that long to qualify. Callers that replace each dropped request may
-//! never let the queue run empty, so it also ends after a fixed time.
+//! That ends when none was dropped for as long as one may wait. So once the queue has been empty,
+//! nothing more is dropped, because a request that comes afterwards needs just that long to
+//! qualify. Callers that replace each dropped request may never let the queue run empty, so it also
+//! ends after a fixed time.
 
 use std::time::{Duration, Instant};
 

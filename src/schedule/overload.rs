@@ -1,14 +1,18 @@
 //! Notices that a service is overloaded, and tells which requests should make way for newer ones.
 //!
-//! Under steady overload, a queue grows until each request starts just before its deadline. All handlers are busy, and
-//! nobody gets an answer. The cure is one number: the *share* of its timeout for which a request may wait.
+//! Under steady overload, a queue grows until each request starts just before its deadline. All
+//! handlers are busy, and nobody gets an answer. The cure is one number: the *share* of its timeout
+//! for which a request may wait.
 //!
-//! - Only requests that have come to nothing lower the share. A long queue is no evidence, and neither is a refusal.
+//! - Only requests that have come to nothing lower the share. A long queue is no evidence, and
+//!   neither is a refusal.
 //! - Time raises it, whatever else happens. It is forgotten as soon as the service is idle.
-//! - A request beyond it is refused only in favour of a newer one, so refusals leave no handler without work.
+//! - A request beyond it is refused only in favour of a newer one, so refusals leave no handler
+//!   without work.
 //!
-//! Requests with different timeouts are usually different work, so each *class* of timeouts has its own share. It spares
-//! the callers that have contributed no evidence, because their requests may be far quicker.
+//! Requests with different timeouts are usually different work, so each *class* of timeouts has its
+//! own share. It spares the callers that have contributed no evidence, because their requests may
+//! be far quicker.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,8 +34,8 @@ const NO_WAIT: f64 = 0.02;
 /// One very slow request must not take all the slack from the others, which need some to get here.
 const MIN_SLACK: f64 = 0.125;
 
-/// Once so many callers have had misses, the share holds for all. If each of a crowd had to miss first, those misses alone
-/// would keep the handlers busy.
+/// Once so many callers have had misses, the share holds for all. If each of a crowd had to miss
+/// first, those misses alone would keep the handlers busy.
 const MAX_CALLERS: usize = 8;
 
 /// What has come of a request that a handler has run.
@@ -59,15 +63,16 @@ struct Class {
     newest_call: Option<Instant>,
 }
 
-/// A series of requests that have come to nothing. Only a success after as long a wait ends it, because callers take turns,
-/// and the requests of one can wait far longer than those of another.
+/// A series of requests that have come to nothing. Only a success after as long a wait ends it,
+/// because callers take turns, and the requests of one can wait far longer than those of another.
 #[derive(Debug)]
 struct Misses {
     count: u32,
     shortest_wait: f64,
 }
 
-/// The share of its timeout for which a request may wait. It rises steadily, and means nothing from 1 on.
+/// The share of its timeout for which a request may wait. It rises steadily, and means nothing from
+/// 1 on.
 #[derive(Debug)]
 struct Share {
     lowered_to: f64,
@@ -120,7 +125,8 @@ impl Overload {
         timing: &Timing,
         is_idle: bool,
     ) {
-        // An empty queue alone proves nothing, because large requests do most of their waiting at the caller.
+        // An empty queue alone proves nothing, because large requests do most of their waiting at
+        // the caller.
         if is_idle && timing.waited_share(now) < NO_WAIT {
             self.0.clear();
         }
@@ -159,7 +165,8 @@ impl Overload {
             return;
         }
 
-        // A narrow escape counts too, so that a lasting overload does not need late replies to keep the share down.
+        // A narrow escape counts too, so that a lasting overload does not need late replies to keep
+        // the share down.
         if waited + took / 4.0 > slack && self.is_lowered_for(now, timing) {
             let class = self.blame(now, caller, timing);
             class.share.lower(now, slack.max(MIN_SLACK));
@@ -171,7 +178,8 @@ impl Overload {
 
         let is_miss = match end {
             RunEnd::Reply => waited > slack,
-            // A handler that passes on its deadline less a margin fails instead of being late. Early errors have other causes.
+            // A handler that passes on its deadline less a margin fails instead of being late.
+            // Early errors have other causes.
             RunEnd::Error => waited > slack || waited + took > 0.5,
             RunEnd::Withdrawn => true,
         };
@@ -231,8 +239,9 @@ impl Overload {
         self.0.values().any(|class| class.share.is_lowered(now))
     }
 
-    /// Returns true if a request has waited for more than its share, and a newer one within the share has come.
-    /// `has_followers` is true if further requests probably wait at the caller, where their age is unknown.
+    /// Returns true if a request has waited for more than its share, and a newer one within the
+    /// share has come. `has_followers` is true if further requests probably wait at the caller,
+    /// where their age is unknown.
     pub(super) fn must_make_way(
         &self,
         now: Instant,
@@ -255,7 +264,8 @@ impl Overload {
     }
 }
 
-/// Returns true if it matters whether the caller of a request that has started at `started_at` still waits.
+/// Returns true if it matters whether the caller of a request that has started at `started_at`
+/// still waits.
 pub(super) fn has_waited(timing: &Timing, started_at: Instant) -> bool {
     timing.waited_share(started_at) >= NO_WAIT
 }

@@ -1,4 +1,5 @@
-//! Counts the open streams of each application, and gives a free place to the call that has waited longest.
+//! Counts the open streams of each application, and gives a free place to the call that has waited
+//! longest.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ pub(crate) struct Places<K, W = ()> {
 }
 
 impl<K: Ord + Clone, W: Default + Clone> Places<K, W> {
-    /// Takes one of `max` places. If there is none for this call, `reservation` keeps its turn, and the error will wake it.
+    /// Takes one of `max` places. If there is none for this call, `reservation` keeps its turn, and
+    /// the error will wake it.
     pub(crate) fn take(&mut self, key: &K, max: usize, reservation: &Reservation) -> Result<(), W> {
         if self.waiting.ahead(key, reservation) >= self.free(key, max) {
             let waker = W::default();

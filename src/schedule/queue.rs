@@ -1,13 +1,15 @@
 //! Decides which request of an application runs next.
 //!
-//! Each caller has a *lane*, in which its requests keep their order. The lanes take turns. A turn is one request, or as
-//! many quick ones as fit into the time that the last caller has taken.
+//! Each caller has a *lane*, in which its requests keep their order. The lanes take turns. A turn
+//! is one request, or as many quick ones as fit into the time that the last caller has taken.
 //!
-//! Waiting and running requests have separate budgets. While a budget is used up, a caller that has less than its equal
-//! share may still use it. So no caller can keep another one out, and replicas that ask each other do not deadlock. If the
-//! running requests of many callers take too much memory, further ones are refused, because those might wait for them.
+//! Waiting and running requests have separate budgets. While a budget is used up, a caller that has
+//! less than its equal share may still use it. So no caller can keep another one out, and replicas
+//! that ask each other do not deadlock. If the running requests of many callers take too much
+//! memory, further ones are refused, because those might wait for them.
 //!
-//! A request without room is not refused: it waits at its caller. [`Rejection`] lists the reasons for a refusal.
+//! A request without room is not refused: it waits at its caller. [`Rejection`] lists the reasons
+//! for a refusal.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,27 +22,30 @@ use super::{
 };
 use crate::{names::NodeId, output_queue::pop};
 
-/// The budget for waiting requests. It only has to keep the handlers busy, because further requests wait at their
-/// callers.
+/// The budget for waiting requests. It only has to keep the handlers busy, because further requests
+/// wait at their callers.
 pub const MAX_WAITING_BYTES: usize = 1 << 20;
 
 /// The budget for running requests, if there are more of them than handler threads.
 const MAX_RUNNING_BYTES: usize = 16 << 20;
 
-/// Callers below their share can take either budget to this size, which is four of the largest requests. Running requests
-/// may take [more](Limits::max_running_bytes).
+/// Callers below their share can take either budget to this size, which is four of the largest
+/// requests. Running requests may take [more](Limits::max_running_bytes).
 const HARD_LIMIT_BYTES: usize = 64 << 20;
 
 /// What a waiting request needs beside its payload.
 const OVERHEAD_BYTES: usize = 256;
 
-/// A running request counts as at least this much, for the task that the program keeps for it. So 4,096 fit the budget.
+/// A running request counts as at least this much, for the task that the program keeps for it. So
+/// 4,096 fit the budget.
 const MIN_RUNNING_BYTES: usize = 4 << 10;
 
-/// During an overload, all lanes are checked this often. Among many callers, a lane's turn may come after its deadline.
+/// During an overload, all lanes are checked this often. Among many callers, a lane's turn may come
+/// after its deadline.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The most handler time that a series of quick requests gets in one turn. Other callers wait this much longer.
+/// The most handler time that a series of quick requests gets in one turn. Other callers wait this
+/// much longer.
 const MAX_TURN: Duration = Duration::from_millis(100);
 
 /// Why a request did not run.
@@ -48,8 +53,8 @@ const MAX_TURN: Duration = Duration::from_millis(100);
 pub enum Rejection {
     /// Its deadline has passed.
     Expired,
-    /// It has made way for a newer one, has waited for [`Limits::max_queue_time`], or would take too much memory. A handler
-    /// can also give this reason.
+    /// It has made way for a newer one, has waited for [`Limits::max_queue_time`], or would take
+    /// too much memory. A handler can also give this reason.
     Overloaded,
     /// The node would stop before the reply.
     Stopping,
@@ -64,7 +69,8 @@ pub struct Limits {
     pub max_running: Option<usize>,
     /// The longest time that a request waits in this queue.
     pub max_queue_time: Option<Duration>,
-    /// While the running requests beyond one for each thread hold this much, and at least 64 MiB, further ones are refused.
+    /// While the running requests beyond one for each thread hold this much, and at least 64 MiB,
+    /// further ones are refused.
     pub max_running_bytes: usize,
 }
 
@@ -104,7 +110,8 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Returns false if the request has hardly waited. The queue then need not learn of [`RunEnd::Withdrawn`].
+    /// Returns false if the request has hardly waited. The queue then need not learn of
+    /// [`RunEnd::Withdrawn`].
     pub fn has_waited(&self) -> bool {
         overload::has_waited(&self.timing, self.started_at)
     }
@@ -180,8 +187,8 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// Returns true if a request of this caller may enter. Its size does not matter, or small requests could keep a
-    /// large one out for ever.
+    /// Returns true if a request of this caller may enter. Its size does not matter, or small
+    /// requests could keep a large one out for ever.
     pub fn has_room_for(&self, caller: &NodeId) -> bool {
         if self.waiting.bytes < MAX_WAITING_BYTES {
             return true;
@@ -194,7 +201,8 @@ impl<T> Queue<T> {
         is_below_share && (self.waiting.bytes < HARD_LIMIT_BYTES || self.would_be_next(caller))
     }
 
-    /// Returns true if a request of this caller could start, while none of the waiting ones can. They may all depend on it.
+    /// Returns true if a request of this caller could start, while none of the waiting ones can.
+    /// They may all depend on it.
     fn would_be_next(&self, caller: &NodeId) -> bool {
         let may_start = self
             .lanes
@@ -218,7 +226,8 @@ impl<T> Queue<T> {
             return None;
         }
 
-        // A request with little time, such as one that has failed over, would expire unnoticed in the middle of its lane.
+        // A request with little time, such as one that has failed over, would expire unnoticed in
+        // the middle of its lane.
         let requests = &self.lanes.get(caller)?.requests;
         let delay = now - requests.get(self.running.requests)?.arrived_at;
         if now + delay >= timing.deadline {
@@ -329,13 +338,15 @@ impl<T> Queue<T> {
         self.release(&ticket);
     }
 
-    /// Notes that a request did not run after all, because it was withdrawn. Its caller keeps the turn.
+    /// Notes that a request did not run after all, because it was withdrawn. Its caller keeps the
+    /// turn.
     pub fn skip(&mut self, ticket: Ticket) {
         self.release(&ticket);
         self.keep_turn(&ticket.caller);
     }
 
-    /// Starts no requests of this caller until [`resume`](Self::resume), because its replies pile up.
+    /// Starts no requests of this caller until [`resume`](Self::resume), because its replies pile
+    /// up.
     pub fn pause(&mut self, caller: &NodeId) {
         self.open_lane(caller).pauses += 1;
         self.pauses += 1;
@@ -395,7 +406,8 @@ impl<T> Queue<T> {
             .any(|it| now >= it.timing.deadline)
     }
 
-    /// Returns true if the caller's lane begins with an expired request, as it does while all handlers hang.
+    /// Returns true if the caller's lane begins with an expired request, as it does while all
+    /// handlers hang.
     pub fn is_stuck(&self, now: Instant, caller: &NodeId) -> bool {
         self.first_of(caller)
             .is_some_and(|it| now >= it.timing.deadline)
@@ -497,7 +509,8 @@ impl<T> Queue<T> {
         None
     }
 
-    /// Refuses a caller's requests up to the first one that may run. Returns false if there is none.
+    /// Refuses a caller's requests up to the first one that may run. Returns false if there is
+    /// none.
     fn refuse_from_front(
         &mut self,
         now: Instant,

@@ -1,15 +1,17 @@
-//! Orders the replicas of a service by how soon they will probably answer, from what one caller has seen.
+//! Orders the replicas of a service by how soon they will probably answer, from what one caller has
+//! seen.
 //!
-//! The cost of a replica is its latency, times one more than the requests that it has in flight. The latency jumps to
-//! each peak and falls slowly (peak EWMA). A new replica is taken to need what the others need, plus its round trip. The
-//! latency of one that is not asked fades to the same value, so that each gets another try.
+//! The cost of a replica is its latency, times one more than the requests that it has in flight.
+//! The latency jumps to each peak and falls slowly (peak EWMA). A new replica is taken to need what
+//! the others need, plus its round trip. The latency of one that is not asked fades to the same
+//! value, so that each gets another try.
 //!
-//! One quick reply, such as a cache hit, must not attract a whole batch. So a busy replica counts as quicker than the median
-//! replica only as far as the mean of several replies shows.
+//! One quick reply, such as a cache hit, must not attract a whole batch. So a busy replica counts
+//! as quicker than the median replica only as far as the mean of several replies shows.
 //!
-//! A quick failure must not attract requests. So a replica that refuses or times out comes after the others during an
-//! exponential backoff, and then gets one request at a time until it has answered. An error of a handler may be the fault
-//! of the request, so it only doubles the cost.
+//! A quick failure must not attract requests. So a replica that refuses or times out comes after
+//! the others during an exponential backoff, and then gets one request at a time until it has
+//! answered. An error of a handler may be the fault of the request, so it only doubles the cost.
 
 use std::{
     collections::BTreeMap,
@@ -21,37 +23,42 @@ use crate::{names::NodeId, rng::Rng};
 /// At this many replicas, the half that was not asked for the longest time is forgotten.
 const MAX_REPLICAS: usize = 4_096;
 
-/// A replica that was not asked for this long is forgotten. All that was known about it has faded by then.
+/// A replica that was not asked for this long is forgotten. All that was known about it has faded
+/// by then.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 /// Differences below this latency are noise. The requests in flight decide then.
 const MIN_LATENCY: Duration = Duration::from_millis(1);
 
-/// No handler is taken to be quicker. This is far below [`MIN_LATENCY`], so that a round trip on a LAN stays noise too.
+/// No handler is taken to be quicker. This is far below [`MIN_LATENCY`], so that a round trip on a
+/// LAN stays noise too.
 const MIN_WORK: Duration = Duration::from_micros(10);
 
-/// Chance raises each cost by up to this part. So replicas that are about equal share the requests of a quiet caller, and
-/// callers do not all choose the same one.
+/// Chance raises each cost by up to this part. So replicas that are about equal share the requests
+/// of a quiet caller, and callers do not all choose the same one.
 const JITTER: f64 = 0.125;
 
-/// Errors double the cost at most this often. That outweighs any number of requests in flight at the other replicas, and
-/// fades within as many half-lives after a repair.
+/// Errors double the cost at most this often. That outweighs any number of requests in flight at
+/// the other replicas, and fades within as many half-lives after a repair.
 const MAX_DOUBLINGS: f64 = 16.0;
 
 /// What is known about a replica that is not asked loses half its weight in this time.
 const HALF_LIFE: Duration = Duration::from_secs(1);
 
-/// The mean latency covers about this many replies. One cache hit among them raises a replica's share of a batch by a seventh.
+/// The mean latency covers about this many replies. One cache hit among them raises a replica's
+/// share of a batch by a seventh.
 const MEAN_OF: u32 = 8;
 
-/// A replica is busy with this many requests in flight. Fewer are a cheap way to find out whether it has become quicker.
+/// A replica is busy with this many requests in flight. Fewer are a cheap way to find out whether
+/// it has become quicker.
 const BUSY: u32 = 2;
 
-/// A replica without a connection counts as if it had this many more requests in flight. So it is dialled only when the
-/// connected ones are busy or slow.
+/// A replica without a connection counts as if it had this many more requests in flight. So it is
+/// dialled only when the connected ones are busy or slow.
 const DIAL_COST: u32 = 2;
 
-/// The first backoff is short, because one refusal says little. The longest delays the return of a repaired replica.
+/// The first backoff is short, because one refusal says little. The longest delays the return of a
+/// repaired replica.
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(16);
 
@@ -235,8 +242,8 @@ struct Ranked<'a> {
     node: &'a NodeId,
 }
 
-/// Returns what the measured replicas need without their round trips. The mean is harmonic, so that one that hangs hardly
-/// counts.
+/// Returns what the measured replicas need without their round trips. The mean is harmonic, so that
+/// one that hangs hardly counts.
 fn typical_latency(candidates: &[Candidate<'_>], replicas: &[Replica]) -> Option<Duration> {
     let mut weights = 0.0;
     let mut speeds = 0.0;
@@ -250,7 +257,8 @@ fn typical_latency(candidates: &[Candidate<'_>], replicas: &[Replica]) -> Option
     Duration::try_from_secs_f64(weights / speeds).ok()
 }
 
-/// Returns the median of the mean latencies, the higher one of two, or zero if no replica has replied.
+/// Returns the median of the mean latencies, the higher one of two, or zero if no replica has
+/// replied.
 fn median_latency(replicas: &[Replica]) -> Duration {
     let mut means: Vec<Duration> = replicas
         .iter()
@@ -335,7 +343,8 @@ impl Replica {
         self.weight * self.latency.as_secs_f64() + (1.0 - self.weight) * assumed.as_secs_f64()
     }
 
-    /// Returns the lowest latency for which there is enough evidence. `median` stands in for the replies that are lacking.
+    /// Returns the lowest latency for which there is enough evidence. `median` stands in for the
+    /// replies that are lacking.
     fn proven_latency(&self, median: Duration) -> Duration {
         let sum = self.mean * self.replies + median * (MEAN_OF - self.replies);
         median.min(sum / MEAN_OF)

@@ -1,14 +1,14 @@
 //! Decides which stream of a connection sends next.
 //!
-//! The node's own traffic goes first. All other streams belong to *flows*, which get equal shares of the bytes by
-//! start-time fair queuing: the flow that has sent the least goes next. A flow that was idle has no credit for that
-//! time, but it goes before all busy ones. So a small request passes bulk data, and cannot starve it. The streams of one
-//! flow take turns.
+//! The node's own traffic goes first. All other streams belong to *flows*, which get equal shares
+//! of the bytes by start-time fair queuing: the flow that has sent the least goes next. A flow that
+//! was idle has no credit for that time, but it goes before all busy ones. So a small request
+//! passes bulk data, and cannot starve it. The streams of one flow take turns.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-/// The most flows that are remembered. That is more than 32 applications can use at a time, so only idle ones are
-/// forgotten.
+/// The most flows that are remembered. That is more than 32 applications can use at a time, so only
+/// idle ones are forgotten.
 const MAX_FLOWS: usize = 256;
 
 /// The traffic with which a stream shares its part of the connection.

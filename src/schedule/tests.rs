@@ -181,7 +181,8 @@ fn a_request_is_refused_at_the_limit_of_its_time_in_the_queue_and_not_before() {
     assert_eq!(queue.oldest_arrival(), Some(now + MS));
 }
 
-/// Offers a request of the largest size for each of a hundred callers, and returns how many were refused.
+/// Offers a request of the largest size for each of a hundred callers, and returns how many were
+/// refused.
 fn offer_largest(queue: &mut Queue<()>, has_free_thread: bool) -> usize {
     let now = Instant::now();
     let mut refused = Vec::new();
@@ -283,8 +284,9 @@ fn a_new_replica_of_a_very_quick_service_is_tried_although_it_has_a_round_trip()
     assert!((0..20).any(|_| replicas.order(now + MS, &candidates)[0] == nodes[1]));
 }
 
-/// Returns how many of 72 requests at once go to the first of `count` replicas. Each has taken 500 ms for `slow` requests,
-/// the others at least once. After `pause`, the first has taken 1 ms for `quick` requests.
+/// Returns how many of 72 requests at once go to the first of `count` replicas. Each has taken
+/// 500 ms for `slow` requests, the others at least once. After `pause`, the first has taken 1 ms
+/// for `quick` requests.
 fn share_of_batch(count: usize, slow: usize, pause: Duration, quick: usize) -> usize {
     let mut now = Instant::now();
     let mut replicas = Replicas::new(1);

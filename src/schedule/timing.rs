@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-/// A queue forgets an overload at the latest this many timeouts after the last evidence of it. If the overload lasts, new
-/// evidence then costs a few requests, so a shorter time would cost more of them.
+/// A queue forgets an overload at the latest this many timeouts after the last evidence of it. If
+/// the overload lasts, new evidence then costs a few requests, so a shorter time would cost more of
+/// them.
 pub(super) const RECOVERY_TIMEOUTS: u32 = 16;
 
 /// The time that a request has.

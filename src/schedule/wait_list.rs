@@ -1,7 +1,8 @@
 //! Gives room to the callers that wait for it in the order in which they came.
 //!
-//! A caller may take room only if enough is left for all that came before it. So a large message is not overtaken for
-//! ever by small ones. And while there is room for all, nobody has to wait until an earlier thread has woken up.
+//! A caller may take room only if enough is left for all that came before it. So a large message is
+//! not overtaken for ever by small ones. And while there is room for all, nobody has to wait until
+//! an earlier thread has woken up.
 
 use std::{
     cell::OnceCell,
@@ -9,11 +10,13 @@ use std::{
     sync::{Arc, Weak},
 };
 
-/// The place of one call in a [`WaitList`]. It costs nothing until the call has to wait. Dropping it gives the place up.
+/// The place of one call in a [`WaitList`]. It costs nothing until the call has to wait. Dropping
+/// it gives the place up.
 #[derive(Debug, Default)]
 pub(crate) struct Reservation(OnceCell<Arc<()>>);
 
-/// The calls that wait for room. Only those with the same key compete with each other. `W` is what wakes a call.
+/// The calls that wait for room. Only those with the same key compete with each other. `W` is what
+/// wakes a call.
 #[derive(Debug)]
 pub(crate) struct WaitList<K, W = ()> {
     waiters: VecDeque<Waiter<K, W>>,

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use super::Snapshot;
 use crate::observe::rows::{ClosedConnection, Side};
 
-/// The maximum number of closed connections that this node remembers. At this limit, a new entry replaces the
-/// oldest one.
+/// The maximum number of closed connections that this node remembers. At this limit, a new entry
+/// replaces the oldest one.
 const MAX_CLOSED: usize = 64;
 
 /// The closed connections, the oldest first.
@@ -15,8 +15,8 @@ pub(super) struct ClosedLog(VecDeque<ClosedConnection>);
 
 impl ClosedLog {
     fn push(&mut self, mut closed: ClosedConnection) {
-        // Failed handshakes with the same peer and the same reason share one row. Otherwise, they would soon
-        // replace all other rows.
+        // Failed handshakes with the same peer and the same reason share one row. Otherwise, they
+        // would soon replace all other rows.
         if let Some(index) = self.0.iter().position(|it| is_same_failure(it, &closed)) {
             closed.count += self.0[index].count;
             self.0.remove(index);
@@ -34,7 +34,8 @@ fn is_same_failure(a: &ClosedConnection, b: &ClosedConnection) -> bool {
     if a.up.is_some() || b.up.is_some() {
         return false;
     }
-    // The port counts only if this node dialled. Incoming handshakes come from a new port each time.
+    // The port counts only if this node dialled. Incoming handshakes come from a new port each
+    // time.
     if a.side == Side::Dialed && a.addr.port() != b.addr.port() {
         return false;
     }

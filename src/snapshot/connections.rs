@@ -21,8 +21,8 @@ impl Snapshot {
         self.links.write().insert(link.id, Arc::clone(link));
     }
 
-    /// Removes a connection from the published list. The reactor calls this function after the connection's
-    /// thread has ended, or when the node stops.
+    /// Removes a connection from the published list. The reactor calls this function after the
+    /// connection's thread has ended, or when the node stops.
     pub(crate) fn remove_link(&self, id: ConnectionId) {
         self.links.write().remove(&id);
     }
@@ -54,7 +54,8 @@ impl Snapshot {
         self.peers.read().clone()
     }
 
-    /// Notes that the last connection to a member was evicted. The note holds until the next connection.
+    /// Notes that the last connection to a member was evicted. The note holds until the next
+    /// connection.
     pub(crate) fn note_evicted(&self, node: &NodeId, past: History) {
         self.evicted.lock().insert(node.clone(), past);
     }
@@ -119,7 +120,8 @@ impl Snapshot {
     }
 }
 
-/// Fills in the fields of `info` about dialling the peer: the number of dials, the last error and the next dial.
+/// Fills in the fields of `info` about dialling the peer: the number of dials, the last error and
+/// the next dial.
 pub(crate) fn add_dials(info: &mut ConnectionInfo, peer: &PeerView, now: Instant) {
     let is_stable = info.up.is_some_and(|up| up >= mesh::STABLE_AFTER);
     info.dials = if is_stable { 0 } else { peer.dials };

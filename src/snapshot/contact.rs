@@ -73,13 +73,14 @@ impl Snapshot {
         published.standing.clone()
     }
 
-    /// Returns why a view of the state is incomplete, given what the reactor has `published` with it. A reactor that has
-    /// not run for a while could not take back its word.
+    /// Returns why a view of the state is incomplete, given what the reactor has `published` with
+    /// it. A reactor that has not run for a while could not take back its word.
     pub(crate) fn qualify(&self, published: Option<Incomplete>) -> Option<Incomplete> {
         published.or_else(|| self.standing().contact.err().map(Incomplete::NoContact))
     }
 
-    /// Returns why this node is out of contact, with the state of each seed or the missing members if they are the reason.
+    /// Returns why this node is out of contact, with the state of each seed or the missing members
+    /// if they are the reason.
     pub(crate) fn explain_no_contact(&self, why: NoContact) -> Vec<String> {
         let mut sentences = vec![why.to_string()];
         if matches!(why, NoContact::Joining | NoContact::NoSeedReached) {

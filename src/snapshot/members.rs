@@ -1,7 +1,8 @@
 //! The published table of members.
 //!
-//! The table has one [`Row`] for each known node. When the state of one node changes, the reactor replaces only that
-//! row. The reactor copies the whole table only if another thread is reading it at that moment.
+//! The table has one [`Row`] for each known node. When the state of one node changes, the reactor
+//! replaces only that row. The reactor copies the whole table only if another thread is reading it
+//! at that moment.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +16,8 @@ use crate::{
     observe::rows::{MemberCounts, MemberInfo, MemberStatus},
 };
 
-/// What this node publishes about one known node. `member` is set if that node is a member. `peer` is set if the mesh
-/// knows that node, whether it is connected or not.
+/// What this node publishes about one known node. `member` is set if that node is a member. `peer`
+/// is set if the mesh knows that node, whether it is connected or not.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) member: Option<MemberInfo>,
@@ -51,8 +52,9 @@ type Rows = BTreeMap<NodeId, Arc<Row>>;
 #[derive(Default)]
 pub(super) struct MemberTable {
     rows: Arc<Rows>,
-    /// The number of members that are alive, including this node. A thread that waits for `Ready::Members` needs this
-    /// number after every change, and should not have to count the rows each time.
+    /// The number of members that are alive, including this node. A thread that waits for
+    /// `Ready::Members` needs this number after every change, and should not have to count the rows
+    /// each time.
     alive: usize,
 }
 
@@ -104,7 +106,8 @@ impl Snapshot {
         self.row(node).is_some_and(|row| row.is_on_demand())
     }
 
-    /// Returns the process of `node` if it is this node, or a living member that is connected or would be dialled on demand.
+    /// Returns the process of `node` if it is this node, or a living member that is connected or
+    /// would be dialled on demand.
     pub(crate) fn reachable_process(&self, node: &NodeId) -> Option<BootId> {
         let row = self.row(node)?;
         let member = row.member.as_ref()?;
@@ -152,7 +155,8 @@ impl Snapshot {
                 member.apps = Some(apps);
             }
 
-            // These two know of a stop before the record does, and the record of an older member never says it.
+            // These two know of a stop before the record does, and the record of an older member
+            // never says it.
             let is_stopping = match connection {
                 Some(connection) => connection.is_peer_stopping(),
                 None => member.is_self && self.registry.is_stopping(),
@@ -178,7 +182,8 @@ impl Snapshot {
         counts
     }
 
-    /// Returns the members to which this node wants a connection but has none. Stops after the first `limit`.
+    /// Returns the members to which this node wants a connection but has none. Stops after the
+    /// first `limit`.
     pub(super) fn unconnected(&self, limit: usize) -> Vec<NodeId> {
         let peers = self.peers();
         let members = self.members.read();

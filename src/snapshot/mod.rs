@@ -1,8 +1,8 @@
 //! Stores what a node publishes about itself: members, connections, and whether the node is ready.
 //!
-//! The reactor writes copies of its state into a [`Snapshot`]. Other threads read these copies. So neither side has to
-//! wait for the other. This file has the fields, and wakes the threads that wait for a change. Each of the other files
-//! has the methods for one topic.
+//! The reactor writes copies of its state into a [`Snapshot`]. Other threads read these copies. So
+//! neither side has to wait for the other. This file has the fields, and wakes the threads that
+//! wait for a change. Each of the other files has the methods for one topic.
 
 mod closed;
 mod connections;
@@ -46,8 +46,8 @@ use crate::{
     transport::{Connection, History},
 };
 
-/// A waiting thread checks the published state at least this often, because some changes do not wake it. For example,
-/// no thread is woken when a member registers an application.
+/// A waiting thread checks the published state at least this often, because some changes do not
+/// wake it. For example, no thread is woken when a member registers an application.
 ///
 /// A thread that waits for a connection also repeats its request to the reactor at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -82,8 +82,8 @@ pub(crate) struct Snapshot {
     stage: Mutex<Stage>,
     /// Wakes waiting threads when the stage, a row or a connection in `peers` changes.
     changed: Condvar,
-    /// The number of notifications of `changed`. A waiting thread detects a change by comparing this
-    /// number with the value that it saw earlier.
+    /// The number of notifications of `changed`. A waiting thread detects a change by comparing
+    /// this number with the value that it saw earlier.
     changes: AtomicU64,
     members: RwLock<MemberTable>,
     view: RwLock<Option<View>>,
@@ -101,21 +101,23 @@ pub(crate) struct Snapshot {
     pub(crate) broadcast_at: Mutex<Option<Instant>>,
     totals: Mutex<Totals>,
     closed: Mutex<ClosedLog>,
-    /// The streams to this node itself that no application has taken, by application. The reactor reports them in its next
-    /// cycle. Nobody wakes it for that, so that many refusals make few events.
+    /// The streams to this node itself that no application has taken, by application. The reactor
+    /// reports them in its next cycle. Nobody wakes it for that, so that many refusals make few
+    /// events.
     pub(crate) refused_own_streams: Mutex<BTreeMap<Arc<str>, u64>>,
     /// The members that applications have asked to connect to, each with the time until which the
     /// connection is wanted. The reactor takes the entries and dials the members.
     asked: Mutex<BTreeMap<NodeId, Instant>>,
-    /// Wakes the reactor, so that it dials the members in `asked`. The reference is weak, because an application can
-    /// outlive the reactor, and must not keep the waker's file descriptor open.
+    /// Wakes the reactor, so that it dials the members in `asked`. The reference is weak, because
+    /// an application can outlive the reactor, and must not keep the waker's file descriptor open.
     pub(crate) reactor: OnceLock<Weak<Waker>>,
 }
 
 impl Snapshot {
     pub(crate) fn set_stage(&self, stage: Stage) {
         let mut current = self.stage.lock();
-        // `Failed` and `Stopped` are final. Otherwise, a late event could make a stopped node look started.
+        // `Failed` and `Stopped` are final. Otherwise, a late event could make a stopped node look
+        // started.
         if !matches!(*current, Stage::Failed(_) | Stage::Stopped) {
             *current = stage;
         }
@@ -146,8 +148,9 @@ impl Snapshot {
         self.changes.load(Relaxed)
     }
 
-    /// Checks `condition` now and after each change of the published state. Returns true as soon as it holds, and false
-    /// if it does not hold at `deadline`. Holds no lock while `condition` runs, which may take the locks of this module.
+    /// Checks `condition` now and after each change of the published state. Returns true as soon as
+    /// it holds, and false if it does not hold at `deadline`. Holds no lock while `condition` runs,
+    /// which may take the locks of this module.
     pub(crate) fn await_condition(
         &self,
         deadline: Instant,
@@ -166,11 +169,12 @@ impl Snapshot {
         }
     }
 
-    /// Waits until the published state changes, or until `deadline`. `seen` is the value of `changes` that the caller
-    /// last read. Can return early, so the caller must check its condition again.
+    /// Waits until the published state changes, or until `deadline`. `seen` is the value of
+    /// `changes` that the caller last read. Can return early, so the caller must check its
+    /// condition again.
     pub(crate) fn await_news(&self, seen: u64, deadline: Instant) {
-        // The caller may be waiting for a member to register an application. Such a change does not notify `changed`,
-        // so this thread sleeps for at most `POLL_INTERVAL`.
+        // The caller may be waiting for a member to register an application. Such a change does not
+        // notify `changed`, so this thread sleeps for at most `POLL_INTERVAL`.
         let until = deadline.min(now() + POLL_INTERVAL);
         let mut stage = self.stage.lock();
         if self.changes() == seen {

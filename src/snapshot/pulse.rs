@@ -1,14 +1,16 @@
 //! Tells other threads that the reactor hangs, for example in a logger whose pipe nobody reads.
 //!
-//! The time since the reactor's last cycle would not do: after a pause of the whole process, another thread can run first. So
-//! only the time counts in which other threads keep looking, and find the reactor in the same cycle. The HTTP server and the timer
-//! of the leases look whenever they wake.
+//! The time since the reactor's last cycle would not do: after a pause of the whole process,
+//! another thread can run first. So only the time counts in which other threads keep looking, and
+//! find the reactor in the same cycle. The HTTP server and the timer of the leases look whenever
+//! they wake.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// By then, the peers of a small cluster have declared the node dead. A thread that is only short of CPU time runs much sooner.
+/// By then, the peers of a small cluster have declared the node dead. A thread that is only short
+/// of CPU time runs much sooner.
 const HANGS_AFTER: Duration = Duration::from_secs(20);
 
 /// No more of the time between two looks counts, because the process may not have run.

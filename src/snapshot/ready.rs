@@ -17,28 +17,30 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ready {
-    /// The node has tried to join the cluster: a seed has answered, or all seeds have failed. After an answer, the node
-    /// has also waited a short time for the list of members. The node may be alone; [`InContact`](Self::InContact) is
-    /// the stricter condition.
+    /// The node has tried to join the cluster: a seed has answered, or all seeds have failed. After
+    /// an answer, the node has also waited a short time for the list of members. The node may be
+    /// alone; [`InContact`](Self::InContact) is the stricter condition.
     Started,
     /// The node is connected to at least this number of peers. In a cluster with more members than
-    /// [`max_connections`](crate::Builder::max_connections), a node keeps only a few connections, so use
-    /// [`Members`](Self::Members) or [`FullMesh`](Self::FullMesh) there.
+    /// [`max_connections`](crate::Builder::max_connections), a node keeps only a few connections,
+    /// so use [`Members`](Self::Members) or [`FullMesh`](Self::FullMesh) there.
     Peers(usize),
     /// At least this number of members is alive and not stopping, including this node.
     Members(usize),
-    /// The node has reached [`Started`](Self::Started), and is connected to every other member that is
-    /// alive. If the node has seeds, it must also be connected to at least one peer.
+    /// The node has reached [`Started`](Self::Started), and is connected to every other member that
+    /// is alive. If the node has seeds, it must also be connected to at least one peer.
     ///
-    /// In a cluster with more members than [`max_connections`](crate::Builder::max_connections), the
-    /// node does not wait for the members to which it connects only on demand.
+    /// In a cluster with more members than [`max_connections`](crate::Builder::max_connections),
+    /// the node does not wait for the members to which it connects only on demand.
     FullMesh,
-    /// The node is in contact with its cluster; see [`Node::contact`](crate::Node::contact). Wait for this before you
-    /// rely on the list of members. It does not mean that the node knows or reaches every member, so wait for a replica
-    /// with [`App::wait_for_members`](crate::App::wait_for_members).
+    /// The node is in contact with its cluster; see [`Node::contact`](crate::Node::contact). Wait
+    /// for this before you rely on the list of members. It does not mean that the node knows or
+    /// reaches every member, so wait for a replica with
+    /// [`App::wait_for_members`](crate::App::wait_for_members).
     InContact,
-    /// The node has got the members of its cluster, or is the first one. Unlike [`InContact`](Self::InContact), this
-    /// stays true when other members fail, so it suits a readiness probe.
+    /// The node has got the members of its cluster, or is the first one. Unlike
+    /// [`InContact`](Self::InContact), this stays true when other members fail, so it suits a
+    /// readiness probe.
     Joined,
 }
 
@@ -68,8 +70,9 @@ impl Snapshot {
         })
     }
 
-    /// Waits until this node can reach at least `count` members for which `is_wanted` returns true, and returns them.
-    /// `is_wanted` is application code and may call the node, so it must run without a lock.
+    /// Waits until this node can reach at least `count` members for which `is_wanted` returns true,
+    /// and returns them. `is_wanted` is application code and may call the node, so it must run
+    /// without a lock.
     pub(crate) fn wait_for(
         &self,
         count: usize,
@@ -110,7 +113,8 @@ impl Snapshot {
         })
     }
 
-    /// Waits until `condition` is true, and returns false at the timeout. Fails as soon as the node has stopped.
+    /// Waits until `condition` is true, and returns false at the timeout. Fails as soon as the node
+    /// has stopped.
     fn wait_until(
         &self,
         timeout: Duration,
@@ -136,8 +140,8 @@ impl Snapshot {
         }
     }
 
-    /// Returns true if the node has reached the state `ready`. This function runs after every change, so it must be
-    /// fast.
+    /// Returns true if the node has reached the state `ready`. This function runs after every
+    /// change, so it must be fast.
     fn has_reached(&self, ready: Ready) -> bool {
         let connected = self.peers.read().len();
         match ready {
@@ -153,7 +157,8 @@ impl Snapshot {
         }
     }
 
-    /// Counts the members that are alive and not stopping. That reads the whole list, so check `alive_count` first.
+    /// Counts the members that are alive and not stopping. That reads the whole list, so check
+    /// `alive_count` first.
     fn working_count(&self) -> usize {
         self.view()
             .iter()
@@ -188,7 +193,8 @@ impl Snapshot {
         missing
     }
 
-    /// Returns a sentence about the members to which this node connects only on demand, if there are any.
+    /// Returns a sentence about the members to which this node connects only on demand, if there
+    /// are any.
     fn why_not_more_peers(&self) -> Option<String> {
         let on_demand = self
             .rows()
@@ -206,8 +212,8 @@ impl Snapshot {
         ))
     }
 
-    /// If this node is joining the cluster or has no peer, returns one sentence about each seed, for an error message.
-    /// Otherwise, returns an empty list.
+    /// If this node is joining the cluster or has no peer, returns one sentence about each seed,
+    /// for an error message. Otherwise, returns an empty list.
     fn why_alone(&self) -> Vec<String> {
         let seeds = self.seeds();
         let is_alone = self.peers.read().is_empty() && !seeds.is_empty();
@@ -237,8 +243,8 @@ fn is_reachable(member: &MemberInfo) -> bool {
     member.can_take_work() && (member.connected || member.on_demand)
 }
 
-/// Describes the state of each seed in one sentence. The sentences explain why this node is still joining the cluster
-/// or has no peer.
+/// Describes the state of each seed in one sentence. The sentences explain why this node is still
+/// joining the cluster or has no peer.
 pub(crate) fn seeds_in_words(seeds: &[SeedInfo]) -> Vec<String> {
     if seeds.is_empty() {
         return vec!["the first join round is in progress".to_owned()];

@@ -1,5 +1,5 @@
-//! Finds the connection on which a call of an application travels. Waits for it if necessary, and asks the reactor to
-//! dial on-demand members.
+//! Finds the connection on which a call of an application travels. Waits for it if necessary, and
+//! asks the reactor to dial on-demand members.
 
 use std::{
     collections::BTreeMap,
@@ -49,10 +49,12 @@ impl Snapshot {
         *self.limits.lock() = limits;
     }
 
-    /// Calls `act` with the current connection to the peer `to`. If that connection ends or is replaced before it has
-    /// accepted what `act` sends, calls `act` again with the next connection.
+    /// Calls `act` with the current connection to the peer `to`. If that connection ends or is
+    /// replaced before it has accepted what `act` sends, calls `act` again with the next
+    /// connection.
     ///
-    /// If there is no connection, waits for one until `connect_by`. If `connect_by` is `None`, does not wait for one.
+    /// If there is no connection, waits for one until `connect_by`. If `connect_by` is `None`, does
+    /// not wait for one.
     pub(crate) fn on_current<T, E: From<SendErrorKind>>(
         &self,
         to: &NodeId,
@@ -64,7 +66,8 @@ impl Snapshot {
             .map_err(Unsent::into_error)
     }
 
-    /// Does the same as [`on_current`](Self::on_current) for a caller that treats a stopping member differently.
+    /// Does the same as [`on_current`](Self::on_current) for a caller that treats a stopping member
+    /// differently.
     pub(crate) fn offer_to_current<T, E: From<SendErrorKind>>(
         &self,
         to: &NodeId,
@@ -73,7 +76,8 @@ impl Snapshot {
         mut act: impl FnMut(&Arc<Connection>) -> Result<T, Rejected<E>>,
     ) -> Result<T, Unsent<E>> {
         let missing = loop {
-            // An inline handler must not wait for the connection: its own thread may be needed to establish it.
+            // An inline handler must not wait for the connection: its own thread may be needed to
+            // establish it.
             let connection = match connect_by {
                 Some(connect_by) if !must_not_wait() => self.await_connection(to, connect_by),
                 _ => self.connection(to),
@@ -104,8 +108,8 @@ impl Snapshot {
         Err(Unsent::Failed(missing.into()))
     }
 
-    /// Waits until this node no longer sends to `node` on the connection `current`. Returns `false` if it still does at
-    /// `deadline`.
+    /// Waits until this node no longer sends to `node` on the connection `current`. Returns `false`
+    /// if it still does at `deadline`.
     pub(crate) fn await_other(
         &self,
         node: &NodeId,
@@ -134,8 +138,9 @@ impl Snapshot {
         Err(self.missing_connection(to))
     }
 
-    /// Returns a connection to `to` that the reactor has chosen, but has not published yet. The peer's first
-    /// request can reach its handler that early, and an inline handler cannot wait for the reactor to send to the peer.
+    /// Returns a connection to `to` that the reactor has chosen, but has not published yet. The
+    /// peer's first request can reach its handler that early, and an inline handler cannot wait for
+    /// the reactor to send to the peer.
     fn just_established(&self, to: &NodeId) -> Option<Arc<Connection>> {
         self.links
             .read()
@@ -163,8 +168,8 @@ impl Snapshot {
         }
     }
 
-    /// Does the same as [`connection`](Self::connection). But if `to` has no connection and its status is alive or
-    /// suspect, this function waits for a connection until `deadline`.
+    /// Does the same as [`connection`](Self::connection). But if `to` has no connection and its
+    /// status is alive or suspect, this function waits for a connection until `deadline`.
     pub(crate) fn await_connection(
         &self,
         to: &NodeId,
@@ -173,7 +178,8 @@ impl Snapshot {
         if let Some(connection) = self.peer(to) {
             return Ok(connection);
         }
-        // A logger can send from the reactor's thread, which would have to make the connection or give the peer up.
+        // A logger can send from the reactor's thread, which would have to make the connection or
+        // give the peer up.
         if thread::current().name() == Some(REACTOR_THREAD) {
             return self.connection(to);
         }
@@ -193,8 +199,9 @@ impl Snapshot {
 
     /// Returns true if this node may still get a connection to `to` before `deadline`.
     ///
-    /// Also asks the reactor to dial `to`, once every `POLL_INTERVAL`. `ask_at` stores when to ask next. One dial may not
-    /// be enough, because a node with too many connections can close the new connection again.
+    /// Also asks the reactor to dial `to`, once every `POLL_INTERVAL`. `ask_at` stores when to ask
+    /// next. One dial may not be enough, because a node with too many connections can close the new
+    /// connection again.
     pub(crate) fn may_come(&self, to: &NodeId, deadline: Instant, ask_at: &mut Instant) -> bool {
         let now = now();
         if now >= *ask_at && now < deadline {
@@ -216,8 +223,8 @@ impl Snapshot {
             .is_some_and(|row| row.is_member(|member| member.status.is_here()))
     }
 
-    /// Returns true if a connection to the peer is likely to come: this node dials the peer on demand, or no connection
-    /// to it has failed.
+    /// Returns true if a connection to the peer is likely to come: this node dials the peer on
+    /// demand, or no connection to it has failed.
     pub(crate) fn expects_connection(&self, node: &NodeId) -> bool {
         self.row(node).is_some_and(|row| {
             row.is_on_demand() || row.peer.as_ref().is_some_and(|peer| !peer.is_failing)
@@ -232,13 +239,15 @@ impl Snapshot {
         })
     }
 
-    /// Returns true if `node` has no connection, because the last one was lost or a dial has failed.
+    /// Returns true if `node` has no connection, because the last one was lost or a dial has
+    /// failed.
     pub(crate) fn is_failing(&self, node: &NodeId) -> bool {
         self.row(node)
             .is_some_and(|row| row.peer.as_ref().is_some_and(|peer| peer.is_failing))
     }
 
-    /// Asks the reactor to dial `to`, if `to` is an on-demand member without a connection. Returns true in that case.
+    /// Asks the reactor to dial `to`, if `to` is an on-demand member without a connection. Returns
+    /// true in that case.
     pub(crate) fn ask(&self, to: &NodeId, timeout: Duration) -> bool {
         if self.peers.read().contains_key(to) || !self.is_on_demand(to) {
             return false;

@@ -1,6 +1,7 @@
 //! The published shared state: the map of this node, and the maps that the reactor has fetched.
 //!
-//! A [`View`] never changes. A writer copies it if a reader still has it, so a reader sees one moment without a lock.
+//! A [`View`] never changes. A writer copies it if a reader still has it, so a reader sees one
+//! moment without a lock.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -221,7 +222,8 @@ impl StateStore {
         self.change_own(me, &keys, |map| map.commit(edit))
     }
 
-    /// Raises the version of this node's map without a change. Returns true if the caller must wake the reactor.
+    /// Raises the version of this node's map without a change. Returns true if the caller must wake
+    /// the reactor.
     pub(crate) fn touch(&self, me: &NodeId) -> bool {
         self.change_own(me, &[], Map::touch)
     }
@@ -275,7 +277,8 @@ impl StateStore {
         inner.review_kept(now, fate_of);
     }
 
-    /// Drops the entries that watches have no more reason to keep. Returns the next end of a grace period.
+    /// Drops the entries that watches have no more reason to keep. Returns the next end of a grace
+    /// period.
     pub(crate) fn review_kept(
         &self,
         now: Instant,
@@ -288,8 +291,8 @@ impl StateStore {
         *self.progress.lock() = progress;
     }
 
-    /// Returns a channel that is ready now, after each change under `prefix`, and when the view becomes complete or
-    /// incomplete. It disconnects when the node stops.
+    /// Returns a channel that is ready now, after each change under `prefix`, and when the view
+    /// becomes complete or incomplete. It disconnects when the node stops.
     pub(crate) fn subscribe(&self, prefix: &str) -> (WatcherId, Receiver<()>) {
         let (sender, receiver) = crossbeam_channel::bounded(1);
         sender.try_send(()).expect("the channel is new");

@@ -9,8 +9,9 @@ use crate::{
     transport::{Connection, Counted},
 };
 
-/// The maximum number of peers with separate traffic counters. Living members go first, and all other peers share one set
-/// of counters. So a request for metrics takes only milliseconds, even in a large cluster.
+/// The maximum number of peers with separate traffic counters. Living members go first, and all
+/// other peers share one set of counters. So a request for metrics takes only milliseconds, even in
+/// a large cluster.
 const MAX_PEERS_COUNTED: usize = 1_000;
 
 /// The traffic of connections that have ended.
@@ -21,8 +22,8 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    /// Chooses the traffic counters for a new connection to `peer`. If there are too many separate ones, it takes the place
-    /// of a peer that `is_gone`, and otherwise gets the shared counters.
+    /// Chooses the traffic counters for a new connection to `peer`. If there are too many separate
+    /// ones, it takes the place of a peer that `is_gone`, and otherwise gets the shared counters.
     fn admit(&mut self, peer: &NodeId, is_gone: impl Fn(&NodeId) -> bool) -> Counted {
         if self.named.len() >= MAX_PEERS_COUNTED && !self.named.contains_key(peer) {
             let Some(gone) = self.named.keys().find(|other| is_gone(other)).cloned() else {
@@ -65,8 +66,8 @@ impl Snapshot {
         *connection.counted.lock() = totals.admit(peer, is_gone);
     }
 
-    /// Removes the traffic counters of a member that this node has forgotten, and adds their values to the shared
-    /// counters (`Totals::others`). Does nothing while the member is still connected.
+    /// Removes the traffic counters of a member that this node has forgotten, and adds their values
+    /// to the shared counters (`Totals::others`). Does nothing while the member is still connected.
     pub(crate) fn dismiss(&self, peer: &NodeId) {
         self.evicted.lock().remove(peer);
         if !self.peers.read().contains_key(peer) {
@@ -82,8 +83,8 @@ impl Snapshot {
         totals.add(before, &info);
     }
 
-    /// Returns the traffic counters of each peer that has its own (at most `MAX_PEERS_COUNTED` peers),
-    /// and the sum for all other peers. Never waits for a busy connection.
+    /// Returns the traffic counters of each peer that has its own (at most `MAX_PEERS_COUNTED`
+    /// peers), and the sum for all other peers. Never waits for a busy connection.
     pub(crate) fn peer_stats(&self) -> (BTreeMap<NodeId, PeerStats>, PeerStats) {
         let links = self.links();
         let infos: Vec<_> = links.iter().map(|link| link.info()).collect();
@@ -128,8 +129,8 @@ mod tests {
         }
         assert_eq!(totals.named.len(), MAX_PEERS_COUNTED);
         assert_eq!(totals.others.sent_bytes, 50);
-        // `add` counts the traffic of a connection that ended during its handshake (`Counted::Not`). It
-        // ignores traffic that is already in the totals (`Counted::Folded`).
+        // `add` counts the traffic of a connection that ended during its handshake
+        // (`Counted::Not`). It ignores traffic that is already in the totals (`Counted::Folded`).
         totals.add(Counted::Not, &carried(0, 1));
         totals.add(Counted::Not, &carried(99_999, 1));
         totals.add(Counted::Folded, &carried(0, 1_000));
@@ -137,8 +138,8 @@ mod tests {
         totals.dismiss(&id(0));
         totals.dismiss(&id(0));
         assert_eq!(totals.others.sent_bytes, 62);
-        // `dismiss` has removed the counters of one peer. So one new peer gets separate counters, and the
-        // next new peer gets the shared counters.
+        // `dismiss` has removed the counters of one peer. So one new peer gets separate counters,
+        // and the next new peer gets the shared counters.
         assert_eq!(
             totals.admit(&id(MAX_PEERS_COUNTED), |_| false),
             Counted::Peer

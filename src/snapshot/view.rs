@@ -1,10 +1,11 @@
 //! The list of members that the calls of applications share.
 //!
-//! A program asks for the members before each request, and building their list costs more than the request. So the
-//! first call after a change builds it, and the following ones use it again.
+//! A program asks for the members before each request, and building their list costs more than the
+//! request. So the first call after a change builds it, and the following ones use it again.
 //!
-//! Everything in the list except the round-trip times has a version, which rises under the same lock as the change. A
-//! call reads the versions before it builds the list. So whoever has seen a change never gets a list without it.
+//! Everything in the list except the round-trip times has a version, which rises under the same
+//! lock as the change. A call reads the versions before it builds the list. So whoever has seen a
+//! change never gets a list without it.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -14,7 +15,8 @@ use std::{
 use super::Snapshot;
 use crate::{names::NodeId, observe::rows::MemberInfo, sys::waker::now};
 
-/// Round-trip times change with every packet, so they have no version. They are averages, and may be this old.
+/// Round-trip times change with every packet, so they have no version. They are averages, and may
+/// be this old.
 const MAX_AGE: Duration = Duration::from_millis(100);
 
 pub(super) struct View {
@@ -65,7 +67,8 @@ impl Snapshot {
             .any(|it| it.node == *node && it.has_withdrawn())
     }
 
-    /// Makes the next call of [`view`](Self::view) build a new list. The caller holds the lock of what it changes.
+    /// Makes the next call of [`view`](Self::view) build a new list. The caller holds the lock of
+    /// what it changes.
     pub(super) fn invalidate_view(&self) {
         self.view_version.fetch_add(1, Relaxed);
     }

@@ -1,11 +1,12 @@
 //! Decides whether this node has the maps of all living members.
 //!
-//! A member's record announces whether it has a map, so this node knows what it lacks even if no peer offers it. A map
-//! that this node holds counts as stale if no peer could tell it of a change, or if a newer version fails to arrive.
-//! Otherwise, a newer version on offer is ordinary lag.
+//! A member's record announces whether it has a map, so this node knows what it lacks even if no
+//! peer offers it. A map that this node holds counts as stale if no peer could tell it of a change,
+//! or if a newer version fails to arrive. Otherwise, a newer version on offer is ordinary lag.
 //!
-//! Until its view is complete for the first time, a node is *catching up*, and also goes by the first offers of its
-//! peers. They name members that it has not heard of yet, and are all that it has about members that announce nothing.
+//! Until its view is complete for the first time, a node is *catching up*, and also goes by the
+//! first offers of its peers. They name members that it has not heard of yet, and are all that it
+//! has about members that announce nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,12 +19,12 @@ use crate::{
     observe::contact::{Incomplete, SomeNodes},
 };
 
-/// The time after which a map is stale if a newer version is on offer and does not arrive. The largest map takes less,
-/// even if the first peer that is asked fails.
+/// The time after which a map is stale if a newer version is on offer and does not arrive. The
+/// largest map takes less, even if the first peer that is asked fails.
 pub(super) const MAX_LAG: Duration = Duration::from_secs(10);
 
-/// A peer's first offers can arrive before its list of members. For this long, this node waits for their owners to
-/// become members. It cannot wait for ever, because it may have denied them.
+/// A peer's first offers can arrive before its list of members. For this long, this node waits for
+/// their owners to become members. It cannot wait for ever, because it may have denied them.
 pub(super) const STRANGER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -34,7 +35,8 @@ pub(super) struct CatchUp {
     /// Those of them that are not in the table of members.
     strangers: BTreeSet<NodeId>,
     strangers_until: Option<Instant>,
-    /// The members that announce nothing, and have yet to say on a connection whether they have a map.
+    /// The members that announce nothing, and have yet to say on a connection whether they have a
+    /// map.
     unlisted: BTreeSet<NodeId>,
 }
 
@@ -81,8 +83,9 @@ impl CatchUp {
 }
 
 impl Replicator {
-    /// Returns why this node's view may lack entries, or have stale ones. `members` is the reason why the table of
-    /// members is incomplete, if it is. The caller must have reported every change of that table.
+    /// Returns why this node's view may lack entries, or have stale ones. `members` is the reason
+    /// why the table of members is incomplete, if it is. The caller must have reported every change
+    /// of that table.
     pub fn incomplete(&mut self, members: Option<Incomplete>) -> Option<Incomplete> {
         if members.is_some() {
             return members;
@@ -110,7 +113,8 @@ impl Replicator {
         SomeNodes::of(catch_up.strangers.iter()).or_else(|| SomeNodes::of(catch_up.unlisted.iter()))
     }
 
-    /// Notes whether the view is incomplete for lack of the map of `node`. This node has been behind it `since` then.
+    /// Notes whether the view is incomplete for lack of the map of `node`. This node has been
+    /// behind it `since` then.
     pub(super) fn review(
         &mut self,
         now: Instant,
@@ -183,7 +187,8 @@ impl Replicator {
         announced.is_none() && self.has_heard_of(node, boot)
     }
 
-    /// Returns true if this node has once held a map of this process, or was offered one while it caught up.
+    /// Returns true if this node has once held a map of this process, or was offered one while it
+    /// caught up.
     fn has_heard_of(&self, node: &NodeId, boot: BootId) -> bool {
         let was_held = self.floors.get(node).is_some_and(|it| it.boot == boot);
         let was_offered = self

@@ -1,9 +1,9 @@
 //! Encodes the difference between two versions of a map, and rebuilds the newer version from it.
 //!
-//! A delta has the entries that were written after the old version, and the numbers of the old entries that remain.
-//! Every other old entry was removed or overwritten. So any node that has the new version can make a delta for any old
-//! version, without tombstones. The receiver compares its result with the hash that the owner has
-//! signed.
+//! A delta has the entries that were written after the old version, and the numbers of the old
+//! entries that remain. Every other old entry was removed or overwritten. So any node that has the
+//! new version can make a delta for any old version, without tombstones. The receiver compares its
+//! result with the hash that the owner has signed.
 
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
@@ -26,14 +26,16 @@ use crate::{
 /// The maximum size of an encoded [`Head`]. It leaves room for fields of later versions.
 const MAX_HEAD_BYTES: usize = 512;
 
-/// The maximum size of a delta with its values. The size of a map includes the framing of its entries.
+/// The maximum size of a delta with its values. The size of a map includes the framing of its
+/// entries.
 pub(super) const MAX_DELTA_BYTES: usize = MAX_STATE_BYTES + 1_024;
 
 /// The numbers of the fields [`Delta::kept`] and [`Delta::added`].
 const KEPT_TAG: u32 = 2;
 const ADDED_TAG: u32 = 3;
 
-/// The maximum size of an encoded [`Delta::kept`]: two numbers of at most ten bytes for each key, and their framing.
+/// The maximum size of an encoded [`Delta::kept`]: two numbers of at most ten bytes for each key,
+/// and their framing.
 const MAX_KEPT_BYTES: usize = 22 * MAX_STATE_KEYS;
 
 /// A version of a node's map, with the owner's signature.
@@ -86,11 +88,13 @@ impl Replica {
         pieces
     }
 
-    /// Applies a delta to `base`, which is a map of the same process. The caller must verify the signature.
+    /// Applies a delta to `base`, which is a map of the same process. The caller must verify the
+    /// signature.
     ///
     /// # Errors
     ///
-    /// [`DecodeError`] if the delta is malformed, exceeds a limit, or does not give the map that its head describes.
+    /// [`DecodeError`] if the delta is malformed, exceeds a limit, or does not give the map that
+    /// its head describes.
     pub fn from_delta(
         node: &NodeId,
         boot: BootId,
@@ -126,7 +130,8 @@ impl Replica {
             let value = values
                 .split_off(..added.value_bytes as usize)
                 .ok_or_else(|| wrong("value_bytes"))?;
-            // A slice of the whole delta would keep all of it in memory for as long as one entry lives.
+            // A slice of the whole delta would keep all of it in memory for as long as one entry
+            // lives.
             let value = Bytes::copy_from_slice(value);
             entries.push(Arc::new(Entry::new(added.number, &added.key, value)));
         }
@@ -150,7 +155,8 @@ fn wrong(field: &str) -> DecodeError {
     DecodeError::field("delta", field)
 }
 
-/// Checks the lengths of the lists in an encoded [`Delta`]. Decoded, their items can take twenty times their bytes.
+/// Checks the lengths of the lists in an encoded [`Delta`]. Decoded, their items can take twenty
+/// times their bytes.
 fn check_counts(mut delta: &[u8]) -> Result<(), DecodeError> {
     let mut kept_bytes = 0;
     let mut added = 0;
@@ -180,7 +186,8 @@ fn check_counts(mut delta: &[u8]) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// Returns runs in the form of [`Delta::kept`]. They cover `numbers`, and no other entry that the receiver has.
+/// Returns runs in the form of [`Delta::kept`]. They cover `numbers`, and no other entry that the
+/// receiver has.
 fn encode_runs(mut numbers: Vec<u64>, lost: &LostSince) -> Vec<u64> {
     numbers.sort_unstable();
     numbers.dedup();

@@ -1,12 +1,13 @@
 //! Decides from which peer this node fetches a map, and checks the answer.
 //!
-//! This node asks one peer at a time, the one that offers the highest version. An offer can be a lie, and a peer can
-//! crash. So if the answer is overdue, this node also asks the owner or the next peer, and takes what arrives first. A
-//! peer that does not deliver what it has offered is not asked for that map again for a while.
+//! This node asks one peer at a time, the one that offers the highest version. An offer can be a
+//! lie, and a peer can crash. So if the answer is overdue, this node also asks the owner or the
+//! next peer, and takes what arrives first. A peer that does not deliver what it has offered is not
+//! asked for that map again for a while.
 //!
-//! If this node's own line is slow, all answers are late, and further copies only make that worse. So
-//! an answer that arrives slowly postpones the fetches from the *other* peers. It never postpones its
-//! own, or a single slow peer would hold up what another one can deliver at once.
+//! If this node's own line is slow, all answers are late, and further copies only make that worse.
+//! So an answer that arrives slowly postpones the fetches from the *other* peers. It never
+//! postpones its own, or a single slow peer would hold up what another one can deliver at once.
 
 use std::{
     cmp::Reverse,
@@ -24,19 +25,20 @@ use crate::{
     wire::state::Fetch,
 };
 
-/// The time after which a small fetch is overdue. It doubles with each further peer that is asked for the same map, so
-/// that a slow network is not flooded with copies.
+/// The time after which a small fetch is overdue. It doubles with each further peer that is asked
+/// for the same map, so that a slow network is not flooded with copies.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_DOUBLINGS: u32 = 4;
 
-/// The extra time for each expected byte: 500 kB/s, which one window delivers at a round trip of 250 ms.
+/// The extra time for each expected byte: 500 kB/s, which one window delivers at a round trip of
+/// 250 ms.
 const TIME_PER_BYTE: Duration = Duration::from_micros(2);
 
 /// An answer that is still arriving after this time may be filling this node's line.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
-/// No fetch is postponed beyond this age, because two peers that trickle postpone each other. A line
-/// of 1 Mbit/s carries nearly 4 MB meanwhile.
+/// No fetch is postponed beyond this age, because two peers that trickle postpone each other. A
+/// line of 1 Mbit/s carries nearly 4 MB meanwhile.
 const MAX_POSTPONED: Duration = Duration::from_secs(30);
 
 /// A peer that offers a version which this node lacks.
@@ -58,7 +60,8 @@ impl Replicator {
         self.review(now, members, node, since);
     }
 
-    /// Does whatever the map of `node` needs now: drops it, fetches it, or plans the next look at it.
+    /// Does whatever the map of `node` needs now: drops it, fetches it, or plans the next look at
+    /// it.
     fn update_map(&mut self, now: Instant, members: &impl Members, node: &NodeId, since: Instant) {
         let Some(boot) = self.drop_if_gone(members, node) else {
             return;
@@ -92,7 +95,8 @@ impl Replicator {
         self.check_at = [self.check_at, check_at].into_iter().flatten().min();
     }
 
-    /// Returns true if some peer's next answers will make this node look at the map of `node` again.
+    /// Returns true if some peer's next answers will make this node look at the map of `node`
+    /// again.
     fn awaits_source(&self, node: &NodeId, boot: BootId) -> bool {
         self.links.values().any(|link| {
             link.source.fetch_of(node, boot).is_some() || link.source.waiting.contains(node)
@@ -156,7 +160,8 @@ impl Replicator {
 
         candidates.sort_by_key(|it| {
             let link = &self.links[&it.connection];
-            // Relays often fall silent together, and trying them in turn would keep a reachable owner waiting.
+            // Relays often fall silent together, and trying them in turn would keep a reachable
+            // owner waiting.
             let is_preferred = !open.is_empty() && link.peer == *node;
             (
                 Reverse(is_preferred),
@@ -186,7 +191,8 @@ impl Replicator {
         check_at
     }
 
-    /// Returns the time at which the answer is overdue. `overdue` other peers have been asked already.
+    /// Returns the time at which the answer is overdue. `overdue` other peers have been asked
+    /// already.
     fn fetch(&mut self, now: Instant, node: &NodeId, from: Candidate, overdue: usize) -> Instant {
         let base = match self.replicas.get(node) {
             Some(replica) => Arc::clone(&replica.map),
@@ -217,7 +223,8 @@ impl Replicator {
         overdue_at
     }
 
-    /// Postpones the fetches from other peers if the parts that have just arrived belong to a slow answer.
+    /// Postpones the fetches from other peers if the parts that have just arrived belong to a slow
+    /// answer.
     pub(super) fn postpone_beside(&mut self, now: Instant, connection: ConnectionId) {
         let asked_at = self.links[&connection].source.partial_answer_asked_at();
         if asked_at.is_none_or(|at| now < at + SLOW_AFTER) {
@@ -269,7 +276,8 @@ impl Replicator {
         }
     }
 
-    /// Stores a verified replica, unless this node has seen a newer one. Returns false if there is no room for it.
+    /// Stores a verified replica, unless this node has seen a newer one. Returns false if there is
+    /// no room for it.
     fn accept(&mut self, node: &NodeId, replica: Replica, signer: Signer) -> bool {
         if replica.map.version() < self.lowest_acceptable(node, replica.boot) {
             return true;

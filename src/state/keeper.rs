@@ -1,12 +1,12 @@
 //! Keeps, for one watch, the last entries of owners whose maps this node has dropped.
 //!
-//! Doubt is about one owner, and only delays the removal of that owner's entries. Whatever a map says that this node
-//! holds is reported at once. A kept entry stays for one of three reasons:
+//! Doubt is about one owner, and only delays the removal of that owner's entries. Whatever a map
+//! says that this node holds is reported at once. A kept entry stays for one of three reasons:
 //!
 //! - Its process has ended in good order or has a successor, and the *grace period* is not over.
 //! - The watch *keeps the missing*, and this node cannot tell what has become of the owner.
-//! - The watch keeps the missing, the owner is dead, and the watch would otherwise be empty. A service whose nodes all
-//!   seem dead may well be running, and its clients lose nothing by trying.
+//! - The watch keeps the missing, the owner is dead, and the watch would otherwise be empty. A
+//!   service whose nodes all seem dead may well be running, and its clients lose nothing by trying.
 
 use std::{
     collections::BTreeMap,
@@ -43,7 +43,8 @@ enum Verdict {
     Drop,
 }
 
-/// The kept entries of one watch. They are limited by the maps of the members that this node remembers.
+/// The kept entries of one watch. They are limited by the maps of the members that this node
+/// remembers.
 #[derive(Debug, Default)]
 pub struct Keeper {
     /// The keys that the watch follows begin with this.
@@ -96,7 +97,8 @@ impl Keeper {
         }
     }
 
-    /// Drops the entries that have no reason to stay, given the `maps` of this node. Returns true if there were any.
+    /// Drops the entries that have no reason to stay, given the `maps` of this node. Returns true
+    /// if there were any.
     pub fn review(
         &mut self,
         now: Instant,

@@ -1,7 +1,8 @@
 //! The entries of one node.
 //!
-//! The owner numbers its writes. An entry keeps the number of the write that has set it, and the version of the map is
-//! the number of the last write. A removal takes a number too, but leaves no tombstone.
+//! The owner numbers its writes. An entry keeps the number of the write that has set it, and the
+//! version of the map is the number of the last write. A removal takes a number too, but leaves no
+//! tombstone.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -13,20 +14,23 @@ use crate::{error::StateError, trust::sha256};
 /// The maximum length of a key of shared state, in bytes.
 pub const MAX_STATE_KEY_BYTES: usize = 256;
 
-/// The maximum number of keys in the shared state of one node. Each new version costs every member a pass over all
-/// keys, and this many take about a millisecond.
+/// The maximum number of keys in the shared state of one node. Each new version costs every member
+/// a pass over all keys, and this many take about a millisecond.
 pub const MAX_STATE_KEYS: usize = 4_096;
 
-/// The maximum size of the shared state of one node. Each entry counts as its key, its value and 128 bytes.
+/// The maximum size of the shared state of one node. Each entry counts as its key, its value and
+/// 128 bytes.
 ///
-/// Every member keeps a copy in memory, and checks a new one in a single step, which takes some milliseconds.
+/// Every member keeps a copy in memory, and checks a new one in a single step, which takes some
+/// milliseconds.
 pub const MAX_STATE_BYTES: usize = 2 << 20;
 
-/// What an entry counts towards [`MAX_STATE_BYTES`] beside its key and its value. It covers the entry's framing on the
-/// wire, and all nodes must agree on it.
+/// What an entry counts towards [`MAX_STATE_BYTES`] beside its key and its value. It covers the
+/// entry's framing on the wire, and all nodes must agree on it.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// The memory that an entry needs beyond that: its place in the tree, and what the allocator adds to four blocks.
+/// The memory that an entry needs beyond that: its place in the tree, and what the allocator adds
+/// to four blocks.
 const ENTRY_EXTRA_HEAP_BYTES: usize = 160;
 
 /// Returns the memory that a map of this size and number of keys takes at most.
@@ -72,7 +76,8 @@ pub struct Map {
     removals: Removals,
 }
 
-/// Changes that are checked and hashed. That is the slow part of a write, and needs no exclusive access to the map.
+/// Changes that are checked and hashed. That is the slow part of a write, and needs no exclusive
+/// access to the map.
 #[derive(Debug)]
 pub struct Edit {
     removed: Vec<Arc<str>>,
@@ -269,7 +274,8 @@ impl Map {
     }
 }
 
-/// Keys appear in logs and tables, and scripts read them line by line. So they have no control characters.
+/// Keys appear in logs and tables, and scripts read them line by line. So they have no control
+/// characters.
 pub(super) fn check_key(key: &str) -> Result<(), StateError> {
     if key.is_empty() || key.len() > MAX_STATE_KEY_BYTES || key.contains(char::is_control) {
         return Err(StateError::InvalidKey {

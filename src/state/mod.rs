@@ -1,20 +1,26 @@
-//! Replicates shared state: each node writes a map of its own, and holds a copy of the map of every living member.
+//! Replicates shared state: each node writes a map of its own, and holds a copy of the map of every
+//! living member.
 //!
-//! A map belongs to one process, and has one version number. The owner signs each version that it publishes. On every
-//! connection, a node *offers* the versions that it has, and *fetches* those that it lacks. The answer is a delta,
-//! from which the node rebuilds the whole version and checks it against the signature. So a version arrives whole or
-//! not at all, and it makes no difference whether it comes from the owner or from a relay.
+//! A map belongs to one process, and has one version number. The owner signs each version that it
+//! publishes. On every connection, a node *offers* the versions that it has, and *fetches* those
+//! that it lacks. The answer is a delta, from which the node rebuilds the whole version and checks
+//! it against the signature. So a version arrives whole or not at all, and it makes no difference
+//! whether it comes from the owner or from a relay.
 //!
-//! Membership decides which maps exist. A node drops a map as soon as its process is no living member, and keeps only
-//! the version number, the *floor*. If the member returns, the node fetches the map again, and accepts nothing older.
+//! Membership decides which maps exist. A node drops a map as soon as its process is no living
+//! member, and keeps only the version number, the *floor*. If the member returns, the node fetches
+//! the map again, and accepts nothing older.
 //!
-//! Connections are reliable and ordered, so nothing is repeated, and nothing is sent while nothing changes. A new
-//! connection begins with a full list of offers, which repairs whatever the old one has lost.
+//! Connections are reliable and ordered, so nothing is repeated, and nothing is sent while nothing
+//! changes. A new connection begins with a full list of offers, which repairs whatever the old one
+//! has lost.
 //!
-//! - `map` has the entries of one node, and `delta` the difference between two versions, which `removals` keeps small.
+//! - `map` has the entries of one node, and `delta` the difference between two versions, which
+//!   `removals` keeps small.
 //! - `source` has what a peer offers, and `fetching` chooses whom to ask.
 //! - `outgoing` packs the frames for a peer, and `relay` decides when offers are passed on.
-//! - `completeness` knows which maps this node lacks, and `keeper` what a watch shows in their place.
+//! - `completeness` knows which maps this node lacks, and `keeper` what a watch shows in their
+//!   place.
 //!
 //! This module has no socket, clock or key. The caller signs and verifies.
 
@@ -51,8 +57,8 @@ use crate::{
     wire::{record::Signed, state::StateFrame},
 };
 
-/// The maximum number of offers that this node keeps for a connection: twice the members of the largest cluster,
-/// because a withdrawal can come later than the offer for a new member.
+/// The maximum number of offers that this node keeps for a connection: twice the members of the
+/// largest cluster, because a withdrawal can come later than the offer for a new member.
 const MAX_OFFERS: usize = 2 * 16_384;
 
 /// The fingerprint of a certificate.
@@ -66,14 +72,15 @@ pub trait Members {
     /// Returns true if `node` is in the table of members, with any status.
     fn is_known(&self, node: &NodeId) -> bool;
 
-    /// Returns the version that the map of `node` has at least, by its record. 0 means that it has no map, and `None`
-    /// that its record does not say.
+    /// Returns the version that the map of `node` has at least, by its record. 0 means that it has
+    /// no map, and `None` that its record does not say.
     fn announced(&self, node: &NodeId) -> Option<u64>;
 
     /// Returns true if `node` has a connection that works, or is about to get one.
     fn expects_link(&self, node: &NodeId) -> bool;
 
-    /// Returns the certificate with which `node` has signed `head`, or `None` if the signature is invalid.
+    /// Returns the certificate with which `node` has signed `head`, or `None` if the signature is
+    /// invalid.
     fn verify(&mut self, node: &NodeId, head: &Signed) -> Option<Signer>;
 }
 
@@ -100,8 +107,8 @@ struct Link {
     /// True if this node keeps the peer connected, also while no application needs it.
     is_kept: bool,
     source: Source,
-    /// `None` until one of the two ends *opens* the link. On-demand connections stay unused, because their lists of
-    /// offers would cost more than the call for which they exist.
+    /// `None` until one of the two ends *opens* the link. On-demand connections stay unused,
+    /// because their lists of offers would cost more than the call for which they exist.
     outgoing: Option<Outgoing>,
 }
 
@@ -126,7 +133,8 @@ pub struct Counters {
     pub sent_bytes: u64,
     /// The bytes of all frames that were received.
     pub received_bytes: u64,
-    /// The offers, fetches and answers that were malformed, beyond a limit, or not signed by their owner.
+    /// The offers, fetches and answers that were malformed, beyond a limit, or not signed by their
+    /// owner.
     pub refused: u64,
 }
 
@@ -224,7 +232,8 @@ impl Replicator {
         }
     }
 
-    /// Tells whether this node keeps the peer of a connection connected. Ignores an unknown connection.
+    /// Tells whether this node keeps the peer of a connection connected. Ignores an unknown
+    /// connection.
     pub fn handle_kept(&mut self, connection: ConnectionId, is_kept: bool) {
         let Some(link) = self.links.get_mut(&connection) else {
             return;
@@ -259,7 +268,8 @@ impl Replicator {
         self.settle(now, members);
     }
 
-    /// Forgets a node that is no longer in the table of members. [`handle_member`](Self::handle_member) comes first.
+    /// Forgets a node that is no longer in the table of members.
+    /// [`handle_member`](Self::handle_member) comes first.
     pub fn forget(&mut self, node: &NodeId) {
         self.floors.remove(node);
         self.signers.remove(node);
@@ -268,8 +278,8 @@ impl Replicator {
         }
     }
 
-    /// Discards what certificates have signed that are no longer trusted, also the floors. The thief of a key could
-    /// otherwise leave a version behind that the owner never reaches.
+    /// Discards what certificates have signed that are no longer trusted, also the floors. The
+    /// thief of a key could otherwise leave a version behind that the owner never reaches.
     pub fn handle_distrust(
         &mut self,
         now: Instant,
@@ -326,7 +336,8 @@ impl Replicator {
                 catch_up.note_offer(now, members, &node, claim.version.boot);
             }
 
-            // In a full mesh, nearly all offers are old news, and each look at a node costs a pass over all links.
+            // In a full mesh, nearly all offers are old news, and each look at a node costs a pass
+            // over all links.
             let is_held = self.replicas.get(&node).is_some_and(|replica| {
                 offer.boot == replica.boot.0 && offer.version <= replica.map.version()
             });
@@ -438,7 +449,8 @@ impl Replicator {
         &self.omitted
     }
 
-    /// Returns, for each member that has a newer version, since when this node has been waiting for it.
+    /// Returns, for each member that has a newer version, since when this node has been waiting for
+    /// it.
     pub fn behind_since(&self) -> impl ExactSizeIterator<Item = Instant> {
         self.behind.values().map(|behind| behind.since)
     }
@@ -488,7 +500,8 @@ impl Replicator {
         }
     }
 
-    /// Notes that the map of another node was stored or dropped, after which this node holds `held_bytes`.
+    /// Notes that the map of another node was stored or dropped, after which this node holds
+    /// `held_bytes`.
     fn note_changed(&mut self, node: &NodeId, held_bytes: usize) {
         if held_bytes < self.held_bytes {
             self.unsettled.extend(self.omitted.iter().cloned());

@@ -1,7 +1,8 @@
 //! What waits to be sent on one connection, and how it is packed into frames.
 //!
-//! The queues hold names, not data. An offer and an answer are made from the newest version at the moment at which
-//! there is room for them. So a slow peer costs little memory, and skips the versions in between.
+//! The queues hold names, not data. An offer and an answer are made from the newest version at the
+//! moment at which there is room for them. So a slow peer costs little memory, and skips the
+//! versions in between.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -20,11 +21,12 @@ use crate::{
     },
 };
 
-/// The maximum number of frames that the peer has not acknowledged. The transport closes a connection whose control
-/// stream is flooded, and these frames take at most half of that limit.
+/// The maximum number of frames that the peer has not acknowledged. The transport closes a
+/// connection whose control stream is flooded, and these frames take at most half of that limit.
 pub const WINDOW: u32 = 16;
 
-/// The receiver acknowledges after half a window, so that frames still flow while the acknowledgement is in flight.
+/// The receiver acknowledges after half a window, so that frames still flow while the
+/// acknowledgement is in flight.
 const ACKNOWLEDGE_EVERY: u32 = WINDOW / 2;
 
 /// More than the largest offer or fetch needs, together with the frame's own fields.
@@ -42,7 +44,8 @@ pub(super) struct Outgoing {
     unoffered: BTreeSet<NodeId>,
     /// True if `unoffered` may be sent.
     is_released: bool,
-    /// The offers that are being sent. New changes wait in `unoffered`, so that they cannot starve these.
+    /// The offers that are being sent. New changes wait in `unoffered`, so that they cannot starve
+    /// these.
     offering: BTreeSet<NodeId>,
     is_first_list: bool,
     fetches: VecDeque<Fetch>,
@@ -70,7 +73,8 @@ impl Outgoing {
         }
     }
 
-    /// Notes that the peer needs a new offer for `node`. It is sent after the next [`release`](Self::release).
+    /// Notes that the peer needs a new offer for `node`. It is sent after the next
+    /// [`release`](Self::release).
     pub(super) fn note_changed(&mut self, node: &NodeId) {
         // Only a peer that has stopped acknowledging can collect more names than there are members.
         if self.unoffered.len() < MAX_OFFERS {
@@ -90,7 +94,8 @@ impl Outgoing {
         self.fetches.push_back(fetch);
     }
 
-    /// Returns the number of fetches that have not been sent yet, and that the peer therefore cannot answer.
+    /// Returns the number of fetches that have not been sent yet, and that the peer therefore
+    /// cannot answer.
     pub(super) fn unsent_fetches(&self) -> usize {
         self.fetches.len()
     }

@@ -1,11 +1,11 @@
 //! Decides when this node offers the maps of *other* nodes to its peers.
 //!
-//! In a full mesh, each member gets a new version from its owner. Further offers matter only to a member that cannot
-//! reach the owner, and sending them all at once would cost the square of the cluster's size. So they trickle, to one
-//! random peer at a time.
+//! In a full mesh, each member gets a new version from its owner. Further offers matter only to a
+//! member that cannot reach the owner, and sending them all at once would cost the square of the
+//! cluster's size. So they trickle, to one random peer at a time.
 //!
-//! In a large cluster, relays are the only way. There, a node offers a new version at once to the members that it keeps
-//! connected, which are at most eight.
+//! In a large cluster, relays are the only way. There, a node offers a new version at once to the
+//! members that it keeps connected, which are at most eight.
 
 use std::{
     collections::BTreeMap,
@@ -15,11 +15,12 @@ use std::{
 use super::Link;
 use crate::{names::ConnectionId, rng::Rng};
 
-/// The time between two peers that get the trickle. All other members trickle too, so a member that cannot reach the
-/// owner hears of a version after about this time.
+/// The time between two peers that get the trickle. All other members trickle too, so a member that
+/// cannot reach the owner hears of a version after about this time.
 const TRICKLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The minimum time between two rounds of offers in a large cluster. If many nodes write, their offers share frames.
+/// The minimum time between two rounds of offers in a large cluster. If many nodes write, their
+/// offers share frames.
 const FLOOD_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A step that runs when it is wanted, but not more often than once in an interval.

@@ -1,12 +1,13 @@
 //! Remembers which entries a map has lost lately, so that a delta need not list all the others.
 //!
-//! A delta names the entries that remain, as runs of their numbers. After much churn, nearly every number is a run by
-//! itself. But a run may also span numbers that the receiver cannot have, because they were gone before its version.
+//! A delta names the entries that remain, as runs of their numbers. After much churn, nearly every
+//! number is a run by itself. But a run may also span numbers that the receiver cannot have,
+//! because they were gone before its version.
 
 use std::{collections::VecDeque, sync::Arc};
 
-/// A map remembers one step or one number for so many of its keys. A receiver that is further behind gets the exact
-/// runs, which then cost at most 16 bytes for each change that it has missed.
+/// A map remembers one step or one number for so many of its keys. A receiver that is further
+/// behind gets the exact runs, which then cost at most 16 bytes for each change that it has missed.
 const KEYS_PER_ITEM: usize = 8;
 
 /// One change from a version of the map to the next that this node has had.
@@ -58,7 +59,8 @@ impl Removals {
     }
 }
 
-/// All entries that a map has lost since it had `version`. The receiver of a delta has that version or a later one.
+/// All entries that a map has lost since it had `version`. The receiver of a delta has that version
+/// or a later one.
 #[derive(Debug, Default)]
 pub(super) struct LostSince {
     version: u64,

@@ -1,4 +1,5 @@
-//! A peer as a source of maps: what it has offered on one connection, and what this node is fetching from it.
+//! A peer as a source of maps: what it has offered on one connection, and what this node is
+//! fetching from it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -20,15 +21,16 @@ use crate::{
 /// The maximum number of open fetches on a connection. So many small maps fill a few frames.
 pub(super) const MAX_FETCHES: usize = 32;
 
-/// No further fetch begins on a connection while this many bytes are expected on it. That is twice its window, and
-/// spreads large maps over several peers.
+/// No further fetch begins on a connection while this many bytes are expected on it. That is twice
+/// its window, and spreads large maps over several peers.
 const MAX_EXPECTED_BYTES: usize = 256 << 10;
 
-/// The pause before a peer is asked again for a map that it has failed to deliver. It doubles with each failure.
+/// The pause before a peer is asked again for a map that it has failed to deliver. It doubles with
+/// each failure.
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 
-/// The longest pause is 16 s, several timeouts of a fetch. So peers that lie in turns cannot keep an honest one from
-/// being asked.
+/// The longest pause is 16 s, several timeouts of a fetch. So peers that lie in turns cannot keep
+/// an honest one from being asked.
 const MAX_DOUBLINGS: u32 = 6;
 
 /// What a peer says that it has of one node. Nothing proves it.
@@ -36,7 +38,8 @@ const MAX_DOUBLINGS: u32 = 6;
 pub(super) struct Claim {
     pub(super) version: Version,
     pub(super) bytes: usize,
-    /// What the map would count against this node's capacity. A peer of an earlier release understates it.
+    /// What the map would count against this node's capacity. A peer of an earlier release
+    /// understates it.
     pub(super) heap_bytes: usize,
     /// The version number in the peer's first list of offers, or 0.
     pub(super) first_number: u64,
@@ -81,7 +84,8 @@ impl Source {
         self.claims.get(node)
     }
 
-    /// Notes an offer, and returns its node. Returns `None` if the offer is malformed, or one too many.
+    /// Notes an offer, and returns its node. Returns `None` if the offer is malformed, or one too
+    /// many.
     pub(super) fn handle_offer(&mut self, offer: &Offer) -> Option<NodeId> {
         let node = NodeId::new(&offer.node).ok()?;
         if offer.version == 0 {

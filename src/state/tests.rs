@@ -1,5 +1,5 @@
-//! Tests of maps and deltas, and transcripts of a replicator with hand-made peers. `tests/kit/src/worlds/state` plays
-//! whole clusters.
+//! Tests of maps and deltas, and transcripts of a replicator with hand-made peers.
+//! `tests/kit/src/worlds/state` plays whole clusters.
 
 #![expect(clippy::disallowed_methods, reason = "virtual time begins somewhere")]
 
@@ -114,7 +114,8 @@ fn a_run_spans_no_number_that_was_given_out_during_a_step() {
     let mut removals = removals::Removals::default();
     removals.push(5, Vec::new(), 1_000);
 
-    // A relay can skip versions. So the entry 6 may have come and gone unseen, while the receiver has it.
+    // A relay can skip versions. So the entry 6 may have come and gone unseen, while the receiver
+    // has it.
     let lost = removals.since(6);
 
     assert!(lost.is_empty_between(2, 6));

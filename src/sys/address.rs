@@ -1,5 +1,5 @@
-//! Finds the IP address at which other hosts can reach this host. The address cannot always be configured in advance: a
-//! container, for example, gets its address only when it starts.
+//! Finds the IP address at which other hosts can reach this host. The address cannot always be
+//! configured in advance: a container, for example, gets its address only when it starts.
 
 use std::{
     io,
@@ -15,8 +15,8 @@ const FAR_AWAY: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
 ];
 
-/// Returns the unspecified address with port 0, in the IP version of `peer`. If a socket binds to it, the system
-/// chooses the address and the port.
+/// Returns the unspecified address with port 0, in the IP version of `peer`. If a socket binds to
+/// it, the system chooses the address and the port.
 pub(super) fn any_like(peer: SocketAddr) -> SocketAddr {
     match peer {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
@@ -36,8 +36,8 @@ pub fn connected_from(source: IpAddr, peer: SocketAddr) -> io::Result<UdpSocket>
     Ok(socket)
 }
 
-/// Returns the address of `bind` if a node can send to `peer` from there, and the system would not do so by itself.
-/// `routed` is the source that the system chooses, if it has a route.
+/// Returns the address of `bind` if a node can send to `peer` from there, and the system would not
+/// do so by itself. `routed` is the source that the system chooses, if it has a route.
 pub(crate) fn bound_source(bind: IpAddr, routed: Option<IpAddr>, peer: IpAddr) -> Option<IpAddr> {
     let bind = bind.to_canonical();
     if !is_routable(bind) || !is_routable(peer) || bind.is_ipv4() != peer.is_ipv4() {
@@ -55,9 +55,9 @@ fn is_routable(ip: IpAddr) -> bool {
     !ip.is_unspecified() && !ip.is_loopback() && !is_link_local
 }
 
-/// Returns the address from which this host sends to `peer`. Returns `None` if there is no route, or if other hosts
-/// cannot use the address, because it is a loopback address or an IPv6 link-local address. Instead of a temporary IPv6
-/// address, returns the stable one.
+/// Returns the address from which this host sends to `peer`. Returns `None` if there is no route,
+/// or if other hosts cannot use the address, because it is a loopback address or an IPv6 link-local
+/// address. Instead of a temporary IPv6 address, returns the stable one.
 pub(crate) fn towards(peer: SocketAddr) -> Option<IpAddr> {
     let socket = connected(peer).ok()?;
     match socket.local_addr().ok()?.ip() {
@@ -68,9 +68,10 @@ pub(crate) fn towards(peer: SocketAddr) -> Option<IpAddr> {
     }
 }
 
-/// Returns the address at which other hosts most likely reach a socket that is bound to `any`, an unspecified address.
-/// The result is the source address of the first usable route: the routes to the seeds come first, then the default
-/// route, and then the other routes. Without a usable route, the result is the loopback address.
+/// Returns the address at which other hosts most likely reach a socket that is bound to `any`, an
+/// unspecified address. The result is the source address of the first usable route: the routes to
+/// the seeds come first, then the default route, and then the other routes. Without a usable route,
+/// the result is the loopback address.
 pub(crate) fn guess(any: IpAddr, seeds: &[String]) -> IpAddr {
     let seeds = seeds.iter().filter_map(|seed| seed.parse().ok());
     let far_away = FAR_AWAY.map(|ip| SocketAddr::new(ip, 9));
@@ -82,8 +83,9 @@ pub(crate) fn guess(any: IpAddr, seeds: &[String]) -> IpAddr {
         .unwrap_or_else(|| Ipv4Addr::LOCALHOST.into())
 }
 
-/// Returns an address in each IPv4 network to which this host has a route. `guess` needs them for a host without a
-/// default route, such as a host without internet access. The networks inside this host come last.
+/// Returns an address in each IPv4 network to which this host has a route. `guess` needs them for a
+/// host without a default route, such as a host without internet access. The networks inside this
+/// host come last.
 fn networks() -> impl Iterator<Item = SocketAddr> {
     let mut routes = interfaces::routes();
     routes.sort_by_key(interfaces::Route::is_host_only);

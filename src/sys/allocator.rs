@@ -1,7 +1,8 @@
 //! Makes the allocator of the program give large blocks back to the system.
 
-/// glibc raises its threshold for `mmap` to the largest block that was freed. Each thread's arena then keeps such a block, so a
-/// node would hold a large request for each peer for ever. This function fixes the threshold, unless the user tunes glibc.
+/// glibc raises its threshold for `mmap` to the largest block that was freed. Each thread's arena
+/// then keeps such a block, so a node would hold a large request for each peer for ever. This
+/// function fixes the threshold, unless the user tunes glibc.
 ///
 /// This affects the whole process, so only the program calls it, before it starts a thread.
 pub fn return_large_blocks() {
@@ -18,7 +19,8 @@ pub fn return_large_blocks() {
             return;
         }
 
-        // glibc itself keeps the threshold for trimming at twice the other, but not once one of them is set.
+        // glibc itself keeps the threshold for trimming at twice the other, but not once one of
+        // them is set.
         let mebibyte = 1 << 20;
         for (option, bytes) in [
             (libc::M_MMAP_THRESHOLD, mebibyte),

@@ -29,9 +29,10 @@ fn main() -> io::Result<()> {
     println!("cargo::rustc-cfg=refuse_openssl");
     println!("cargo::rustc-env=NODOSUM_OPENSSL_MESSAGE={message}");
 
-    // Cargo puts this directory before those of the system on the search path of each program that links nodosum. The
-    // files are linker scripts that ask for a missing file, whose name is the message. Linkers that know no scripts
-    // print only the path, so that says the most important thing too.
+    // Cargo puts this directory before those of the system on the search path of each program that
+    // links nodosum. The files are linker scripts that ask for a missing file, whose name is the
+    // message. Linkers that know no scripts print only the path, so that says the most important
+    // thing too.
     let decoys = directory("OUT_DIR")?.join("OpenSSL-clashes-with-BoringSSL-of-nodosum");
     fs::create_dir_all(&decoys)?;
     for name in SHARED_LIBRARIES {

@@ -1,7 +1,7 @@
 //! The clocks by which leases expire.
 //!
-//! `Instant` does not suit them, because it stops while a Linux or macOS host is suspended. A holder would wake up and
-//! still trust a lease that the others have long given away.
+//! `Instant` does not suit them, because it stops while a Linux or macOS host is suspended. A
+//! holder would wake up and still trust a lease that the others have long given away.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ pub fn uptime() -> Duration {
     read(ClockId::Monotonic)
 }
 
-/// Returns the time since this host booted, including the time in which it was suspended. It advances in steps of up
-/// to 16 ms.
+/// Returns the time since this host booted, including the time in which it was suspended. It
+/// advances in steps of up to 16 ms.
 #[cfg(windows)]
 #[expect(unsafe_code, reason = "GetTickCount64 has no safe wrapper")]
 pub fn uptime() -> Duration {

@@ -14,15 +14,16 @@ unsafe extern "C" {
     static mut environ: *mut *mut c_char;
 }
 
-/// Overwrites the values of the variables whose names begin with one of `prefixes`, without making a copy. Returns
-/// false, and changes nothing, if the process may have another thread.
+/// Overwrites the values of the variables whose names begin with one of `prefixes`, without making
+/// a copy. Returns false, and changes nothing, if the process may have another thread.
 pub fn blank_variables(prefixes: &[&str]) -> bool {
     if threads::in_process() != Some(1) {
         return false;
     }
 
-    // SAFETY: No other thread uses the environment. It is null, or a list of C strings that ends with a null pointer.
-    // The kernel and `setenv` put these strings into writable memory, and only bytes before their end change.
+    // SAFETY: No other thread uses the environment. It is null, or a list of C strings that ends
+    // with a null pointer. The kernel and `setenv` put these strings into writable memory, and only
+    // bytes before their end change.
     unsafe {
         let mut entry = environ;
         while !entry.is_null() && !(*entry).is_null() {

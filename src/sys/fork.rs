@@ -1,11 +1,13 @@
 //! Keeps a forked child away from the nodes of its parent.
 //!
-//! A child has copies of their sockets, keys and locks, but none of their threads. What it sent would pass for the parent's,
-//! and a lock that one of those threads held stays locked for ever. That includes locks of the whole process, inside TLS
-//! and `parking_lot`, so a new node could hang there too.
+//! A child has copies of their sockets, keys and locks, but none of their threads. What it sent
+//! would pass for the parent's, and a lock that one of those threads held stays locked for ever.
+//! That includes locks of the whole process, inside TLS and `parking_lot`, so a new node could hang
+//! there too.
 //!
-//! So no node works in the child of a process that had one, and a single flag says so. Each handle asks [`refuses`] before
-//! it touches what it shares with its node, and [`is_child`] before it cleans up.
+//! So no node works in the child of a process that had one, and a single flag says so. Each handle
+//! asks [`refuses`] before it touches what it shares with its node, and [`is_child`] before it
+//! cleans up.
 
 use std::{
     fmt,
@@ -64,7 +66,8 @@ fn watch_forks() {
     }
 
     REGISTER.call_once(|| {
-        // SAFETY: The handler touches only atomics, which is allowed in the child of a process with several threads.
+        // SAFETY: The handler touches only atomics, which is allowed in the child of a process with
+        // several threads.
         let code = unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
         assert_eq!(code, 0, "there is no memory for a handler of `fork`");
     });
@@ -73,13 +76,15 @@ fn watch_forks() {
 #[cfg(not(unix))]
 fn watch_forks() {}
 
-/// Returns true if this process, or an ancestor with the same program, was forked while a [`Claim`] existed.
+/// Returns true if this process, or an ancestor with the same program, was forked while a [`Claim`]
+/// existed.
 #[inline]
 pub(crate) fn is_child() -> bool {
     IS_CHILD.load(Relaxed)
 }
 
-/// Does the same as [`is_child`], for a call of the program. The log reports the first one that is refused.
+/// Does the same as [`is_child`], for a call of the program. The log reports the first one that is
+/// refused.
 #[inline]
 pub(crate) fn refuses() -> bool {
     if !is_child() {
@@ -103,17 +108,20 @@ fn log_once() {
     }
 }
 
-/// Returns `usual`, the text of an error about a node that has stopped, unless a fork is the reason.
+/// Returns `usual`, the text of an error about a node that has stopped, unless a fork is the
+/// reason.
 pub(crate) fn explain_or(usual: &'static str) -> &'static str {
     if is_child() { EXPLANATION } else { usual }
 }
 
-/// Ends a child that returns from a handler. It would otherwise go on with the work of its parent's thread.
+/// Ends a child that returns from a handler. It would otherwise go on with the work of its parent's
+/// thread.
 #[cfg(unix)]
 #[cold]
 #[expect(unsafe_code, reason = "this function has no safe wrapper")]
 pub(super) fn exit_child(code: i32) -> ! {
-    // SAFETY: `_exit` has no preconditions. Unlike `exit`, it runs no code that could need a lock of the parent's threads.
+    // SAFETY: `_exit` has no preconditions. Unlike `exit`, it runs no code that could need a lock
+    // of the parent's threads.
     unsafe { libc::_exit(code) }
 }
 
@@ -166,8 +174,8 @@ impl<T> Drop for ParentOwned<T> {
     }
 }
 
-/// The channel of a handle. A [child](is_child) gets a disconnected one in its place, because it has no sender, and what waits
-/// in the channel is the parent's.
+/// The channel of a handle. A [child](is_child) gets a disconnected one in its place, because it
+/// has no sender, and what waits in the channel is the parent's.
 pub(crate) struct ParentReceiver<T> {
     receiver: ParentOwned<Receiver<T>>,
     disconnected: OnceLock<Receiver<T>>,

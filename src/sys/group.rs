@@ -1,5 +1,6 @@
-//! Reads the limits of this process's control group (cgroup). Containers and systemd services get their limits in this
-//! way. The limits of all parent groups apply too, such as those of a systemd slice or a Kubernetes pod.
+//! Reads the limits of this process's control group (cgroup). Containers and systemd services get
+//! their limits in this way. The limits of all parent groups apply too, such as those of a systemd
+//! slice or a Kubernetes pod.
 
 use std::{
     fs,
@@ -8,20 +9,21 @@ use std::{
 
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// Returns the content of a file of this process's control group. `controller` matters only with cgroup v1, where each
-/// controller has a folder of its own.
+/// Returns the content of a file of this process's control group. `controller` matters only with
+/// cgroup v1, where each controller has a folder of its own.
 pub fn read(controller: &str, file: &str) -> Option<String> {
     read_with_parents(controller, file).into_iter().next()
 }
 
-/// Returns the content of a file in this process's control group and in each of its parents, the innermost first.
+/// Returns the content of a file in this process's control group and in each of its parents, the
+/// innermost first.
 pub fn read_with_parents(controller: &str, file: &str) -> Vec<String> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     read_under(Path::new(ROOT), &groups, controller, file)
 }
 
-/// Returns the lowest number that a file has in this process's control group and its parents. Returns `None` if no
-/// group has a limit.
+/// Returns the lowest number that a file has in this process's control group and its parents.
+/// Returns `None` if no group has a limit.
 pub fn limit(controller: &str, file: &str) -> Option<u64> {
     lowest(&read_with_parents(controller, file))
 }
@@ -62,7 +64,8 @@ fn read_under(root: &Path, groups: &str, controller: &str, file: &str) -> Vec<St
             continue;
         };
 
-        // The last ancestor is the mount point. A container can have its own group there, whatever `path` says.
+        // The last ancestor is the mount point. A container can have its own group there, whatever
+        // `path` says.
         let group = Path::new(path.trim_start_matches('/'));
         folders.extend(group.ancestors().map(|folder| mount.join(folder)));
     }

@@ -6,7 +6,8 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-/// How the tools for containers and virtual machines name the networks that they create inside a host.
+/// How the tools for containers and virtual machines name the networks that they create inside a
+/// host.
 const HOST_ONLY_PREFIXES: [&str; 9] = [
     "docker", "podman", "cni", "nerdctl", "virbr", "lxcbr", "lxdbr", "incusbr", "vboxnet",
 ];
@@ -54,7 +55,8 @@ fn parse_route(line: &str) -> Option<Route> {
     Some(route)
 }
 
-/// Reads an address of `/proc/net/route`, which prints the four bytes as a number in the host's byte order.
+/// Reads an address of `/proc/net/route`, which prints the four bytes as a number in the host's
+/// byte order.
 fn parse_ipv4(digits: &str) -> Option<Ipv4Addr> {
     let number = u32::from_str_radix(digits, 16).ok()?;
     Some(number.to_ne_bytes().into())
@@ -77,8 +79,8 @@ fn parse_ipv6_entry(line: &str) -> Option<Ipv6Entry> {
     })
 }
 
-/// Returns whether the local address `ip` belongs to a network inside this host, such as `docker0`. Other hosts usually
-/// cannot reach such an address, or have the same one.
+/// Returns whether the local address `ip` belongs to a network inside this host, such as `docker0`.
+/// Other hosts usually cannot reach such an address, or have the same one.
 pub(crate) fn is_host_only(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => routes()
@@ -93,7 +95,8 @@ pub(crate) fn is_host_only(ip: IpAddr) -> bool {
 }
 
 fn is_host_only_name(interface: &str) -> bool {
-    // Docker names further networks after their id. Other bridges, such as `br-lan`, lead out of the host.
+    // Docker names further networks after their id. Other bridges, such as `br-lan`, lead out of
+    // the host.
     if let Some(id) = interface.strip_prefix("br-") {
         return id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
     }
@@ -102,8 +105,9 @@ fn is_host_only_name(interface: &str) -> bool {
         .any(|prefix| interface.starts_with(prefix))
 }
 
-/// Returns a stable address in the same network if the local address `ip` is a temporary one, and otherwise `ip`. Linux
-/// prefers temporary addresses as the source, but replaces them every day (RFC 8981).
+/// Returns a stable address in the same network if the local address `ip` is a temporary one, and
+/// otherwise `ip`. Linux prefers temporary addresses as the source, but replaces them every day
+/// (RFC 8981).
 pub(super) fn stable(ip: Ipv6Addr) -> Ipv6Addr {
     stable_among(&ipv6_entries(), ip).unwrap_or(ip)
 }

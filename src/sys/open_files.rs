@@ -2,7 +2,8 @@
 
 use std::io;
 
-/// Raises the soft limit of file descriptors as far as the system allows. Returns the new limit, or `None` if there is none.
+/// Raises the soft limit of file descriptors as far as the system allows. Returns the new limit, or
+/// `None` if there is none.
 ///
 /// # Errors
 ///

@@ -32,7 +32,8 @@ pub fn peer_of(socket: impl AsFd) -> io::Result<Peer> {
         gid: 0,
     };
     let mut length = size_of::<libc::ucred>() as libc::socklen_t;
-    // SAFETY: The descriptor is open, and the kernel writes at most `length` bytes to `found`, which has that size.
+    // SAFETY: The descriptor is open, and the kernel writes at most `length` bytes to `found`,
+    // which has that size.
     let result = unsafe {
         libc::getsockopt(
             socket.as_fd().as_raw_fd(),

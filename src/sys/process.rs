@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
-/// The maximum number of threads of this process that [`threads`] looks at. If a process has more threads, most of them
-/// usually do the same work. So it is enough to show some of them.
+/// The maximum number of threads of this process that [`threads`] looks at. If a process has more
+/// threads, most of them usually do the same work. So it is enough to show some of them.
 const MAX_THREADS: usize = 512;
 
 /// The first part of the name of every nodosum thread.
@@ -29,8 +29,8 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     kibibytes.checked_mul(1_024)
 }
 
-/// Returns the CPU time of a process: the time in user mode plus the time in system mode. `process` is a process id, or
-/// `self`.
+/// Returns the CPU time of a process: the time in user mode plus the time in system mode. `process`
+/// is a process id, or `self`.
 pub fn cpu_time(process: &str) -> Option<Duration> {
     Some(ticks(process, USER_TIME)? + ticks(process, SYSTEM_TIME)?)
 }
@@ -46,8 +46,8 @@ pub(crate) fn started_at() -> Option<f64> {
 /// `field` is the field's number in the manual page proc(5).
 fn ticks(process: &str, field: usize) -> Option<Duration> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The second field is the program's name in parentheses. The name itself can contain `)`, so the
-    // third field begins after the last `)`.
+    // The second field is the program's name in parentheses. The name itself can contain `)`, so
+    // the third field begins after the last `)`.
     let (_, fields) = stat.rsplit_once(')')?;
     let ticks: u64 = fields.split_whitespace().nth(field - 3)?.parse().ok()?;
 
@@ -84,8 +84,8 @@ pub(crate) fn threads() -> BTreeMap<u32, Thread> {
         .collect()
 }
 
-/// Reads a directory of `/proc/self/task`, and returns the thread with its id. Returns `None` for a thread that is not
-/// nodosum's, or that has exited.
+/// Reads a directory of `/proc/self/task`, and returns the thread with its id. Returns `None` for a
+/// thread that is not nodosum's, or that has exited.
 fn read_thread(dir: &Path) -> Option<(u32, Thread)> {
     let id = dir.file_name()?.to_str()?.parse().ok()?;
     let comm = fs::read_to_string(dir.join("comm")).ok()?;
@@ -102,7 +102,8 @@ fn read_thread(dir: &Path) -> Option<(u32, Thread)> {
 fn role(name: &str) -> &'static str {
     let roles = [
         ("reactor", "membership, mesh, listener"),
-        // The search uses the first match, and "peers" also begins with "peer". So "peers" must come first.
+        // The search uses the first match, and "peers" also begins with "peer". So "peers" must
+        // come first.
         ("peers", "many connections"),
         ("peer", "one connection"),
         ("idle", "idle connections"),
@@ -135,7 +136,8 @@ mod tests {
         let handle = crate::sys::threads::spawn("nd-peer-77", move || {
             let _ = stopped.recv();
         });
-        // A new thread sets its own name shortly after its start. So the test looks for the name several times.
+        // A new thread sets its own name shortly after its start. So the test looks for the name
+        // several times.
         let found = (0..1_000).any(|_| {
             std::thread::yield_now();
             let threads = threads();

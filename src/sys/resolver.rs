@@ -1,7 +1,9 @@
-//! Looks up the addresses of seeds. A *seed* is another node's address, which can contain a host name.
+//! Looks up the addresses of seeds. A *seed* is another node's address, which can contain a host
+//! name.
 //!
-//! A lookup can take half a minute. The reactor must not wait that long. So each lookup has its own thread. If too
-//! many are running, further names wait in a queue. Two threads never look up the same name at the same time.
+//! A lookup can take half a minute. The reactor must not wait that long. So each lookup has its own
+//! thread. If too many are running, further names wait in a queue. Two threads never look up the
+//! same name at the same time.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -18,15 +20,16 @@ use crate::sys::{
     waker::{Waker, now},
 };
 
-/// The maximum number of lookups that are running or waiting. It equals the maximum number of seeds. A lookup over
-/// this limit fails immediately, and the node tries again later.
+/// The maximum number of lookups that are running or waiting. It equals the maximum number of
+/// seeds. A lookup over this limit fails immediately, and the node tries again later.
 pub(crate) const CAPACITY: usize = 256;
 
-/// The maximum number of lookups at the same time. Usually, one or two name servers know all names of a cluster. If
-/// these servers do not answer, more threads do not help.
+/// The maximum number of lookups at the same time. Usually, one or two name servers know all names
+/// of a cluster. If these servers do not answer, more threads do not help.
 const MAX_THREADS: usize = 4;
 
-/// The answer to a lookup: the name of the seed, and either its addresses or an error message for users.
+/// The answer to a lookup: the name of the seed, and either its addresses or an error message for
+/// users.
 pub(crate) type Resolved = (String, Result<Vec<SocketAddr>, String>);
 
 type LookUp = fn(&str) -> Result<Vec<SocketAddr>, String>;
@@ -43,8 +46,8 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     pub(crate) fn new(waker: Arc<Waker>) -> Self {
-        // One half of the queue is for the results of lookup threads. The other half is for immediate answers, such as
-        // for a seed that is already an IP address.
+        // One half of the queue is for the results of lookup threads. The other half is for
+        // immediate answers, such as for a seed that is already an IP address.
         let (answer_sender, answers) = crossbeam_channel::bounded(2 * CAPACITY);
         Self {
             waker,
@@ -56,8 +59,9 @@ impl Resolver {
         }
     }
 
-    /// Starts to look up `seed`, the configured address of another node. [`poll`](Self::poll) returns the answer later.
-    /// An IP address with a port needs no lookup, so its answer is ready immediately.
+    /// Starts to look up `seed`, the configured address of another node. [`poll`](Self::poll)
+    /// returns the answer later. An IP address with a port needs no lookup, so its answer is ready
+    /// immediately.
     pub(crate) fn resolve(&mut self, seed: String) {
         if let Ok(addr) = seed.parse() {
             self.answer(seed, Ok(vec![addr]));
@@ -88,8 +92,8 @@ impl Resolver {
         (seed, result)
     }
 
-    /// Starts lookups for waiting names, up to `MAX_THREADS` at a time. Nobody joins the threads: if the resolver is
-    /// dropped, each thread still finishes its lookup and then ends.
+    /// Starts lookups for waiting names, up to `MAX_THREADS` at a time. Nobody joins the threads:
+    /// if the resolver is dropped, each thread still finishes its lookup and then ends.
     fn start(&mut self) {
         while self.in_flight.len() < MAX_THREADS
             && let Some(seed) = self.waiting.pop_front()
@@ -100,7 +104,8 @@ impl Resolver {
             let waker = Arc::clone(&self.waker);
             let started = threads::spawn("nd-resolve", move || {
                 let result = look_up(&name);
-                // Uses `send` and not `try_send`, because a lost answer would leave the name in `in_flight` forever.
+                // Uses `send` and not `try_send`, because a lost answer would leave the name in
+                // `in_flight` forever.
                 let _ = answers.send((name, result));
                 waker.wake();
             });
@@ -165,9 +170,9 @@ pub(crate) fn is_srv(_seed: &str) -> bool {
     false
 }
 
-/// Makes a statically linked glibc resolve host names only through `/etc/hosts` and DNS, which are built into it. For
-/// other sources in `/etc/nsswitch.conf`, it would load modules of the host's glibc, and those can crash it. Does
-/// nothing in other builds.
+/// Makes a statically linked glibc resolve host names only through `/etc/hosts` and DNS, which are
+/// built into it. For other sources in `/etc/nsswitch.conf`, it would load modules of the host's
+/// glibc, and those can crash it. Does nothing in other builds.
 ///
 /// This affects the whole process, so only the program calls it, before its first lookup.
 #[cfg(feature = "node")]
@@ -185,7 +190,8 @@ pub fn avoid_nss_modules() {
         // SAFETY: `getauxval` has no preconditions. `AT_BASE` is the address of the dynamic loader.
         let is_static = unsafe { libc::getauxval(libc::AT_BASE) } == 0;
         if is_static {
-            // SAFETY: The declaration is that of nss.h, and both arguments are C strings that live forever.
+            // SAFETY: The declaration is that of nss.h, and both arguments are C strings that live
+            // forever.
             unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
         }
     }

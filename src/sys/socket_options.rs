@@ -20,9 +20,9 @@ const IPPROTO_IPV6: i32 = 41;
 
 /// The options that set Don't Fragment, for IPv4 and for IPv6.
 ///
-/// Each connection finds the path MTU by itself (RFC 9000 §14). So this is the mode `PMTUDISC_PROBE`, in which the
-/// kernel does not enforce a path MTU that it learns from ICMP. Each ICMP "too big" message still causes one error on
-/// the socket.
+/// Each connection finds the path MTU by itself (RFC 9000 §14). So this is the mode
+/// `PMTUDISC_PROBE`, in which the kernel does not enforce a path MTU that it learns from ICMP. Each
+/// ICMP "too big" message still causes one error on the socket.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod dont_fragment {
     use super::{IPPROTO_IP, IPPROTO_IPV6, Setting};
@@ -65,8 +65,9 @@ mod dont_fragment {
     };
 }
 
-/// Turns off IP fragmentation for this socket (Don't Fragment). The kernel refuses a datagram that exceeds the MTU of
-/// the local interface. The network drops a datagram that exceeds the MTU of a later hop.
+/// Turns off IP fragmentation for this socket (Don't Fragment). The kernel refuses a datagram that
+/// exceeds the MTU of the local interface. The network drops a datagram that exceeds the MTU of a
+/// later hop.
 pub fn forbid_fragments(socket: &UdpSocket) -> io::Result<()> {
     if socket.local_addr()?.is_ipv6() {
         dont_fragment::V6.apply(socket)?;
@@ -75,8 +76,8 @@ pub fn forbid_fragments(socket: &UdpSocket) -> io::Result<()> {
     dont_fragment::V4.apply(socket)
 }
 
-/// Returns the largest UDP payload that the route of this connected socket carries, if the system tells it. A later hop
-/// can carry less.
+/// Returns the largest UDP payload that the route of this connected socket carries, if the system
+/// tells it. A later hop can carry less.
 #[cfg(target_os = "linux")]
 pub(crate) fn route_payload_bytes(socket: &UdpSocket) -> Option<usize> {
     const UDP_HEADER_BYTES: usize = 8;

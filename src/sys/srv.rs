@@ -1,23 +1,24 @@
 //! Finds seeds through SRV records (RFC 2782).
 //!
-//! A name such as `_nodosum._udp.example.org` has SRV records. Each record contains a host and a port. The system's
-//! resolver finds only the addresses of hosts, not SRV records. So this module itself asks the name servers in
-//! `/etc/resolv.conf` for the SRV records. It asks over UDP first. If the answer is truncated, it asks again over TCP.
-//! The system's resolver then looks up the addresses of the hosts. All these steps run on a lookup thread, because
-//! they can take long.
+//! A name such as `_nodosum._udp.example.org` has SRV records. Each record contains a host and a
+//! port. The system's resolver finds only the addresses of hosts, not SRV records. So this module
+//! itself asks the name servers in `/etc/resolv.conf` for the SRV records. It asks over UDP first.
+//! If the answer is truncated, it asks again over TCP. The system's resolver then looks up the
+//! addresses of the hosts. All these steps run on a lookup thread, because they can take long.
 //!
-//! Three answers are final: a list of records, "no records" and "no such name". If a server does not answer or sends
-//! any other answer, this module asks the next server. After the last server, this module asks all servers one more
-//! time, but without EDNS. EDNS is an extension of DNS for longer answers. Some servers and firewalls refuse or drop
-//! queries with EDNS (RFC 6891 §7).
+//! Three answers are final: a list of records, "no records" and "no such name". If a server does
+//! not answer or sends any other answer, this module asks the next server. After the last server,
+//! this module asks all servers one more time, but without EDNS. EDNS is an extension of DNS for
+//! longer answers. Some servers and firewalls refuse or drop queries with EDNS (RFC 6891 §7).
 //!
-//! This module also tries the name below each search domain of `/etc/resolv.conf`, as the system's resolver does for
-//! hosts. A name with fewer dots than the option `ndots` is tried there first, and any other name last. The search goes on
-//! after a name for which the servers report a failure. It skips the remaining search domains after one whose query has
-//! timed out, so servers that never answer cost the wait for two names at most.
+//! This module also tries the name below each search domain of `/etc/resolv.conf`, as the system's
+//! resolver does for hosts. A name with fewer dots than the option `ndots` is tried there first,
+//! and any other name last. The search goes on after a name for which the servers report a failure.
+//! It skips the remaining search domains after one whose query has timed out, so servers that never
+//! answer cost the wait for two names at most.
 //!
-//! The module uses no cache and no DNSSEC. A false answer does little harm, because the node verifies the certificate of
-//! each peer that it dials.
+//! The module uses no cache and no DNSSEC. A false answer does little harm, because the node
+//! verifies the certificate of each peer that it dials.
 
 use std::{
     fs,
@@ -33,7 +34,8 @@ use simple_dns::{
 
 use super::{address::connected, random_bytes};
 
-/// The maximum number of name servers that this module asks. The system's resolver has the same limit.
+/// The maximum number of name servers that this module asks. The system's resolver has the same
+/// limit.
 const MAX_SERVERS: usize = 3;
 
 /// The maximum number of search domains. Kubernetes sets three to five.
@@ -42,26 +44,29 @@ const MAX_SEARCHES: usize = 6;
 /// The maximum time to wait for an answer over UDP. Each step over TCP has the same limit.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The maximum size of an answer over UDP, in bytes. Each query with EDNS tells the server this limit. On normal paths,
-/// this size avoids IP fragmentation (DNS Flag Day 2020).
+/// The maximum size of an answer over UDP, in bytes. Each query with EDNS tells the server this
+/// limit. On normal paths, this size avoids IP fragmentation (DNS Flag Day 2020).
 const MAX_UDP_BYTES: u16 = 1_232;
 
-/// The size of the buffer for an answer. It is larger than [`MAX_UDP_BYTES`], because some servers ignore that limit.
+/// The size of the buffer for an answer. It is larger than [`MAX_UDP_BYTES`], because some servers
+/// ignore that limit.
 const MAX_ANSWER_BYTES: usize = u16::MAX as usize;
 
 const MIN_RECORD_BYTES: usize = 11;
 
-/// How many of the hosts with the best priority and weight this module always looks up for one SRV name. A node dials only
-/// `MAX_SEED_ADDRS` random addresses in one attempt to reach a seed, so more hosts would lower the chance of the best.
+/// How many of the hosts with the best priority and weight this module always looks up for one SRV
+/// name. A node dials only `MAX_SEED_ADDRS` random addresses in one attempt to reach a seed, so
+/// more hosts would lower the chance of the best.
 const BEST_TARGETS: usize = 8;
 
-/// How many of the other hosts it adds. It draws them anew each time, so each gets its turn if all the best are dead.
+/// How many of the other hosts it adds. It draws them anew each time, so each gets its turn if all
+/// the best are dead.
 const OTHER_TARGETS: usize = 8;
 
 const MAX_RESOLV_CONF_BYTES: u64 = 64 * 1024;
 
-/// Returns whether a configured address has the form of a DNS name for SRV records: `_service._protocol.domain`,
-/// without a port.
+/// Returns whether a configured address has the form of a DNS name for SRV records:
+/// `_service._protocol.domain`, without a port.
 pub(crate) fn is_srv(seed: &str) -> bool {
     let mut labels = seed.split('.');
     let service = labels.next().unwrap_or_default();
@@ -77,7 +82,8 @@ fn is_underscore_label(label: &str) -> bool {
     label.len() > 1 && label.starts_with('_')
 }
 
-/// Returns the addresses of the hosts in the SRV records of `name`, ordered by SRV priority and weight.
+/// Returns the addresses of the hosts in the SRV records of `name`, ordered by SRV priority and
+/// weight.
 pub(crate) fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
     if cfg!(windows) {
         return Err("SRV records need /etc/resolv.conf, which Windows does not have".into());
@@ -89,8 +95,9 @@ pub(crate) fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
     let mut addrs = Vec::new();
     let mut error = "the name has no records".to_owned();
     for (host, port) in targets {
-        // `host` ends with a dot. If the lookup fails, this code tries the host again without the dot. The second
-        // attempt succeeds if the host is an IP address or a name in `/etc/hosts`, because neither has a final dot.
+        // `host` ends with a dot. If the lookup fails, this code tries the host again without the
+        // dot. The second attempt succeeds if the host is an IP address or a name in `/etc/hosts`,
+        // because neither has a final dot.
         let found = (host.as_str(), port)
             .to_socket_addrs()
             .or_else(|_| (trimmed(&host), port).to_socket_addrs());
@@ -106,7 +113,8 @@ pub(crate) fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
     Ok(addrs)
 }
 
-/// Returns the text of the file. Replaces bytes that are not UTF-8, because comments in the file can have any encoding.
+/// Returns the text of the file. Replaces bytes that are not UTF-8, because comments in the file
+/// can have any encoding.
 fn resolv_conf(path: &Path) -> String {
     let mut bytes = Vec::new();
     if let Ok(file) = fs::File::open(path) {
@@ -123,8 +131,8 @@ enum Candidate {
     BelowSearchDomain(String),
 }
 
-/// Returns `name`, and `name` with each search domain appended, in the order in which to ask for them. A name with a final
-/// dot is absolute, and gets no search domain.
+/// Returns `name`, and `name` with each search domain appended, in the order in which to ask for
+/// them. A name with a final dot is absolute, and gets no search domain.
 fn names(name: &str, resolv_conf: &str) -> Vec<Candidate> {
     let as_given = Candidate::AsGiven(name.to_owned());
     if name.ends_with('.') {
@@ -145,7 +153,8 @@ fn names(name: &str, resolv_conf: &str) -> Vec<Candidate> {
     names
 }
 
-/// Returns the search domains. If several lines list some, only the last one counts, as resolv.conf(5) defines.
+/// Returns the search domains. If several lines list some, only the last one counts, as
+/// resolv.conf(5) defines.
 fn search_domains(resolv_conf: &str) -> Vec<&str> {
     for line in resolv_conf.lines().rev() {
         let mut words = line.split_whitespace();
@@ -167,8 +176,8 @@ fn ndots(resolv_conf: &str) -> usize {
         .unwrap_or(1)
 }
 
-/// Returns the servers from the `nameserver` lines of resolv.conf. If there is no such line, returns a server on this
-/// host, as resolv.conf(5) defines.
+/// Returns the servers from the `nameserver` lines of resolv.conf. If there is no such line,
+/// returns a server on this host, as resolv.conf(5) defines.
 fn servers(text: &str) -> Vec<SocketAddr> {
     let mut servers: Vec<SocketAddr> = text
         .lines()
@@ -184,14 +193,14 @@ fn servers(text: &str) -> Vec<SocketAddr> {
 fn parse_server(line: &str) -> Option<SocketAddr> {
     let rest = line.trim().strip_prefix("nameserver")?;
     let ip = rest.split_whitespace().next()?;
-    // Unlike `parse`, `to_socket_addrs` accepts an interface name, as in `fe80::1%eth0`. But it would look up a host
-    // name in DNS. So the code first checks that `ip` is an IP address.
+    // Unlike `parse`, `to_socket_addrs` accepts an interface name, as in `fe80::1%eth0`. But it
+    // would look up a host name in DNS. So the code first checks that `ip` is an IP address.
     ip.split('%').next()?.parse::<IpAddr>().ok()?;
     (ip, 53).to_socket_addrs().ok()?.next()
 }
 
-/// Returns the hosts and their ports for the first of `names` that has SRV records, ordered by SRV priority and weight.
-/// Each host is an absolute name with a final dot.
+/// Returns the hosts and their ports for the first of `names` that has SRV records, ordered by SRV
+/// priority and weight. Each host is an absolute name with a final dot.
 fn targets(
     servers: &[SocketAddr],
     names: &[Candidate],
@@ -248,15 +257,17 @@ fn ask_all(servers: &[SocketAddr], name: &str, timeout: Duration) -> Result<Answ
     Err(failure)
 }
 
-/// A name server's final answer about one name. It contains the hosts with their ports, or the reason why there are
-/// none. After a final answer, this module asks no other server about that name.
+/// A name server's final answer about one name. It contains the hosts with their ports, or the
+/// reason why there are none. After a final answer, this module asks no other server about that
+/// name.
 type Answer = Result<Vec<(String, u16)>, String>;
 
 fn ask(server: SocketAddr, name: &str, with_edns: bool, timeout: Duration) -> io::Result<Answer> {
     let question = question(name, with_edns)?;
 
-    // The socket is connected, so the kernel drops datagrams that do not come from `server`. To forge an answer, an
-    // attacker must fake the server's address, and guess both the port of this socket and the random id of the query.
+    // The socket is connected, so the kernel drops datagrams that do not come from `server`. To
+    // forge an answer, an attacker must fake the server's address, and guess both the port of this
+    // socket and the random id of the query.
     let socket = connected(server)?;
     socket.set_read_timeout(Some(timeout))?;
     socket.send(&question)?;
@@ -266,8 +277,8 @@ fn ask(server: SocketAddr, name: &str, with_edns: bool, timeout: Duration) -> io
         return Ok(answer);
     }
 
-    // The answer over UDP was truncated, so this function asks again over TCP. Over TCP, each message begins with its
-    // length in two bytes (RFC 1035 §4.2.2).
+    // The answer over UDP was truncated, so this function asks again over TCP. Over TCP, each
+    // message begins with its length in two bytes (RFC 1035 §4.2.2).
     let mut stream = TcpStream::connect_timeout(&server, timeout)?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;
@@ -305,7 +316,8 @@ fn read(bytes: &[u8], question: &[u8], name: &str) -> io::Result<Option<Answer>>
     if !has_flag(bytes, PacketFlag::RESPONSE)? || bytes[..2] != question[..2] {
         return Err(io::Error::other("an answer to another question"));
     }
-    // Checks this flag before the parser runs, because a truncated answer can end in the middle of a record.
+    // Checks this flag before the parser runs, because a truncated answer can end in the middle of
+    // a record.
     if has_flag(bytes, PacketFlag::TRUNCATION)? {
         return Ok(None);
     }
@@ -313,13 +325,13 @@ fn read(bytes: &[u8], question: &[u8], name: &str) -> io::Result<Option<Answer>>
     match header_buffer::rcode(bytes).map_err(io::Error::other)? {
         RCODE::NoError => {}
         RCODE::NameError => return Ok(Some(Err("no such name".into()))),
-        // An error response does not always repeat the question section. So this function returns the error here,
-        // before it compares the name in that section with `name`.
+        // An error response does not always repeat the question section. So this function returns
+        // the error here, before it compares the name in that section with `name`.
         other => return Err(io::Error::other(format!("it answers {other:?}"))),
     }
 
-    // The parser allocates memory for all records that the header declares. So this function first checks that the
-    // answer is long enough for them.
+    // The parser allocates memory for all records that the header declares. So this function first
+    // checks that the answer is long enough for them.
     let declared: usize = bytes[6..12]
         .chunks(2)
         .map(|count| usize::from(u16::from_be_bytes([count[0], count[1]])))
@@ -361,8 +373,9 @@ fn best_targets(packet: &Packet<'_>) -> Answer {
         return Err("the name has no SRV records".into());
     }
 
-    // Sorts by priority, the smallest number first, and then by weight, the largest first. RFC 2782 asks for a random
-    // choice by weight, but a fixed order is enough, because a node also dials the other hosts later.
+    // Sorts by priority, the smallest number first, and then by weight, the largest first. RFC 2782
+    // asks for a random choice by weight, but a fixed order is enough, because a node also dials
+    // the other hosts later.
     records.sort_by_key(|srv| (srv.priority, std::cmp::Reverse(srv.weight)));
     if records.len() > BEST_TARGETS + OTHER_TARGETS {
         records[BEST_TARGETS..].sort_by_cached_key(|_| random_bytes::<4>().unwrap_or_default());
@@ -374,7 +387,8 @@ fn best_targets(packet: &Packet<'_>) -> Answer {
         .collect())
 }
 
-/// Removes the final dot of an absolute name. Names from the DNS parser and names in `/etc/hosts` do not have this dot.
+/// Removes the final dot of an absolute name. Names from the DNS parser and names in `/etc/hosts`
+/// do not have this dot.
 fn trimmed(name: &str) -> &str {
     name.strip_suffix('.').unwrap_or(name)
 }
@@ -416,7 +430,8 @@ mod tests {
         packet.build_bytes_vec().unwrap()
     }
 
-    /// Starts a server. It answers each question with the next function in `replies`, and stops after the last one.
+    /// Starts a server. It answers each question with the next function in `replies`, and stops
+    /// after the last one.
     fn server<const N: usize>(replies: [Lie; N]) -> (SocketAddr, crate::sys::threads::Handle) {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let addr = socket.local_addr().unwrap();
@@ -551,7 +566,8 @@ mod tests {
         assert_eq!(seen.len(), records.len());
     }
 
-    /// Binds both protocols to one port. The system chooses a free TCP port, whose UDP twin may belong to another test.
+    /// Binds both protocols to one port. The system chooses a free TCP port, whose UDP twin may
+    /// belong to another test.
     fn bind_tcp_and_udp() -> (TcpListener, UdpSocket) {
         for _ in 0..100 {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -637,8 +653,8 @@ mod tests {
         for reply in nothing {
             assert!(matches!(told(reply), Ok(Err(_))));
         }
-        // Nothing listens on this port, so the query fails. The error message must contain the address of the name
-        // server.
+        // Nothing listens on this port, so the query fails. The error message must contain the
+        // address of the name server.
         let nobody = UdpSocket::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()

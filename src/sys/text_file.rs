@@ -4,15 +4,17 @@ use std::io::{self, Read};
 
 pub use super::files::is_secret;
 
-/// Reads a text file of at most `max_bytes` bytes, and returns the text in UTF-8 without a byte order mark.
+/// Reads a text file of at most `max_bytes` bytes, and returns the text in UTF-8 without a byte
+/// order mark.
 ///
-/// The file can contain UTF-8 or UTF-16. UTF-16 text must begin with a byte order mark. If a file has no byte order
-/// mark, the function returns the bytes unchanged, even if they are not valid UTF-8.
+/// The file can contain UTF-8 or UTF-16. UTF-16 text must begin with a byte order mark. If a file
+/// has no byte order mark, the function returns the bytes unchanged, even if they are not valid
+/// UTF-8.
 ///
 /// # Errors
 ///
-/// Returns `InvalidData` if the file has more than `max_bytes` bytes. Returns the error of the operating system if the
-/// file is not readable.
+/// Returns `InvalidData` if the file has more than `max_bytes` bytes. Returns the error of the
+/// operating system if the file is not readable.
 pub fn read(file: impl Read, max_bytes: u64) -> io::Result<Vec<u8>> {
     read_bytes(file, max_bytes).map(to_utf8)
 }
@@ -41,8 +43,8 @@ fn to_utf8(mut bytes: Vec<u8>) -> Vec<u8> {
         _ => return bytes,
     };
 
-    // UTF-16 uses two bytes for each code unit. If a single byte is left at the end, the text is incomplete. A
-    // replacement character then shows the missing part.
+    // UTF-16 uses two bytes for each code unit. If a single byte is left at the end, the text is
+    // incomplete. A replacement character then shows the missing part.
     let units = bytes[2..]
         .chunks(2)
         .map(|pair| pair.try_into().map_or(0xfffd, unit));

@@ -10,14 +10,15 @@ use std::{
 
 use super::fork;
 
-/// What a thread of `std` gets by default. Any thread of the library can run code of the program, such as an inline handler
-/// or the logger, and glibc takes the program's thread-local data out of each stack. Only the part in use takes memory.
+/// What a thread of `std` gets by default. Any thread of the library can run code of the program,
+/// such as an inline handler or the logger, and glibc takes the program's thread-local data out of
+/// each stack. Only the part in use takes memory.
 const MIN_STACK_BYTES: usize = 2 << 20;
 
 pub(crate) type Handle = thread::JoinHandle<()>;
 
-/// Starts a thread with at least the stack of a thread of `std`. The name must have at most 15 bytes, because Linux cuts off
-/// longer names.
+/// Starts a thread with at least the stack of a thread of `std`. The name must have at most 15
+/// bytes, because Linux cuts off longer names.
 ///
 /// # Errors
 ///
@@ -30,7 +31,8 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<Han
         .spawn(body)
 }
 
-/// Follows `RUST_MIN_STACK` as `std` does, but only upwards, because a TLS handshake needs a large stack.
+/// Follows `RUST_MIN_STACK` as `std` does, but only upwards, because a TLS handshake needs a large
+/// stack.
 fn stack_bytes() -> usize {
     static WANTED: LazyLock<Option<usize>> =
         LazyLock::new(|| env::var("RUST_MIN_STACK").ok()?.parse().ok());
@@ -46,7 +48,8 @@ pub(crate) fn in_process() -> Option<usize> {
     count.trim().parse().ok()
 }
 
-/// Changes the name that the operating system shows for this thread. Panic messages still use the first name.
+/// Changes the name that the operating system shows for this thread. Panic messages still use the
+/// first name.
 #[cfg(target_os = "linux")]
 pub(crate) fn show_as(name: String) {
     if let Ok(name) = std::ffi::CString::new(name) {
@@ -62,10 +65,11 @@ pub(crate) fn show_as(_name: String) {}
 /// How often a waiting thread looks whether another has ended.
 pub(crate) const JOIN_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Waits until `deadline` for a thread to end. If the thread is still running then, returns the name of the thread.
+/// Waits until `deadline` for a thread to end. If the thread is still running then, returns the
+/// name of the thread.
 ///
-/// A thread cannot wait for itself. So if `handle` belongs to the calling thread, the function immediately returns
-/// `None`.
+/// A thread cannot wait for itself. So if `handle` belongs to the calling thread, the function
+/// immediately returns `None`.
 #[expect(clippy::disallowed_methods, reason = "threads end by the real clock")]
 pub(crate) fn join_by(handle: Handle, deadline: Instant) -> Option<String> {
     if handle.thread().id() == thread::current().id() {
@@ -84,14 +88,15 @@ pub(crate) fn join_by(handle: Handle, deadline: Instant) -> Option<String> {
     None
 }
 
-/// Logs in a place where a panic of the program's logger would skip a clean-up, or end a thread that nobody replaces.
+/// Logs in a place where a panic of the program's logger would skip a clean-up, or end a thread
+/// that nobody replaces.
 pub(crate) fn log_safely(log: impl FnOnce()) {
     // The panic hook has reported the panic, and the log cannot.
     let _ = catch(log);
 }
 
-/// Does the same as [`catch`] for a handler or a callback of the program. If that forks, the child exits when it returns, with
-/// the code that `main` would give.
+/// Does the same as [`catch`] for a handler or a callback of the program. If that forks, the child
+/// exits when it returns, with the code that `main` would give.
 pub(crate) fn catch_handler<T>(body: impl FnOnce() -> T) -> Result<T, String> {
     let outcome = catch(body);
     if fork::is_child() {

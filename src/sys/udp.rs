@@ -1,8 +1,8 @@
 //! The UDP sockets of gossip and of the transport.
 //!
-//! The *listener* is the socket that receives the first datagram of a new peer. A dialled connection has a socket of
-//! its own, which is connected to the peer. An accepted connection gets one too if the back end can share the
-//! listener's port; otherwise it uses the listener's socket.
+//! The *listener* is the socket that receives the first datagram of a new peer. A dialled
+//! connection has a socket of its own, which is connected to the peer. An accepted connection gets
+//! one too if the back end can share the listener's port; otherwise it uses the listener's socket.
 
 use std::{
     io,
@@ -72,8 +72,9 @@ impl Offload {
 }
 
 impl Default for Offload {
-    /// Turns all features on, except those that the environment variable `NODOSUM_WITHOUT` lists. The
-    /// variable can contain `gso`, `gro` and `connected`. `connected_accept` is on only on Linux.
+    /// Turns all features on, except those that the environment variable `NODOSUM_WITHOUT` lists.
+    /// The variable can contain `gso`, `gro` and `connected`. `connected_accept` is on only on
+    /// Linux.
     fn default() -> Self {
         Self {
             gso: !is_without("gso"),
@@ -87,17 +88,18 @@ impl Default for Offload {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Received {
     pub(crate) bytes: usize,
-    /// The size of each datagram, if the kernel has joined several (GRO). The last datagram may be shorter. For a
-    /// single datagram, this equals `bytes`.
+    /// The size of each datagram, if the kernel has joined several (GRO). The last datagram may be
+    /// shorter. For a single datagram, this equals `bytes`.
     pub(crate) segment: usize,
     pub(crate) from: SocketAddr,
-    /// The address of this host to which the datagram was sent. `None` if the socket has only one address, or if
-    /// the back end cannot tell.
+    /// The address of this host to which the datagram was sent. `None` if the socket has only one
+    /// address, or if the back end cannot tell.
     pub(crate) asked: Option<IpAddr>,
 }
 
-/// An unconnected UDP socket, which receives from any sender. A socket on `[::]` is dual-stack. The system reports its
-/// IPv4 peers with IPv4-mapped IPv6 addresses, and this type converts those to plain IPv4.
+/// An unconnected UDP socket, which receives from any sender. A socket on `[::]` is dual-stack. The
+/// system reports its IPv4 peers with IPv4-mapped IPv6 addresses, and this type converts those to
+/// plain IPv4.
 #[derive(Debug)]
 pub(crate) struct BoundSocket {
     pub(super) socket: UdpSocket,
@@ -113,8 +115,8 @@ impl BoundSocket {
         self.socket.send_to(bytes, as_seen_from(self.addr, peer))
     }
 
-    /// Sends `bytes` to `peer`. `asked` is the local address at which the peer's datagram arrived. It becomes the
-    /// source address of the answer.
+    /// Sends `bytes` to `peer`. `asked` is the local address at which the peer's datagram arrived.
+    /// It becomes the source address of the answer.
     pub(crate) fn answer(
         &self,
         bytes: &[u8],
@@ -132,8 +134,8 @@ impl BoundSocket {
 
 lend_socket!(BoundSocket, socket);
 
-/// Returns the address of `peer` in the form that a socket bound to `local` needs. An IPv6 socket needs an IPv4 address
-/// as an IPv4-mapped IPv6 address.
+/// Returns the address of `peer` in the form that a socket bound to `local` needs. An IPv6 socket
+/// needs an IPv4 address as an IPv4-mapped IPv6 address.
 pub(super) fn as_seen_from(local: SocketAddr, peer: SocketAddr) -> SocketAddr {
     match (local, peer) {
         (SocketAddr::V6(_), SocketAddr::V4(peer)) => {
@@ -151,7 +153,8 @@ pub(crate) struct Listener {
 }
 
 /// Opens the QUIC listener. Fails if another listener already uses the port. In the result,
-/// [`Listener::guarded`] tells whether accepted connections can have their own sockets on this port.
+/// [`Listener::guarded`] tells whether accepted connections can have their own sockets on this
+/// port.
 pub(crate) fn listen(addr: SocketAddr, offload: Offload) -> io::Result<Listener> {
     let socket = gossip(addr)?;
     let guarded = backend::prepare_listener(&socket, offload)?;
@@ -169,8 +172,9 @@ pub(crate) fn gossip(addr: SocketAddr) -> io::Result<BoundSocket> {
     Ok(BoundSocket { socket, addr })
 }
 
-/// Opens the socket for a dialled connection. The system chooses a free port. Do not set `SO_REUSEPORT` on this socket:
-/// with that option, the system could choose a port that a listener already uses.
+/// Opens the socket for a dialled connection. The system chooses a free port. Do not set
+/// `SO_REUSEPORT` on this socket: with that option, the system could choose a port that a listener
+/// already uses.
 pub(crate) fn dial(peer: SocketAddr) -> io::Result<UdpSocket> {
     dial_from(any_like(peer).ip(), peer)
 }
@@ -187,8 +191,8 @@ pub(crate) fn dial_from(source: IpAddr, peer: SocketAddr) -> io::Result<UdpSocke
 pub(super) fn unbound(addr: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
     if addr.is_ipv6() {
-        // Turns `IPV6_V6ONLY` off in two cases, whatever the system's default is: for `[::]`, which must also accept
-        // IPv4, and for an IPv4-mapped address.
+        // Turns `IPV6_V6ONLY` off in two cases, whatever the system's default is: for `[::]`, which
+        // must also accept IPv4, and for an IPv4-mapped address.
         let is_v6 = addr.ip().to_canonical().is_ipv6();
         socket.set_only_v6(is_v6 && !addr.ip().is_unspecified())?;
     }

@@ -1,10 +1,10 @@
 //! Lets a thread sleep until a socket is ready or until another thread wakes it.
 //!
-//! The reactor calls [`sleep`] with a short list of descriptors. A thread that waits for many sockets uses a
-//! [`PollSet`]. A [`Poller`] adds one socket and one waker to a `PollSet`.
+//! The reactor calls [`sleep`] with a short list of descriptors. A thread that waits for many
+//! sockets uses a [`PollSet`]. A [`Poller`] adds one socket and one waker to a `PollSet`.
 //!
-//! While a worker sleeps, another thread may read the worker's socket. That thread first takes the socket out of the
-//! set with [`Poller::watch`], so that the worker stays asleep when data arrives.
+//! While a worker sleeps, another thread may read the worker's socket. That thread first takes the
+//! socket out of the set with [`Poller::watch`], so that the worker stays asleep when data arrives.
 
 use std::{
     cell::Cell,
@@ -37,8 +37,8 @@ impl Woken {
         by_waker: true,
     };
 
-    /// The value for a thread that has not slept yet. Both flags are true, so that the thread checks both the socket
-    /// and the waker.
+    /// The value for a thread that has not slept yet. Both flags are true, so that the thread
+    /// checks both the socket and the waker.
     pub(crate) const BY_ALL: Self = Self {
         by_socket: true,
         by_waker: true,
@@ -49,32 +49,33 @@ impl Woken {
 /// lengthens the pause by this amount.
 const BACKOFF_STEP: Duration = Duration::from_millis(1);
 
-/// The maximum pause of a thread that repeatedly cannot read a socket. The pause must be short, because the thread also
-/// has other work.
+/// The maximum pause of a thread that repeatedly cannot read a socket. The pause must be short,
+/// because the thread also has other work.
 const MAX_BACKOFF: Duration = Duration::from_millis(10);
 
 thread_local! {
     /// True if a read from a socket has failed on this thread since the thread last slept.
     static HAS_FAILED: Cell<bool> = const { Cell::new(false) };
-    /// How long this thread pauses if it fails to read a socket again. It grows with each failure in a
-    /// row.
+    /// How long this thread pauses if it fails to read a socket again. It grows with each failure
+    /// in a row.
     static NEXT_BACKOFF: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// Notes that this thread could not read a socket. If the read fails again after the next wake-up, the thread backs off
-/// with a short pause. Ignores the error `WouldBlock`, which only means that there is no data.
+/// Notes that this thread could not read a socket. If the read fails again after the next wake-up,
+/// the thread backs off with a short pause. Ignores the error `WouldBlock`, which only means that
+/// there is no data.
 ///
-/// Some errors are permanent, for example because of a security policy. The socket then always seems to be ready.
-/// Without a pause, the thread would try again and again and use a whole CPU. A single error, for example from an ICMP
-/// message, causes no pause.
+/// Some errors are permanent, for example because of a security policy. The socket then always
+/// seems to be ready. Without a pause, the thread would try again and again and use a whole CPU. A
+/// single error, for example from an ICMP message, causes no pause.
 pub(crate) fn back_off_after(error: &io::Error) {
     if error.kind() != io::ErrorKind::WouldBlock {
         HAS_FAILED.set(true);
     }
 }
 
-/// Pauses this thread if it has failed to read a socket several times in a row. A thread calls this function each time
-/// before it waits for its sockets.
+/// Pauses this thread if it has failed to read a socket several times in a row. A thread calls this
+/// function each time before it waits for its sockets.
 pub(super) fn back_off() {
     if HAS_FAILED.take() {
         let pause = NEXT_BACKOFF.get();
@@ -88,8 +89,8 @@ pub(super) fn back_off() {
 }
 
 impl PollSet {
-    /// Sleeps until `waker` or the socket is ready. This set must contain only the waker and the socket
-    /// of one connection.
+    /// Sleeps until `waker` or the socket is ready. This set must contain only the waker and the
+    /// socket of one connection.
     pub(crate) fn sleep_for(&self, waker: &Waker) -> io::Result<Woken> {
         let mut woken = Woken::default();
         self.sleep(|_, by| {
@@ -116,8 +117,8 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Returns `now + timeout`, but at most ten years after `now`. Callers use very long timeouts to wait forever.
-/// Without the limit, the addition could overflow.
+/// Returns `now + timeout`, but at most ten years after `now`. Callers use very long timeouts to
+/// wait forever. Without the limit, the addition could overflow.
 pub(crate) fn deadline_after(now: Instant, timeout: Duration) -> Instant {
     const YEARS: Duration = Duration::from_secs(10 * 365 * 86_400);
     now.checked_add(timeout.min(YEARS)).unwrap_or(now)
@@ -126,8 +127,9 @@ pub(crate) fn deadline_after(now: Instant, timeout: Duration) -> Instant {
 /// The longest timeout of one `poll`. Some systems take it as milliseconds in 31 bits.
 const LONGEST_SLEEP: Duration = Duration::from_secs(86_400);
 
-/// Sleeps until one of the descriptors is ready, or until `deadline`. The deadline has nanosecond precision on Linux.
-/// Other systems round it up to milliseconds, or to their timer tick. The sleep can end early, for example by a signal.
+/// Sleeps until one of the descriptors is ready, or until `deadline`. The deadline has nanosecond
+/// precision on Linux. Other systems round it up to milliseconds, or to their timer tick. The sleep
+/// can end early, for example by a signal.
 pub(crate) fn sleep(
     fds: &[(BorrowedFd<'_>, Interest)],
     now: Instant,

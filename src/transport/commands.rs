@@ -13,11 +13,11 @@ use crate::{
     wire::{close::CloseCode, control::Control},
 };
 
-/// The maximum number of commands that wait for a worker. A connection must not continue after it has lost a command,
-/// so one more closes it.
+/// The maximum number of commands that wait for a worker. A connection must not continue after it
+/// has lost a command, so one more closes it.
 const COMMAND_CAPACITY: usize = 256;
-/// The reactor passes datagrams from the listener's socket through the channel too. If so many commands wait, the
-/// datagram is dropped. So datagrams cannot crowd out other commands.
+/// The reactor passes datagrams from the listener's socket through the channel too. If so many
+/// commands wait, the datagram is dropped. So datagrams cannot crowd out other commands.
 const INJECT_CAPACITY: usize = COMMAND_CAPACITY / 2;
 
 /// A command to a connection. Most commands come from the reactor.
@@ -31,11 +31,14 @@ pub(crate) enum Command {
     Accept,
     /// Allow applications to send data on this connection, and send the frame USE to the peer.
     Use,
-    /// This connection is replaced or evicted. Finish all open requests, messages and streams. Then close it.
+    /// This connection is replaced or evicted. Finish all open requests, messages and streams. Then
+    /// close it.
     Drain,
-    /// A call waits for this new connection. Do not agree to an eviction before the call has used it.
+    /// A call waits for this new connection. Do not agree to an eviction before the call has used
+    /// it.
     Reserve,
-    /// Find out whether both ends are idle, and report that with [`Notice::Eviction`](super::Notice::Eviction).
+    /// Find out whether both ends are idle, and report that with
+    /// [`Notice::Eviction`](super::Notice::Eviction).
     Evict,
     /// Tells the connection whether the cluster considers the peer dead (`true`) or alive again
     /// (`false`). While the peer is considered dead, the connection closes sooner if it is silent.
@@ -67,12 +70,14 @@ impl std::fmt::Debug for Change {
     }
 }
 
-/// Both ends of a connection's channel. A bounded one would allocate all its slots, so the senders check the limit.
+/// Both ends of a connection's channel. A bounded one would allocate all its slots, so the senders
+/// check the limit.
 pub(super) struct Commands {
     /// The channel allocates 31 slots at a time, so boxes keep an idle connection small.
     sender: Sender<Box<Command>>,
     receiver: Receiver<Box<Command>>,
-    /// True from a wake-up of the worker until it takes the commands. Further ones need no system call meanwhile.
+    /// True from a wake-up of the worker until it takes the commands. Further ones need no system
+    /// call meanwhile.
     is_worker_woken: AtomicBool,
     has_overflowed: AtomicBool,
 }
@@ -93,7 +98,8 @@ impl Commands {
         }
     }
 
-    /// Returns false, and drops the command, if too many wait. Unless it is a datagram, the worker then gets `Close`.
+    /// Returns false, and drops the command, if too many wait. Unless it is a datagram, the worker
+    /// then gets `Close`.
     pub(super) fn send(&self, command: Command, worker: &Waker) -> bool {
         let waiting = self.sender.len();
         if matches!(command, Command::Inject(_)) && waiting >= INJECT_CAPACITY {

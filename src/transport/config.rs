@@ -28,57 +28,64 @@ pub struct Config {
     pub dial_timeout: Duration,
     /// The connection ends if the peer sends nothing for this time. Default: 15 s.
     pub idle_timeout: Duration,
-    /// How long streams wait for a silent peer; see [`Builder::keep_streams_for`](crate::Builder::keep_streams_for).
-    /// Default: `None`. Maximum: one day.
+    /// How long streams wait for a silent peer; see
+    /// [`Builder::keep_streams_for`](crate::Builder::keep_streams_for). Default: `None`. Maximum:
+    /// one day.
     pub keep_streams_for: Option<Duration>,
     /// The time between two health pings on a connection. With a health ping, a node tests whether
     /// its peer still answers. Default: 1 s, and 5 s with the profile `wan`.
     ///
     /// A node can choose a longer interval than this setting, in these steps:
     ///
-    /// - The interval grows with the cluster: it is 100 ms per other member, but at most 400 ms per connection of the
-    ///   node, and at least `ping_interval`.
+    /// - The interval grows with the cluster: it is 100 ms per other member, but at most 400 ms per
+    ///   connection of the node, and at least `ping_interval`.
     /// - The node lengthens the interval while the host is short of CPU time.
-    /// - The node limits the interval to a third of [`idle_timeout`](Self::idle_timeout), so that idle connections do
-    ///   not time out between two pings.
+    /// - The node limits the interval to a third of [`idle_timeout`](Self::idle_timeout), so that
+    ///   idle connections do not time out between two pings.
     ///
-    /// If the peer has chosen a shorter interval, the connection uses that one, but not less than `ping_interval`.
+    /// If the peer has chosen a shorter interval, the connection uses that one, but not less than
+    /// `ping_interval`.
     ///
-    /// If the interval is above 1.25 times `ping_interval`, each connection makes it up to 20 % longer or shorter at
-    /// random, so that peers do not all ping together.
+    /// If the interval is above 1.25 times `ping_interval`, each connection makes it up to 20 %
+    /// longer or shorter at random, so that peers do not all ping together.
     pub ping_interval: Duration,
-    /// A new connection to a peer can replace an older one. The older connection finishes its messages, requests and
-    /// streams without a time limit, as long as the peer answers. Once it has no work, it waits this long for the peer
-    /// to confirm that. Default: 10 s.
+    /// A new connection to a peer can replace an older one. The older connection finishes its
+    /// messages, requests and streams without a time limit, as long as the peer answers. Once it
+    /// has no work, it waits this long for the peer to confirm that. Default: 10 s.
     ///
-    /// The messages and requests of an application stay in order. New messages use the new connection once the peer has
-    /// received the earlier ones. While its inbox is full, up to 1 MiB of them still go to the older connection, and the rest waits.
-    /// A new request waits until the earlier requests have been sent on the older connection.
+    /// The messages and requests of an application stay in order. New messages use the new
+    /// connection once the peer has received the earlier ones. While its inbox is full, up to 1 MiB
+    /// of them still go to the older connection, and the rest waits. A new request waits until the
+    /// earlier requests have been sent on the older connection.
     pub drain_timeout: Duration,
-    /// The maximum size of a UDP payload that this node sends. Default: 16,376 bytes. Values from 1,200 to 65,507 are
-    /// allowed. But whatever the value, the QUIC library quiche never makes a datagram larger than 16,383 bytes.
+    /// The maximum size of a UDP payload that this node sends. Default: 16,376 bytes. Values from
+    /// 1,200 to 65,507 are allowed. But whatever the value, the QUIC library quiche never makes a
+    /// datagram larger than 16,383 bytes.
     ///
-    /// With the default, only connections within one host, or on a LAN with jumbo frames, exceed 1,452 bytes, which
-    /// Ethernet carries over IPv6. That needs Linux, which reports the MTU of a route. Any other value also applies to
-    /// distant peers, and to the datagrams of applications.
+    /// With the default, only connections within one host, or on a LAN with jumbo frames, exceed
+    /// 1,452 bytes, which Ethernet carries over IPv6. That needs Linux, which reports the MTU of a
+    /// route. Any other value also applies to distant peers, and to the datagrams of applications.
     ///
-    /// A connection begins with 1,200 bytes, because every network path carries this size (RFC 9000 §14). Then path MTU
-    /// discovery finds the largest size that the path carries. If the path MTU later shrinks, the connection switches
-    /// to a smaller size. It keeps that size until the connection is replaced by a new one.
+    /// A connection begins with 1,200 bytes, because every network path carries this size (RFC 9000
+    /// §14). Then path MTU discovery finds the largest size that the path carries. If the path MTU
+    /// later shrinks, the connection switches to a smaller size. It keeps that size until the
+    /// connection is replaced by a new one.
     pub max_datagram_bytes: usize,
-    /// The initial flow-control window of a stream: the maximum number of unread bytes from the peer. At this limit, the
-    /// peer must wait until the application reads. Default: 512 KiB.
+    /// The initial flow-control window of a stream: the maximum number of unread bytes from the
+    /// peer. At this limit, the peer must wait until the application reads. Default: 512 KiB.
     ///
-    /// While the reader keeps up, the window grows until it fills the path. It grows to at most 32 times this size, and
-    /// only as far as [`connection_window`](Self::connection_window) has room to spare. If too many bytes are unread on
-    /// the connection or in the process, windows shrink, above all those of the streams whose readers pause.
+    /// While the reader keeps up, the window grows until it fills the path. It grows to at most 32
+    /// times this size, and only as far as [`connection_window`](Self::connection_window) has room
+    /// to spare. If too many bytes are unread on the connection or in the process, windows shrink,
+    /// above all those of the streams whose readers pause.
     pub stream_window: u64,
-    /// The flow-control window of a connection: the maximum number of unread bytes from the peer on all streams
-    /// together. Default: 400 MiB.
+    /// The flow-control window of a connection: the maximum number of unread bytes from the peer on
+    /// all streams together. Default: 400 MiB.
     ///
-    /// It must have room for 204 initial windows. quiche renews the window only while less than half of it is unread. So the
-    /// streams share a third of it, and the rest of that half is for what is in flight, and for the initial windows that
-    /// each application keeps. Change it in proportion with [`stream_window`](Self::stream_window).
+    /// It must have room for 204 initial windows. quiche renews the window only while less than
+    /// half of it is unread. So the streams share a third of it, and the rest of that half is for
+    /// what is in flight, and for the initial windows that each application keeps. Change it in
+    /// proportion with [`stream_window`](Self::stream_window).
     pub connection_window: u64,
     /// The maximum number of bidirectional streams that a peer can have open at the same time.
     /// Default: 33,792, which is 1,024 for each application and as many for the node itself.
@@ -89,28 +96,30 @@ pub struct Config {
     /// The maximum size of a message, a request or a reply. Default: 16 MiB. Use the same value on
     /// all nodes, because a node closes a connection on which something larger arrives.
     pub max_message_bytes: usize,
-    /// The maximum number of requests of one application to one peer that wait for their reply at the same time.
-    /// Default: 1,024.
+    /// The maximum number of requests of one application to one peer that wait for their reply at
+    /// the same time. Default: 1,024.
     pub max_requests_in_flight: usize,
-    /// The time for which a thread busy-polls a socket before the thread sleeps. Default: 0. Maximum: 10 ms.
+    /// The time for which a thread busy-polls a socket before the thread sleeps. Default: 0.
+    /// Maximum: 10 ms.
     ///
-    /// A thread that waits for a reply polls first, and then sleeps. The thread that receives for a connection also
-    /// polls while the peer sends requests in a loop. Polling avoids the delay of waking a thread, which is tens of
-    /// microseconds. But polling keeps a CPU busy. Use 20 to 100 µs if the node has only a few connections, and its
-    /// peers answer fast. Threads that serve several connections ([`workers`](Self::workers)) do not poll.
+    /// A thread that waits for a reply polls first, and then sleeps. The thread that receives for a
+    /// connection also polls while the peer sends requests in a loop. Polling avoids the delay of
+    /// waking a thread, which is tens of microseconds. But polling keeps a CPU busy. Use 20 to
+    /// 100 µs if the node has only a few connections, and its peers answer fast. Threads that serve
+    /// several connections ([`workers`](Self::workers)) do not poll.
     pub spin: Duration,
-    /// The maximum amount of data that a connection encrypts with one AES-GCM key, in units of 2,048
-    /// bytes. Each packet counts as its length plus 16 bytes.
+    /// The maximum amount of data that a connection encrypts with one AES-GCM key, in units of
+    /// 2,048 bytes. Each packet counts as its length plus 16 bytes.
     ///
-    /// The QUIC library quiche never changes the key, so the node opens a new connection long before
-    /// the limit. Open streams stay on the old connection, and fail if it reaches the limit.
+    /// The QUIC library quiche never changes the key, so the node opens a new connection long
+    /// before the limit. Open streams stay on the old connection, and fail if it reaches the limit.
     ///
     /// Default: 2^28 - 2^16, which allows 549 GB in each direction. 2^28 is the limit of RFC 9001
     /// appendix B.1.1. The margin is needed because the node does not check before each packet.
     pub max_packets: u64,
     /// The number of threads that all connections share. With 0, each connection that applications
-    /// use has its own thread. See [`Builder::workers`](crate::Builder::workers). Default: 0, or 1 if the
-    /// environment variable `NODOSUM_WITHOUT` contains `threads`. Maximum: [`MAX_WORKERS`].
+    /// use has its own thread. See [`Builder::workers`](crate::Builder::workers). Default: 0, or 1
+    /// if the environment variable `NODOSUM_WITHOUT` contains `threads`. Maximum: [`MAX_WORKERS`].
     pub workers: usize,
     /// If true, the node uses X25519MLKEM768 for the key exchange. If false, the node uses X25519
     /// alone. Default: true.
@@ -131,7 +140,8 @@ pub struct Config {
 /// polling would only waste CPU time.
 const MAX_SPIN_MS: u64 = 10;
 
-/// The maximum value of `dial_timeout`, `drain_timeout`, `ping_interval` and `keep_streams_for`: one day.
+/// The maximum value of `dial_timeout`, `drain_timeout`, `ping_interval` and `keep_streams_for`:
+/// one day.
 pub(crate) const MAX_WAIT_MS: u64 = 86_400_000;
 
 /// The maximum value of [`Config::max_message_bytes`]: 1 GiB. One connection can need four times
@@ -139,18 +149,19 @@ pub(crate) const MAX_WAIT_MS: u64 = 86_400_000;
 const MAX_MESSAGE_BYTES: u64 = 1 << 30;
 
 /// The maximum value of `idle_timeout` in milliseconds, and of `stream_window`, `max_bidi_streams`
-/// and `max_uni_streams`. A node sends these settings to its peer as QUIC transport parameters. quiche has only 128
-/// bytes for all transport parameters, and larger numbers need a longer encoding, which may not fit.
+/// and `max_uni_streams`. A node sends these settings to its peer as QUIC transport parameters.
+/// quiche has only 128 bytes for all transport parameters, and larger numbers need a longer
+/// encoding, which may not fit.
 const MAX_SETTING: u64 = (1 << 30) - 1;
 /// The maximum value of [`Config::connection_window`], and the largest number that QUIC can encode.
 const MAX_CONNECTION_WINDOW: u64 = (1 << 62) - 1;
 
-/// The initial windows for which a connection must have room. Each application can leave its messages, its requests and a few
-/// streams unread, whatever the others do.
+/// The initial windows for which a connection must have room. Each application can leave its
+/// messages, its requests and a few streams unread, whatever the others do.
 const STALLING_STREAMS: u64 = (6 * MAX_APPS + MAX_LARGE_STREAMS) as u64;
 
-/// By how much the window of a stream can grow. The default of 16 MiB fills 800 Mbit/s at a round trip of 80 ms,
-/// because quiche renews a window only when half of it is used.
+/// By how much the window of a stream can grow. The default of 16 MiB fills 800 Mbit/s at a round
+/// trip of 80 ms, because quiche renews a window only when half of it is used.
 const MAX_GROWTH: u64 = 32;
 
 /// The maximum value of [`Config::workers`].
@@ -197,8 +208,8 @@ impl Config {
         self.max_packet_bytes()
     }
 
-    /// Returns the part of `connection_window` that initial windows can fill. It includes four streams for replies and
-    /// control data, which the node reads at once.
+    /// Returns the part of `connection_window` that initial windows can fill. It includes four
+    /// streams for replies and control data, which the node reads at once.
     fn min_connection_window(&self) -> u64 {
         (STALLING_STREAMS + 4).saturating_mul(self.stream_window)
     }
@@ -208,8 +219,9 @@ impl Config {
         usize::try_from(self.connection_window / 3).unwrap_or(usize::MAX)
     }
 
-    /// Returns the size up to which the window of a stream can grow. Two such streams fit into the first quarter of the
-    /// process's budget. They take a third of the connection's spare room, because what is in flight needs the rest.
+    /// Returns the size up to which the window of a stream can grow. Two such streams fit into the
+    /// first quarter of the process's budget. They take a third of the connection's spare room,
+    /// because what is in flight needs the rest.
     pub(super) fn max_stream_window(&self) -> u64 {
         let spare = (self.connection_window / 2).saturating_sub(self.min_connection_window());
         let allowed = (spare / 3).min(self.budgets.unread.limit() as u64 / 4) / 2;

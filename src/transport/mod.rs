@@ -2,27 +2,28 @@
 //! certificates.
 //!
 //! Each connection has a UDP socket and a *worker*. The worker is a thread that sleeps until the
-//! socket has data or another thread wakes the worker. By default, each connection that applications use has its own
-//! worker and its own socket. The *listener* is the socket on which a node accepts new connections.
+//! socket has data or another thread wakes the worker. By default, each connection that
+//! applications use has its own worker and its own socket. The *listener* is the socket on which a
+//! node accepts new connections.
 //!
 //! Other threads can use the socket without the worker. A thread that sends data usually writes the
 //! datagrams to the socket itself. A thread that waits for a reply can read the socket itself. The
 //! module `drive` describes both cases. The worker handles all other data that arrives. The module
 //! `timer` handles the deadlines of QUIC, for example the idle timeout.
 //!
-//! The *reactor* is the thread that decides when to open and when to close a connection. The reactor sends a `Command`
-//! to a connection, and a connection sends a `Notice` to the reactor. Each connection has a `Session`, which contains
-//! the state of QUIC. A lock protects this state. The reactor never waits for this lock, so a busy connection cannot
-//! delay the reactor.
+//! The *reactor* is the thread that decides when to open and when to close a connection. The
+//! reactor sends a `Command` to a connection, and a connection sends a `Notice` to the reactor.
+//! Each connection has a `Session`, which contains the state of QUIC. A lock protects this state.
+//! The reactor never waits for this lock, so a busy connection cannot delay the reactor.
 //!
 //! A connection begins with the TLS handshake. In the handshake, each node checks the certificate
 //! of the other node. Then the dialling node sends the frame HELLO, which contains the names of the
 //! node and its cluster. The accepting node answers with its own HELLO. The dialling node accepts
 //! this answer with the frame READY. Now the connection is *up*.
 //!
-//! Two nodes can dial each other at the same time, and then have two connections. So the node whose name comes first in
-//! alphabetical order decides which connection stays. That node sends the frame USE on this connection, and
-//! applications can send data from then on.
+//! Two nodes can dial each other at the same time, and then have two connections. So the node whose
+//! name comes first in alphabetical order decides which connection stays. That node sends the frame
+//! USE on this connection, and applications can send data from then on.
 //!
 //! A connection ends when a node closes it, when the peer is silent for too long, or after an
 //! error. A connection also ends if the peer no longer knows the connection, usually after a
@@ -158,10 +159,11 @@ pub(crate) struct Context {
     pub(crate) keyring_digest: Mutex<Vec<u8>>,
     /// The certificates that this node refuses in handshakes. The reactor updates this list.
     pub(crate) denied: Mutex<DenyList>,
-    /// `None` below the hard limit of connections. At the limit, the only peers that may connect. The reactor updates
-    /// this value.
+    /// `None` below the hard limit of connections. At the limit, the only peers that may connect.
+    /// The reactor updates this value.
     pub(crate) admitted: Mutex<Option<BTreeSet<NodeId>>>,
-    /// The time between two health pings. The reactor increases this time if the node has many peers.
+    /// The time between two health pings. The reactor increases this time if the node has many
+    /// peers.
     pub(crate) ping_interval_ms: AtomicU64,
     pub(crate) counters: Arc<Counters>,
     /// The optional features of the operating system that this node uses.
@@ -201,17 +203,19 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 #[derive(Debug)]
 pub(crate) struct Datagram {
     pub(crate) from: SocketAddr,
-    /// The local address to which the peer sent the datagram. `None` if the listener's socket is bound
-    /// to a specific address instead of a wildcard address.
+    /// The local address to which the peer sent the datagram. `None` if the listener's socket is
+    /// bound to a specific address instead of a wildcard address.
     pub(crate) asked: Option<IpAddr>,
     pub(crate) bytes: Vec<u8>,
 }
 
-/// A report from a connection to the reactor. The reactor's queue pairs each notice with the id of its connection.
+/// A report from a connection to the reactor. The reactor's queue pairs each notice with the id of
+/// its connection.
 #[derive(Debug)]
 pub(crate) enum Notice {
-    /// The peer's certificate and name are valid. If this node has dialled, the handshake now waits for the reactor:
-    /// the peer does not use the connection until the reactor has given [`Command::Accept`].
+    /// The peer's certificate and name are valid. If this node has dialled, the handshake now waits
+    /// for the reactor: the peer does not use the connection until the reactor has given
+    /// [`Command::Accept`].
     Up {
         peer: NodeId,
         boot: BootId,
@@ -220,7 +224,8 @@ pub(crate) enum Notice {
         /// The peer's own certificate, without the other certificates of its chain. TLS has
         /// verified this certificate.
         certificate: Vec<u8>,
-        /// The other certificates that the peer has shown. Nobody has verified those that its chain does not need.
+        /// The other certificates that the peer has shown. Nobody has verified those that its chain
+        /// does not need.
         intermediates: Vec<Vec<u8>>,
         keyring_digest: Vec<u8>,
         /// True if the peer speaks only protocol version 1. That version does not have the frame
@@ -231,54 +236,62 @@ pub(crate) enum Notice {
     },
     /// The peer has chosen this connection to carry the data of applications (the frame USE).
     Used,
-    /// The peer has answered a health ping. The answer proves that the peer's reactor was running at the time `at` or
-    /// later.
+    /// The peer has answered a health ping. The answer proves that the peer's reactor was running
+    /// at the time `at` or later.
     Answered { at: Instant },
     /// The peer may be gone. This notice is a hint, not a proof.
     Doubted(Doubt),
-    /// The peer has sent a health ping, which asks whether this node's reactor still runs. If the reactor has run
-    /// recently, the connection answers on its behalf. Otherwise, the connection sends this notice, and the reactor
-    /// must send the enclosed answer.
+    /// The peer has sent a health ping, which asks whether this node's reactor still runs. If the
+    /// reactor has run recently, the connection answers on its behalf. Otherwise, the connection
+    /// sends this notice, and the reactor must send the enclosed answer.
     Pinged(Pong),
-    /// Messages from the peer were dropped, because [another connection](crate::delivery::order) has brought some.
+    /// Messages from the peer were dropped, because [another connection](crate::delivery::order)
+    /// has brought some.
     Overtaken,
-    /// Streams on which an application of this node has written did not arrive whole, or may not have.
+    /// Streams on which an application of this node has written did not arrive whole, or may not
+    /// have.
     StreamsLost {
         app: Arc<str>,
         streams: u64,
         cause: StreamError,
     },
-    /// The connection's key has encrypted many packets. The reactor must replace the connection before their number
-    /// reaches [`Config::max_packets`].
+    /// The connection's key has encrypted many packets. The reactor must replace the connection
+    /// before their number reaches [`Config::max_packets`].
     Worn,
-    /// The connection was made for a distant peer, but the peer is on the LAN. A new one would be faster.
+    /// The connection was made for a distant peer, but the peer is on the LAN. A new one would be
+    /// faster.
     OnLan,
     /// The peer drains the connection, and no successor has come. The reactor must drain it too.
     Abandoned,
-    /// The outcome of [`Command::Evict`]. If both ends are idle and have agreed, the reactor must drain the connection.
+    /// The outcome of [`Command::Evict`]. If both ends are idle and have agreed, the reactor must
+    /// drain the connection.
     Eviction { is_agreed: bool },
     /// The peer has sent a control frame that the reactor must handle.
     Control(Control),
-    /// Somebody who is no peer asks for a certificate. The reactor must answer with [`Control::Enrolled`].
+    /// Somebody who is no peer asks for a certificate. The reactor must answer with
+    /// [`Control::Enrolled`].
     Enroll { request: Vec<u8> },
     /// The peer has sent a frame of a sync.
     Sync { stream: u64, frame: SyncFrame },
     /// The peer sends no more frames of this sync. `is_whole` is false if the sync failed.
     SyncEnd { stream: u64, is_whole: bool },
-    /// The sync that the reactor has asked for did not start, because too many syncs are running on the connection.
+    /// The sync that the reactor has asked for did not start, because too many syncs are running on
+    /// the connection.
     SyncRefused,
     /// A datagram that arrived at the wrong socket. The datagram belongs to another connection or
     /// opens a new one.
     Stray { datagram: Datagram },
-    /// The connection has ended for everything except its raw streams, which wait for the peer's process `boot`. The other
-    /// fields are those of `Down`, which follows when the streams have ended too.
+    /// The connection has ended for everything except its raw streams, which wait for the peer's
+    /// process `boot`. The other fields are those of `Down`, which follows when the streams have
+    /// ended too.
     Parked {
         boot: BootId,
         reason: CloseReason,
         unacknowledged: u64,
         may_have_missed: bool,
     },
-    /// Somebody has connected to ask for a certificate, with a token or certificate that is on the deny-list.
+    /// Somebody has connected to ask for a certificate, with a token or certificate that is on the
+    /// deny-list.
     EnrollmentDenied,
     /// The connection has ended. Only the notice `Gone` follows.
     Down {

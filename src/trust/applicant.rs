@@ -1,7 +1,7 @@
 //! The side that asks for a certificate: it makes the request, and judges each reply.
 //!
-//! Issuers differ in their clocks, and while the CA is replaced, in their CAs. So an applicant checks a new certificate
-//! as its peers will, and takes a bad one as a reason to ask elsewhere.
+//! Issuers differ in their clocks, and while the CA is replaced, in their CAs. So an applicant
+//! checks a new certificate as its peers will, and takes a bad one as a reason to ask elsewhere.
 
 use std::time::SystemTime;
 
@@ -75,7 +75,8 @@ struct Newcomer {
 impl Applicant {
     /// Returns the refusal, if asking the members again cannot help until a person acts.
     ///
-    /// A member that has passed a renewal on trusts the applicant's CA. If no issuer does, the one for that CA may be down.
+    /// A member that has passed a renewal on trusts the applicant's CA. If no issuer does, the one
+    /// for that CA may be down.
     pub fn final_refusal(&self, setback: &Setback) -> Option<IssuerRefusal> {
         match (setback.final_refusal()?, &self.purpose) {
             (IssuerRefusal::Untrusted, Purpose::Renew(_)) => None,
@@ -83,7 +84,8 @@ impl Applicant {
         }
     }
 
-    /// Makes a key, and the request to certify it. The new node trusts `trusted`, or else the CAs in the token.
+    /// Makes a key, and the request to certify it. The new node trusts `trusted`, or else the CAs
+    /// in the token.
     ///
     /// # Errors
     ///
@@ -169,8 +171,8 @@ impl Applicant {
         append_missing(&mut chain, &self.proof.chain[1..]);
         chain.truncate(MAX_PEM_CERTIFICATES);
 
-        // A token outlives the removal of a CA. The issuer's list can only take CAs away, so a member that forges it
-        // on the way gains nothing.
+        // A token outlives the removal of a CA. The issuer's list can only take CAs away, so a
+        // member that forges it on the way gains nothing.
         let mut authority = self.proof.authority.clone();
         if newcomer.trusts_token && !grant.trusted.is_empty() {
             authority.retain(|ca| ca_id(ca).is_some_and(|id| grant.trusted.contains(&id)));

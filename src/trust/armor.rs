@@ -1,8 +1,8 @@
 //! The text form of secrets and join tokens: `nodosum_<kind>_<cluster>_<data>`.
 //!
-//! The prefix lets people and secret scanners recognise the text. The data is in URL-safe Base64 without padding, so it
-//! needs no quotes in a shell or in YAML. It consists of a version, the payload and a checksum. The checksum tells a
-//! damaged text from one of another cluster.
+//! The prefix lets people and secret scanners recognise the text. The data is in URL-safe Base64
+//! without padding, so it needs no quotes in a shell or in YAML. It consists of a version, the
+//! payload and a checksum. The checksum tells a damaged text from one of another cluster.
 
 use boring::base64;
 
@@ -15,7 +15,8 @@ use crate::{error::CredentialError, names::ClusterName};
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
 
-/// The length of the shortest secret. Shorter words with the same prefix are names, for example of files.
+/// The length of the shortest secret. Shorter words with the same prefix are names, for example of
+/// files.
 const MIN_TEXT_BYTES: usize = 67;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -114,7 +115,8 @@ fn is_digit(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '-' || c == '_'
 }
 
-/// Splits pasted text into words. Drops blanks, commas, quotes, byte order marks, and lines that begin with `#`.
+/// Splits pasted text into words. Drops blanks, commas, quotes, byte order marks, and lines that
+/// begin with `#`.
 pub(super) fn words(text: &[u8]) -> Vec<String> {
     without_comments(&ascii_of(text))
         .split(|c: char| c.is_whitespace() || matches!(c, ',' | '"' | '\'' | '`'))
@@ -123,8 +125,8 @@ pub(super) fn words(text: &[u8]) -> Vec<String> {
         .collect()
 }
 
-/// Returns `text` without the secrets, tokens and private keys in it. Use it for messages that repeat what somebody has
-/// typed.
+/// Returns `text` without the secrets, tokens and private keys in it. Use it for messages that
+/// repeat what somebody has typed.
 pub fn redact(text: &str) -> String {
     without_words(&without_keys(text))
 }

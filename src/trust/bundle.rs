@@ -24,8 +24,8 @@ use crate::{
     },
 };
 
-/// How long before a CA expires the warnings begin. It is the default lifetime of certificates, so issuers shorten
-/// none before the first warning.
+/// How long before a CA expires the warnings begin. It is the default lifetime of certificates, so
+/// issuers shorten none before the first warning.
 const CA_NOTICE: Duration = Duration::from_secs(90 * 86_400);
 
 /// The certificates of a PEM file: trusted CAs, or a certificate with its intermediate ones.
@@ -115,7 +115,8 @@ impl Identity {
         Bundle(self.chain().to_vec())
     }
 
-    /// Returns whether this identity trusts `ca`, by itself or through a CA above it. `others` may lie in between.
+    /// Returns whether this identity trusts `ca`, by itself or through a CA above it. `others` may
+    /// lie in between.
     pub(super) fn trusts_ca(&self, ca: &X509, others: &[X509]) -> bool {
         if self.authority().iter().any(|it| has_same_key(it, ca)) {
             return true;
@@ -128,8 +129,9 @@ impl Identity {
         longest_chain(self.authority(), ca, &between, None).is_ok()
     }
 
-    /// Returns what the node shows in a handshake: its certificate, and the intermediate ones above it. Of a CA's
-    /// copies, the one that expires last comes first, because nodes of 0.1.1 try only the first.
+    /// Returns what the node shows in a handshake: its certificate, and the intermediate ones above
+    /// it. Of a CA's copies, the one that expires last comes first, because nodes of 0.1.1 try only
+    /// the first.
     pub(crate) fn presented(&self) -> Vec<X509> {
         let mut candidates = self.chain()[1..].to_vec();
         candidates.sort_by_key(|ca| Reverse(not_after(ca)));
@@ -150,15 +152,16 @@ impl Identity {
         presented.iter().filter_map(|it| it.to_der().ok()).collect()
     }
 
-    /// Returns whether peers have yet to see something of what this identity shows, if they know what `before` has shown.
-    /// That can be a CA alone, for example one that a new root has cross-signed.
+    /// Returns whether peers have yet to see something of what this identity shows, if they know
+    /// what `before` has shown. That can be a CA alone, for example one that a new root has
+    /// cross-signed.
     #[doc(hidden)]
     pub fn is_news_after(&self, before: &Self) -> bool {
         !contains_all(&before.presented(), &self.presented())
     }
 
-    /// Returns a CA above the certificate whose own limits forbid the chain, and which limit that is. It can only be a
-    /// trusted CA, because BoringSSL holds all others to their limits.
+    /// Returns a CA above the certificate whose own limits forbid the chain, and which limit that
+    /// is. It can only be a trusted CA, because BoringSSL holds all others to their limits.
     pub(crate) fn overstepped_ca(&self, now: SystemTime) -> Option<(CaId, &'static str)> {
         let chain = self.chain_at(Some(now))?;
         let mut cas = chain.cas.iter().enumerate();
@@ -178,7 +181,8 @@ impl Identity {
         longest_chain(self.authority(), own, intermediates, now).ok()
     }
 
-    /// Returns the chain whose expiry ends the certificate's use: the present one, or one that takes over without a gap.
+    /// Returns the chain whose expiry ends the certificate's use: the present one, or one that
+    /// takes over without a gap.
     fn last_chain(&self, now: SystemTime) -> Option<Chain> {
         let mut chain = self.chain_at(Some(now)).or_else(|| self.chain_at(None))?;
         while let Some(end) = chain.expires_at()
@@ -189,7 +193,8 @@ impl Identity {
         Some(chain)
     }
 
-    /// Returns the ids of the CAs above the certificate, up to the first trusted one, and when it loses its last chain.
+    /// Returns the ids of the CAs above the certificate, up to the first trusted one, and when it
+    /// loses its last chain.
     pub(crate) fn cas_above(&self, now: SystemTime) -> (Vec<CaId>, Option<CaExpiry>) {
         let mut cas = self.last_chain(now).unwrap_or_default().cas;
 
@@ -199,14 +204,16 @@ impl Identity {
             .min_by_key(|(_, not_after)| *not_after);
         let expiry = first.map(|(not_before, expires_at)| {
             let mut due_at = expires_at.checked_sub(CA_NOTICE).unwrap_or(not_before);
-            // A short-lived CA gets a share of its time, unless the certificate's own date would mislead.
+            // A short-lived CA gets a share of its time, unless the certificate's own date would
+            // mislead.
             if expires_at >= self.not_after() {
                 due_at = due_at.max(renewal_due(not_before, expires_at));
             }
             CaExpiry { expires_at, due_at }
         });
 
-        // A rotation asks which trusted CA is nearest. A root above it may be above the replaced CA too.
+        // A rotation asks which trusted CA is nearest. A root above it may be above the replaced CA
+        // too.
         let trusted = ca_ids(self.authority());
         if let Some(nearest) = cas
             .iter()

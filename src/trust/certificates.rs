@@ -1,23 +1,27 @@
-//! Stores the certificates of all known nodes. This node needs the certificates to verify signatures.
+//! Stores the certificates of all known nodes. This node needs the certificates to verify
+//! signatures.
 //!
 //! The certificate of another node arrives in one of two ways:
 //!
-//! - A *proven* certificate comes from its owner, in a TLS handshake. TLS has already checked who issued the
+//! - A *proven* certificate comes from its owner, in a TLS handshake. TLS has already checked who
+//!   issued the certificate.
+//! - A *claimed* certificate comes from a third node. This module checks who issued the
 //!   certificate.
-//! - A *claimed* certificate comes from a third node. This module checks who issued the certificate.
 //!
 //! Every certificate must name a node of this cluster.
 //!
-//! The table [`Certificates`] keeps at most two certificates for each node: the old and the new one. After a
-//! node has renewed its certificate, data that it signed with the old key may still arrive.
+//! The table [`Certificates`] keeps at most two certificates for each node: the old and the new
+//! one. After a node has renewed its certificate, data that it signed with the old key may still
+//! arrive.
 //!
-//! If a third certificate of a node arrives, it replaces one of the two. The certificate that has signed the node's
-//! newest record stays, so old certificates cannot push out the one in use. The dates of the certificates cannot decide
-//! this, because an operator may roll a renewal back.
+//! If a third certificate of a node arrives, it replaces one of the two. The certificate that has
+//! signed the node's newest record stays, so old certificates cannot push out the one in use. The
+//! dates of the certificates cannot decide this, because an operator may roll a renewal back.
 //!
-//! The table always keeps this node's own certificate. The table refuses certificates on the deny-list, and those whose
-//! CA this node has stopped trusting. A full table also refuses new certificates. The caller can make room with
-//! [`Certificates::retain`], which removes the certificates of former members.
+//! The table always keeps this node's own certificate. The table refuses certificates on the
+//! deny-list, and those whose CA this node has stopped trusting. A full table also refuses new
+//! certificates. The caller can make room with [`Certificates::retain`], which removes the
+//! certificates of former members.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,15 +44,16 @@ use super::{
 };
 use crate::names::{CaId, Fingerprint, NodeId};
 
-/// The maximum number of certificates for one node. One of them is the current certificate. The other one is
-/// the previous or the next certificate.
+/// The maximum number of certificates for one node. One of them is the current certificate. The
+/// other one is the previous or the next certificate.
 const MAX_PER_NODE: usize = 2;
 
-/// The maximum number of certificates in the table. A full table holds 16 MiB of typical certificates, or 64 MiB of the
-/// largest allowed ones.
+/// The maximum number of certificates in the table. A full table holds 16 MiB of typical
+/// certificates, or 64 MiB of the largest allowed ones.
 const MAX_CERTIFICATES: usize = MAX_PER_NODE * MAX_MEMBERS;
 
-/// A cache of parsed certificates. All nodes of this process share it, so only one of them has to check a certificate.
+/// A cache of parsed certificates. All nodes of this process share it, so only one of them has to
+/// check a certificate.
 static KNOWN: Checked<Leaf> = Checked::new();
 
 /// Where a certificate came from. The variants are sorted from the least to the most important.
@@ -70,8 +75,8 @@ struct Stored {
     signed: Option<u64>,
 }
 
-/// A table that holds a limited number of certificates. The key of each entry is a hash of the certificate, the
-/// *fingerprint*.
+/// A table that holds a limited number of certificates. The key of each entry is a hash of the
+/// certificate, the *fingerprint*.
 #[derive(Debug)]
 pub struct Certificates {
     pub(super) identity: Identity,
@@ -80,8 +85,8 @@ pub struct Certificates {
     by_fingerprint: BTreeMap<[u8; 32], Stored>,
     by_node: BTreeMap<NodeId, Vec<[u8; 32]>>,
     denied: DenyList,
-    /// The certificates whose CA this node has stopped trusting. Only certificates that this node had accepted before
-    /// get here, which limits the size.
+    /// The certificates whose CA this node has stopped trusting. Only certificates that this node
+    /// had accepted before get here, which limits the size.
     distrusted: BTreeSet<[u8; 32]>,
 }
 
@@ -103,7 +108,8 @@ impl Certificates {
 
     /// Adds this node's new certificate. From now on, the table trusts only the CA in `identity`.
     ///
-    /// If a CA is no longer trusted, the caller must pass the stored certificates to [`recheck`](Self::recheck).
+    /// If a CA is no longer trusted, the caller must pass the stored certificates to
+    /// [`recheck`](Self::recheck).
     pub fn renew(&mut self, identity: &Identity) {
         if !self.identity.trusts_all_of(identity) {
             // The added CA may be one that was removed by mistake.
@@ -123,7 +129,8 @@ impl Certificates {
         self.issuers = Issuers::new(self.intermediates.all(), trusted);
     }
 
-    /// Keeps those of the certificates that are intermediate CAs below a trusted one. Returns the new ones.
+    /// Keeps those of the certificates that are intermediate CAs below a trusted one. Returns the
+    /// new ones.
     pub fn learn_intermediates(&mut self, offered: &[Vec<u8>]) -> Vec<Vec<u8>> {
         let offered: Vec<X509> = offered
             .iter()
@@ -146,8 +153,8 @@ impl Certificates {
             .collect()
     }
 
-    /// Returns the intermediate CAs that this node would stop trusting with a single one of its several trusted CAs, each
-    /// with that one.
+    /// Returns the intermediate CAs that this node would stop trusting with a single one of its
+    /// several trusted CAs, each with that one.
     pub fn anchors(&self) -> BTreeMap<CaId, CaId> {
         self.intermediates.anchors(self.identity.authority())
     }
@@ -158,8 +165,8 @@ impl Certificates {
         ca_id(above.iter().find(|ca| is_denied_ca(ca, denied))?)
     }
 
-    /// Returns whether the certificate `der` leads to a trusted CA. Ignores all dates, because an expired certificate
-    /// keeps its connections.
+    /// Returns whether the certificate `der` leads to a trusted CA. Ignores all dates, because an
+    /// expired certificate keeps its connections.
     pub fn trusts_issuer_of(&self, der: &[u8]) -> bool {
         let Ok(leaf) = X509::from_der(der) else {
             return false;
@@ -173,15 +180,16 @@ impl Certificates {
         .is_ok()
     }
 
-    /// Adds the certificate of a peer after a TLS handshake, in which the peer has proven its identity.
-    /// Returns the certificate's fingerprint.
+    /// Adds the certificate of a peer after a TLS handshake, in which the peer has proven its
+    /// identity. Returns the certificate's fingerprint.
     ///
     /// # Errors
     ///
-    /// Returns the reason if the table refuses the certificate. The table does not change in this case.
+    /// Returns the reason if the table refuses the certificate. The table does not change in this
+    /// case.
     pub fn insert_proven(&mut self, der: &[u8]) -> Result<[u8; 32], String> {
-        // While a cluster forms, a third node has usually passed on the certificate before the handshake. The table
-        // then only marks it as proven.
+        // While a cluster forms, a third node has usually passed on the certificate before the
+        // handshake. The table then only marks it as proven.
         let key = fingerprint(der);
         // The handshake can use intermediate certificates that `recheck` does not have.
         self.distrusted.remove(&key);
@@ -198,10 +206,12 @@ impl Certificates {
     ///
     /// # Errors
     ///
-    /// Returns the reason if the table refuses the certificate. The table does not change in this case.
+    /// Returns the reason if the table refuses the certificate. The table does not change in this
+    /// case.
     pub fn insert_claimed(&mut self, der: &[u8], now: SystemTime) -> Result<[u8; 32], String> {
-        // Does not parse a known certificate again. Other nodes often send all certificates that they know.
-        // Parsing all of them would take a tenth of the CPU time while fifty nodes form a cluster.
+        // Does not parse a known certificate again. Other nodes often send all certificates that
+        // they know. Parsing all of them would take a tenth of the CPU time while fifty nodes form
+        // a cluster.
         if let Some(known) = self.get(&fingerprint(der)) {
             check_validity(known, now)?;
             return Ok(known.fingerprint);
@@ -247,8 +257,8 @@ impl Certificates {
         }
     }
 
-    /// Checks a certificate again that this node has accepted earlier. If no trusted CA has issued it, removes it and
-    /// treats it as denied from now on.
+    /// Checks a certificate again that this node has accepted earlier. If no trusted CA has issued
+    /// it, removes it and treats it as denied from now on.
     pub(crate) fn recheck(&mut self, der: &[u8]) {
         if self.trusts_issuer_of(der) {
             return;
@@ -268,12 +278,14 @@ impl Certificates {
         }
     }
 
-    /// Returns whether [`recheck`](Self::recheck) has refused the certificate with this fingerprint.
+    /// Returns whether [`recheck`](Self::recheck) has refused the certificate with this
+    /// fingerprint.
     pub(crate) fn is_distrusted(&self, fingerprint: &[u8; 32]) -> bool {
         self.distrusted.contains(fingerprint)
     }
 
-    /// Looks up a certificate by its fingerprint. Returns it in DER, so that the caller can pass it on.
+    /// Looks up a certificate by its fingerprint. Returns it in DER, so that the caller can pass it
+    /// on.
     pub fn der(&self, fingerprint: &[u8; 32]) -> Option<&[u8]> {
         self.get(fingerprint).map(|leaf| &*leaf.der)
     }
@@ -288,7 +300,8 @@ impl Certificates {
         self.get(fingerprint).is_some_and(|leaf| leaf.is_issuer)
     }
 
-    /// Returns the ids of the certificate `der`, which has this fingerprint. Parses it only if it is not in the table.
+    /// Returns the ids of the certificate `der`, which has this fingerprint. Parses it only if it
+    /// is not in the table.
     pub(crate) fn ids(&self, fingerprint: &[u8; 32], der: &[u8]) -> Option<Ids> {
         match self.get(fingerprint) {
             Some(leaf) => Some(leaf.ids),
@@ -308,8 +321,9 @@ impl Certificates {
     /// Replaces the deny-list. Removes the denied certificates and refuses them from now on. Always
     /// keeps this node's own certificate.
     ///
-    /// A certificate can have two fingerprints (see `leaf::is_denied`), and `denied` may list only one.
-    /// So the result is `denied` plus the fingerprint under which each denied certificate was stored.
+    /// A certificate can have two fingerprints (see `leaf::is_denied`), and `denied` may list only
+    /// one. So the result is `denied` plus the fingerprint under which each denied certificate was
+    /// stored.
     pub fn deny(&mut self, denied: &DenyList) -> DenyList {
         let mut all = BTreeSet::clone(denied);
         for stored in self.by_fingerprint.values() {
@@ -325,13 +339,14 @@ impl Certificates {
         Arc::clone(&self.denied)
     }
 
-    /// Returns whether the deny-list contains this fingerprint, or this node has stopped trusting the certificate's CA.
+    /// Returns whether the deny-list contains this fingerprint, or this node has stopped trusting
+    /// the certificate's CA.
     pub fn is_denied(&self, fingerprint: &[u8; 32]) -> bool {
         self.denied.contains(&Fingerprint(*fingerprint)) || self.is_distrusted(fingerprint)
     }
 
-    /// Removes the certificates of every node for which `keep` returns false. Always keeps this node's own
-    /// certificates.
+    /// Removes the certificates of every node for which `keep` returns false. Always keeps this
+    /// node's own certificates.
     pub fn retain(&mut self, mut keep: impl FnMut(&NodeId) -> bool) {
         let own = self.identity.node().clone();
         self.keep(|leaf| leaf.node == own || keep(&leaf.node));
@@ -583,7 +598,8 @@ mod tests {
         certificates
             .insert_proven(renewed.certificate_der())
             .unwrap();
-        // The table keeps this node's own certificate, although the deny-list contains its fingerprint.
+        // The table keeps this node's own certificate, although the deny-list contains its
+        // fingerprint.
         let list = [&stolen, &own].map(|identity| identity.certificate_fingerprint());
         certificates.deny(&DenyList::new(list.into()));
         let known: Vec<_> = certificates

@@ -1,12 +1,13 @@
 //! Finds the chain from a certificate to a trusted CA that is valid longest.
 //!
-//! A CA can have several certificates: its owner extends it with the same key, or a second root signs it. BoringSSL
-//! follows only the first one that fits, so its answer depends on the order in a file. [`longest_chain`] therefore
-//! lists the possible chains by their names, and lets BoringSSL verify one after the other. Handshakes, signing, expiry
-//! dates and rotations all use it, so they cannot disagree.
+//! A CA can have several certificates: its owner extends it with the same key, or a second root
+//! signs it. BoringSSL follows only the first one that fits, so its answer depends on the order in
+//! a file. [`longest_chain`] therefore lists the possible chains by their names, and lets BoringSSL
+//! verify one after the other. Handshakes, signing, expiry dates and rotations all use it, so they
+//! cannot disagree.
 //!
-//! A trusted CA need not be a root. But if another trusted CA has signed it, the chain goes on to that one, whose dates
-//! and constraints then apply too. Nodes of all versions agree on that.
+//! A trusted CA need not be a root. But if another trusted CA has signed it, the chain goes on to
+//! that one, whose dates and constraints then apply too. Nodes of all versions agree on that.
 
 use std::{cmp::Reverse, time::SystemTime};
 
@@ -30,13 +31,14 @@ const NO_ALTERNATIVE_NAME: i32 = 67;
 /// The maximum number of certificates that count in a handshake. A node's file has no more.
 pub(crate) const MAX_PRESENTED: usize = 16;
 
-/// The maximum number of certificates that one search visits, and of chains that it verifies. A stranger chooses the
-/// certificates of a handshake, and a few that name each other form millions of chains.
+/// The maximum number of certificates that one search visits, and of chains that it verifies. A
+/// stranger chooses the certificates of a handshake, and a few that name each other form millions
+/// of chains.
 const MAX_VISITS: usize = 256;
 const MAX_VERIFIED: usize = 32;
 
-/// The CAs above a certificate, from the one that has signed it to a trusted one. Empty if the certificate itself is
-/// trusted.
+/// The CAs above a certificate, from the one that has signed it to a trusted one. Empty if the
+/// certificate itself is trusted.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Chain {
     pub(super) cas: Vec<X509>,
@@ -82,8 +84,9 @@ impl From<ErrorStack> for NoChain {
     }
 }
 
-/// Returns the chain from `certificate` to `trusted` that expires last, of those whose CAs are all valid at `now`.
-/// Without `now`, all dates count. The dates of `certificate` itself are left to the caller.
+/// Returns the chain from `certificate` to `trusted` that expires last, of those whose CAs are all
+/// valid at `now`. Without `now`, all dates count. The dates of `certificate` itself are left to
+/// the caller.
 pub(crate) fn longest_chain(
     trusted: &[X509],
     certificate: &X509Ref,
@@ -135,8 +138,9 @@ pub(crate) fn verify_chain(
     check_dates(leaf, now)
 }
 
-/// Verifies the certificates of a TLS handshake. The caller checks the name in the peer's certificate
-/// after the handshake. It can then say what is wrong, whereas TLS would only report "bad certificate".
+/// Verifies the certificates of a TLS handshake. The caller checks the name in the peer's
+/// certificate after the handshake. It can then say what is wrong, whereas TLS would only report
+/// "bad certificate".
 pub(super) fn verify_handshake(
     context: &mut X509StoreContextRef,
     trusted: &[X509],
@@ -219,8 +223,8 @@ impl Search<'_> {
         }
     }
 
-    /// Returns the CAs that `certificate` names as its issuer and that are not on the path yet. Those that expire last
-    /// come first, in case the search reaches its limit.
+    /// Returns the CAs that `certificate` names as its issuer and that are not on the path yet.
+    /// Those that expire last come first, in case the search reaches its limit.
     fn issuers_among(&self, cas: &[X509], certificate: &X509Ref) -> Vec<X509> {
         let mut issuers = cas.to_vec();
         issuers.retain(|ca| ca.issued(certificate).is_ok() && !contains(&self.path.cas, ca));
@@ -273,7 +277,8 @@ fn verify(certificate: &X509Ref, chain: &Chain, now: Option<SystemTime>) -> Resu
     chain.cas.iter().try_for_each(|ca| check_dates(ca, now))
 }
 
-/// A certificate is expired from the exact second of `notAfter`, as it is for the BoringSSL of every peer.
+/// A certificate is expired from the exact second of `notAfter`, as it is for the BoringSSL of
+/// every peer.
 fn check_dates(certificate: &X509Ref, now: Option<SystemTime>) -> Result<(), NoChain> {
     let Some(now) = now else {
         return Ok(());
@@ -304,7 +309,8 @@ pub(super) fn is_signer(ca: &X509Ref, certificate: &X509Ref) -> bool {
     has_signed.unwrap_or(false)
 }
 
-/// Clears BoringSSL's error queue. Otherwise, the errors of a chain that has failed would fail the TLS handshake.
+/// Clears BoringSSL's error queue. Otherwise, the errors of a chain that has failed would fail the
+/// TLS handshake.
 pub(super) fn clear_errors() {
     let _ = ErrorStack::get();
 }

@@ -1,8 +1,9 @@
-//! A cache for the results of checks of signatures and certificates. All nodes of this process share it.
+//! A cache for the results of checks of signatures and certificates. All nodes of this process
+//! share it.
 //!
-//! A program can run many nodes, for example in its tests. All of them get the same records and certificates. Checking
-//! a signature takes a tenth of a millisecond, so one node checks it and the others use the result. The nodes also
-//! share one copy of each result, which saves memory.
+//! A program can run many nodes, for example in its tests. All of them get the same records and
+//! certificates. Checking a signature takes a tenth of a millisecond, so one node checks it and the
+//! others use the result. The nodes also share one copy of each result, which saves memory.
 
 use std::{
     collections::BTreeMap,
@@ -25,8 +26,8 @@ pub(super) struct Checked<T>(Mutex<Results<T>>);
 
 struct Results<T> {
     by_facts: BTreeMap<[u8; 32], Weak<T>>,
-    /// When `by_facts` has this many entries, the next insertion first removes the results that no node
-    /// uses.
+    /// When `by_facts` has this many entries, the next insertion first removes the results that no
+    /// node uses.
     limit: usize,
 }
 
@@ -42,8 +43,9 @@ impl<T> Checked<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the cached result for `facts`, or calls `check` and caches its result if it succeeds. `facts` are the
-    /// inputs of the check. They must contain everything on which the result depends.
+    /// Returns the cached result for `facts`, or calls `check` and caches its result if it
+    /// succeeds. `facts` are the inputs of the check. They must contain everything on which the
+    /// result depends.
     pub(super) fn once<E>(
         &self,
         facts: &[&[u8]],
@@ -54,7 +56,8 @@ impl<T> Checked<T> {
             return check().map(Arc::new);
         }
 
-        // The hash also covers the lengths. Otherwise, `["ab", "c"]` and `["a", "bc"]` would have the same key.
+        // The hash also covers the lengths. Otherwise, `["ab", "c"]` and `["a", "bc"]` would have
+        // the same key.
         let lengths: Vec<u8> = facts
             .iter()
             .flat_map(|fact| fact.len().to_be_bytes())

@@ -7,8 +7,8 @@ pub(super) const BIT_STRING: u8 = 0x03;
 pub(super) const OCTET_STRING: u8 = 0x04;
 pub(super) const INTEGER: u8 = 0x02;
 
-/// A strict reader. It accepts only tags of one byte, and only lengths in their shortest form. The methods return
-/// `None` for any other encoding.
+/// A strict reader. It accepts only tags of one byte, and only lengths in their shortest form. The
+/// methods return `None` for any other encoding.
 pub(super) struct Der<'a>(&'a [u8]);
 
 impl<'a> Der<'a> {

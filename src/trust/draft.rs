@@ -1,7 +1,8 @@
 //! Writes and signs X.509 certificates (RFC 5280), for shared secrets, join tokens and issuers.
 //!
-//! The module `ca` has a library for that, but it is an optional feature, and every node must be able to use a secret.
-//! BoringSSL's own builder cannot sign with Ed25519 through its safe interface.
+//! The module `ca` has a library for that, but it is an optional feature, and every node must be
+//! able to use a secret. BoringSSL's own builder cannot sign with Ed25519 through its safe
+//! interface.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -84,7 +85,8 @@ impl Draft<'_> {
         let algorithm = der(SEQUENCE, &[&algorithm]);
 
         let validity = der(SEQUENCE, &[&time(self.not_before), &time(self.not_after)]);
-        // A serial number must be positive and unique. This one is unique without a counter that issuers would share.
+        // A serial number must be positive and unique. This one is unique without a counter that
+        // issuers would share.
         let mut serial = sha256(&[self.subject, self.key_info, &validity]);
         serial[0] = serial[0] & 0x3f | 0x40;
 

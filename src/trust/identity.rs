@@ -1,18 +1,18 @@
-//! The identity of a node: its certificate, its private key, and the certificate authority that the node
-//! trusts.
+//! The identity of a node: its certificate, its private key, and the certificate authority that the
+//! node trusts.
 //!
-//! [`Identity`] reads these three parts from PEM data, and checks everything that does not depend on the
-//! time. The certificate must name one node of one cluster. The private key must be an ECDSA P-256 key, and
-//! it must belong to the certificate.
+//! [`Identity`] reads these three parts from PEM data, and checks everything that does not depend
+//! on the time. The certificate must name one node of one cluster. The private key must be an ECDSA
+//! P-256 key, and it must belong to the certificate.
 //!
-//! When a node starts, it calls [`Identity::check`] with the current time. This function checks that the
-//! certificate is valid and that the CA has issued it.
+//! When a node starts, it calls [`Identity::check`] with the current time. This function checks
+//! that the certificate is valid and that the CA has issued it.
 //!
 //! A node uses its private key for three purposes:
 //!
 //! - to prove its identity in TLS handshakes
-//! - to sign data for other nodes: records about itself, statements about other nodes, and events of
-//!   applications
+//! - to sign data for other nodes: records about itself, statements about other nodes, and events
+//!   of applications
 //! - to derive secrets that must stay the same after a restart
 
 use std::{
@@ -50,8 +50,9 @@ use crate::{
     },
 };
 
-// A node signs its records, statements about other nodes, events of applications, and its shared state. Each kind is
-// signed with its own prefix (domain separation). So nobody can use a signature for another kind of data.
+// A node signs its records, statements about other nodes, events of applications, and its shared
+// state. Each kind is signed with its own prefix (domain separation). So nobody can use a signature
+// for another kind of data.
 pub(super) const RECORD_CONTEXT: &[u8] = b"nodosum record v1\0";
 pub(super) const STATEMENT_CONTEXT: &[u8] = b"nodosum statement v1\0";
 pub(super) const EVENT_CONTEXT: &[u8] = b"nodosum event v1\0";
@@ -59,11 +60,13 @@ pub(super) const STATE_CONTEXT: &[u8] = b"nodosum state v1\0";
 
 /// The certificate, the private key and the CA of a node. Cloning an identity is cheap.
 ///
-/// The certificate names the node and its cluster, and the CA decides [whom the node trusts](crate#whom-a-node-trusts).
+/// The certificate names the node and its cluster, and the CA decides
+/// [whom the node trusts](crate#whom-a-node-trusts).
 ///
 /// # Examples
 ///
-/// The simplest identity comes from a [`Secret`](crate::Secret) that all nodes share, and a name that only this node has:
+/// The simplest identity comes from a [`Secret`](crate::Secret) that all nodes share, and a name
+/// that only this node has:
 ///
 /// ```no_run
 /// use nodosum::{Identity, Node, Secret};
@@ -113,7 +116,8 @@ pub enum SignError {
     /// The record names another node or another cluster.
     #[error("record of {0} is not about this node")]
     Foreign(String),
-    /// The record or one of its fields exceeds a limit, for example in size. Other nodes would refuse the record.
+    /// The record or one of its fields exceeds a limit, for example in size. Other nodes would
+    /// refuse the record.
     #[error(transparent)]
     Record(#[from] DecodeError),
     /// BoringSSL returned an error.
@@ -124,10 +128,10 @@ pub enum SignError {
 impl Identity {
     /// Reads an identity from PEM data in memory.
     ///
-    /// `certificate` contains the node's certificate and any intermediate certificates. `key` contains the
-    /// node's ECDSA P-256 key, as PKCS#8 or SEC 1. `authority` contains the certificates of one or more
-    /// CAs. The order of the PEM blocks does not matter. This function skips all content that it does
-    /// not need.
+    /// `certificate` contains the node's certificate and any intermediate certificates. `key`
+    /// contains the node's ECDSA P-256 key, as PKCS#8 or SEC 1. `authority` contains the
+    /// certificates of one or more CAs. The order of the PEM blocks does not matter. This function
+    /// skips all content that it does not need.
     ///
     /// # Errors
     ///
@@ -148,7 +152,8 @@ impl Identity {
             certificates_and_key(certificate, key, trusted).map_err(Malformed::into_error)?;
         let authority = authority.map_err(Malformed::into_error)?;
 
-        // A further certificate of this key would be saved with each renewal, and could then win against it.
+        // A further certificate of this key would be saved with each renewal, and could then win
+        // against it.
         let others = chain.split_off(1);
         chain.extend(
             others
@@ -186,12 +191,14 @@ impl Identity {
         })))
     }
 
-    /// Reads an identity from three PEM files. [`Identity::from_pem`] describes the content of these files.
+    /// Reads an identity from three PEM files. [`Identity::from_pem`] describes the content of
+    /// these files.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`Identity::from_pem`]. Also returns [`IdentityError::Read`] if a file is
-    /// unreadable, and [`IdentityError::KeyReadable`] if other users have access to the key file.
+    /// Returns the errors of [`Identity::from_pem`]. Also returns [`IdentityError::Read`] if a file
+    /// is unreadable, and [`IdentityError::KeyReadable`] if other users have access to the key
+    /// file.
     pub fn from_files(
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
@@ -218,8 +225,8 @@ impl Identity {
         Err(IdentityError::Malformed { what, why })
     }
 
-    /// Reads an identity from the files `node.pem`, `node.key` and `ca.pem` in a directory. Without them, it reads
-    /// `tls.crt`, `tls.key` and `ca.crt`, as cert-manager names them.
+    /// Reads an identity from the files `node.pem`, `node.key` and `ca.pem` in a directory. Without
+    /// them, it reads `tls.crt`, `tls.key` and `ca.crt`, as cert-manager names them.
     ///
     /// If the cluster has issuers, the node writes its renewed certificates to `node.pem`.
     ///
@@ -281,7 +288,8 @@ impl Identity {
 
     /// Returns this identity with another certificate for the same name and key.
     pub(super) fn with_chain(&self, mut chain: Vec<X509>) -> Result<Self, IdentityError> {
-        // The certificates of peers can need intermediate ones that this node's new certificate does not.
+        // The certificates of peers can need intermediate ones that this node's new certificate
+        // does not.
         append_missing(&mut chain, self.intermediates());
         chain.truncate(MAX_PEM_CERTIFICATES);
 
@@ -301,7 +309,8 @@ impl Identity {
         Ok(renewed)
     }
 
-    /// Returns this identity with `chain`, if that is a trusted renewal of its certificate by an issuer.
+    /// Returns this identity with `chain`, if that is a trusted renewal of its certificate by an
+    /// issuer.
     pub(crate) fn or_renewed(&self, chain: &Bundle) -> Self {
         let is_own = contains_all(&self.chain()[..1], &chain.0[..1]);
         if is_own || marks::source(&chain.0[0]) != CertificateSource::Issuer {
@@ -314,7 +323,8 @@ impl Identity {
             return self.clone();
         }
 
-        // The dates alone cannot tell: issuers date their certificates back, and their clocks can be behind.
+        // The dates alone cannot tell: issuers date their certificates back, and their clocks can
+        // be behind.
         let is_origin = marks::origins(&chain.0[0]).contains(&self.certificate_fingerprint());
         if is_origin || renewed.not_before() >= self.not_before() || !self.is_trusted_by(self) {
             return renewed;
@@ -322,8 +332,8 @@ impl Identity {
         self.clone()
     }
 
-    /// Returns the entry of a deny-list that denies every certificate for this key, also renewed ones. It is the
-    /// SHA-256 hash of the key's SubjectPublicKeyInfo.
+    /// Returns the entry of a deny-list that denies every certificate for this key, also renewed
+    /// ones. It is the SHA-256 hash of the key's SubjectPublicKeyInfo.
     pub fn key_fingerprint(&self) -> Fingerprint {
         self.0.leaf.ids.key
     }
@@ -338,7 +348,8 @@ impl Identity {
         (self.not_before()..self.not_after()).contains(&now)
     }
 
-    /// Returns whether the certificate has alternative names besides the node's, which nodes before 0.1.2 refuse.
+    /// Returns whether the certificate has alternative names besides the node's, which nodes before
+    /// 0.1.2 refuse.
     pub(crate) fn has_further_names(&self) -> bool {
         self.chain()[0]
             .subject_alt_names()
@@ -364,8 +375,8 @@ impl Identity {
         self.0.leaf.is_issuer
     }
 
-    /// Returns whether an issuer has made the certificate, and it is not valid yet. Then the issuer's clock was ahead,
-    /// or `now` is behind.
+    /// Returns whether an issuer has made the certificate, and it is not valid yet. Then the
+    /// issuer's clock was ahead, or `now` is behind.
     pub(crate) fn is_postdated(&self, now: SystemTime) -> bool {
         now < self.not_before() && self.source() == CertificateSource::Issuer
     }
@@ -401,7 +412,8 @@ impl Identity {
         full_name(self.node(), self.cluster())
     }
 
-    /// Returns the fingerprint of the node's certificate, as a [deny-list](crate::Node::set_denied) takes it.
+    /// Returns the fingerprint of the node's certificate, as a [deny-list](crate::Node::set_denied)
+    /// takes it.
     pub fn certificate_fingerprint(&self) -> Fingerprint {
         Fingerprint(self.0.leaf.fingerprint)
     }
@@ -422,13 +434,14 @@ impl Identity {
         self.0.leaf.not_after
     }
 
-    /// Returns the time at which the certificate is due for renewal: after two thirds of its validity period.
+    /// Returns the time at which the certificate is due for renewal: after two thirds of its
+    /// validity period.
     pub fn renewal_due(&self) -> SystemTime {
         renewal_due(self.not_before(), self.not_after())
     }
 
-    /// Checks the identity at the time `now`. A peer makes the same checks. The certificate must be valid at
-    /// this time. The CA must have issued it for TLS clients and for TLS servers.
+    /// Checks the identity at the time `now`. A peer makes the same checks. The certificate must be
+    /// valid at this time. The CA must have issued it for TLS clients and for TLS servers.
     ///
     /// # Errors
     ///
@@ -441,8 +454,8 @@ impl Identity {
             let problem = format!("is not valid before {}", leaf.not_before());
             return Err(IdentityError::Validity { name, problem });
         }
-        // BoringSSL treats a certificate as expired from the exact second of `notAfter`. All peers use
-        // BoringSSL, so this function does the same.
+        // BoringSSL treats a certificate as expired from the exact second of `notAfter`. All peers
+        // use BoringSSL, so this function does the same.
         if now >= self.not_after() {
             let problem = format!("expired on {}", leaf.not_after());
             return Err(IdentityError::Validity { name, problem });
@@ -454,13 +467,13 @@ impl Identity {
         })
     }
 
-    /// Signs a record, in which this node describes itself. First writes the fingerprint of the node's
-    /// certificate into the record.
+    /// Signs a record, in which this node describes itself. First writes the fingerprint of the
+    /// node's certificate into the record.
     ///
     /// # Errors
     ///
-    /// Returns a [`SignError`] if the record does not describe this node or breaks a limit, or if BoringSSL
-    /// fails.
+    /// Returns a [`SignError`] if the record does not describe this node or breaks a limit, or if
+    /// BoringSSL fails.
     #[doc(hidden)]
     pub fn sign(&self, mut record: Record) -> Result<Arc<VerifiedRecord>, SignError> {
         if record.node != *self.node() || record.cluster != *self.cluster() {
@@ -469,7 +482,8 @@ impl Identity {
 
         record.certificate = self.certificate_fingerprint().0;
         let payload = record.encode();
-        // Decodes the record only to check every limit. Peers would refuse a record that breaks a limit.
+        // Decodes the record only to check every limit. Peers would refuse a record that breaks a
+        // limit.
         Record::decode(&payload)?;
 
         let signature = self.sign_with(RECORD_CONTEXT, &payload)?;
@@ -482,8 +496,8 @@ impl Identity {
         }))
     }
 
-    /// Signs a statement about another node. For example, a node signs the statement that another node must
-    /// leave the cluster.
+    /// Signs a statement about another node. For example, a node signs the statement that another
+    /// node must leave the cluster.
     ///
     /// # Errors
     ///
@@ -508,7 +522,8 @@ impl Identity {
         self.sign_with(STATE_CONTEXT, bytes)
     }
 
-    /// Derives a secret from the private key and `label`. The secret stays the same after a restart.
+    /// Derives a secret from the private key and `label`. The secret stays the same after a
+    /// restart.
     #[doc(hidden)]
     pub fn derive_key(&self, label: &str) -> [u8; 32] {
         let mut key = [0; 32];
@@ -530,7 +545,8 @@ impl Identity {
         &self.0.leaf
     }
 
-    /// Returns the node's certificate, followed by the intermediate certificates. The slice is never empty.
+    /// Returns the node's certificate, followed by the intermediate certificates. The slice is
+    /// never empty.
     pub(crate) fn chain(&self) -> &[X509] {
         &self.0.chain
     }
@@ -541,13 +557,15 @@ impl Identity {
 
     /// Verifies the certificate of a peer during the TLS handshake.
     ///
-    /// Accepts a valid certificate of another node than the dialled one. The caller must compare the names after the
-    /// handshake. It can then report who answered, whereas TLS would only report "bad certificate".
+    /// Accepts a valid certificate of another node than the dialled one. The caller must compare
+    /// the names after the handshake. It can then report who answered, whereas TLS would only
+    /// report "bad certificate".
     pub(crate) fn verify(&self, context: &mut X509StoreContextRef, now: SystemTime) -> bool {
         verify_handshake(context, &self.0.authority, Some(now))
     }
 
-    /// Verifies the certificate of a client that asks for a new one. Leaves the dates to the issuer.
+    /// Verifies the certificate of a client that asks for a new one. Leaves the dates to the
+    /// issuer.
     pub(crate) fn verify_enrollee(&self, context: &mut X509StoreContextRef) -> bool {
         verify_handshake(context, &self.0.authority, None)
     }
@@ -586,8 +604,8 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// Returns the HKDF key from which a node derives all its secrets. Refuses private keys that are not on the
-/// curve P-256.
+/// Returns the HKDF key from which a node derives all its secrets. Refuses private keys that are
+/// not on the curve P-256.
 fn derivation(key: &PKey<Private>) -> Result<hkdf::Prk, String> {
     let key = match key.ec_key() {
         Ok(key) if key.group().curve_name() == Some(Nid::X9_62_PRIME256V1) => key,
@@ -836,8 +854,9 @@ mod tests {
         );
     }
 
-    /// A TLS client checks that the server's certificate and all its issuers allow servers. A TLS server
-    /// checks that the client's certificate and all its issuers allow clients. Each node has both roles.
+    /// A TLS client checks that the server's certificate and all its issuers allow servers. A TLS
+    /// server checks that the client's certificate and all its issuers allow clients. Each node has
+    /// both roles.
     #[test]
     fn an_intermediate_limited_to_one_end_of_tls_is_refused_unless_it_is_the_authority() {
         use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
@@ -976,8 +995,8 @@ mod tests {
             let error = Identity::from_dir(&scratch.0).unwrap_err();
             assert!(matches!(error, IdentityError::KeyReadable { mode: m, .. } if m == mode));
         }
-        // systemd and Kubernetes provide keys with mode 0440. `from_dir` accepts a key that the group can
-        // read only if root owns the file.
+        // systemd and Kubernetes provide keys with mode 0440. `from_dir` accepts a key that the
+        // group can read only if root owns the file.
         scratch.write("node.key", &issued.key.serialize_pem(), 0o440);
         let is_root = rustix::process::geteuid().is_root();
         assert_eq!(Identity::from_dir(&scratch.0).is_ok(), is_root);

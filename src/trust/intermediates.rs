@@ -1,7 +1,8 @@
 //! The intermediate CAs that a node has seen below its trusted ones.
 //!
-//! A handshake brings a certificate with its chain, but a certificate that another member passes on comes alone. So a
-//! node keeps the intermediate CAs of all members. That adds no trust: their certificates would pass a handshake too.
+//! A handshake brings a certificate with its chain, but a certificate that another member passes on
+//! comes alone. So a node keeps the intermediate CAs of all members. That adds no trust: their
+//! certificates would pass a handshake too.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,10 +18,12 @@ use super::{
 };
 use crate::names::{CaId, Fingerprint};
 
-/// The maximum number of certificates. It allows for thirty sites that all replace their CAs at once.
+/// The maximum number of certificates. It allows for thirty sites that all replace their CAs at
+/// once.
 const MAX_INTERMEDIATES: usize = 64;
 
-/// The maximum size of one, so that it fits into a frame of a sync. A usual one has a third of that.
+/// The maximum size of one, so that it fits into a frame of a sync. A usual one has a third of
+/// that.
 const MAX_BYTES: usize = 4_096;
 
 /// Each CA stands after those that have signed it, so another node can verify them one by one.
@@ -88,7 +91,8 @@ impl Intermediates {
         above
     }
 
-    /// Returns the CAs that would lose their last chain with a single trusted CA, each with that one.
+    /// Returns the CAs that would lose their last chain with a single trusted CA, each with that
+    /// one.
     pub(super) fn anchors(&self, trusted: &[X509]) -> BTreeMap<CaId, CaId> {
         let mut anchors = BTreeMap::new();
         for anchor in ca_ids(trusted) {

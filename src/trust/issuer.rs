@@ -1,7 +1,7 @@
 //! Decides who gets a certificate, and signs it.
 //!
-//! An issuer answers one question: *sign this public key*. The request comes with a [proof](super::Proof), which
-//! determines the name:
+//! An issuer answers one question: *sign this public key*. The request comes with a
+//! [proof](super::Proof), which determines the name:
 //!
 //! | proof | key | name |
 //! |---|---|---|
@@ -43,8 +43,9 @@ use crate::{
     wire::enrollment::{Grant, Request},
 };
 
-/// How long before its creation a certificate becomes valid, for nodes with a slow clock. A short-lived certificate
-/// gets a tenth of its lifetime instead, or it would be due for renewal from the start.
+/// How long before its creation a certificate becomes valid, for nodes with a slow clock. A
+/// short-lived certificate gets a tenth of its lifetime instead, or it would be due for renewal
+/// from the start.
 const MAX_BACKDATING: Duration = Duration::from_secs(5 * 60);
 
 /// The maximum size of the CA's certificate. With it, a reply fits into one control frame.
@@ -123,7 +124,8 @@ impl Issuer {
         ca_id(&self.authority[0]).expect("the CA's key has been read before")
     }
 
-    /// Returns this issuer without the CAs that `node` does not trust, or `None` if its own CA is one of them.
+    /// Returns this issuer without the CAs that `node` does not trust, or `None` if its own CA is
+    /// one of them.
     pub(crate) fn within_trust_of(&self, node: &Identity) -> Option<Self> {
         let others = &self.authority;
         let own = self.longest_copy(node)?;
@@ -142,7 +144,8 @@ impl Issuer {
         })
     }
 
-    /// Returns the certificate of this CA that `node` can use longest. An extended one may be only in the node's files.
+    /// Returns the certificate of this CA that `node` can use longest. An extended one may be only
+    /// in the node's files.
     fn longest_copy(&self, node: &Identity) -> Option<X509> {
         let own = &self.authority[0];
         let name = own.subject_name().to_der().ok()?;
@@ -162,7 +165,8 @@ impl Issuer {
             .cloned()
     }
 
-    /// Returns a CA that this issuer has, and that `narrowed` has lost. Those above its own do not count.
+    /// Returns a CA that this issuer has, and that `narrowed` has lost. Those above its own do not
+    /// count.
     pub(crate) fn missing_in(&self, narrowed: &Self) -> Option<CaId> {
         let (own, others) = self.authority.split_first()?;
         let missing = others.iter().find(|ca| {
@@ -183,7 +187,8 @@ impl Issuer {
         longest_chain(&self.authority, certificate, &[], None).is_ok()
     }
 
-    /// Makes a key and a first certificate for the issuer's own node, which then trusts the issuer's CAs.
+    /// Makes a key and a first certificate for the issuer's own node, which then trusts the
+    /// issuer's CAs.
     pub(crate) fn first_identity(
         &self,
         node: &NodeId,
@@ -249,7 +254,8 @@ impl Issuer {
             ),
         };
 
-        // Issuers date nothing ahead on purpose, so they replace what they have signed with a wrong clock.
+        // Issuers date nothing ahead on purpose, so they replace what they have signed with a wrong
+        // clock.
         let is_postdated = now < not_before;
         if is_postdated && marks::source(&proof) != CertificateSource::Issuer {
             return Err(IssuerRefusal::Expired);
@@ -266,7 +272,8 @@ impl Issuer {
         Ok(approval)
     }
 
-    /// Approves a new certificate for the issuer itself, however long ago its certificate has expired.
+    /// Approves a new certificate for the issuer itself, however long ago its certificate has
+    /// expired.
     pub(crate) fn approve_own(
         &self,
         own: &Identity,
@@ -286,8 +293,9 @@ impl Issuer {
         self.not_after
     }
 
-    /// Checks a proof against the issuer's own CAs. What else its node trusts does not count: the holder of a shared
-    /// secret or of a stolen CA could otherwise trade it for certificates that outlast it.
+    /// Checks a proof against the issuer's own CAs. What else its node trusts does not count: the
+    /// holder of a shared secret or of a stolen CA could otherwise trade it for certificates that
+    /// outlast it.
     fn check_proof(
         &self,
         der: &[u8],

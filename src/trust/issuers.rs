@@ -1,6 +1,8 @@
-//! Sums up the certificates against which a node checks others, as a key for the [cache of results](super::checked).
+//! Sums up the certificates against which a node checks others, as a key for the
+//! [cache of results](super::checked).
 //!
-//! A node that joins a large cluster checks a certificate for each member. So it encodes and hashes the issuers once.
+//! A node that joins a large cluster checks a certificate for each member. So it encodes and hashes
+//! the issuers once.
 
 use std::{ops::Range, time::SystemTime};
 
@@ -32,7 +34,8 @@ impl Issuers {
         }
     }
 
-    /// Returns bytes that are the same for two nodes if they have the same issuers, and the same of them are valid.
+    /// Returns bytes that are the same for two nodes if they have the same issuers, and the same of
+    /// them are valid.
     pub(super) fn key_at(&self, now: SystemTime) -> Vec<u8> {
         let mut key = self.hash.to_vec();
         for validity in &self.validities {

@@ -1,8 +1,9 @@
 //! A join token: a certificate, its key, and the certificates of the CAs, in one line of text.
 //!
-//! The certificate's name has four labels, such as `web.prefix.shop.nodosum`. A node's name has three, so no node of any
-//! version takes a token for a member. Otherwise it is an ordinary certificate: its holder knows whom to trust, the
-//! handshake stays mutual, and the token expires and can be denied.
+//! The certificate's name has four labels, such as `web.prefix.shop.nodosum`. A node's name has
+//! three, so no node of any version takes a token for a member. Otherwise it is an ordinary
+//! certificate: its holder knows whom to trust, the handshake stays mutual, and the token expires
+//! and can be denied.
 
 use std::{fmt, str::FromStr, time::SystemTime};
 
@@ -28,17 +29,19 @@ use crate::{
     wire,
 };
 
-/// The maximum size of a token's payload. It has room for [`MAX_PEM_CERTIFICATES`] large certificates.
+/// The maximum size of a token's payload. It has room for [`MAX_PEM_CERTIFICATES`] large
+/// certificates.
 const MAX_PAYLOAD_BYTES: usize = 64 * 1_024;
 
-/// The number of Base32 digits that follow the prefix in a node's name. Finding a key for a given name takes 2^60 tries.
+/// The number of Base32 digits that follow the prefix in a node's name. Finding a key for a given
+/// name takes 2^60 tries.
 const SUFFIX_DIGITS: usize = 12;
 
 /// The names that the holders of a [`JoinToken`] get.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TokenScope {
-    /// Any number of nodes can join. Each gets this prefix, a hyphen, and twelve characters that its key determines,
-    /// such as `web-k3vq7mzt2xa5`. The prefix has at most 50 characters.
+    /// Any number of nodes can join. Each gets this prefix, a hyphen, and twelve characters that
+    /// its key determines, such as `web-k3vq7mzt2xa5`. The prefix has at most 50 characters.
     Prefix(NodeId),
     /// The holder gets exactly this name.
     Node(NodeId),
@@ -70,7 +73,8 @@ impl TokenScope {
         }
     }
 
-    /// Returns the scope and the cluster of a token's certificate, or `None` for any other certificate.
+    /// Returns the scope and the cluster of a token's certificate, or `None` for any other
+    /// certificate.
     pub(super) fn of(certificate: &X509Ref) -> Option<(Self, ClusterName)> {
         let name = marks::dns_name(certificate)?;
         let labels: Vec<&str> = name.split('.').collect();
@@ -91,10 +95,11 @@ pub(crate) fn cluster_of_token(der: &[u8]) -> Option<ClusterName> {
     TokenScope::of(&certificate).map(|(_, cluster)| cluster)
 }
 
-/// Lets new nodes get a name and a certificate from the cluster's issuers; see [`Enrollment`](crate::Enrollment).
+/// Lets new nodes get a name and a certificate from the cluster's issuers; see
+/// [`Enrollment`](crate::Enrollment).
 ///
-/// `nodosum token create` prints a token as one line of text. [`parse`](str::parse) reads that line, and ignores blanks,
-/// quotes, line breaks and a byte order mark.
+/// `nodosum token create` prints a token as one line of text. [`parse`](str::parse) reads that
+/// line, and ignores blanks, quotes, line breaks and a byte order mark.
 #[derive(Clone)]
 pub struct JoinToken {
     cluster: ClusterName,
@@ -139,7 +144,8 @@ impl JoinToken {
     ///
     /// # Errors
     ///
-    /// [`CredentialError`] if there is no token, or if it is unusable. An expired token is no error here.
+    /// [`CredentialError`] if there is no token, or if it is unusable. An expired token is no error
+    /// here.
     pub fn from_bytes(text: &[u8]) -> Result<Self, CredentialError> {
         // A token is long, so editors and terminals break it into lines.
         let text = armor::words(text).concat();
@@ -200,13 +206,14 @@ impl JoinToken {
         self.expires
     }
 
-    /// Returns the entry of a deny-list that denies this token, and every node that has joined with it.
+    /// Returns the entry of a deny-list that denies this token, and every node that has joined with
+    /// it.
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
     }
 
-    /// Returns the entry of a deny-list that closes this token. No further node joins with it, and those that have
-    /// joined stay.
+    /// Returns the entry of a deny-list that closes this token. No further node joins with it, and
+    /// those that have joined stay.
     pub fn key_fingerprint(&self) -> Fingerprint {
         self.key
     }
@@ -216,8 +223,8 @@ impl JoinToken {
         ca_ids(&self.proof.authority)
     }
 
-    /// Returns whether somebody may expect this token to replace `identity`: it is still valid, the node has not joined
-    /// with it, and does not trust its CA.
+    /// Returns whether somebody may expect this token to replace `identity`: it is still valid, the
+    /// node has not joined with it, and does not trust its CA.
     pub(crate) fn competes_with(&self, identity: &Identity, now: SystemTime) -> bool {
         let cas = &self.proof.authority;
         let is_origin = marks::origins(&identity.chain()[0]).contains(&self.fingerprint);

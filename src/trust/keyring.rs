@@ -1,32 +1,38 @@
-//! The keys that encrypt gossip. This module also selects the key with which a node encrypts its own gossip.
+//! The keys that encrypt gossip. This module also selects the key with which a node encrypts its
+//! own gossip.
 //!
-//! The nodes of a cluster create these keys themselves. All keys of a node form its *keyring*. A *rotation*
-//! ([`Keyring::rotate`]) creates a new key. Each key has a number, called the *generation*, which each
-//! rotation raises by one. Each key also has an id, which is a hash. Of two keys, the *newer* key is the key
-//! with the higher generation. If both generations are equal, the key with the higher id counts as newer.
+//! The nodes of a cluster create these keys themselves. All keys of a node form its *keyring*. A
+//! *rotation* ([`Keyring::rotate`]) creates a new key. Each key has a number, called the
+//! *generation*, which each rotation raises by one. Each key also has an id, which is a hash. Of
+//! two keys, the *newer* key is the key with the higher generation. If both generations are equal,
+//! the key with the higher id counts as newer.
 //!
-//! **Merging.** Nodes send each other their whole keyrings over authenticated connections. The receiver adds
-//! the offered keys to its own keyring. The receiver then keeps only the [`MAX_KEYS`] newest keys.
+//! **Merging.** Nodes send each other their whole keyrings over authenticated connections. The
+//! receiver adds the offered keys to its own keyring. The receiver then keeps only the [`MAX_KEYS`]
+//! newest keys.
 //!
-//! When a node removes a key, it also removes all older keys. The newest removed key is called the *floor* of
-//! the keyring. A merge compares the floors of both keyrings and keeps the newer floor. It then drops all
-//! keys that are not newer than this floor. So no merge brings a removed key back. The order and the number
-//! of merges do not change the result, so all nodes end with the same keyring.
+//! When a node removes a key, it also removes all older keys. The newest removed key is called the
+//! *floor* of the keyring. A merge compares the floors of both keyrings and keeps the newer floor.
+//! It then drops all keys that are not newer than this floor. So no merge brings a removed key
+//! back. The order and the number of merges do not change the result, so all nodes end with the
+//! same keyring.
 //!
 //! **Limits.** Every member may offer keys, so an offer must not cause damage:
 //!
-//! - A node refuses keys whose generation is above a limit. Without the limit, a single key with the maximum generation
-//!   would prevent all later rotations. The limit is [`MAX_LEAP_GENERATION`], which an honest cluster does not reach. So
-//!   a node catches up in one merge, however many rotations it has missed.
+//! - A node refuses keys whose generation is above a limit. Without the limit, a single key with
+//!   the maximum generation would prevent all later rotations. The limit is
+//!   [`MAX_LEAP_GENERATION`], which an honest cluster does not reach. So a node catches up in one
+//!   merge, however many rotations it has missed.
 //! - Beyond that generation, each offer raises the limit by at most one, however high its keys are.
 //! - A merge ignores a floor that would remove all keys.
-//! - A new node has an empty keyring until it creates a key or merges the keyring of a peer. An empty keyring
-//!   accepts generations up to `MAX_FIRST_GENERATION` (about 16 million).
+//! - A new node has an empty keyring until it creates a key or merges the keyring of a peer. An
+//!   empty keyring accepts generations up to `MAX_FIRST_GENERATION` (about 16 million).
 //!
-//! **Sending.** A node can decrypt gossip with every key of its keyring. Members *confirm* the keys that they
-//! have: they send the ids of these keys to the node. The node encrypts gossip with the newest key that all
-//! connected members have confirmed. The node never returns to an older key. After the first merge into an
-//! empty keyring, the node encrypts gossip with the key that the peer uses.
+//! **Sending.** A node can decrypt gossip with every key of its keyring. Members *confirm* the keys
+//! that they have: they send the ids of these keys to the node. The node encrypts gossip with the
+//! newest key that all connected members have confirmed. The node never returns to an older key.
+//! After the first merge into an empty keyring, the node encrypts gossip with the key that the peer
+//! uses.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -39,26 +45,29 @@ use crate::{
     names::{KeyId, NodeId},
 };
 
-/// The maximum number of keys in a keyring. During a rotation, a node needs three keys: the previous, the current and
-/// the next one. The remaining capacity is for the keys of a second cluster, if two clusters merge. If a keyring has
-/// too many keys, the node removes the oldest ones.
+/// The maximum number of keys in a keyring. During a rotation, a node needs three keys: the
+/// previous, the current and the next one. The remaining capacity is for the keys of a second
+/// cluster, if two clusters merge. If a keyring has too many keys, the node removes the oldest
+/// ones.
 const MAX_KEYS: usize = 8;
 
-/// The maximum size of an encoded keyring, in bytes. A full keyring needs less than half of this size. Later
-/// versions can use the other half for new fields.
+/// The maximum size of an encoded keyring, in bytes. A full keyring needs less than half of this
+/// size. Later versions can use the other half for new fields.
 const MAX_KEYRING_BYTES: usize = 1_024;
 
-/// The highest generation that an empty keyring accepts. The generation of a key is the number of the rotation that
-/// created it. With one rotation every minute, a cluster reaches this limit after thirty years.
+/// The highest generation that an empty keyring accepts. The generation of a key is the number of
+/// the rotation that created it. With one rotation every minute, a cluster reaches this limit after
+/// thirty years.
 ///
-/// The limit is far below `u32::MAX`. Otherwise, a peer could give a joining node a key with the highest possible
-/// generation, and the node could never rotate its keys.
+/// The limit is far below `u32::MAX`. Otherwise, a peer could give a joining node a key with the
+/// highest possible generation, and the node could never rotate its keys.
 const MAX_FIRST_GENERATION: u32 = 1 << 24;
 
-/// The highest generation that every keyring accepts at once. With one rotation every minute, a cluster reaches it after
-/// eight years.
+/// The highest generation that every keyring accepts at once. With one rotation every minute, a
+/// cluster reaches it after eight years.
 ///
-/// It is far below [`MAX_FIRST_GENERATION`], so that a member that leaps here does not lock out all later joiners.
+/// It is far below [`MAX_FIRST_GENERATION`], so that a member that leaps here does not lock out all
+/// later joiners.
 const MAX_LEAP_GENERATION: u32 = 1 << 22;
 
 const ID_LABEL: &[u8] = b"nodosum group key id v1\0";
@@ -81,8 +90,8 @@ pub struct GroupKey {
 
 impl GroupKey {
     fn new(generation: u32, secret: [u8; 32]) -> Self {
-        // The hash also covers the generation. So two keys with the same secret but different generations
-        // have different ids.
+        // The hash also covers the generation. So two keys with the same secret but different
+        // generations have different ids.
         let hash = sha256(&[ID_LABEL, &generation.to_be_bytes(), &secret]);
         let mut id = [0; 8];
         id.copy_from_slice(&hash[..8]);
@@ -93,7 +102,8 @@ impl GroupKey {
         }
     }
 
-    /// Returns the number of the rotation that created the key. The first key of a cluster has the number 1.
+    /// Returns the number of the rotation that created the key. The first key of a cluster has the
+    /// number 1.
     pub fn generation(&self) -> u32 {
         self.generation
     }
@@ -169,7 +179,8 @@ impl Drop for KeyringWire {
 /// The keys of a node.
 #[derive(Debug, Default)]
 pub struct Keyring {
-    /// The keys from the oldest to the newest, without duplicates. There are at most [`MAX_KEYS`] keys.
+    /// The keys from the oldest to the newest, without duplicates. There are at most [`MAX_KEYS`]
+    /// keys.
     keys: Vec<GroupKey>,
     /// The newest removed key. All keys in the keyring are newer. `None` if no key was removed.
     floor: Option<Rank>,
@@ -181,19 +192,20 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Creates an empty keyring. A new node has an empty keyring until it creates a key or merges the keyring
-    /// of a peer.
+    /// Creates an empty keyring. A new node has an empty keyring until it creates a key or merges
+    /// the keyring of a peer.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a random key, which is newer than all other keys. If the keyring is full, drops the oldest key. The node
-    /// encrypts gossip with the new key after all connected members have confirmed that they have it.
+    /// Adds a random key, which is newer than all other keys. If the keyring is full, drops the
+    /// oldest key. The node encrypts gossip with the new key after all connected members have
+    /// confirmed that they have it.
     ///
     /// # Errors
     ///
-    /// Returns [`CommandError::Keys`] if the newest key has the highest possible generation, or if the system gives no
-    /// random numbers.
+    /// Returns [`CommandError::Keys`] if the newest key has the highest possible generation, or if
+    /// the system gives no random numbers.
     pub fn rotate(&mut self, random: &dyn SecureRandom) -> Result<KeyId, CommandError> {
         let Some(generation) = self.highest_generation().unwrap_or(0).checked_add(1) else {
             return Err(CommandError::Keys(
@@ -216,8 +228,8 @@ impl Keyring {
         Ok(id)
     }
 
-    /// Permanently removes a key and all older keys. Other nodes also remove these keys when they merge this
-    /// keyring.
+    /// Permanently removes a key and all older keys. Other nodes also remove these keys when they
+    /// merge this keyring.
     ///
     /// # Errors
     ///
@@ -234,7 +246,8 @@ impl Keyring {
         Ok(())
     }
 
-    /// Decodes a keyring that a peer has offered. [`merge`](Self::merge) decides which of its keys the node accepts.
+    /// Decodes a keyring that a peer has offered. [`merge`](Self::merge) decides which of its keys
+    /// the node accepts.
     ///
     /// # Errors
     ///
@@ -258,8 +271,8 @@ impl Keyring {
         let floor = decode_id(&wire.floor_id, "floor")?.map(|id| (wire.floor_generation, id));
         let send = decode_id(&wire.send, "send key")?;
 
-        // The floor is the newest removed key. If there is a floor, the keyring must not be empty, and all
-        // its keys must be newer than the floor.
+        // The floor is the newest removed key. If there is a floor, the keyring must not be empty,
+        // and all its keys must be newer than the floor.
         if floor.is_some() && !keys.first().is_some_and(|oldest| oldest.is_above(floor)) {
             return Err("no key above the floor");
         }
@@ -274,11 +287,12 @@ impl Keyring {
         })
     }
 
-    /// Returns true if `ring.merge(self)` might change the keys, the floor or the `seen_generation` of `ring`.
+    /// Returns true if `ring.merge(self)` might change the keys, the floor or the `seen_generation`
+    /// of `ring`.
     ///
-    /// If the result is true, the caller must rate-limit the merge. Without a rate limit, a member could keep all nodes
-    /// busy with new keyrings. The member could also raise the generation to its maximum, which would prevent all later
-    /// rotations.
+    /// If the result is true, the caller must rate-limit the merge. Without a rate limit, a member
+    /// could keep all nodes busy with new keyrings. The member could also raise the generation to
+    /// its maximum, which would prevent all later rotations.
     pub fn moves(&self, ring: &Self) -> bool {
         if self.highest_generation() > Some(ring.seen_generation) || self.floor > ring.floor {
             return true;
@@ -297,8 +311,8 @@ impl Keyring {
         self.keys.last().map(GroupKey::generation)
     }
 
-    /// Merges a keyring that an authenticated peer has offered. The documentation of this module explains the
-    /// rules.
+    /// Merges a keyring that an authenticated peer has offered. The documentation of this module
+    /// explains the rules.
     pub fn merge(&mut self, offer: &Self) -> Merged {
         let limit = self.limit();
         let before = self.digest();
@@ -319,9 +333,9 @@ impl Keyring {
         self.drop_excess_keys();
 
         let offered = offer.highest_generation();
-        // A key whose generation is above `limit` was refused, but it still raises `seen_generation` to
-        // `limit`. If the keyring was empty, only accepted keys count, because `limit` is then the very
-        // high `MAX_FIRST_GENERATION`.
+        // A key whose generation is above `limit` was refused, but it still raises
+        // `seen_generation` to `limit`. If the keyring was empty, only accepted keys count, because
+        // `limit` is then the very high `MAX_FIRST_GENERATION`.
         let seen = if was_empty {
             self.highest_generation()
         } else {
@@ -336,11 +350,11 @@ impl Keyring {
         }
     }
 
-    /// Stores `ids` as the keys that the member `node` has confirmed, and forgets its earlier list. A
-    /// member confirms that it has a key by sending the key's id to this node.
+    /// Stores `ids` as the keys that the member `node` has confirmed, and forgets its earlier list.
+    /// A member confirms that it has a key by sending the key's id to this node.
     pub fn confirm(&mut self, node: &NodeId, ids: &[KeyId]) {
-        // If `confirmed` is full, a new member gets no entry and counts as having no keys. That is safe: it
-        // can only delay the switch to a new key.
+        // If `confirmed` is full, a new member gets no entry and counts as having no keys. That is
+        // safe: it can only delay the switch to a new key.
         if self.confirmed.len() < MAX_MEMBERS || self.confirmed.contains_key(node) {
             let ids = ids.iter().copied().take(MAX_KEYS).collect();
             self.confirmed.insert(node.clone(), ids);
@@ -359,15 +373,15 @@ impl Keyring {
         self.confirm(node, &all);
     }
 
-    /// Forgets which keys a member has confirmed. The member may be gone, or it may have restarted with an
-    /// empty keyring.
+    /// Forgets which keys a member has confirmed. The member may be gone, or it may have restarted
+    /// with an empty keyring.
     pub fn forget(&mut self, node: &NodeId) {
         self.confirmed.remove(node);
     }
 
-    /// Switches the encryption of gossip to the newest key that all members in `alive` have confirmed.
-    /// Returns the id of that key, or `None` if the key does not change. `alive` contains all connected
-    /// members except this node.
+    /// Switches the encryption of gossip to the newest key that all members in `alive` have
+    /// confirmed. Returns the id of that key, or `None` if the key does not change. `alive`
+    /// contains all connected members except this node.
     pub fn select<'a>(&mut self, mut alive: impl Iterator<Item = &'a NodeId>) -> Option<KeyId> {
         let current = self.send_key()?.rank();
         let mut candidates: Vec<KeyId> = self
@@ -377,8 +391,8 @@ impl Keyring {
             .map(GroupKey::id)
             .collect();
 
-        // The loop does not read `alive` unless there is a newer key. This keeps the function cheap, which
-        // matters because the reactor calls it whenever it has handled events.
+        // The loop does not read `alive` unless there is a newer key. This keeps the function
+        // cheap, which matters because the reactor calls it whenever it has handled events.
         while !candidates.is_empty()
             && let Some(node) = alive.next()
         {
@@ -395,7 +409,8 @@ impl Keyring {
         self.confirmed_by(node).contains(&id)
     }
 
-    /// Returns whether the member `node` has confirmed that it has exactly the keys of this keyring.
+    /// Returns whether the member `node` has confirmed that it has exactly the keys of this
+    /// keyring.
     pub(crate) fn is_in_step(&self, node: &NodeId) -> bool {
         self.keys.iter().all(|key| self.has_confirmed(node, key.id)) && !self.has_other_keys(node)
     }
@@ -425,7 +440,8 @@ impl Keyring {
         self.confirmed.get(node).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the key with which this node encrypts gossip. Returns `None` if the keyring is empty.
+    /// Returns the key with which this node encrypts gossip. Returns `None` if the keyring is
+    /// empty.
     pub fn send_key(&self) -> Option<&GroupKey> {
         self.send.and_then(|id| self.get(id))
     }
@@ -450,8 +466,8 @@ impl Keyring {
         self.keys.is_empty()
     }
 
-    /// Returns a hash of the keys and of the newest removed key (the floor). Two keyrings have the same hash
-    /// only if they have the same keys and the same floor.
+    /// Returns a hash of the keys and of the newest removed key (the floor). Two keyrings have the
+    /// same hash only if they have the same keys and the same floor.
     pub fn digest(&self) -> [u8; 32] {
         let mut listed = Vec::new();
         for (generation, id) in self
@@ -463,13 +479,14 @@ impl Keyring {
             listed.extend_from_slice(&id.0);
         }
 
-        // The last byte shows whether `listed` begins with the floor (the newest removed key). Without this byte, a
-        // keyring that has removed a key could have the same hash as a keyring that still has the key.
+        // The last byte shows whether `listed` begins with the floor (the newest removed key).
+        // Without this byte, a keyring that has removed a key could have the same hash as a keyring
+        // that still has the key.
         sha256(&[DIGEST_LABEL, &listed, &[u8::from(self.floor.is_some())]])
     }
 
-    /// Encodes the keyring and its secrets for a peer. The connection must be authenticated, and the peer's
-    /// certificate must not be on the deny-list.
+    /// Encodes the keyring and its secrets for a peer. The connection must be authenticated, and
+    /// the peer's certificate must not be on the deny-list.
     pub fn encode(&self) -> Vec<u8> {
         let mut wire = KeyringWire::default();
         for key in &self.keys {
@@ -488,8 +505,8 @@ impl Keyring {
         wire.encode_to_vec()
     }
 
-    /// Returns the highest generation that the next merge accepts. The generation of a key is the number of
-    /// the rotation that created it.
+    /// Returns the highest generation that the next merge accepts. The generation of a key is the
+    /// number of the rotation that created it.
     fn limit(&self) -> u32 {
         if self.keys.is_empty() {
             MAX_FIRST_GENERATION
@@ -503,9 +520,9 @@ impl Keyring {
         self.keys.drain(..excess);
     }
 
-    /// Selects another key for encryption if the keyring no longer contains the current one. The first choice is
-    /// `offered`, the key that the peer uses, if the keyring contains it. The second choice is the oldest key, because
-    /// most members have that key.
+    /// Selects another key for encryption if the keyring no longer contains the current one. The
+    /// first choice is `offered`, the key that the peer uses, if the keyring contains it. The
+    /// second choice is the oldest key, because most members have that key.
     fn replace_lost_send_key(&mut self, offered: Option<KeyId>) {
         if self.send_key().is_none() {
             let offered = offered.filter(|id| self.get(*id).is_some());

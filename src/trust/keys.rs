@@ -22,7 +22,8 @@ pub(crate) fn generate() -> Result<PKey<Private>, ErrorStack> {
     PKey::from_ec_key(EcKey::generate(&curve)?)
 }
 
-/// Returns the key with this scalar, or `None` if the scalar is zero or not below the order of the curve.
+/// Returns the key with this scalar, or `None` if the scalar is zero or not below the order of the
+/// curve.
 pub(super) fn from_scalar(scalar: &[u8; 32]) -> Option<PKey<Private>> {
     let mut der = [BEFORE_SCALAR, scalar, AFTER_SCALAR].concat();
     let key = EcKey::private_key_from_der(&der).and_then(PKey::from_ec_key);

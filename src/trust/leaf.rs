@@ -1,10 +1,11 @@
 //! Reads the node, the cluster, the validity and the key from a node's certificate.
 //!
-//! A node's certificate must have only one possible meaning. So this module refuses a certificate that breaks
-//! one of these rules:
+//! A node's certificate must have only one possible meaning. So this module refuses a certificate
+//! that breaks one of these rules:
 //!
-//! - The certificate has exactly one subject alternative name that ends in `.nodosum`. This name is a DNS name of the
-//!   form `<node>.<cluster>.nodosum`, in lower case and without wildcards. The module ignores all other names.
+//! - The certificate has exactly one subject alternative name that ends in `.nodosum`. This name is
+//!   a DNS name of the form `<node>.<cluster>.nodosum`, in lower case and without wildcards. The
+//!   module ignores all other names.
 //! - The certificate allows both roles in TLS, client and server.
 //! - The certificate does not allow the node to issue other certificates.
 //! - The key is on the curve P-256.
@@ -12,8 +13,8 @@
 //!
 //! The module `identity` checks who issued the certificate.
 //!
-//! BoringSSL parses the certificate, but it does not return all fields that these rules need. So this module
-//! also reads it with the small, strict reader in `der`.
+//! BoringSSL parses the certificate, but it does not return all fields that these rules need. So
+//! this module also reads it with the small, strict reader in `der`.
 
 use std::{
     collections::BTreeSet,
@@ -36,8 +37,9 @@ use super::{
 };
 use crate::names::{ClusterName, Fingerprint, NAME_SUFFIX, NodeId};
 
-/// The maximum size of a node's certificate in DER. A certificate with a P-256 key has about 500 bytes. The limit is
-/// necessary because a node stores up to 32,768 certificates. Each certificate must also fit into one frame of a sync.
+/// The maximum size of a node's certificate in DER. A certificate with a P-256 key has about 500
+/// bytes. The limit is necessary because a node stores up to 32,768 certificates. Each certificate
+/// must also fit into one frame of a sync.
 const MAX_CERTIFICATE_BYTES: usize = 2_048;
 
 /// The size of an uncompressed point on the curve P-256 (SEC 1 §2.3.3).
@@ -48,11 +50,12 @@ const PUBLIC_KEY_BYTES: usize = 65;
 pub(super) struct Leaf {
     pub(super) der: Arc<[u8]>,
     pub(super) fingerprint: [u8; 32],
-    /// The certificate's second fingerprint. A certificate has two fingerprints, because its ECDSA signature
-    /// has two valid forms; see [`is_denied`]. This node compares each new deny-list with thousands of
-    /// certificates. So it computes this fingerprint only once and stores it here.
+    /// The certificate's second fingerprint. A certificate has two fingerprints, because its ECDSA
+    /// signature has two valid forms; see [`is_denied`]. This node compares each new deny-list with
+    /// thousands of certificates. So it computes this fingerprint only once and stores it here.
     pub(super) twin: Option<[u8; 32]>,
-    /// The other entries of a deny-list that deny this certificate: its origin, its key and its name.
+    /// The other entries of a deny-list that deny this certificate: its origin, its key and its
+    /// name.
     aliases: Vec<Fingerprint>,
     pub(super) is_issuer: bool,
     pub(super) ids: marks::Ids,
@@ -64,8 +67,8 @@ pub(super) struct Leaf {
 }
 
 impl Leaf {
-    /// Reads a certificate. Also returns the certificate in BoringSSL's form, with which the caller can check
-    /// who issued it.
+    /// Reads a certificate. Also returns the certificate in BoringSSL's form, with which the caller
+    /// can check who issued it.
     pub(super) fn parse(der: &[u8]) -> Result<(Self, X509), String> {
         let certificate = parse_x509(der)?;
         let fields = Fields::read(der)?;
@@ -104,12 +107,13 @@ pub fn fingerprint(der: &[u8]) -> [u8; 32] {
     sha256(&[der])
 }
 
-/// Returns whether a certificate in DER is on a deny-list. Looks for its origin, its key and its name, and for both
-/// fingerprints that the certificate can have.
+/// Returns whether a certificate in DER is on a deny-list. Looks for its origin, its key and its
+/// name, and for both fingerprints that the certificate can have.
 ///
-/// An ECDSA signature is a pair of numbers (r, s). The pair (r, n − s) is also a valid signature, where n is the order
-/// of the curve. So an attacker can replace the signature of a certificate without knowing any key (signature
-/// malleability). The certificate then has another fingerprint, which the deny-list may not contain.
+/// An ECDSA signature is a pair of numbers (r, s). The pair (r, n − s) is also a valid signature,
+/// where n is the order of the curve. So an attacker can replace the signature of a certificate
+/// without knowing any key (signature malleability). The certificate then has another fingerprint,
+/// which the deny-list may not contain.
 pub fn is_denied(der: &[u8], denied: &BTreeSet<Fingerprint>) -> bool {
     if denied.is_empty() {
         return false;
@@ -132,20 +136,23 @@ pub(super) fn fingerprints(der: &[u8]) -> Vec<Fingerprint> {
     both.into_iter().flatten().map(Fingerprint).collect()
 }
 
-/// Returns the certificate's second fingerprint. A certificate has two fingerprints, because its ECDSA
-/// signature has two valid forms; see [`is_denied`].
+/// Returns the certificate's second fingerprint. A certificate has two fingerprints, because its
+/// ECDSA signature has two valid forms; see [`is_denied`].
 fn twin(der: &[u8]) -> Option<[u8; 32]> {
     with_other_signature(der).map(|other| fingerprint(&other))
 }
 
-/// The curves on which this module can convert an ECDSA signature to its second valid form; see [`is_denied`].
+/// The curves on which this module can convert an ECDSA signature to its second valid form; see
+/// [`is_denied`].
 const CURVES: [Nid; 3] = [Nid::X9_62_PRIME256V1, Nid::SECP384R1, Nid::SECP521R1];
 
-/// Returns the same certificate with its ECDSA signature (r, s) replaced by the equally valid (r, n − s); see
-/// [`is_denied`]. Returns `None` if the certificate has no ECDSA signature on one of `CURVES`.
+/// Returns the same certificate with its ECDSA signature (r, s) replaced by the equally valid (r, n
+/// − s); see [`is_denied`]. Returns `None` if the certificate has no ECDSA signature on one of
+/// `CURVES`.
 fn with_other_signature(der: &[u8]) -> Option<Vec<u8>> {
-    // A certificate consists of the signed part, the algorithm and the signature (RFC 5280 §4.1). The
-    // signature is a bit string. The first byte of a bit string is the number of its unused bits.
+    // A certificate consists of the signed part, the algorithm and the signature (RFC 5280 §4.1).
+    // The signature is a bit string. The first byte of a bit string is the number of its unused
+    // bits.
     let whole = Der::new(der).expect(SEQUENCE)?;
     let mut rest = Der::new(whole);
     rest.expect(SEQUENCE)?;
@@ -194,8 +201,8 @@ pub fn certified_names(leaf_der: &[u8]) -> Result<(NodeId, ClusterName), String>
     Fields::read(leaf_der)?.names()
 }
 
-/// Checks that a certificate's extended key usage, if it has one, allows both `serverAuth` and `clientAuth`. If not,
-/// the error names the missing purpose.
+/// Checks that a certificate's extended key usage, if it has one, allows both `serverAuth` and
+/// `clientAuth`. If not, the error names the missing purpose.
 pub(super) fn serves_both_ends(der: &[u8]) -> Result<(), String> {
     Fields::read(der)?.serves_both_ends()
 }
@@ -236,8 +243,8 @@ pub(super) fn parse_x509(der: &[u8]) -> Result<X509, String> {
     }
 
     let certificate = X509::from_der(der).map_err(|_| "is not an X.509 certificate")?;
-    // Accepts a certificate only in the canonical DER form. Otherwise, the same certificate could have
-    // several fingerprints, because a fingerprint is a hash of the received bytes.
+    // Accepts a certificate only in the canonical DER form. Otherwise, the same certificate could
+    // have several fingerprints, because a fingerprint is a hash of the received bytes.
     if certificate.to_der().is_ok_and(|canonical| canonical == der) {
         Ok(certificate)
     } else {
@@ -290,8 +297,8 @@ const READ_EXTENSIONS: [&[u8]; 4] = [
 pub(super) const SERVER_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
 pub(super) const CLIENT_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02];
 
-/// The first bytes of a SubjectPublicKeyInfo with an uncompressed P-256 point (RFC 5480 §2). Certificates in
-/// practice use no other form for P-256 keys. So it is enough to compare the bytes.
+/// The first bytes of a SubjectPublicKeyInfo with an uncompressed P-256 point (RFC 5480 §2).
+/// Certificates in practice use no other form for P-256 keys. So it is enough to compare the bytes.
 const P256_KEY_INFO: &[u8] = &[
     0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86, 0x48,
     0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
@@ -344,14 +351,15 @@ impl<'a> Fields<'a> {
         while !list.is_empty() {
             let mut extension = Der::new(list.expect(SEQUENCE)?);
             let id = extension.expect(OBJECT_IDENTIFIER)?;
-            // Skips the flag that marks a critical extension. The flag stands in front of the value.
+            // Skips the flag that marks a critical extension. The flag stands in front of the
+            // value.
             if extension.peek() == Some(BOOLEAN) {
                 extension.next()?;
             }
             let value = extension.expect_last(OCTET_STRING)?;
 
-            // Refuses a certificate that has the same extension twice, because the meaning would not be clear
-            // (RFC 5280 §4.2). Checks only the extensions that this module reads.
+            // Refuses a certificate that has the same extension twice, because the meaning would
+            // not be clear (RFC 5280 §4.2). Checks only the extensions that this module reads.
             if READ_EXTENSIONS.contains(&id) && self.extension(id).is_some() {
                 return None;
             }
@@ -370,7 +378,8 @@ impl<'a> Fields<'a> {
     fn names(&self) -> Result<(NodeId, ClusterName), String> {
         self.usable_as_node()?;
 
-        // A certificate without alternative names gets the same error as one with an empty list of names.
+        // A certificate without alternative names gets the same error as one with an empty list of
+        // names.
         let alt_names = self.extension(SUBJECT_ALT_NAME).unwrap_or(&[SEQUENCE, 0]);
         let malformed = "has malformed alternative names";
         let mut names = Der::new(Der::new(alt_names).expect(SEQUENCE).ok_or(malformed)?);
@@ -404,16 +413,17 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Checks that the certificate meets BoringSSL's requirements for a client and for a server in TLS 1.3. Also checks
-    /// that the certificate does not allow the node to issue other certificates.
+    /// Checks that the certificate meets BoringSSL's requirements for a client and for a server in
+    /// TLS 1.3. Also checks that the certificate does not allow the node to issue other
+    /// certificates.
     fn usable_as_node(&self) -> Result<(), String> {
         if self.is_ca() {
             return Err("is that of a certificate authority (CA:TRUE), not of a node".into());
         }
 
         if let Some(usage) = self.extension(KEY_USAGE) {
-            // The first byte of a bit string is the number of its unused bits. In the second byte of the key
-            // usage, the highest bit stands for digitalSignature.
+            // The first byte of a bit string is the number of its unused bits. In the second byte
+            // of the key usage, the highest bit stands for digitalSignature.
             let bits = Der::new(usage).expect(BIT_STRING).unwrap_or_default();
             if bits.get(1).is_none_or(|first| first & 0x80 == 0) {
                 return Err("has a key usage without digitalSignature".into());
@@ -482,15 +492,16 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Returns whether anybody could take a DNS name for that of a node or a token, however it is spelled.
+/// Returns whether anybody could take a DNS name for that of a node or a token, however it is
+/// spelled.
 fn is_in_our_domain(name: &[u8]) -> bool {
     name.rsplit(|byte| *byte == b'.')
         .find(|label| !label.is_empty())
         .is_some_and(|last| last.eq_ignore_ascii_case(NAME_SUFFIX.as_bytes()))
 }
 
-/// Splits a name such as `n1.prod.nodosum` into the node `n1` and the cluster `prod`. Returns `None` if the
-/// name has a different form.
+/// Splits a name such as `n1.prod.nodosum` into the node `n1` and the cluster `prod`. Returns
+/// `None` if the name has a different form.
 pub fn split_name(name: &[u8]) -> Option<(NodeId, ClusterName)> {
     let mut labels = std::str::from_utf8(name).ok()?.split('.');
     let node = NodeId::new(labels.next()?).ok()?;
@@ -705,7 +716,8 @@ mod tests {
         let mut rng = Rng::new(1);
         for _ in 0..100_000 {
             let bytes = mutate(&mut rng, &good);
-            // Tests `Fields` alone, because `Fields` must also handle bytes that BoringSSL has not checked.
+            // Tests `Fields` alone, because `Fields` must also handle bytes that BoringSSL has not
+            // checked.
             let _ = Fields::read(&bytes).map(|fields| (fields.names(), fields.public_key()));
             let _ = certified_names(&bytes);
         }

@@ -21,12 +21,12 @@ use crate::{
     sys::{files, text_file},
 };
 
-/// The maximum size of a PEM file. Normal files are much smaller. The limit protects the memory if a path
-/// leads to a huge file by mistake.
+/// The maximum size of a PEM file. Normal files are much smaller. The limit protects the memory if
+/// a path leads to a huge file by mistake.
 const MAX_PEM_BYTES: u64 = 256 * 1024;
 
-/// The maximum number of certificates in one PEM input. Each verification tries all of them, so too many
-/// certificates would make it slow.
+/// The maximum number of certificates in one PEM input. Each verification tries all of them, so too
+/// many certificates would make it slow.
 pub(super) const MAX_PEM_CERTIFICATES: usize = 16;
 
 /// The files of an identity in a directory.
@@ -41,7 +41,8 @@ pub struct IdentityFiles {
 }
 
 impl IdentityFiles {
-    /// Returns the files in `dir`. They have the names of a Kubernetes secret only if ours are missing.
+    /// Returns the files in `dir`. They have the names of a Kubernetes secret only if ours are
+    /// missing.
     pub fn in_dir(dir: &Path) -> Self {
         let has = |name| dir.join(name).exists();
         let is_of_kubernetes = !has("node.pem") && has("tls.crt");
@@ -83,8 +84,9 @@ impl Malformed {
     }
 }
 
-/// Reads certificates and a key. The certificate that belongs to the key comes first in the returned list,
-/// wherever it is in the PEM. Of several, it is the one that is usable longest for those who trust `trusted`.
+/// Reads certificates and a key. The certificate that belongs to the key comes first in the
+/// returned list, wherever it is in the PEM. Of several, it is the one that is usable longest for
+/// those who trust `trusted`.
 pub(crate) fn certificates_and_key(
     pem: &[u8],
     key: &[u8],
@@ -154,7 +156,8 @@ fn unreadable(error: &ErrorStack) -> String {
     }
 }
 
-/// Reads the bytes of a PEM file, for `pem::normalize`. If `is_key` is true, refuses a file that other users can read.
+/// Reads the bytes of a PEM file, for `pem::normalize`. If `is_key` is true, refuses a file that
+/// other users can read.
 ///
 /// # Errors
 ///
@@ -166,7 +169,8 @@ pub fn read_file(path: &Path, is_key: bool) -> Result<Vec<u8>, IdentityError> {
     };
     let file = File::open(path).map_err(read_error)?;
 
-    // Reads the permissions from the open file, not by its path. Someone may have replaced the file since `open`.
+    // Reads the permissions from the open file, not by its path. Someone may have replaced the file
+    // since `open`.
     let metadata = file.metadata().map_err(read_error)?;
     if is_key && !files::is_secret(&metadata) {
         return Err(IdentityError::KeyReadable {

@@ -1,12 +1,14 @@
-//! What a certificate says besides its name: where it comes from, and whether its node is an issuer.
+//! What a certificate says besides its name: where it comes from, and whether its node is an
+//! issuer.
 //!
-//! These facts stand in the subject, so the CA vouches for them, every tool shows them, and nodes of every version
-//! pass them on:
+//! These facts stand in the subject, so the CA vouches for them, every tool shows them, and nodes
+//! of every version pass them on:
 //!
 //! - `O=nodosum issuer`: the node holds the CA. This is how the others find it.
-//! - `OU=<fingerprint>`: the *origin* of a certificate from an issuer. That is the hand-made certificate or the join
-//!   token with which the node first asked. Renewals keep the origin, so a deny-list that names it catches them all.
-//!   The origin has two entries if it has two fingerprints; see [`is_denied`](super::is_denied).
+//! - `OU=<fingerprint>`: the *origin* of a certificate from an issuer. That is the hand-made
+//!   certificate or the join token with which the node first asked. Renewals keep the origin, so a
+//!   deny-list that names it catches them all. The origin has two entries if it has two
+//!   fingerprints; see [`is_denied`](super::is_denied).
 
 use boring::{
     nid::Nid,
@@ -25,7 +27,8 @@ pub(super) const SECRET_ORGANIZATION: &str = "nodosum shared secret";
 const MAX_ORIGINS: usize = 2;
 
 impl Fingerprint {
-    /// Returns the entry of a deny-list that denies every certificate with this node's name, also future ones.
+    /// Returns the entry of a deny-list that denies every certificate with this node's name, also
+    /// future ones.
     pub fn of_node(node: &NodeId) -> Self {
         Self(sha256(&[b"nodosum node name\0", node.as_str().as_bytes()]))
     }
@@ -104,8 +107,8 @@ fn key_fingerprint(certificate: &X509Ref) -> Option<Fingerprint> {
     Some(Fingerprint(sha256(&[&key_info])))
 }
 
-/// Returns the entries of a deny-list that deny this certificate, apart from its own fingerprints: those of its
-/// origin, its key and its name.
+/// Returns the entries of a deny-list that deny this certificate, apart from its own fingerprints:
+/// those of its origin, its key and its name.
 pub(super) fn aliases(certificate: &X509Ref) -> Vec<Fingerprint> {
     let mut aliases = origins(certificate);
     aliases.extend(key_fingerprint(certificate));

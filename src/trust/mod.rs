@@ -1,7 +1,7 @@
 //! The identities of nodes, their signatures, and the keys that encrypt gossip.
 //!
-//! This module has no clock, no thread and no socket. Only `load` and `store` use files. No other module
-//! verifies records, decrypts gossip datagrams or reads the certificates of peers.
+//! This module has no clock, no thread and no socket. Only `load` and `store` use files. No other
+//! module verifies records, decrypts gossip datagrams or reads the certificates of peers.
 
 mod applicant;
 mod armor;
@@ -54,15 +54,16 @@ pub(crate) use store::{INTERMEDIATES, read_intermediates, save_intermediates};
 pub use store::{Unsaved, read_renewed};
 pub use verifier::{Refusal, Verdict, Verifier};
 
-/// The fingerprints of the certificates that this node refuses, although the cluster's certificate authority
-/// has issued them.
+/// The fingerprints of the certificates that this node refuses, although the cluster's certificate
+/// authority has issued them.
 pub type DenyList = Arc<BTreeSet<Fingerprint>>;
 
-/// The maximum number of denied certificates, which equals the maximum number of members. In practice the deny-list
-/// stays short, because expired certificates need no entry.
+/// The maximum number of denied certificates, which equals the maximum number of members. In
+/// practice the deny-list stays short, because expired certificates need no entry.
 pub const MAX_DENIED: usize = MAX_MEMBERS;
 
-/// The maximum number of members in a cluster. Each table with an entry for every node has this limit.
+/// The maximum number of members in a cluster. Each table with an entry for every node has this
+/// limit.
 const MAX_MEMBERS: usize = 16_384;
 
 pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
@@ -76,8 +77,8 @@ pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
 
 /// Overwrites a secret with zeros before the caller frees its memory.
 ///
-/// `black_box` prevents the compiler from removing the write. The system may have copied the secret to swap
-/// or to a core dump. This function does not overwrite such copies.
+/// `black_box` prevents the compiler from removing the write. The system may have copied the secret
+/// to swap or to a core dump. This function does not overwrite such copies.
 fn wipe(secret: &mut [u8]) {
     secret.fill(0);
     std::hint::black_box(secret);

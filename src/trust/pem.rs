@@ -1,8 +1,8 @@
 //! Reads PEM text (RFC 7468) as people save, join and paste it.
 //!
-//! PEM parsers look for a boundary at the start of a line, and skip everything else. So a byte order mark or an
-//! indentation makes them drop a certificate without an error. This module finds the blocks itself, and writes them
-//! again in the strict form. A damaged block is an error.
+//! PEM parsers look for a boundary at the start of a line, and skip everything else. So a byte
+//! order mark or an indentation makes them drop a certificate without an error. This module finds
+//! the blocks itself, and writes them again in the strict form. A damaged block is an error.
 
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
@@ -13,8 +13,8 @@ const LINE_LENGTH: usize = 64;
 
 /// Returns the blocks of `bytes` in the strict form, without the text around them.
 ///
-/// The input can be UTF-8, UTF-16 or a concatenation of both, with any line ends and indentation. A line that begins
-/// with `#` is a comment, so that a block can be commented out.
+/// The input can be UTF-8, UTF-16 or a concatenation of both, with any line ends and indentation. A
+/// line that begins with `#` is a comment, so that a block can be commented out.
 ///
 /// # Errors
 ///
@@ -58,8 +58,8 @@ pub fn normalize(bytes: &[u8]) -> Result<String, String> {
     Ok(strict)
 }
 
-/// Returns the ASCII characters of `bytes`. PEM has no others, so this removes byte order marks, no-break spaces and
-/// the zero bytes of UTF-16, wherever they are.
+/// Returns the ASCII characters of `bytes`. PEM has no others, so this removes byte order marks,
+/// no-break spaces and the zero bytes of UTF-16, wherever they are.
 pub(super) fn ascii_of(bytes: &[u8]) -> String {
     bytes
         .iter()

@@ -18,8 +18,8 @@ use super::{
 };
 use crate::{error::IdentityError, names::NodeId, wire::enrollment::Request};
 
-/// A certificate with its key, and the CAs that its holder trusts. The certificate is a node's, valid or expired, or a
-/// join token's.
+/// A certificate with its key, and the CAs that its holder trusts. The certificate is a node's,
+/// valid or expired, or a join token's.
 #[derive(Clone)]
 pub(crate) struct Proof {
     /// The certificate, followed by any intermediate ones.
@@ -52,7 +52,8 @@ impl Proof {
         self.chain[0].not_after().to_string()
     }
 
-    /// Makes a TLS client show this proof, and trust only servers of its CAs that are valid at `now`.
+    /// Makes a TLS client show this proof, and trust only servers of its CAs that are valid at
+    /// `now`.
     pub(crate) fn configure(
         &self,
         tls: &mut SslContextBuilder,

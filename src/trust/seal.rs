@@ -1,4 +1,5 @@
-//! Seals and opens gossip datagrams. To seal a datagram means to encrypt and authenticate it (AEAD).
+//! Seals and opens gossip datagrams. To seal a datagram means to encrypt and authenticate it
+//! (AEAD).
 //!
 //! ```text
 //! offset  bytes
@@ -13,25 +14,26 @@
 //!
 //! A *boot id* identifies one process of a node. After a restart, the node has a new boot id.
 //!
-//! **Receiver.** All members share a secret, the *gossip key*. Without it, nobody can compute the authentication tag at
-//! the end of a datagram. Besides the payload, the tag covers associated data: the unencrypted header, and the node id
-//! and the boot id of the receiver. So if an attacker captures a datagram and sends it to another process, that process
-//! cannot open it.
+//! **Receiver.** All members share a secret, the *gossip key*. Without it, nobody can compute the
+//! authentication tag at the end of a datagram. Besides the payload, the tag covers associated
+//! data: the unencrypted header, and the node id and the boot id of the receiver. So if an attacker
+//! captures a datagram and sends it to another process, that process cannot open it.
 //!
-//! **Keys.** No process seals datagrams with the gossip key itself. Each process derives its own key with
-//! HKDF-SHA256 from the gossip key, the cluster, the node id and the boot id. AES-GCM needs a number, the
-//! *nonce*, that is never used twice with the same key. The nonce is the counter of the datagram. As each
-//! process has its own key, it can start its counter at zero.
+//! **Keys.** No process seals datagrams with the gossip key itself. Each process derives its own
+//! key with HKDF-SHA256 from the gossip key, the cluster, the node id and the boot id. AES-GCM
+//! needs a number, the *nonce*, that is never used twice with the same key. The nonce is the
+//! counter of the datagram. As each process has its own key, it can start its counter at zero.
 //!
-//! **Opening.** The caller first parses the header, which needs no cryptography. The header names the sender, and the
-//! caller looks up the sender's current boot id. The caller passes the datagram to an `Opener`, which checks the boot
-//! id, the gossip key, the counter and the tag, in this order. A forged datagram changes no state. So a forger can
-//! neither fill the opener's table of senders nor make real datagrams look like replays.
+//! **Opening.** The caller first parses the header, which needs no cryptography. The header names
+//! the sender, and the caller looks up the sender's current boot id. The caller passes the datagram
+//! to an `Opener`, which checks the boot id, the gossip key, the counter and the tag, in this
+//! order. A forged datagram changes no state. So a forger can neither fill the opener's table of
+//! senders nor make real datagrams look like replays.
 //!
-//! **Stolen keys.** An attacker with a stolen gossip key can seal datagrams in the name of any node. If the
-//! attacker uses a high counter, the sender's real datagrams look too old. So the opener remembers the
-//! counters separately for each gossip key. After a rotation, which creates a new key, the opener accepts the
-//! sender's datagrams again.
+//! **Stolen keys.** An attacker with a stolen gossip key can seal datagrams in the name of any
+//! node. If the attacker uses a high counter, the sender's real datagrams look too old. So the
+//! opener remembers the counters separately for each gossip key. After a rotation, which creates a
+//! new key, the opener accepts the sender's datagrams again.
 
 use std::collections::BTreeMap;
 
@@ -50,8 +52,8 @@ const VERSION: u8 = 0x01;
 const TAG_BYTES: usize = 16;
 const SALT: &[u8] = b"nodosum gossip v1";
 
-/// Returns the number of bytes that an encrypted datagram has in addition to its payload. `node_len` is the
-/// length of the sender's node id.
+/// Returns the number of bytes that an encrypted datagram has in addition to its payload.
+/// `node_len` is the length of the sender's node id.
 pub const fn overhead(node_len: usize) -> usize {
     header_len(node_len) + TAG_BYTES
 }
@@ -60,8 +62,9 @@ const fn header_len(node_len: usize) -> usize {
     1 + 8 + 1 + node_len + 16 + 8
 }
 
-/// The size of the replay window. A receiver accepts this many of a sender's latest datagrams in any order, and refuses
-/// all older ones. The size is enough, because even the busiest node needs seconds to send so many datagrams.
+/// The size of the replay window. A receiver accepts this many of a sender's latest datagrams in
+/// any order, and refuses all older ones. The size is enough, because even the busiest node needs
+/// seconds to send so many datagrams.
 const WINDOW: u64 = 1_024;
 
 /// The reason why this node cannot open a datagram.
@@ -76,8 +79,8 @@ pub enum OpenError {
     /// This node's [`Keyring`] does not contain the gossip key of the datagram.
     #[error("datagram is sealed under unknown key {0}")]
     UnknownKey(KeyId),
-    /// The boot id in the datagram differs from the one in the sender's record. Usually, the sender has
-    /// restarted.
+    /// The boot id in the datagram differs from the one in the sender's record. Usually, the sender
+    /// has restarted.
     #[error("datagram is from boot {0}, which is not the sender's current one")]
     WrongBoot(BootId),
     /// This node has already opened the datagram, or the datagram is too old.
@@ -91,16 +94,17 @@ pub enum OpenError {
     Full,
 }
 
-/// The unencrypted part of a datagram. The header names the sender, but is not authenticated until [`Opener::open`]
-/// succeeds.
+/// The unencrypted part of a datagram. The header names the sender, but is not authenticated until
+/// [`Opener::open`] succeeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header<'a> {
     /// The id of the gossip key.
     pub key: KeyId,
-    /// The sender's node id. [`Header::parse`] checks only that this text has 1 to 63 bytes. The caller must
-    /// refuse the datagram unless a member has this id.
+    /// The sender's node id. [`Header::parse`] checks only that this text has 1 to 63 bytes. The
+    /// caller must refuse the datagram unless a member has this id.
     pub node: &'a str,
-    /// The boot id, which identifies the sender's process. A node gets a new boot id each time it starts.
+    /// The boot id, which identifies the sender's process. A node gets a new boot id each time it
+    /// starts.
     pub boot: BootId,
     /// The number of the datagram. The sender's process never uses a number twice.
     pub counter: u64,
@@ -139,8 +143,8 @@ impl<'a> Header<'a> {
     }
 }
 
-/// Encrypts the datagrams that a node sends. If a program runs several nodes, each has its own boot id and its own
-/// sealer.
+/// Encrypts the datagrams that a node sends. If a program runs several nodes, each has its own boot
+/// id and its own sealer.
 #[derive(Debug)]
 pub struct Sealer {
     cluster: ClusterName,
@@ -149,9 +153,9 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// Creates a sealer for `node`, whose current process has the boot id `boot`. There must be only one sealer for
-    /// each pair of `node` and `boot`. Two sealers would use the same nonces with the same key, which breaks the
-    /// encryption.
+    /// Creates a sealer for `node`, whose current process has the boot id `boot`. There must be
+    /// only one sealer for each pair of `node` and `boot`. Two sealers would use the same nonces
+    /// with the same key, which breaks the encryption.
     pub fn new(cluster: &ClusterName, node: &NodeId, boot: BootId) -> Self {
         Self {
             cluster: cluster.clone(),
@@ -160,8 +164,8 @@ impl Sealer {
         }
     }
 
-    /// Encrypts `payload` with `key`. `to` contains the node id and the boot id of the receiver. No other process
-    /// accepts the datagram.
+    /// Encrypts `payload` with `key`. `to` contains the node id and the boot id of the receiver. No
+    /// other process accepts the datagram.
     pub fn seal(&mut self, key: &GroupKey, to: (&NodeId, BootId), payload: &[u8]) -> Vec<u8> {
         let counter = self.counter;
         self.counter = counter
@@ -186,9 +190,10 @@ impl Sealer {
     }
 }
 
-/// The replay windows of one sender. A *replay window* remembers which of the sender's datagrams this node
-/// has already accepted. There is one window for each process of the sender and each gossip key. When the
-/// opener adds a window, it deletes the windows of earlier processes and of removed keys.
+/// The replay windows of one sender. A *replay window* remembers which of the sender's datagrams
+/// this node has already accepted. There is one window for each process of the sender and each
+/// gossip key. When the opener adds a window, it deletes the windows of earlier processes and of
+/// removed keys.
 type Windows = Vec<((BootId, KeyId), ReplayWindow)>;
 
 /// Checks and decrypts the datagrams that this process receives.
@@ -200,8 +205,8 @@ pub struct Opener {
 }
 
 impl Opener {
-    /// Creates an opener for the datagrams that `node` receives. `boot` identifies the current process of the
-    /// node.
+    /// Creates an opener for the datagrams that `node` receives. `boot` identifies the current
+    /// process of the node.
     pub fn new(cluster: &ClusterName, node: &NodeId, boot: BootId) -> Self {
         Self {
             cluster: cluster.clone(),
@@ -210,11 +215,11 @@ impl Opener {
         }
     }
 
-    /// Checks and decrypts a datagram, and returns its payload. `header` is the parsed header of the
-    /// datagram.
+    /// Checks and decrypts a datagram, and returns its payload. `header` is the parsed header of
+    /// the datagram.
     ///
-    /// `expected_boot` is the boot id in the sender's verified record. If the caller has no record of the sender, the
-    /// caller must refuse the datagram instead of calling this function.
+    /// `expected_boot` is the boot id in the sender's verified record. If the caller has no record
+    /// of the sender, the caller must refuse the datagram instead of calling this function.
     ///
     /// # Errors
     ///
@@ -257,8 +262,9 @@ impl Opener {
         Ok(payload)
     }
 
-    /// Forgets which datagrams this node has accepted from `node`. Call this only if `node` will never be a member
-    /// again with the same boot id. Otherwise, this node would accept replays of its old datagrams.
+    /// Forgets which datagrams this node has accepted from `node`. Call this only if `node` will
+    /// never be a member again with the same boot id. Otherwise, this node would accept replays of
+    /// its old datagrams.
     pub fn forget(&mut self, node: &NodeId) {
         self.senders.remove(node);
     }
@@ -277,8 +283,8 @@ impl Opener {
             return Ok(());
         }
 
-        // Deletes the replay windows that belong to an earlier process of the sender, or to a removed key. This node
-        // never again accepts datagrams from that process or with that key.
+        // Deletes the replay windows that belong to an earlier process of the sender, or to a
+        // removed key. This node never again accepts datagrams from that process or with that key.
         windows.retain(|((boot, key), _)| *boot == header.boot && ring.get(*key).is_some());
         let mut window = ReplayWindow::default();
         window.mark(header.counter);
@@ -289,8 +295,8 @@ impl Opener {
 
 const WORDS: usize = WINDOW as usize / 64;
 
-/// Remembers which of the last [`WINDOW`] datagrams have arrived. The bits of `seen` form a ring: the datagram with the
-/// counter `n` uses the bit `n % WINDOW` (RFC 6479).
+/// Remembers which of the last [`WINDOW`] datagrams have arrived. The bits of `seen` form a ring:
+/// the datagram with the counter `n` uses the bit `n % WINDOW` (RFC 6479).
 #[derive(Debug, Default)]
 struct ReplayWindow {
     /// The highest counter that has arrived. 0 before the first datagram.
@@ -309,8 +315,8 @@ impl ReplayWindow {
 
     fn mark(&mut self, counter: u64) {
         if counter > self.highest {
-            // `seen` is a ring buffer, so the bits of the skipped counters may still be set from older counters. They
-            // must be cleared.
+            // `seen` is a ring buffer, so the bits of the skipped counters may still be set from
+            // older counters. They must be cleared.
             for skipped in (self.highest + 1..=counter).take(WINDOW as usize) {
                 let (word, bit) = Self::place(skipped);
                 self.seen[word] &= !bit;
@@ -344,8 +350,8 @@ fn nonce(counter: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-/// Derives the key with which one process encrypts its datagrams. The key is not cached, because deriving it takes only
-/// a few microseconds, which is less than it takes to send a datagram.
+/// Derives the key with which one process encrypts its datagrams. The key is not cached, because
+/// deriving it takes only a few microseconds, which is less than it takes to send a datagram.
 fn sub_key(key: &GroupKey, cluster: &ClusterName, sender: &[u8]) -> LessSafeKey {
     let sub_key = hkdf::Salt::new(hkdf::HKDF_SHA256, SALT)
         .extract(key.secret())
@@ -436,8 +442,8 @@ mod tests {
             changed[bit / 8] ^= 1 << (bit % 8);
             assert!(open(&mut opener, &ring, &changed).is_err(), "bit {bit}");
         }
-        // Changes the boot id in the datagram, and passes the changed id to `open` as the expected one. The
-        // datagram still does not open, because each boot id has its own key.
+        // Changes the boot id in the datagram, and passes the changed id to `open` as the expected
+        // one. The datagram still does not open, because each boot id has its own key.
         let mut changed = datagram.clone();
         changed[12] ^= 1;
         let header = Header::parse(&changed).unwrap();
@@ -558,8 +564,8 @@ mod tests {
         ring.select(std::iter::empty()).unwrap();
         let heard = sealer.seal(ring.get(next).unwrap(), to(), PAYLOAD);
         assert_eq!(open(&mut opener, &ring, &heard).unwrap(), PAYLOAD);
-        // Under the stolen key, the opener still refuses the real sender's datagrams as replays. It forgets
-        // the counters of that key only after the key is removed from the keyring.
+        // Under the stolen key, the opener still refuses the real sender's datagrams as replays. It
+        // forgets the counters of that key only after the key is removed from the keyring.
         assert_eq!(open(&mut opener, &ring, &silenced), old);
         ring.remove(stolen.id()).unwrap();
         let unknown = Err(OpenError::UnknownKey(stolen.id()));

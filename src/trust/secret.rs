@@ -1,8 +1,9 @@
 //! A shared secret, from which every node derives the same CA and its own certificate.
 //!
-//! HKDF gives the key of the CA, and from a node's name the key of that node. The CA signs with Ed25519, whose
-//! signatures are not random. So a node has the same certificate after every start, and its peers need not learn a new
-//! one. Every holder can sign anything, so an expiry date would protect nothing. The certificates are valid for ever.
+//! HKDF gives the key of the CA, and from a node's name the key of that node. The CA signs with
+//! Ed25519, whose signatures are not random. So a node has the same certificate after every start,
+//! and its peers need not learn a new one. Every holder can sign anything, so an expiry date would
+//! protect nothing. The certificates are valid for ever.
 
 use std::{
     fmt, io,
@@ -41,14 +42,15 @@ const BEFORE_SEED: &[u8] = &[
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// A secret that all nodes of a cluster share. With [`Identity::from_secret`], it is all that a node needs.
+/// A secret that all nodes of a cluster share. With [`Identity::from_secret`], it is all that a
+/// node needs.
 ///
-/// **Every holder of the secret can be any node**, also a voter, and a deny-list does not keep it out. If nodes must not
-/// be able to act for each other, use a certificate authority.
+/// **Every holder of the secret can be any node**, also a voter, and a deny-list does not keep it
+/// out. If nodes must not be able to act for each other, use a certificate authority.
 ///
-/// `nodosum secret create` prints a new secret as one line of text. [`parse`](str::parse) reads that line, and ignores
-/// blanks, quotes and a byte order mark around it. A passphrase is no secret, because whoever sees a certificate could
-/// test guesses.
+/// `nodosum secret create` prints a new secret as one line of text. [`parse`](str::parse) reads
+/// that line, and ignores blanks, quotes and a byte order mark around it. A passphrase is no
+/// secret, because whoever sees a certificate could test guesses.
 ///
 /// ```
 /// use nodosum::{Identity, Secret};
@@ -77,7 +79,8 @@ impl Secret {
         })
     }
 
-    /// Reads one or more secrets, which blanks, commas or line breaks separate. Skips lines that begin with `#`.
+    /// Reads one or more secrets, which blanks, commas or line breaks separate. Skips lines that
+    /// begin with `#`.
     ///
     /// # Errors
     ///
@@ -209,8 +212,8 @@ impl Drop for Secret {
 }
 
 impl Identity {
-    /// Returns the identity of `node` in the cluster whose nodes share `secret`. It never expires. Each node needs
-    /// its own name.
+    /// Returns the identity of `node` in the cluster whose nodes share `secret`. It never expires.
+    /// Each node needs its own name.
     ///
     /// # Errors
     ///
@@ -223,9 +226,11 @@ impl Identity {
 
     /// Returns this identity with additional trust in the nodes that use `secret`.
     ///
-    /// To rotate a secret, pass three identities to [`Node::renew_identity`](crate::Node::renew_identity), each on all
-    /// nodes before the next: that of the old secret with trust in the new one, that of the new secret with trust in
-    /// the old one, and that of the new secret alone. [`trusting_ca`](Self::trusting_ca) leads to a CA in the same way.
+    /// To rotate a secret, pass three identities to
+    /// [`Node::renew_identity`](crate::Node::renew_identity), each on all nodes before the next:
+    /// that of the old secret with trust in the new one, that of the new secret with trust in the
+    /// old one, and that of the new secret alone. [`trusting_ca`](Self::trusting_ca) leads to a CA
+    /// in the same way.
     ///
     /// # Errors
     ///

@@ -1,7 +1,8 @@
 //! Saves the certificates that a node gets from issuers, and finds them again after a restart.
 //!
-//! A renewal keeps the key, so only one file changes, and a rename replaces it atomically. That file is the one from
-//! which the node has read its certificate. If it is read-only, the node uses `node.pem` in its state directory.
+//! A renewal keeps the key, so only one file changes, and a rename replaces it atomically. That
+//! file is the one from which the node has read its certificate. If it is read-only, the node uses
+//! `node.pem` in its state directory.
 
 use std::{
     fs, io,
@@ -19,7 +20,8 @@ use crate::sys::files::{self, LockError};
 
 const CERTIFICATE: &str = "node.pem";
 
-/// The intermediate CAs of the members. Without them, a node could not verify its roster after a restart.
+/// The intermediate CAs of the members. Without them, a node could not verify its roster after a
+/// restart.
 pub(crate) const INTERMEDIATES: &str = "intermediates.pem";
 
 /// Exists while a process writes a first identity.
@@ -46,7 +48,8 @@ pub fn read_renewed(state_dir: &Path) -> Option<Bundle> {
     Bundle::from_pem(&read_file(&state_dir.join(CERTIFICATE), false).ok()?).ok()
 }
 
-/// Returns the intermediate CAs in a state directory, in DER. If the file is damaged, the members bring them again.
+/// Returns the intermediate CAs in a state directory, in DER. If the file is damaged, the members
+/// bring them again.
 pub(crate) fn read_intermediates(state_dir: &Path) -> Vec<Vec<u8>> {
     let pem = read_file(&state_dir.join(INTERMEDIATES), false).unwrap_or_default();
     let cas = X509::stack_from_pem(&pem).unwrap_or_default();
@@ -62,7 +65,8 @@ pub(crate) fn save_intermediates(state_dir: &Path, cas: &[Vec<u8>]) -> io::Resul
 }
 
 impl Identity {
-    /// Writes a first identity to `dir`: `node.key`, `node.pem`, and `cas` as `ca.pem`. Returns it with that home.
+    /// Writes a first identity to `dir`: `node.key`, `node.pem`, and `cas` as `ca.pem`. Returns it
+    /// with that home.
     ///
     /// Fails with `AlreadyExists` if another process writes an identity there, or has done so.
     #[doc(hidden)]
@@ -99,7 +103,8 @@ impl Identity {
         files::replace(&dir.join(CERTIFICATE), &to_pem(self.chain())?)
     }
 
-    /// Saves a renewed certificate. Returns the file, or `None` if the node has no place and needs none.
+    /// Saves a renewed certificate. Returns the file, or `None` if the node has no place and needs
+    /// none.
     pub(crate) fn save_renewed(
         &self,
         state_dir: Option<&Path>,
@@ -137,7 +142,8 @@ impl Identity {
         }
     }
 
-    /// Returns whether replacing the file at `path` destroys nothing but an earlier certificate of this key.
+    /// Returns whether replacing the file at `path` destroys nothing but an earlier certificate of
+    /// this key.
     fn owns(&self, path: &Path) -> bool {
         // A link belongs to whoever manages its target, such as Kubernetes.
         let is_plain = fs::symlink_metadata(path).is_ok_and(|file| file.is_file());

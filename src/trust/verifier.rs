@@ -1,18 +1,20 @@
-//! Verifies the signatures of records, of statements about other nodes, and of events from applications.
+//! Verifies the signatures of records, of statements about other nodes, and of events from
+//! applications.
 //!
-//! A *record* contains information about one node, for example its addresses. The described node signs the record, and
-//! writes the fingerprint of its certificate into the record. If the verifier knows this certificate, the verifier
-//! checks two things. The certificate must name the record's node, and the signature must be valid for the
-//! certificate's key.
+//! A *record* contains information about one node, for example its addresses. The described node
+//! signs the record, and writes the fingerprint of its certificate into the record. If the verifier
+//! knows this certificate, the verifier checks two things. The certificate must name the record's
+//! node, and the signature must be valid for the certificate's key.
 //!
-//! If the verifier does not know the certificate, the record waits in a table with a limited size. The
-//! certificate may arrive later, in a handshake or from a third node. [`Verifier::take_verified`] then
-//! verifies the record. Until then, this node uses the record only to find an address that it can dial.
+//! If the verifier does not know the certificate, the record waits in a table with a limited size.
+//! The certificate may arrive later, in a handshake or from a third node.
+//! [`Verifier::take_verified`] then verifies the record. Until then, this node uses the record only
+//! to find an address that it can dial.
 //!
-//! Gossip often repeats the same records. So the verifier remembers the last verified records of each node.
-//! If the same record arrives again, the verifier does not check its signature again. The verifier does not
-//! remember refused records, and checks them again each time. So the caller must limit the number of records
-//! from each source.
+//! Gossip often repeats the same records. So the verifier remembers the last verified records of
+//! each node. If the same record arrives again, the verifier does not check its signature again.
+//! The verifier does not remember refused records, and checks them again each time. So the caller
+//! must limit the number of records from each source.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -36,9 +38,9 @@ use crate::{
     },
 };
 
-/// The maximum number of verified records that the verifier remembers for one node: the current record and
-/// the previous one. After a node has signed a new record, the previous one may still arrive from other
-/// nodes.
+/// The maximum number of verified records that the verifier remembers for one node: the current
+/// record and the previous one. After a node has signed a new record, the previous one may still
+/// arrive from other nodes.
 const MAX_REMEMBERED_PER_NODE: usize = 2;
 
 /// The maximum size of an ECDSA signature in DER, for a key on the curve P-256.
@@ -52,8 +54,8 @@ const MAX_WAITING: usize = 1_024;
 /// record evicts the oldest. With a limit of 1, a single forged record could evict the real one.
 const MAX_WAITING_PER_CERTIFICATE: usize = 4;
 
-/// A cache of verified records. If several nodes run in one process, they share this cache. So only one of them has to
-/// check a signature.
+/// A cache of verified records. If several nodes run in one process, they share this cache. So only
+/// one of them has to check a signature.
 static RECORDS: Checked<VerifiedRecord> = Checked::new();
 
 /// The result of verifying a record.
@@ -61,8 +63,8 @@ static RECORDS: Checked<VerifiedRecord> = Checked::new();
 pub enum Verdict {
     /// The signature is valid: it comes from the node that the record describes.
     Verified(Arc<VerifiedRecord>),
-    /// This node does not know the certificate that the record names. Until the certificate arrives, this
-    /// node uses the record only to find an address that it can dial.
+    /// This node does not know the certificate that the record names. Until the certificate
+    /// arrives, this node uses the record only to find an address that it can dial.
     Waiting(Box<Record>),
     /// The verifier has refused the record.
     Refused(Refusal),
@@ -96,10 +98,12 @@ pub enum Refusal {
     UnknownSigner(NodeId),
 }
 
-/// Verifies the signatures of records, of statements about other nodes, and of events from applications.
+/// Verifies the signatures of records, of statements about other nodes, and of events from
+/// applications.
 #[derive(Debug)]
 pub struct Verifier {
-    /// The known certificates and the deny-list. The verifier refuses signatures from denied certificates.
+    /// The known certificates and the deny-list. The verifier refuses signatures from denied
+    /// certificates.
     pub certificates: Certificates,
     remembered: BTreeMap<NodeId, VecDeque<Arc<VerifiedRecord>>>,
     /// Records that wait for their certificate, from the oldest to the newest.
@@ -115,8 +119,8 @@ struct WaitingRecord {
 }
 
 impl Verifier {
-    /// Creates a verifier. At first, the verifier knows only the certificate of this node. The verifier
-    /// trusts the same CA as this node.
+    /// Creates a verifier. At first, the verifier knows only the certificate of this node. The
+    /// verifier trusts the same CA as this node.
     pub fn new(identity: &Identity) -> Self {
         Self {
             certificates: Certificates::new(identity),
@@ -126,8 +130,9 @@ impl Verifier {
         }
     }
 
-    /// Verifies a record. If this node does not know the record's certificate, the verifier stores the record. When the
-    /// certificate has arrived, [`Verifier::take_verified`] verifies the stored record.
+    /// Verifies a record. If this node does not know the record's certificate, the verifier stores
+    /// the record. When the certificate has arrived, [`Verifier::take_verified`] verifies the
+    /// stored record.
     pub fn verify(&mut self, signed: &SignedRecord) -> Verdict {
         self.try_verify(signed).unwrap_or_else(Verdict::Refused)
     }
@@ -186,8 +191,8 @@ impl Verifier {
         Ok(Verdict::Verified(verified))
     }
 
-    /// Verifies the records that have waited for this certificate. Returns the valid records, from the oldest
-    /// to the newest. The caller must first insert the certificate.
+    /// Verifies the records that have waited for this certificate. Returns the valid records, from
+    /// the oldest to the newest. The caller must first insert the certificate.
     pub fn take_verified(&mut self, fingerprint: &[u8; 32]) -> Vec<Arc<VerifiedRecord>> {
         if self.certificates.get(fingerprint).is_none() {
             return Vec::new();
@@ -203,8 +208,8 @@ impl Verifier {
             .collect()
     }
 
-    /// Checks that `node` has signed this statement about another node, for example that the other node must leave the
-    /// cluster. Tries all known certificates of `node`.
+    /// Checks that `node` has signed this statement about another node, for example that the other
+    /// node must leave the cluster. Tries all known certificates of `node`.
     ///
     /// # Errors
     ///
@@ -213,7 +218,8 @@ impl Verifier {
         self.verify_in(STATEMENT_CONTEXT, node, statement)
     }
 
-    /// Checks that `node` has signed this event of an application. Tries all known certificates of the node.
+    /// Checks that `node` has signed this event of an application. Tries all known certificates of
+    /// the node.
     ///
     /// # Errors
     ///
@@ -222,7 +228,8 @@ impl Verifier {
         self.verify_in(EVENT_CONTEXT, node, event)
     }
 
-    /// Returns the fingerprint of the known certificate with which `node` has signed this head of its shared state.
+    /// Returns the fingerprint of the known certificate with which `node` has signed this head of
+    /// its shared state.
     pub(crate) fn verify_state(&self, node: &NodeId, head: &Signed) -> Option<[u8; 32]> {
         self.certificates
             .of(node)
@@ -241,20 +248,22 @@ impl Verifier {
         Err(refusal)
     }
 
-    /// Forgets the certificates and records of each node for which `keep` returns false. Keeps the records
-    /// that still wait for their certificate, because their nodes may become members later.
+    /// Forgets the certificates and records of each node for which `keep` returns false. Keeps the
+    /// records that still wait for their certificate, because their nodes may become members later.
     pub fn retain(&mut self, mut keep: impl FnMut(&NodeId) -> bool) {
         self.certificates.retain(&mut keep);
         self.remembered.retain(|node, _| keep(node));
     }
 
-    /// Returns how many records the verifier has dropped because too many records were waiting for a certificate.
+    /// Returns how many records the verifier has dropped because too many records were waiting for
+    /// a certificate.
     pub fn waiting_dropped(&self) -> u64 {
         self.waiting_dropped
     }
 
-    /// Stores a record until its certificate arrives. If too many records wait for the same certificate,
-    /// drops the oldest of them. If too many records wait in total, drops the oldest of all.
+    /// Stores a record until its certificate arrives. If too many records wait for the same
+    /// certificate, drops the oldest of them. If too many records wait in total, drops the oldest
+    /// of all.
     fn wait(&mut self, certificate: [u8; 32], signed: &SignedRecord) {
         let new = WaitingRecord {
             certificate,
@@ -288,8 +297,8 @@ impl Verifier {
 
     fn remember(&mut self, verified: &Arc<VerifiedRecord>) {
         let node = verified.record.node.clone();
-        // `remembered` caches verified records. If it is full, a new node gets no entry, and its signatures
-        // are checked every time.
+        // `remembered` caches verified records. If it is full, a new node gets no entry, and its
+        // signatures are checked every time.
         if self.remembered.len() < MAX_MEMBERS || self.remembered.contains_key(&node) {
             let remembered = self.remembered.entry(node).or_default();
             if remembered.len() >= MAX_REMEMBERED_PER_NODE {

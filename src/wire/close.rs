@@ -2,11 +2,12 @@
 
 use std::{fmt, time::Duration};
 
-/// The code with which a node closes a connection. QUIC sends this code in the frame CONNECTION_CLOSE.
+/// The code with which a node closes a connection. QUIC sends this code in the frame
+/// CONNECTION_CLOSE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CloseCode {
-    /// The node is shutting down. The peers dial the node again after 10 s, or as soon as gossip reports that
-    /// the node is alive.
+    /// The node is shutting down. The peers dial the node again after 10 s, or as soon as gossip
+    /// reports that the node is alive.
     Shutdown,
     /// The two nodes use another connection instead of this one.
     Duplicate,
@@ -14,8 +15,8 @@ pub enum CloseCode {
     Identity,
     /// The peer broke the protocol.
     Protocol,
-    /// The address of one of the nodes has changed, so the connection or dial uses an outdated address. Both nodes dial
-    /// again.
+    /// The address of one of the nodes has changed, so the connection or dial uses an outdated
+    /// address. Both nodes dial again.
     AddressChanged,
     /// The closing node has reached a limit. A later dial can succeed.
     Overloaded,
@@ -23,13 +24,15 @@ pub enum CloseCode {
     SelfDial,
     /// An error inside the node, for example a panic in one of its threads.
     Internal,
-    /// The closing node has seen a second process with the peer's identity. Usually, the peer has restarted, and this
-    /// connection belongs to its old process. It can also mean that two running processes share one identity.
+    /// The closing node has seen a second process with the peer's identity. Usually, the peer has
+    /// restarted, and this connection belongs to its old process. It can also mean that two running
+    /// processes share one identity.
     Superseded,
-    /// The peer's certificate is on the deny-list of the closing node, or that node has stopped trusting its CA.
+    /// The peer's certificate is on the deny-list of the closing node, or that node has stopped
+    /// trusting its CA.
     Denied,
-    /// A code without a variant: one of the constants, such as [`EVICTED`](Self::EVICTED), or a code of a newer
-    /// version.
+    /// A code without a variant: one of the constants, such as [`EVICTED`](Self::EVICTED), or a
+    /// code of a newer version.
     Unknown(u64),
 }
 
@@ -51,7 +54,8 @@ const CODES: [(CloseCode, &str); 13] = [
 ];
 
 impl CloseCode {
-    /// The connection was idle, and one of the nodes had more than `max_connections`. Nothing was lost.
+    /// The connection was idle, and one of the nodes had more than `max_connections`. Nothing was
+    /// lost.
     pub const EVICTED: Self = Self::Unknown(10);
     /// The closing node has reached its hard limit of busy connections, and admits no new peer.
     pub const FULL: Self = Self::Unknown(11);
@@ -87,13 +91,15 @@ impl fmt::Display for CloseCode {
     }
 }
 
-/// The reason phrase with which a node closes a connection while the peer has not acknowledged all its messages.
+/// The reason phrase with which a node closes a connection while the peer has not acknowledged all
+/// its messages.
 pub(crate) const UNACKNOWLEDGED: &[u8] = b"unacknowledged";
 
 /// The QUIC error code which says that a key has been used for too many packets (RFC 9000 §20.1).
 pub(crate) const AEAD_LIMIT_REACHED: u64 = 0x0f;
 
-/// The QUIC error code that stands for any [`CloseCode`] while a handshake is too young to encrypt one (RFC 9000 §10.2.3).
+/// The QUIC error code that stands for any [`CloseCode`] while a handshake is too young to encrypt
+/// one (RFC 9000 §10.2.3).
 const APPLICATION_ERROR: u64 = 0x0c;
 
 /// Why a connection or a dial ended.
@@ -103,17 +109,18 @@ pub enum CloseReason {
     Local(CloseCode),
     /// The peer closed the connection.
     Peer(CloseCode),
-    /// The peer sent nothing for the whole idle timeout. If the cluster considers the peer dead, or the connection is
-    /// replaced, three unanswered pings are enough.
+    /// The peer sent nothing for the whole idle timeout. If the cluster considers the peer dead, or
+    /// the connection is replaced, three unanswered pings are enough.
     Idle,
-    /// The handshake did not finish within this time. The handshake consists of the TLS handshake and the two HELLO
-    /// frames, in which the nodes exchange their names.
+    /// The handshake did not finish within this time. The handshake consists of the TLS handshake
+    /// and the two HELLO frames, in which the nodes exchange their names.
     HandshakeTimeout(Duration),
-    /// The peer's host reported that the port is closed (ICMP port unreachable), and the peer has sent nothing after
-    /// that.
+    /// The peer's host reported that the port is closed (ICMP port unreachable), and the peer has
+    /// sent nothing after that.
     Refused,
-    /// The peer has sent a stateless reset, because it does not recognise the connection. Usually, the peer has
-    /// restarted. Another cause is that a NAT has given this node a new address (NAT rebinding).
+    /// The peer has sent a stateless reset, because it does not recognise the connection. Usually,
+    /// the peer has restarted. Another cause is that a NAT has given this node a new address (NAT
+    /// rebinding).
     Reset,
     /// A node refused the connection during the TLS handshake.
     Tls {
@@ -139,8 +146,8 @@ impl CloseReason {
     /// All labels that [`kind`](Self::kind) can return. The labels in the first list never mean a
     /// fault. The second list contains all other labels.
     ///
-    /// The metrics export a counter for each label from the start, even while it is 0. Otherwise, an
-    /// alert on an increase would miss the step from 0 to 1.
+    /// The metrics export a counter for each label from the start, even while it is 0. Otherwise,
+    /// an alert on an increase would miss the step from 0 to 1.
     #[cfg(feature = "http")]
     pub(crate) const KINDS: (&[&str], &[&str]) = (
         &["duplicate", "evicted", "shutdown"],
@@ -179,8 +186,8 @@ impl CloseReason {
         }
     }
 
-    /// Returns true if the reason is a fault, for example a timeout or an invalid frame. Returns false if
-    /// the end belongs to normal operation, for example because a node shuts down.
+    /// Returns true if the reason is a fault, for example a timeout or an invalid frame. Returns
+    /// false if the end belongs to normal operation, for example because a node shuts down.
     pub fn is_fault(&self) -> bool {
         use CloseCode::{AddressChanged, Duplicate, SelfDial, Shutdown, Superseded};
         match self {
@@ -188,8 +195,8 @@ impl CloseReason {
                 *code,
                 Shutdown | Duplicate | AddressChanged | SelfDial | Superseded | CloseCode::EVICTED
             ),
-            // The peer has abandoned the handshake, for example because another dial was faster. Only the peer knows
-            // whether the cause was a fault.
+            // The peer has abandoned the handshake, for example because another dial was faster.
+            // Only the peer knows whether the cause was a fault.
             Self::Transport {
                 code: APPLICATION_ERROR,
                 by_peer: true,

@@ -1,13 +1,13 @@
 //! Defines the frames that nodes send on the control stream and on sync streams.
 //!
-//! A frame is one protobuf message with a limited size. Each connection has one control stream, which the
-//! dialling node opens. The control stream begins with three frames. The dialling node sends HELLO, the
-//! accepting node answers with its own HELLO, and the dialling node sends READY. After READY, both nodes can
-//! send all other frames.
+//! A frame is one protobuf message with a limited size. Each connection has one control stream,
+//! which the dialling node opens. The control stream begins with three frames. The dialling node
+//! sends HELLO, the accepting node answers with its own HELLO, and the dialling node sends READY.
+//! After READY, both nodes can send all other frames.
 //!
-//! In a *sync*, a node asks a peer for the member records that the asking node lacks. Each sync has its own stream. The
-//! asking node sends several [`SyncFrame`]s and ends its side of the stream with a FIN. The peer answers in the same
-//! way.
+//! In a *sync*, a node asks a peer for the member records that the asking node lacks. Each sync has
+//! its own stream. The asking node sends several [`SyncFrame`]s and ends its side of the stream
+//! with a FIN. The peer answers in the same way.
 
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ use crate::{
 /// The maximum size of a HELLO, in bytes.
 pub const MAX_HELLO_BYTES: usize = 1_024;
 
-/// The maximum size of a control frame or sync frame, in bytes. A frame must have room for a member's record
-/// and certificate, which together need about 3 KiB.
+/// The maximum size of a control frame or sync frame, in bytes. A frame must have room for a
+/// member's record and certificate, which together need about 3 KiB.
 pub const MAX_CONTROL_BYTES: usize = 8_192;
 
 /// The first frame that each node sends on a connection. HELLO identifies the node and its process.
@@ -37,12 +37,13 @@ pub struct Hello {
     pub cluster: ClusterName,
     /// The node's id. The node's certificate must contain the same id.
     pub node: NodeId,
-    /// The boot id, which identifies the node's process. A node gets a new boot id each time it starts.
+    /// The boot id, which identifies the node's process. A node gets a new boot id each time it
+    /// starts.
     pub boot: BootId,
     /// The lowest and the highest protocol version that the node supports.
     pub protocol: (u32, u32),
-    /// A hash of the keys that encrypt gossip on this node. If the two nodes have different hashes, the
-    /// dialling node starts a sync, in which the nodes exchange their keys.
+    /// A hash of the keys that encrypt gossip on this node. If the two nodes have different hashes,
+    /// the dialling node starts a sync, in which the nodes exchange their keys.
     pub keyring_digest: Vec<u8>,
 }
 
@@ -51,14 +52,15 @@ pub struct Hello {
 /// connection and in each sync.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EventClock {
-    /// The boot id, which identifies the sender's process. A node gets a new boot id each time it starts.
+    /// The boot id, which identifies the sender's process. A node gets a new boot id each time it
+    /// starts.
     #[prost(bytes = "vec", tag = "1")]
     pub boot: Vec<u8>,
     /// The highest Lamport time (logical clock value) of an event that the sender knows.
     #[prost(uint64, tag = "2")]
     pub lamport: u64,
-    /// The sequence number of the last event that the sender created before the receiver joined. 0 if there was no such
-    /// event.
+    /// The sequence number of the last event that the sender created before the receiver joined. 0
+    /// if there was no such event.
     #[prost(uint64, tag = "3")]
     pub number: u64,
 }
@@ -77,11 +79,12 @@ pub struct Pong {
     /// The id from the `Ping`.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// How long ago the reactor of the answering node last ran, in milliseconds. Another thread answers the ping, so
-    /// only this value shows whether the reactor is running.
+    /// How long ago the reactor of the answering node last ran, in milliseconds. Another thread
+    /// answers the ping, so only this value shows whether the reactor is running.
     #[prost(uint64, tag = "2")]
     pub reactor_age_ms: u64,
-    /// The ping interval of the answering node in milliseconds. Nodes of older versions leave it out, which reads as 0.
+    /// The ping interval of the answering node in milliseconds. Nodes of older versions leave it
+    /// out, which reads as 0.
     #[prost(uint64, tag = "3")]
     pub interval_ms: u64,
     /// The time on the answering node's clock of this connection; see [`Hello::knows_deadlines`].
@@ -134,7 +137,8 @@ pub struct Done {
     /// 0 if an application has had the stream. Otherwise, a [`StreamRefusal`].
     #[prost(uint32, tag = "3")]
     pub refusal: u32,
-    /// True if the application has dropped the stream, and had neither written nor finished. Older nodes skip this field.
+    /// True if the application has dropped the stream, and had neither written nor finished. Older
+    /// nodes skip this field.
     #[prost(bool, tag = "4")]
     pub is_abandoned: bool,
 }
@@ -149,7 +153,8 @@ pub enum StreamRefusal {
 }
 
 impl Done {
-    /// Returns why the stream was refused, if it was. A reason of a later version reads as an overload.
+    /// Returns why the stream was refused, if it was. A reason of a later version reads as an
+    /// overload.
     pub fn refused(&self) -> Option<StreamRefusal> {
         match self.refusal {
             0 => None,
@@ -189,7 +194,8 @@ pub struct Processes {
     pub list: Vec<Process>,
 }
 
-/// The maximum length of [`Processes::list`]. An item has at most 85 bytes, so the frame fits into [`MAX_CONTROL_BYTES`].
+/// The maximum length of [`Processes::list`]. An item has at most 85 bytes, so the frame fits into
+/// [`MAX_CONTROL_BYTES`].
 pub const MAX_PROCESSES: usize = 64;
 
 /// One process of a member.
@@ -218,19 +224,21 @@ pub struct Apps {
     pub names: Vec<String>,
 }
 
-/// One frame of the control stream. In the descriptions of the frames, the *sender* is the node that sends the frame. A
-/// frame without data contains a `bool` as a placeholder, which is always `true`.
+/// One frame of the control stream. In the descriptions of the frames, the *sender* is the node
+/// that sends the frame. A frame without data contains a `bool` as a placeholder, which is always
+/// `true`.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
 pub enum Control {
     /// The first frame that each node sends; see [`Hello`].
     #[prost(message, tag = "1")]
     Hello(HelloWire),
-    /// The dialling node confirms that it agrees with the peer's HELLO. The connection is now established.
+    /// The dialling node confirms that it agrees with the peer's HELLO. The connection is now
+    /// established.
     #[prost(bool, tag = "2")]
     Ready(bool),
-    /// Tells the peer that applications send their data on this connection from now on. Two nodes can have
-    /// several connections. The node with the lower id chooses one of them, so only that node sends this
-    /// frame.
+    /// Tells the peer that applications send their data on this connection from now on. Two nodes
+    /// can have several connections. The node with the lower id chooses one of them, so only that
+    /// node sends this frame.
     #[prost(bool, tag = "3")]
     Use(bool),
     /// Tests whether the peer answers. The peer must send a `Pong`.
@@ -248,16 +256,18 @@ pub enum Control {
     /// The signed record in which a member describes itself. Usually, the sender is this member.
     #[prost(message, tag = "8")]
     Record(SignedRecord),
-    /// Acknowledges that the peer is leaving the cluster. The peer has announced this in a record, and the sender has
-    /// accepted that record. Contains the incarnation of the record.
+    /// Acknowledges that the peer is leaving the cluster. The peer has announced this in a record,
+    /// and the sender has accepted that record. Contains the incarnation of the record.
     #[prost(uint64, tag = "9")]
     LeaveAck(u64),
-    /// Tests whether the peer's reactor answers. The sender has already probed the peer with a gossip datagram, but has
-    /// received no answer. Contains the sequence number of the probe. With the number 0, the sender instead asks
-    /// whether the peer has handled the updates before this frame.
+    /// Tests whether the peer's reactor answers. The sender has already probed the peer with a
+    /// gossip datagram, but has received no answer. Contains the sequence number of the probe. With
+    /// the number 0, the sender instead asks whether the peer has handled the updates before this
+    /// frame.
     #[prost(uint32, tag = "10")]
     Probe(u32),
-    /// The answer to a `Probe`. It comes from the reactor of the probed node, and contains the number from the `Probe`.
+    /// The answer to a `Probe`. It comes from the reactor of the probed node, and contains the
+    /// number from the `Probe`.
     #[prost(uint32, tag = "11")]
     ProbeAck(u32),
     /// The keys that encrypt gossip. The module `trust` encodes them.
@@ -266,28 +276,31 @@ pub enum Control {
     /// The ids of the gossip keys that the sender has.
     #[prost(bytes = "vec", tag = "13")]
     KeysHeld(Vec<u8>),
-    /// Tells the peer that no application wants the peer's data on the QUIC stream with this id. The peer
-    /// then aborts the stream. The sender of this frame drops the data that arrives until then.
+    /// Tells the peer that no application wants the peer's data on the QUIC stream with this id.
+    /// The peer then aborts the stream. The sender of this frame drops the data that arrives until
+    /// then.
     #[prost(uint64, tag = "14")]
     Refused(u64),
     /// The sender no longer waits for the reply to its request with this id.
     #[prost(uint64, tag = "15")]
     Withdrawn(u64),
-    /// Tells a leaving peer how many replies the sender still expects from it. After this frame, the
-    /// sender sends no new requests to the peer.
+    /// Tells a leaving peer how many replies the sender still expects from it. After this frame,
+    /// the sender sends no new requests to the peer.
     ///
-    /// If the number is not 0, this frame comes before the sender's `LeaveAck`. The sender repeats the
-    /// frame whenever the number changes.
+    /// If the number is not 0, this frame comes before the sender's `LeaveAck`. The sender repeats
+    /// the frame whenever the number changes.
     #[prost(uint64, tag = "16")]
     Unanswered(u64),
-    /// Lists the sender's registered applications. The sender sends this frame as soon as the connection is
-    /// established, and again whenever the list changes.
+    /// Lists the sender's registered applications. The sender sends this frame as soon as the
+    /// connection is established, and again whenever the list changes.
     #[prost(message, tag = "17")]
     Apps(Apps),
-    /// The sender has too many connections and wants to end this one. Neither node starts new work on it.
+    /// The sender has too many connections and wants to end this one. Neither node starts new work
+    /// on it.
     #[prost(bool, tag = "18")]
     GivesWay(bool),
-    /// Tells the peer which application events the sender created before the peer joined; see [`EventClock`].
+    /// Tells the peer which application events the sender created before the peer joined; see
+    /// [`EventClock`].
     #[prost(message, tag = "20")]
     EventClock(EventClock),
     /// A new or recent event of an application. The node that created the event has signed it.
@@ -302,27 +315,31 @@ pub enum Control {
     /// The sender has no majority, and misses these processes. Older nodes skip this frame.
     #[prost(message, tag = "24")]
     Missing(Processes),
-    /// The answer to `Missing`: processes of those members that have left, or on which the sender has given up.
+    /// The answer to `Missing`: processes of those members that have left, or on which the sender
+    /// has given up.
     #[prost(message, tag = "25")]
     Gone(Processes),
     /// The sender has aborted its direction of a raw stream; see [`Hello::aborts_in_band`].
     #[prost(message, tag = "30")]
     Aborted(Aborted),
-    /// The sender has too many connections, and no work in flight on this one. It asks whether the peer is idle too.
+    /// The sender has too many connections, and no work in flight on this one. It asks whether the
+    /// peer is idle too.
     #[prost(bool, tag = "31")]
     Evict(bool),
-    /// The answer to `Evict`. If it is true, the sender is idle, and starts no new work on this connection.
+    /// The answer to `Evict`. If it is true, the sender is idle, and starts no new work on this
+    /// connection.
     #[prost(bool, tag = "32")]
     EvictReply(bool),
-    /// The sender had considered the peer dead, so the peer may have missed messages. Contains the boot id of the
-    /// process that seemed dead.
+    /// The sender had considered the peer dead, so the peer may have missed messages. Contains the
+    /// boot id of the process that seemed dead.
     #[prost(bytes = "vec", tag = "33")]
     GaveUp(Vec<u8>),
     /// The answer to `GaveUp`.
     #[prost(bool, tag = "34")]
     GaveUpAck(bool),
-    /// If true, the sender holds too many unread bytes. On all streams except the control stream, the peer must then
-    /// keep to the initial flow-control window, or to the last `Window`. False ends this.
+    /// If true, the sender holds too many unread bytes. On all streams except the control stream,
+    /// the peer must then keep to the initial flow-control window, or to the last `Window`. False
+    /// ends this.
     #[prost(bool, tag = "50")]
     Throttle(bool),
     /// How far a throttled peer may send on a stream.
@@ -334,28 +351,31 @@ pub enum Control {
     /// The sender reads no more of a raw stream.
     #[prost(message, tag = "53")]
     Done(Done),
-    /// The peer was silent for so long that the sender has given up all on this connection except its raw streams.
+    /// The peer was silent for so long that the sender has given up all on this connection except
+    /// its raw streams.
     #[prost(bool, tag = "54")]
     Parked(bool),
-    /// If true, the peer may delay its `MessageAck` frames by a few milliseconds, because nobody waits for them. False
-    /// ends this. Older nodes skip this frame.
+    /// If true, the peer may delay its `MessageAck` frames by a few milliseconds, because nobody
+    /// waits for them. False ends this. Older nodes skip this frame.
     #[prost(bool, tag = "55")]
     DelayAcks(bool),
-    /// The sender is stopping, and refuses new requests and streams. With `true`, the peer must queue no further message.
-    /// Older nodes skip this frame.
+    /// The sender is stopping, and refuses new requests and streams. With `true`, the peer must
+    /// queue no further message. Older nodes skip this frame.
     #[prost(bool, tag = "58")]
     Stopping(bool),
-    /// The answer to `Stopping(true)`: the peer has confirmed or refused all messages of the sender, and no more follow.
+    /// The answer to `Stopping(true)`: the peer has confirmed or refused all messages of the
+    /// sender, and no more follow.
     #[prost(bool, tag = "59")]
     Flushed(bool),
     /// Offers, fetches and answers of shared state; see [`Hello::shares_state`].
     #[prost(message, boxed, tag = "60")]
     State(Box<StateFrame>),
-    /// An answer to `Stopping(true)`: the peer should refuse the messages that its program has not taken, because all their
-    /// callers can go to another node. Older nodes skip this frame.
+    /// An answer to `Stopping(true)`: the peer should refuse the messages that its program has not
+    /// taken, because all their callers can go to another node. Older nodes skip this frame.
     #[prost(bool, tag = "61")]
     Recall(bool),
-    /// Asks for a certificate; see [`enrollment`](super::enrollment). It is the only frame of its connection.
+    /// Asks for a certificate; see [`enrollment`](super::enrollment). It is the only frame of its
+    /// connection.
     #[prost(bytes = "vec", tag = "70")]
     Enroll(Vec<u8>),
     /// The answer to `Enroll`.
@@ -363,25 +383,26 @@ pub enum Control {
     Enrolled(Vec<u8>),
 }
 
-/// The maximum number of [`Known::marks`] in one frame. Each mark identifies one record and has 8 bytes, so the frame
-/// fits into [`MAX_CONTROL_BYTES`].
+/// The maximum number of [`Known::marks`] in one frame. Each mark identifies one record and has 8
+/// bytes, so the frame fits into [`MAX_CONTROL_BYTES`].
 const MAX_MARKS: usize = 1_000;
 
-/// The maximum number of names in one [`SyncFrame::Omitted`]. A name has at most 63 bytes, so the frame fits into
-/// [`MAX_CONTROL_BYTES`].
+/// The maximum number of names in one [`SyncFrame::Omitted`]. A name has at most 63 bytes, so the
+/// frame fits into [`MAX_CONTROL_BYTES`].
 const MAX_OMITTED: usize = 100;
 
-/// The request of a sync. It lists the records that the asking node already has. The other node answers with all other
-/// records.
+/// The request of a sync. It lists the records that the asking node already has. The other node
+/// answers with all other records.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Known {
-    /// One *mark* for each member. A mark is a number that identifies the member's record and the status that the
-    /// member has in the view of the sender. The module `membership` computes the marks.
+    /// One *mark* for each member. A mark is a number that identifies the member's record and the
+    /// status that the member has in the view of the sender. The module `membership` computes the
+    /// marks.
     #[prost(fixed64, repeated, tag = "1")]
     pub marks: Vec<u64>,
-    /// True if this is a counter-request: node A asked for a sync, B saw that A has records that B lacks, and now B
-    /// asks A. Node A answers, but must not send a counter-request of its own. Otherwise, the two nodes could ask each
-    /// other forever.
+    /// True if this is a counter-request: node A asked for a sync, B saw that A has records that B
+    /// lacks, and now B asks A. Node A answers, but must not send a counter-request of its own.
+    /// Otherwise, the two nodes could ask each other forever.
     #[prost(bool, tag = "2")]
     pub is_asked_back: bool,
 }
@@ -393,19 +414,21 @@ pub struct Entry {
     pub record: SignedRecord,
     /// The status that the member has in the view of the sender.
     pub status: MemberStatus,
-    /// How long ago the member died or left, in whole seconds. Zero if it is alive or suspect. Nodes before protocol
-    /// version 5 leave it out, which reads as zero too.
+    /// How long ago the member died or left, in whole seconds. Zero if it is alive or suspect.
+    /// Nodes before protocol version 5 leave it out, which reads as zero too.
     pub gone_for: Duration,
-    /// The certificate of the member, in DER. The record contains the hash of this certificate. Empty if
-    /// the sender does not know the certificate.
+    /// The certificate of the member, in DER. The record contains the hash of this certificate.
+    /// Empty if the sender does not know the certificate.
     pub certificate: Vec<u8>,
-    /// Set if an operator has removed this dead member from the cluster. Contains the id of the node on which the
-    /// operator gave the command, and that node's signature of the removal. The removal applies only to this `record`.
-    /// If the member returns, it signs a newer record, so the removal no longer applies.
+    /// Set if an operator has removed this dead member from the cluster. Contains the id of the
+    /// node on which the operator gave the command, and that node's signature of the removal. The
+    /// removal applies only to this `record`. If the member returns, it signs a newer record, so
+    /// the removal no longer applies.
     pub forced: Option<(NodeId, Vec<u8>)>,
 }
 
-/// One frame of a sync. In a sync, a node asks a peer for the member records that the asking node lacks.
+/// One frame of a sync. In a sync, a node asks a peer for the member records that the asking node
+/// lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SyncFrame {
     /// The keys that encrypt gossip. The module `trust` encodes them.
@@ -418,7 +441,8 @@ pub enum SyncFrame {
     Omitted(Vec<NodeId>),
     /// The certificate of an intermediate CA that the following entries may need, in DER.
     Intermediate(Vec<u8>),
-    /// A frame that this version does not know. The peer has a newer version. The receiver ignores the frame.
+    /// A frame that this version does not know. The peer has a newer version. The receiver ignores
+    /// the frame.
     Unknown,
 }
 
@@ -437,7 +461,8 @@ pub struct HelloWire {
     protocol_max: u32,
     #[prost(bytes = "vec", tag = "6")]
     keyring_digest: Vec<u8>,
-    /// Stands for `Stopping(true)`, which would come too late: a dialling node can send right after this frame.
+    /// Stands for `Stopping(true)`, which would come too late: a dialling node can send right after
+    /// this frame.
     #[prost(bool, tag = "7")]
     pub(crate) refuses_messages: bool,
 }
@@ -494,12 +519,13 @@ impl Control {
         ControlWire { body: Some(self) }.encode_to_vec()
     }
 
-    /// Decodes a frame. Returns `None` if the frame's type is unknown because it comes from a newer version.
+    /// Decodes a frame. Returns `None` if the frame's type is unknown because it comes from a newer
+    /// version.
     ///
     /// # Errors
     ///
-    /// [`DecodeError`] if the bytes are malformed or a field exceeds its limits. The caller then closes the connection
-    /// with [`CloseCode::Protocol`](super::close::CloseCode::Protocol).
+    /// [`DecodeError`] if the bytes are malformed or a field exceeds its limits. The caller then
+    /// closes the connection with [`CloseCode::Protocol`](super::close::CloseCode::Protocol).
     pub fn decode(bytes: &[u8]) -> Result<Option<Self>, DecodeError> {
         let ControlWire { body } = decode("control frame", bytes, MAX_CONTROL_BYTES)?;
         if let Some(Self::EventClock(clock)) = &body
@@ -552,11 +578,12 @@ impl Hello {
         })
     }
 
-    /// Returns true if the peer that sent this HELLO expects an extra byte at the end of a raw stream (a stream of
-    /// plain application bytes). Both nodes then send such a byte together with the FIN, and the reader drops it.
+    /// Returns true if the peer that sent this HELLO expects an extra byte at the end of a raw
+    /// stream (a stream of plain application bytes). Both nodes then send such a byte together with
+    /// the FIN, and the reader drops it.
     ///
-    /// The extra byte makes sure that the FIN arrives. quiche 0.30 can forget a stream once all its bytes are
-    /// acknowledged, so a FIN that is sent alone can get lost for good.
+    /// The extra byte makes sure that the FIN arrives. quiche 0.30 can forget a stream once all its
+    /// bytes are acknowledged, so a FIN that is sent alone can get lost for good.
     pub fn marks_ends(&self) -> bool {
         self.protocol.1 >= 2
     }
@@ -568,14 +595,16 @@ impl Hello {
         self.protocol.1 >= 2
     }
 
-    /// Returns true if the peer aborts a stream with a last byte and a FIN, and expects the same. Older peers use
-    /// QUIC's RESET_STREAM, which the reader can mistake for a clean end if packets are lost.
+    /// Returns true if the peer aborts a stream with a last byte and a FIN, and expects the same.
+    /// Older peers use QUIC's RESET_STREAM, which the reader can mistake for a clean end if packets
+    /// are lost.
     pub fn aborts_in_band(&self) -> bool {
         self.protocol.1 >= 3
     }
 
-    /// Returns true if the peer answers [`Control::Evict`], and knows the close codes for eviction and for the hard
-    /// limit of connections. Such a peer also says whether it closes a connection with messages in flight.
+    /// Returns true if the peer answers [`Control::Evict`], and knows the close codes for eviction
+    /// and for the hard limit of connections. Such a peer also says whether it closes a connection
+    /// with messages in flight.
     pub fn negotiates_evictions(&self) -> bool {
         self.protocol.1 >= 3
     }
@@ -590,20 +619,20 @@ impl Hello {
         self.protocol.1 >= 3
     }
 
-    /// Returns true if the peer understands a request with a deadline. That is a time on the caller's clock of the
-    /// connection, which starts when the caller gets this HELLO.
+    /// Returns true if the peer understands a request with a deadline. That is a time on the
+    /// caller's clock of the connection, which starts when the caller gets this HELLO.
     pub fn knows_deadlines(&self) -> bool {
         self.protocol.1 >= 4
     }
 
-    /// Returns true if a large reply may end early once the peer has withdrawn its request. An older peer would close
-    /// the connection.
+    /// Returns true if a large reply may end early once the peer has withdrawn its request. An
+    /// older peer would close the connection.
     pub fn takes_aborted_replies(&self) -> bool {
         self.protocol.1 >= 4
     }
 
-    /// Returns true if the peer gives each application its own share of raw streams. It then knows the frames
-    /// [`Control::Done`], [`Control::Narrow`] and [`Control::Parked`].
+    /// Returns true if the peer gives each application its own share of raw streams. It then knows
+    /// the frames [`Control::Done`], [`Control::Narrow`] and [`Control::Parked`].
     pub fn shares_streams(&self) -> bool {
         self.protocol.1 >= 5
     }
@@ -615,7 +644,8 @@ impl Hello {
 }
 
 impl SyncFrame {
-    /// Splits `known`, the list of records that a node already has, into frames that fit the size limit.
+    /// Splits `known`, the list of records that a node already has, into frames that fit the size
+    /// limit.
     pub fn known(known: &Known) -> impl Iterator<Item = Self> + '_ {
         known.marks.chunks(MAX_MARKS).map(|marks| {
             Self::Known(Known {
@@ -661,8 +691,8 @@ impl SyncFrame {
         SyncWire { body: Some(body) }.encode_to_vec()
     }
 
-    /// Decodes a frame. Returns [`SyncFrame::Unknown`] if the frame's type is unknown because it comes from a newer
-    /// version.
+    /// Decodes a frame. Returns [`SyncFrame::Unknown`] if the frame's type is unknown because it
+    /// comes from a newer version.
     ///
     /// # Errors
     ///
@@ -717,8 +747,8 @@ impl SyncFrame {
     }
 }
 
-/// Returns the number of a status. Sync frames contain this number, and so does the file in which the module
-/// `roster` stores members.
+/// Returns the number of a status. Sync frames contain this number, and so does the file in which
+/// the module `roster` stores members.
 pub(crate) fn encode_status(status: MemberStatus) -> u32 {
     match status {
         MemberStatus::Alive => 1,
@@ -896,7 +926,8 @@ mod tests {
 
     #[test]
     fn frames_of_a_newer_version_are_told_from_garbage() {
-        // These bytes are field 100 with a length of one byte. A later version can add such a field.
+        // These bytes are field 100 with a length of one byte. A later version can add such a
+        // field.
         assert_eq!(Control::decode(&[0xa2, 0x06, 0x01, 0x00]), Ok(None));
         assert!(Control::decode(&[0xff; 9]).is_err());
         assert!(Control::decode(&vec![0; MAX_CONTROL_BYTES + 1]).is_err());

@@ -1,4 +1,5 @@
-//! The request for a certificate, and an issuer's reply. Joining with a token and renewing use the same two messages.
+//! The request for a certificate, and an issuer's reply. Joining with a token and renewing use the
+//! same two messages.
 
 use prost::Message as _;
 
@@ -48,7 +49,8 @@ pub type Reply = Result<Grant, IssuerRefusal>;
 pub struct Grant {
     /// The new certificate and any intermediate ones, in DER.
     pub chain: Vec<Vec<u8>>,
-    /// The CAs that the issuer's node trusts. Empty if the issuer, or the member in between, does not know this field.
+    /// The CAs that the issuer's node trusts. Empty if the issuer, or the member in between, does
+    /// not know this field.
     pub trusted: Vec<CaId>,
 }
 
@@ -98,7 +100,8 @@ pub fn encode_reply(reply: Reply) -> Vec<u8> {
 ///
 /// # Errors
 ///
-/// [`DecodeError`] if the bytes are malformed or too many, or if this version does not know the refusal.
+/// [`DecodeError`] if the bytes are malformed or too many, or if this version does not know the
+/// refusal.
 pub fn decode_reply(bytes: &[u8]) -> Result<Reply, DecodeError> {
     let wire: ReplyWire = decode("certificate reply", bytes, MAX_REPLY_BYTES)?;
     if (1..=MAX_CHAIN).contains(&wire.chain.len()) {

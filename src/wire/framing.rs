@@ -9,9 +9,9 @@
 //! name: u8 len, len bytes    the name of the application; kinds 1 and 6 have no name
 //! ```
 //!
-//! The kinds 1 and 6 carry the protocol between the nodes, and no data of applications. A stream of kind 5 carries the
-//! plain bytes of an application. All streams except kind 5 carry *units*. A unit is one message, request or reply, or
-//! one control frame or sync frame.
+//! The kinds 1 and 6 carry the protocol between the nodes, and no data of applications. A stream of
+//! kind 5 carries the plain bytes of an application. All streams except kind 5 carry *units*. A
+//! unit is one message, request or reply, or one control frame or sync frame.
 //!
 //! The sender splits a large unit into several frames, and the receiver joins their bodies again.
 //! The body of a frame has at most 64 KiB:
@@ -22,8 +22,9 @@
 //! body
 //! ```
 //!
-//! While a node sends a large unit, the next unit on the stream must wait. To avoid this head-of-line blocking, a large
-//! request or reply can have its own stream (kind 7 or 8). This stream ends after the unit.
+//! While a node sends a large unit, the next unit on the stream must wait. To avoid this
+//! head-of-line blocking, a large request or reply can have its own stream (kind 7 or 8). This
+//! stream ends after the unit.
 //!
 //! A request begins with a [`RequestHead`]. A reply begins with `id: u64, status: u8`.
 //!
@@ -122,8 +123,8 @@ pub enum FramingError {
     Reserved,
     /// A frame or a message is larger than its limit.
     TooLarge,
-    /// A frame is empty, but says that more frames follow. This is forbidden, because a peer could send such frames
-    /// forever.
+    /// A frame is empty, but says that more frames follow. This is forbidden, because a peer could
+    /// send such frames forever.
     Empty,
     /// A request or a reply is shorter than its header.
     Short,
@@ -181,7 +182,8 @@ pub struct Decoder {
     /// The header of the next frame. Only its first `header_bytes` bytes have arrived.
     header: [u8; HEADER_BYTES],
     header_bytes: usize,
-    /// The frame whose body the decoder is reading. `None` if the next bytes are the header of a frame.
+    /// The frame whose body the decoder is reading. `None` if the next bytes are the header of a
+    /// frame.
     current: Option<OpenFrame>,
     unit: Vec<u8>,
     /// True while the bytes of the current unit are dropped.
@@ -214,8 +216,8 @@ impl Decoder {
     }
 
     /// Reads the preamble: the first bytes of a stream, which name the kind of data and the
-    /// application. Removes the bytes that it reads from `input`. Returns `None` if the preamble is not
-    /// complete yet.
+    /// application. Removes the bytes that it reads from `input`. Returns `None` if the preamble is
+    /// not complete yet.
     ///
     /// # Errors
     ///
@@ -247,11 +249,11 @@ impl Decoder {
         Ok(None)
     }
 
-    /// Reads one *unit*: a message, a request or a reply. Removes the bytes that it reads from `input`. Returns `None`
-    /// if the unit is not complete yet.
+    /// Reads one *unit*: a message, a request or a reply. Removes the bytes that it reads from
+    /// `input`. Returns `None` if the unit is not complete yet.
     ///
-    /// If the unit has only one frame and `input` contains the frame's whole body, the result borrows from `input`.
-    /// Otherwise, the result is a copy.
+    /// If the unit has only one frame and `input` contains the frame's whole body, the result
+    /// borrows from `input`. Otherwise, the result is a copy.
     ///
     /// # Errors
     ///
@@ -297,7 +299,8 @@ impl Decoder {
                 return Ok(Some(Cow::Borrowed(body)));
             }
 
-            // Inboxes count a payload by its length, so the buffer must not double past the end of the unit.
+            // Inboxes count a payload by its length, so the buffer must not double past the end of
+            // the unit.
             if !more && self.unit.len() + left <= 2 * self.unit.capacity() {
                 self.unit.reserve_exact(left);
             }
@@ -344,8 +347,8 @@ impl Decoder {
         self.is_skipping = true;
     }
 
-    /// Returns true if the decoder is not in the middle of a unit. A stream that ends in the middle of a unit is
-    /// invalid.
+    /// Returns true if the decoder is not in the middle of a unit. A stream that ends in the middle
+    /// of a unit is invalid.
     pub fn is_at_boundary(&self) -> bool {
         self.current.is_none()
             && self.header_bytes == 0
@@ -354,7 +357,8 @@ impl Decoder {
     }
 }
 
-/// The last byte of a raw stream whose writer has finished it. The application does not see this byte.
+/// The last byte of a raw stream whose writer has finished it. The application does not see this
+/// byte.
 pub const END_FINISHED: u8 = 0;
 
 /// The last byte of a raw stream whose writer has aborted it.
@@ -364,7 +368,8 @@ pub const END_ABORTED: u8 = 1;
 pub const MAX_REQUEST_HEAD_BYTES: usize = 20;
 const MIN_REQUEST_HEAD_BYTES: usize = 12;
 
-/// This bit in the field of the id says that the header has a deadline. Ids count from 1, and never reach it.
+/// This bit in the field of the id says that the header has a deadline. Ids count from 1, and never
+/// reach it.
 const HAS_DEADLINE: u64 = 1 << 63;
 
 /// The payload of a [`ReplyStatus::NoHandler`] from a node that is overloaded.
@@ -384,8 +389,8 @@ pub enum ReplyStatus {
     /// The request failed. Either the handler returned an error, or the node could not send the
     /// reply. The payload is the error message.
     Error = 1,
-    /// No handler has seen the request. The payload may give a reason, such as [`OVERLOADED`]. Without one, the
-    /// application does not exist, or has no handler for requests.
+    /// No handler has seen the request. The payload may give a reason, such as [`OVERLOADED`].
+    /// Without one, the application does not exist, or has no handler for requests.
     NoHandler = 2,
     /// The request timed out before a handler started to work on it.
     Expired = 3,
@@ -398,7 +403,8 @@ pub struct RequestHead {
     pub id: u64,
     /// How long the caller waits for the reply.
     pub timeout_ms: u32,
-    /// When the caller stops waiting; see [`Hello::knows_deadlines`](super::control::Hello::knows_deadlines).
+    /// When the caller stops waiting; see
+    /// [`Hello::knows_deadlines`](super::control::Hello::knows_deadlines).
     pub deadline_ms: Option<u64>,
 }
 
@@ -460,8 +466,8 @@ pub fn reply_head(id: u64, status: ReplyStatus) -> [u8; REPLY_HEAD_BYTES] {
     head
 }
 
-/// Splits a reply into the id of the request, the status and the payload. An unknown status, which a peer with a newer
-/// version may send, becomes [`ReplyStatus::Error`].
+/// Splits a reply into the id of the request, the status and the payload. An unknown status, which
+/// a peer with a newer version may send, becomes [`ReplyStatus::Error`].
 ///
 /// # Errors
 ///

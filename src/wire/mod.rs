@@ -16,7 +16,8 @@ pub mod trust;
 pub struct DecodeError(pub(crate) String);
 
 impl DecodeError {
-    /// Creates the error for a missing or invalid `field`. `what` names the message, for example `record`.
+    /// Creates the error for a missing or invalid `field`. `what` names the message, for example
+    /// `record`.
     pub(crate) fn field(what: &str, field: &str) -> Self {
         Self(format!(
             "{what} field {field:?} is missing or outside its limits"
@@ -24,8 +25,8 @@ impl DecodeError {
     }
 }
 
-/// Decodes a protobuf message of at most `max` bytes. `what` names the message in errors. Decoding allocates at most
-/// about fifty times the size of the input.
+/// Decodes a protobuf message of at most `max` bytes. `what` names the message in errors. Decoding
+/// allocates at most about fifty times the size of the input.
 pub(crate) fn decode<M: prost::Message + Default>(
     what: &str,
     bytes: &[u8],

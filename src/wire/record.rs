@@ -1,10 +1,10 @@
-//! Defines the record of a member. In a record, a node describes itself. The node signs the record with the
-//! key of its certificate.
+//! Defines the record of a member. In a record, a node describes itself. The node signs the record
+//! with the key of its certificate.
 //!
-//! Other nodes find out by themselves whether a member is alive. All other facts about a member come from its
-//! record, which only the member can create. This file defines the content and the encoding of a record. The
-//! module `trust` signs and verifies records. The encoding is protobuf, so an older version can also read a
-//! record with unknown fields.
+//! Other nodes find out by themselves whether a member is alive. All other facts about a member
+//! come from its record, which only the member can create. This file defines the content and the
+//! encoding of a record. The module `trust` signs and verifies records. The encoding is protobuf,
+//! so an older version can also read a record with unknown fields.
 
 use std::{
     collections::BTreeMap,
@@ -17,22 +17,22 @@ use prost::Message as _;
 use super::{DecodeError, control::Apps, decode};
 use crate::names::{BootId, ClusterName, NodeId, canonical};
 
-/// The maximum total size of a node's tags in bytes. Each tag counts as the length of its key and its value, plus six
-/// bytes.
+/// The maximum total size of a node's tags in bytes. Each tag counts as the length of its key and
+/// its value, plus six bytes.
 ///
 /// With this limit, a record always fits in one datagram of 1,200 bytes.
 pub const MAX_TAG_BYTES: usize = 512;
 
-/// The number of bytes that protobuf adds to each key-value pair in a node's `tags`. For a long key or value, protobuf
-/// adds a few bytes more, but the record still fits into [`MAX_RECORD_BYTES`].
+/// The number of bytes that protobuf adds to each key-value pair in a node's `tags`. For a long key
+/// or value, protobuf adds a few bytes more, but the record still fits into [`MAX_RECORD_BYTES`].
 const TAG_OVERHEAD_BYTES: usize = 6;
 
-/// The maximum size of an encoded record in bytes. Names, addresses and tags of the maximum length fit into
-/// this size. The remaining space is for fields of later versions.
+/// The maximum size of an encoded record in bytes. Names, addresses and tags of the maximum length
+/// fit into this size. The remaining space is for fields of later versions.
 pub const MAX_RECORD_BYTES: usize = 900;
 
-/// The maximum length of a signature in bytes. The signatures of this version (ECDSA P-256 in DER) have at
-/// most 72 bytes.
+/// The maximum length of a signature in bytes. The signatures of this version (ECDSA P-256 in DER)
+/// have at most 72 bytes.
 pub const MAX_SIGNATURE_BYTES: usize = 128;
 
 /// The lowest and the highest protocol version that this build supports. The functions of
@@ -46,11 +46,11 @@ pub struct Record {
     pub cluster: ClusterName,
     /// The node's id.
     pub node: NodeId,
-    /// The version number of this record. If a node has signed several records, the one with the highest number
-    /// supersedes the others.
+    /// The version number of this record. If a node has signed several records, the one with the
+    /// highest number supersedes the others.
     pub incarnation: u64,
-    /// The boot id, which identifies the process that created the record. A node gets a new boot id each time
-    /// it starts.
+    /// The boot id, which identifies the process that created the record. A node gets a new boot id
+    /// each time it starts.
     pub boot: BootId,
     /// The address where the node accepts QUIC connections.
     pub quic_addr: SocketAddr,
@@ -66,11 +66,12 @@ pub struct Record {
     pub version: String,
     /// The SHA-256 hash of the node's own certificate in DER.
     pub certificate: [u8; 32],
-    /// The names of the node's applications. A member with no connection to the node learns them here. `None` if the
-    /// names do not fit into the record (see [`fitting_apps`]), or if the node runs a version without this field.
+    /// The names of the node's applications. A member with no connection to the node learns them
+    /// here. `None` if the names do not fit into the record (see [`fitting_apps`]), or if the node
+    /// runs a version without this field.
     pub apps: Option<Vec<String>>,
-    /// A version that the node's shared state has reached, or 0 if it has none. Later versions are rarely announced
-    /// here. `None` if the node runs a version without this field.
+    /// A version that the node's shared state has reached, or 0 if it has none. Later versions are
+    /// rarely announced here. `None` if the node runs a version without this field.
     pub state_version: Option<u64>,
     /// True once the process has begun to stop; see [`announces_stop`](Self::announces_stop).
     pub stopping: bool,
@@ -89,15 +90,16 @@ pub fn fitting_apps(names: Vec<String>, tags: &BTreeMap<String, String>) -> Opti
     is_fitting.then_some(names)
 }
 
-/// Encoded data and the signature of the node that created the data. Nodes send records in this form, and also the
-/// events of applications.
+/// Encoded data and the signature of the node that created the data. Nodes send records in this
+/// form, and also the events of applications.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Signed {
     /// The encoded data.
     #[prost(bytes = "vec", tag = "1")]
     pub payload: Vec<u8>,
-    /// An ECDSA P-256 signature in DER. The signature covers a fixed prefix and the payload. Each kind of data has its
-    /// own prefix (domain separation), so the signature is not valid for any other kind.
+    /// An ECDSA P-256 signature in DER. The signature covers a fixed prefix and the payload. Each
+    /// kind of data has its own prefix (domain separation), so the signature is not valid for any
+    /// other kind.
     #[prost(bytes = "vec", tag = "2")]
     pub signature: Vec<u8>,
 }
@@ -105,8 +107,8 @@ pub struct Signed {
 /// A signed [`Record`].
 pub type SignedRecord = Signed;
 
-/// A record with a valid signature. The module `trust` verifies signatures. The module `membership` accepts
-/// only verified records.
+/// A record with a valid signature. The module `trust` verifies signatures. The module `membership`
+/// accepts only verified records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedRecord {
     /// The decoded record.
@@ -184,7 +186,8 @@ impl Record {
         .encode_to_vec()
     }
 
-    /// Decodes a record, and checks that every field is within its limits. Does not verify the signature.
+    /// Decodes a record, and checks that every field is within its limits. Does not verify the
+    /// signature.
     ///
     /// # Errors
     ///
@@ -234,8 +237,8 @@ pub fn tag_bytes(tags: &BTreeMap<String, String>) -> usize {
         .sum()
 }
 
-/// Encodes an address. The result contains 4 or 16 bytes for the IP address, and 2 bytes for the port. Both
-/// are in network byte order.
+/// Encodes an address. The result contains 4 or 16 bytes for the IP address, and 2 bytes for the
+/// port. Both are in network byte order.
 pub fn encode_addr(addr: SocketAddr) -> Vec<u8> {
     let mut bytes = match addr.ip() {
         IpAddr::V4(ip) => ip.octets().to_vec(),
@@ -245,8 +248,8 @@ pub fn encode_addr(addr: SocketAddr) -> Vec<u8> {
     bytes
 }
 
-/// Decodes an address from [`encode_addr`]. Returns `None` if the port is 0 or the IP address is unspecified.
-/// Nobody can send to such an address.
+/// Decodes an address from [`encode_addr`]. Returns `None` if the port is 0 or the IP address is
+/// unspecified. Nobody can send to such an address.
 pub fn decode_addr(bytes: &[u8]) -> Option<SocketAddr> {
     let (ip, port) = bytes.split_last_chunk::<2>()?;
     let ip = match <[u8; 4]>::try_from(ip) {

@@ -1,5 +1,5 @@
-//! Defines what nodes send to replicate their shared state. The module [`state`](crate::state) has the algorithm, and
-//! checks the fields.
+//! Defines what nodes send to replicate their shared state. The module [`state`](crate::state) has
+//! the algorithm, and checks the fields.
 
 use super::record::Signed;
 
@@ -67,8 +67,8 @@ pub struct Fetch {
     pub base: u64,
 }
 
-/// A piece of an answer. All pieces together are a length-delimited [`Delta`] and then the values of its entries. They
-/// are empty if the sender has nothing newer.
+/// A piece of an answer. All pieces together are a length-delimited [`Delta`] and then the values
+/// of its entries. They are empty if the sender has nothing newer.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Part {
     /// The next bytes of the answer.
@@ -85,8 +85,9 @@ pub struct Delta {
     /// The [`Head`] of the newer version, signed by its owner.
     #[prost(message, optional, tag = "1")]
     pub head: Option<Signed>,
-    /// The numbers of the old entries that remain, as runs. Each run is its distance from the end of the previous
-    /// one, and then its length. A run can include numbers that the old version does not have.
+    /// The numbers of the old entries that remain, as runs. Each run is its distance from the end
+    /// of the previous one, and then its length. A run can include numbers that the old version
+    /// does not have.
     #[prost(uint64, repeated, tag = "2")]
     pub kept: Vec<u64>,
     /// The entries that were written after the old version.

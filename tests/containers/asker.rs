@@ -1,4 +1,5 @@
-//! A node in a container that sends a request to each of the other nodes every 10 ms, and counts what comes of it.
+//! A node in a container that sends a request to each of the other nodes every 10 ms, and counts
+//! what comes of it.
 
 use std::{
     path::Path,
@@ -19,8 +20,9 @@ const TICK: Duration = Duration::from_millis(10);
 /// The timeout of each request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks the nodes in `names` until the node `end` is a member. Then prints how many requests were answered and refused,
-/// the longest time in milliseconds that one took, and the longest time that a mere sleep of the timeout took.
+/// Asks the nodes in `names` until the node `end` is a member. Then prints how many requests were
+/// answered and refused, the longest time in milliseconds that one took, and the longest time that
+/// a mere sleep of the timeout took.
 #[expect(
     clippy::print_stdout,
     reason = "the case reads it in the log of the container"

@@ -1,5 +1,5 @@
-//! What happens to containers, and what must follow. Each case has a network of its own, and returns what it has
-//! measured.
+//! What happens to containers, and what must follow. Each case has a network of its own, and
+//! returns what it has measured.
 
 use std::{
     thread,
@@ -534,7 +534,8 @@ fn rolling_update(image: &Image, length: Length) -> Outcome<String> {
     ))
 }
 
-/// Treats containers as the kubelet treats the pods of `statefulset.yaml`, with the probes from there.
+/// Treats containers as the kubelet treats the pods of `statefulset.yaml`, with the probes from
+/// there.
 fn pod(image: &Image, _: Length) -> Outcome<String> {
     let manifest = include_str!("../../docs/deployment/statefulset.yaml");
     let after = |mark: &str| manifest.split_once(mark).map_or("", |(_, rest)| rest);

@@ -1,5 +1,5 @@
-//! Drives the container engine by its command line. Everything that a test makes has the test's process id in its name,
-//! and is removed at the end.
+//! Drives the container engine by its command line. Everything that a test makes has the test's
+//! process id in its name, and is removed at the end.
 
 use std::{
     fs,
@@ -21,7 +21,8 @@ use kit::{
 /// The user in the image.
 const USER: u32 = 10_001;
 
-/// Returns the user for a container that reads a certificate. Only root can give the files to the user of the image.
+/// Returns the user for a container that reads a certificate. Only root can give the files to the
+/// user of the image.
 pub(crate) fn user() -> String {
     let own = geteuid();
     let id = if own.is_root() { USER } else { own.as_raw() };
@@ -157,7 +158,8 @@ impl<'a> Cluster<'a> {
         Ok(dir.display().to_string())
     }
 
-    /// Starts a node in a new container, as the documents advise. `flags` are those of `docker run`.
+    /// Starts a node in a new container, as the documents advise. `flags` are those of
+    /// `docker run`.
     pub(crate) fn start(&self, node: &str, flags: &[&str]) -> Outcome<()> {
         self.start_as(node, node, flags)
     }

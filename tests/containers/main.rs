@@ -1,10 +1,12 @@
-//! Plays what happens to containers with a real engine, and prints a line for each case. `./run containers` runs all cases
-//! at their full length, and starts an engine if there is none. Without `NODOSUM_FULL`, they are shorter.
+//! Plays what happens to containers with a real engine, and prints a line for each case.
+//! `./run containers` runs all cases at their full length, and starts an engine if there is none.
+//! Without `NODOSUM_FULL`, they are shorter.
 //!
-//! Nothing touches the engine without `--use-engine`, because it may be the one that the user works with.
+//! Nothing touches the engine without `--use-engine`, because it may be the one that the user works
+//! with.
 //!
-//! This file has its own `main`, because the program has two roles: one case runs it in a container, where it asks all
-//! nodes all the time.
+//! This file has its own `main`, because the program has two roles: one case runs it in a
+//! container, where it asks all nodes all the time.
 
 #![expect(clippy::print_stderr, reason = "what was seen is worth reading")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]

@@ -44,8 +44,8 @@ const SLACK: Duration = SECOND;
 
 // ---- the log
 
-/// Returns the log lines at level INFO that report the loss of `peer`. Its death is a later event with a line of
-/// its own.
+/// Returns the log lines at level INFO that report the loss of `peer`. Its death is a later event
+/// with a line of its own.
 fn ends_told(peer: &str) -> Vec<Line> {
     logs::lines(|line| {
         line.level == Level::Info
@@ -64,7 +64,8 @@ fn assert_one_end(events: &Events, peer: &str, reason: &str) {
     assert_end_cuts_off(events, peer, reason, 0);
 }
 
-/// Does the same for an end that leaves so many `nodes` without a majority. Each of them warns once.
+/// Does the same for an end that leaves so many `nodes` without a majority. Each of them warns
+/// once.
 fn assert_end_cuts_off(events: &Events, peer: &str, reason: &str, nodes: usize) {
     await_end(events, peer, reason);
     assert_quiet(events);
@@ -203,14 +204,15 @@ fn a_killed_peer_is_refused_by_its_host_and_dialled_again_at_a_low_rate() {
             if is_told {
                 assert_end_cuts_off(&events, name, refused, 1);
             } else {
-                // The remaining node accepted the connection. Without `connected_accept`, all accepted
-                // connections share one socket. The system does not report a closed port on such a
-                // socket. So the node only notices that the peer is silent.
+                // The remaining node accepted the connection. Without `connected_accept`, all
+                // accepted connections share one socket. The system does not report a closed port
+                // on such a socket. So the node only notices that the peer is silent.
                 let silence = "nothing heard for the idle timeout";
                 await_end(&events, name, silence);
                 assert_quiet(&events);
 
-                // Only the first line about a loss has the level INFO, and gossip can be faster than the timeout.
+                // Only the first line about a loss has the level INFO, and gossip can be faster
+                // than the timeout.
                 let deaths =
                     logs::lines(|line| line.level == Level::Info && line.text == "member dead");
                 let told = ends_told(name);
@@ -222,7 +224,8 @@ fn a_killed_peer_is_refused_by_its_host_and_dialled_again_at_a_low_rate() {
             let dials = || logs::lines(|line| line.text == "dialling" && line.at > started).len();
             assert!(dials() <= 20, "{} dials within seconds", dials());
             eventually("the peer is dialled again", || dials() > 0);
-            // The node dials the dead peer again. So in the end, its host refuses the port in both cases.
+            // The node dials the dead peer again. So in the end, its host refuses the port in both
+            // cases.
             eventually("the last error is that the port is refused", || {
                 let rows = nodes[1 - victim].connections();
                 let mut rows = rows.iter();
@@ -341,7 +344,8 @@ fn a_seed_that_is_a_black_hole_delays_nothing_and_is_given_up_after_five_seconds
             move |line: &Line| line.text == text && line.is_about("addr", addr)
         };
         let (begun, ended) = (dial_is("dialling"), dial_is("handshake ended"));
-        // The node is already ready and connected, although its dial to the silent address continues.
+        // The node is already ready and connected, although its dial to the silent address
+        // continues.
         assert!(logs::lines(ended).is_empty(), "it was waited for");
         let rows = node.connections();
         let dial = rows.iter().find(|row| row.addr == addr).unwrap();
@@ -387,10 +391,12 @@ fn gaps(addr: SocketAddr) -> Vec<Duration> {
     pairs.map(|(end, dial)| dial.at - end.at).collect()
 }
 
-/// Watches the pauses between dials until they have grown, and checks that none is longer than its limit.
+/// Watches the pauses between dials until they have grown, and checks that none is longer than its
+/// limit.
 ///
-/// A pause is a random time below its limit, so no single one has a lower bound. But the limit passes a second with the
-/// fifth pause, and the chance that twenty pauses all stay below a second is less than one in 10^14.
+/// A pause is a random time below its limit, so no single one has a lower bound. But the limit
+/// passes a second with the fifth pause, and the chance that twenty pauses all stay below a second
+/// is less than one in 10^14.
 #[track_caller]
 fn assert_backoff(gaps: impl Fn() -> Vec<Duration>) {
     const MAX_SHORT_GAPS: usize = 20;
@@ -435,7 +441,8 @@ fn dials_of_black_holes_follow_the_backoff() {
         // The node becomes ready after its first dial has failed, because it has no other seed.
         alone.wait_ready(Ready::Started, TIMEOUT).unwrap();
 
-        // The second case: n1 and n2 know each other through the hub, but neither can reach the other.
+        // The second case: n1 and n2 know each other through the hub, but neither can reach the
+        // other.
         let hub = lab.builder("n9").start().unwrap();
         let start = |name: &str| {
             lab.builder(name)
@@ -457,8 +464,9 @@ fn dials_of_black_holes_follow_the_backoff() {
         let shown = row().unwrap();
         assert_eq!(shown.last_error.as_deref(), Some("no answer within 500ms"));
         assert_backoff(|| gaps(seed.addr()));
-        // Both n1 and n2 advertise the address of `member`. So each of them dials this address to reach
-        // the other node. The test counts only the dials of n1, whose log lines name n2 as the target.
+        // Both n1 and n2 advertise the address of `member`. So each of them dials this address to
+        // reach the other node. The test counts only the dials of n1, whose log lines name n2 as
+        // the target.
         assert_backoff(|| {
             let lines = logs::lines(|line| {
                 line.text == "dialling"
@@ -482,7 +490,8 @@ fn dials_of_black_holes_follow_the_backoff() {
                     && line.target == "transport"
                     && line.is_about("peer", name)
             });
-            // The hub logs that it is connected to n1 and n2. There must be no other line about them.
+            // The hub logs that it is connected to n1 and n2. There must be no other line about
+            // them.
             assert!(
                 told.iter().all(|line| line.text == "connected"),
                 "{told:#?}"
@@ -493,8 +502,8 @@ fn dials_of_black_holes_follow_the_backoff() {
 
 const FORGOTTEN: &str = "the peer forgot the connection (stateless reset)";
 
-/// Starts a node that can restart unnoticed. Without the path, its host would refuse a packet while the port is closed,
-/// and that ends the connection for another reason.
+/// Starts a node that can restart unnoticed. Without the path, its host would refuse a packet while
+/// the port is closed, and that ends the connection for another reason.
 fn start_behind(path: &Path, identity: nodosum::Identity, gossip: SocketAddr) -> Node {
     Node::builder(identity)
         .profile(nodosum::Profile::Local)
@@ -708,8 +717,9 @@ fn closes_of_every_other_kind_are_told_apart() {
         for (name, _, reason) in cases {
             assert_told_once(name, reason);
         }
-        // In the last case, the client says that the node's certificate has expired. The node logs a
-        // warning, because an operator must replace the certificate. The other cases log no warning.
+        // In the last case, the client says that the node's certificate has expired. The node logs
+        // a warning, because an operator must replace the certificate. The other cases log no
+        // warning.
         let alarms = logs::alarms();
         assert_eq!(alarms.len(), 1, "{alarms:#?}");
         assert!(alarms[0].is_about("error", cases[4].2), "{alarms:#?}");

@@ -48,8 +48,8 @@ fn three_nodes_find_each_other_and_exchange_requests_in_every_direction() {
     }
 }
 
-/// The five connections of `n1` begin on two shared threads. All five handlers can block at the same time only if each
-/// connection has got a thread of its own.
+/// The five connections of `n1` begin on two shared threads. All five handlers can block at the
+/// same time only if each connection has got a thread of its own.
 #[test]
 #[cfg(target_os = "linux")]
 fn each_connection_gets_a_thread_of_its_own_with_its_first_request() {

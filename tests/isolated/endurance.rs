@@ -1,9 +1,9 @@
-//! Tests nodes under heavy load: large transfers, very many requests, nodes that dial each other at the same time, many
-//! handshakes at once, and a killed peer. Nothing may be lost, doubled or out of order, and no thread or file
-//! descriptor may remain.
+//! Tests nodes under heavy load: large transfers, very many requests, nodes that dial each other at
+//! the same time, many handshakes at once, and a killed peer. Nothing may be lost, doubled or out
+//! of order, and no thread or file descriptor may remain.
 //!
-//! `cargo test` runs a short version. `./run endurance` sets `NODOSUM_FULL` and runs everything. It needs an otherwise
-//! idle machine, because its time limits are strict.
+//! `cargo test` runs a short version. `./run endurance` sets `NODOSUM_FULL` and runs everything. It
+//! needs an otherwise idle machine, because its time limits are strict.
 #![allow(
     clippy::disallowed_methods,
     clippy::print_stderr,
@@ -40,8 +40,9 @@ const LONGEST_REQUEST: Duration = SECOND;
 
 /// Returns the limit for a handshake when several happen at the same time.
 ///
-/// If the first datagram of a handshake is lost, the node sends it again after a second. The full version must fail
-/// after such a loss, so its limit is below a second. The short version allows the loss, so its limit is higher.
+/// If the first datagram of a handshake is lost, the node sends it again after a second. The full
+/// version must fail after such a loss, so its limit is below a second. The short version allows
+/// the loss, so its limit is higher.
 fn longest_handshake() -> Duration {
     if is_full() {
         SECOND / 2
@@ -197,7 +198,8 @@ fn the_requests_of_sixteen_threads_are_each_answered_once_and_soon() {
         let nodes = Lab::new("endurance-requests").start(2);
         let here = nodes[0].register("orders").unwrap();
         let there = nodes[1].register("orders").unwrap();
-        // Counts the requests that arrive, and adds up their payloads. Each payload is a different number.
+        // Counts the requests that arrive, and adds up their payloads. Each payload is a different
+        // number.
         let asked = Arc::new((AtomicU64::new(0), AtomicU64::new(0)));
         let counted = Arc::clone(&asked);
         there
@@ -259,8 +261,8 @@ fn the_requests_of_sixteen_threads_are_each_answered_once_and_soon() {
 
 // ---- at once
 
-/// Returns the side that opened the only connection of `node`. Returns `None` if `node` does not have exactly one
-/// connection, or if this connection is not established.
+/// Returns the side that opened the only connection of `node`. Returns `None` if `node` does not
+/// have exactly one connection, or if this connection is not established.
 fn the_connection(node: &Node) -> Option<nodosum::Side> {
     let connections = node.connections();
     let [connection] = &connections[..] else {
@@ -278,7 +280,8 @@ fn keep_asking(app: &App, to: &NodeId, answered: &AtomicU64, is_over: &AtomicBoo
             Ok(_) => {
                 answered.fetch_add(1, Relaxed);
             }
-            // The nodes are not connected yet, or the other node has not registered the application yet.
+            // The nodes are not connected yet, or the other node has not registered the application
+            // yet.
             Err(RequestError::NotConnected(_) | RequestError::NoHandler { .. }) if is_first => {
                 thread::park_timeout(Duration::from_millis(1));
             }
@@ -298,7 +301,8 @@ fn about_others(events: &Events) -> Vec<EventKind> {
     seen
 }
 
-/// Starts two nodes at nearly the same time, each with the other as its seed. Only one connection may remain.
+/// Starts two nodes at nearly the same time, each with the other as its seed. Only one connection
+/// may remain.
 fn dial_each_other(lab: &Lab, delays: [Duration; 2]) {
     let addrs = [free_addr(), free_addr()];
     let builders = [0, 1].map(|index: usize| {
@@ -393,7 +397,8 @@ fn nodes_that_dial_each_other_keep_one_connection_and_lose_nothing() {
     });
 }
 
-/// Connects `count` nodes to one node at the same time. Returns the longest time that one of them needed.
+/// Connects `count` nodes to one node at the same time. Returns the longest time that one of them
+/// needed.
 fn connect_at_once(lab: &Lab, count: usize) -> Duration {
     let first = lab.builder("n00").start().unwrap();
     let seed = first.quic_addr().to_string();
@@ -449,7 +454,8 @@ fn handshakes_at_the_same_time_do_not_stall() {
 
 // ---- again and again
 
-/// The resources that a node uses while it is idle. They must stay the same when a test repeats an action.
+/// The resources that a node uses while it is idle. They must stay the same when a test repeats an
+/// action.
 #[derive(Debug, PartialEq, Eq)]
 struct Holdings {
     threads: usize,
@@ -475,9 +481,11 @@ fn resident_mib() -> f64 {
     resident_bytes() as f64 / f64::from(1 << 20)
 }
 
-/// Runs `act` many times. Then checks that the node uses the same resources as before, and hardly more memory.
+/// Runs `act` many times. Then checks that the node uses the same resources as before, and hardly
+/// more memory.
 ///
-/// Before the first measurement, this function runs `act` a few times, because some caches fill up only once.
+/// Before the first measurement, this function runs `act` a few times, because some caches fill up
+/// only once.
 fn again_and_again(node: &Node, what: &str, times: u64, mut act: impl FnMut()) {
     let idle = descriptors().len();
     (0..times / 10).for_each(|_| act());
@@ -530,8 +538,8 @@ fn repeated_failed_dials_leave_nothing_behind() {
         let identity = lab.identity("n1");
         let print = identity.certificate_fingerprint();
         let node = Node::builder(identity).start().unwrap();
-        // Three seeds that cannot be joined: a node of another authority, a node that denies this node's certificate,
-        // and a port without a node.
+        // Three seeds that cannot be joined: a node of another authority, a node that denies this
+        // node's certificate, and a port without a node.
         let others = Lab::new("endurance-refusals");
         let stranger = others.builder("n2").start().unwrap();
         let denying = lab.builder("n3").start().unwrap();
@@ -695,9 +703,9 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         {
             let after = at.saturating_duration_since(killed_at);
             assert!(*is_typed, "{call}: {error}");
-            // The killed peer's host reports that its port is closed. The node waits one more second for a sign of life
-            // before it ends the connection. A call that has sent nothing yet then waits for the next connection,
-            // until the member is dead.
+            // The killed peer's host reports that its port is closed. The node waits one more
+            // second for a sign of life before it ends the connection. A call that has sent nothing
+            // yet then waits for the next connection, until the member is dead.
             let limit = match error.starts_with("no connection") {
                 true => dead_at + SECOND / 2,
                 false => killed_at + 2 * SECOND,

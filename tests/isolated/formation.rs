@@ -51,7 +51,8 @@ impl Baseline {
         assert!(alarms.is_empty(), "{alarms:#?}");
     }
 
-    /// Does the same after one of two nodes has crashed. The other one warns if it notices that before the test ends.
+    /// Does the same after one of two nodes has crashed. The other one warns if it notices that
+    /// before the test ends.
     fn end_without_majority(&self) {
         self.assert_nothing_left();
         let mut alarms = logs::alarms();

@@ -1,5 +1,6 @@
-//! A logger that sends what it gets to other nodes, with a node of the same process. The library and QUIC write records
-//! on all threads of that node. No record may come while the thread holds a lock that the logger's calls need.
+//! A logger that sends what it gets to other nodes, with a node of the same process. The library
+//! and QUIC write records on all threads of that node. No record may come while the thread holds a
+//! lock that the logger's calls need.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -28,8 +29,8 @@ use nodosum::{
     unversioned::wire::{control::Control, framing::StreamKind},
 };
 
-/// The logger forwards this many records of each line of code. Otherwise, each forwarded record would cause more
-/// records than the nodes can send.
+/// The logger forwards this many records of each line of code. Otherwise, each forwarded record
+/// would cause more records than the nodes can send.
 const FROM_EACH_LINE: usize = 30;
 
 struct Forwarder {

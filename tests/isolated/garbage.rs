@@ -357,8 +357,9 @@ fn connection_id(relay: &Path) -> Vec<u8> {
     last.map_or(Vec::new(), |datagram| datagram[1..=ID_BYTES].to_vec())
 }
 
-/// With an unknown id, such a datagram is a reset or causes one, after which the node must hear from its peer within a
-/// second. A busy host cannot promise that, so the tests of the session check it in virtual time.
+/// With an unknown id, such a datagram is a reset or causes one, after which the node must hear
+/// from its peer within a second. A busy host cannot promise that, so the tests of the session
+/// check it in virtual time.
 fn has_short_header(datagram: &[u8]) -> bool {
     datagram.first().is_some_and(|first| first & 0x80 == 0)
 }
@@ -368,8 +369,8 @@ fn a_hundred_thousand_datagrams_of_garbage_change_nothing() {
     kit::alone(|| {
         const DATAGRAMS: usize = 100_000;
         const MAX_GROWTH_BYTES: usize = 8 << 20;
-        /// After this many datagrams to each port, the test waits until the nodes have read them. So
-        /// the datagrams always fit into the socket's buffer.
+        /// After this many datagrams to each port, the test waits until the nodes have read them.
+        /// So the datagrams always fit into the socket's buffer.
         const BURST: usize = 64;
         watch_the_process();
         let lab = Lab::new("garbage");
@@ -398,7 +399,8 @@ fn a_hundred_thousand_datagrams_of_garbage_change_nothing() {
                     let for_gossip = gossip_garbage(&mut rng, &gossip, &quic);
                     let for_quic = quic_garbage(&mut rng, &quic, &gossip);
                     let stranger = &strangers[rng.index(strangers.len())];
-                    // One in eight datagrams goes through the relay, so it seems to come from the peer.
+                    // One in eight datagrams goes through the relay, so it seems to come from the
+                    // peer.
                     for (relay, datagram) in
                         [(&relayed.gossip, for_gossip), (&relayed.quic, for_quic)]
                     {

@@ -1,4 +1,5 @@
-//! Fills the limits of SECURITY with the smallest items, and compares them with what the heap really holds.
+//! Fills the limits of SECURITY with the smallest items, and compares them with what the heap
+//! really holds.
 //!
 //! The allocator counts for the whole process, so each figure covers both nodes.
 
@@ -21,7 +22,8 @@ const MIB: usize = 1 << 20;
 /// What glibc adds to a small block on average.
 const BLOCK_OVERHEAD_BYTES: usize = 16;
 
-/// What no limit counts when all are full: the last request beyond each, quiche's pieces, and the buffers for sockets.
+/// What no limit counts when all are full: the last request beyond each, quiche's pieces, and the
+/// buffers for sockets.
 const UNCOUNTED_BYTES: usize = 2 * MIB;
 
 /// A sender that finds no room for this long has filled everything on its way.
@@ -142,7 +144,8 @@ fn shared_state() -> (usize, usize) {
     owner.wait_replicated(TIMEOUT).unwrap();
     let counted = pair.cluster.node("n2").state().stats().held_bytes;
 
-    // The owner has the same map. So the difference that the reader makes is what it frees when the owner is gone.
+    // The owner has the same map. So the difference that the reader makes is what it frees when the
+    // owner is gone.
     drop(owner);
     pair.cluster.pause("n2");
     pair.cluster.crash("n1");
@@ -165,7 +168,8 @@ fn the_smallest_items_take_what_the_manual_says() {
             ("unread messages", unread_messages(), 4 * MIB),
             // The requests in flight, and those that wait for room.
             ("unanswered requests", unanswered_requests(), 5 * MIB),
-            // Running, in the inbox, in a window that has grown, in the send queue, and waiting for room.
+            // Running, in the inbox, in a window that has grown, in the send queue, and waiting for
+            // room.
             (
                 "requests to a stuck handler",
                 requests_to_a_stuck_handler(60_000),

@@ -1,5 +1,5 @@
-//! Tests that count the threads, descriptors, memory, CPU time or log lines of their process. Each of them runs in a
-//! process of its own, through `kit::alone`.
+//! Tests that count the threads, descriptors, memory, CPU time or log lines of their process. Each
+//! of them runs in a process of its own, through `kit::alone`.
 
 mod alone;
 mod closing;

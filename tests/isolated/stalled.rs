@@ -1,4 +1,5 @@
-//! Tests the limits for streams that nobody reads. They are limits of the process, so other tests must not share it.
+//! Tests the limits for streams that nobody reads. They are limits of the process, so other tests
+//! must not share it.
 
 use std::io::{Read as _, Write as _};
 
@@ -31,7 +32,8 @@ fn streams_that_nobody_reads_leave_the_memory_for_sending_to_others() {
             streams.push(stream);
         }
 
-        // The peer holds less than 100 MiB of this. With a whole queue for each stream, the process would be at its limit.
+        // The peer holds less than 100 MiB of this. With a whole queue for each stream, the process
+        // would be at its limit.
         assert!(written < 150 << 20, "{written}");
         for stream in streams {
             stream.reset(0);

@@ -1,5 +1,5 @@
-//! The life of one installation of `statefulset.yaml` and `deployment.yaml`. Only the job of the application is
-//! replaced.
+//! The life of one installation of `statefulset.yaml` and `deployment.yaml`. Only the job of the
+//! application is replaced.
 
 use std::{
     thread,
@@ -35,14 +35,15 @@ const fn case(name: &'static str, play: fn(&Installation) -> Outcome<String>) ->
     Case { name, play }
 }
 
-/// A lease that is not released stays taken for at least two thirds of the lease time of 10 s. So after a shorter gap,
-/// it was released.
+/// A lease that is not released stays taken for at least two thirds of the lease time of 10 s. So
+/// after a shorter gap, it was released.
 const MAX_HANDOVER_SECONDS: f64 = 5.0;
 
 /// A pod that takes this long to go has ignored SIGTERM; see `deployment.yaml`.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
-/// A good voter is ready one lease time and one probe after its start. A bad one is watched for twice as long.
+/// A good voter is ready one lease time and one probe after its start. A bad one is watched for
+/// twice as long.
 const BAD_VOTER_WATCH: Duration = Duration::from_secs(30);
 
 pub(crate) struct Installation {
@@ -91,7 +92,8 @@ impl Installation {
         Ok(names.lines().map(str::to_owned).collect())
     }
 
-    /// Waits until the first voter counts exactly the pods that exist as alive. Returns their number.
+    /// Waits until the first voter counts exactly the pods that exist as alive. Returns their
+    /// number.
     fn await_agreement(&self) -> Outcome<usize> {
         retry(TIMEOUT, || {
             let mut expected = Vec::new();
@@ -139,7 +141,8 @@ impl Installation {
         Ok(())
     }
 
-    /// Replaces all three pods of a workload. Returns how long that took, and what became of the requests meanwhile.
+    /// Replaces all three pods of a workload. Returns how long that took, and what became of the
+    /// requests meanwhile.
     fn restart(&self, kind: &str, app: &str) -> Outcome<String> {
         let old = self.namespace.pods(app)?;
         let asked_before = witnesses::asker_lines(&self.namespace)?.len();

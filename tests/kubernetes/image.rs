@@ -1,7 +1,8 @@
-//! Loads the image of the Dockerfile into the test's own cluster, with the program that cargo has built.
+//! Loads the image of the Dockerfile into the test's own cluster, with the program that cargo has
+//! built.
 //!
-//! No engine is there to build it. So `image-files` collects the files, as it does in the Dockerfile, and the settings
-//! are read from the Dockerfile's last stage.
+//! No engine is there to build it. So `image-files` collects the files, as it does in the
+//! Dockerfile, and the settings are read from the Dockerfile's last stage.
 
 use std::{error::Error, fs, path::Path};
 
@@ -27,8 +28,8 @@ pub(crate) fn load() -> Outcome<()> {
     Ok(())
 }
 
-/// Writes two images of the same files, in the format of `docker save`. The second is the first container of every pod,
-/// which only keeps the pod's network alive.
+/// Writes two images of the same files, in the format of `docker save`. The second is the first
+/// container of every pod, which only keeps the pod's network alive.
 fn write_archive(files: &Path, path: &Path) -> Result<(), Box<dyn Error>> {
     let mut layer = tar::Builder::new(Vec::new());
     // containerd does not know the headers of sparse files.

@@ -11,10 +11,12 @@ use serde_json::{Deserializer, Value, json};
 
 pub(crate) type Outcome<T> = Result<T, String>;
 
-/// The limit for every wait. On a quiet machine the longest one, for an update of all voters, takes a quarter of it.
+/// The limit for every wait. On a quiet machine the longest one, for an update of all voters, takes
+/// a quarter of it.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(240);
 
-/// Runs a program in the root of the project. Returns its output, or what it has said on standard error.
+/// Runs a program in the root of the project. Returns its output, or what it has said on standard
+/// error.
 pub(crate) fn run(program: &str, args: &[&str], input: &str) -> Outcome<String> {
     let failed = |error| format!("{program}: {error}");
     let mut child = Command::new(program)
@@ -102,7 +104,8 @@ impl Namespace {
         run("kubectl", &args, input)
     }
 
-    /// Returns the objects of a file in `docs/deployment`, with `image` in the place of the image that it names.
+    /// Returns the objects of a file in `docs/deployment`, with `image` in the place of the image
+    /// that it names.
     pub(crate) fn manifest(&self, file: &str, image: &str) -> Outcome<Vec<Value>> {
         let file = format!("--filename=docs/deployment/{file}");
         let objects = self.kubectl(&["create", "--dry-run=client", "--output=json", &file])?;
@@ -118,7 +121,8 @@ impl Namespace {
         Ok(())
     }
 
-    /// Returns the pods with this label `app`, by name. Those that are being deleted are among them.
+    /// Returns the pods with this label `app`, by name. Those that are being deleted are among
+    /// them.
     pub(crate) fn pods(&self, app: &str) -> Outcome<Vec<Pod>> {
         let selector = format!("--selector=app={app}");
         let found = self.kubectl(&["get", "pods", "--output=json", &selector])?;
@@ -140,7 +144,8 @@ impl Namespace {
         })
     }
 
-    /// Runs the program in a pod. In that of an application, it runs in the application's container.
+    /// Runs the program in a pod. In that of an application, it runs in the application's
+    /// container.
     pub(crate) fn nodosum(&self, pod: &str, args: &[&str]) -> Outcome<String> {
         self.kubectl(&[&["exec", pod, "--", "nodosum"], args].concat())
     }

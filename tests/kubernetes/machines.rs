@@ -1,5 +1,5 @@
-//! Shows the scheduler further machines, to see where it puts the voters. No kubelet is behind them, so no pod runs
-//! there.
+//! Shows the scheduler further machines, to see where it puts the voters. No kubelet is behind
+//! them, so no pod runs there.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,8 @@ pub(crate) fn spread_voters(image: &str) -> Outcome<String> {
 
 fn add_machine(namespace: &Namespace, name: &str) -> Outcome<()> {
     let resources = json!({ "cpu": "4", "memory": "8Gi", "pods": "100" });
-    // Left to itself, the scheduler would spread the pods too. With this taint, only the manifest can make it do that.
+    // Left to itself, the scheduler would spread the pods too. With this taint, only the manifest
+    // can make it do that.
     let spec = json!({ "taints": [{ "key": "avoid", "effect": "PreferNoSchedule" }] });
     namespace.apply(&[json!({
         "apiVersion": "v1",

@@ -1,8 +1,9 @@
-//! Tests the manifests of `docs/deployment` on a real Kubernetes, and prints a line with the figures of each case.
-//! `./run kubernetes` runs it, and starts a cluster unless it is told to use that of the current context.
+//! Tests the manifests of `docs/deployment` on a real Kubernetes, and prints a line with the
+//! figures of each case. `./run kubernetes` runs it, and starts a cluster unless it is told to use
+//! that of the current context.
 //!
-//! The cases are the days in the life of one installation, so each begins where the last one has ended. The first
-//! failure ends the run.
+//! The cases are the days in the life of one installation, so each begins where the last one has
+//! ended. The first failure ends the run.
 
 #![expect(clippy::print_stderr, reason = "what was seen is worth reading")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]

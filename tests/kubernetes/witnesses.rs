@@ -1,4 +1,5 @@
-//! What happens during a case, as two pods record it: who runs the job, and what becomes of requests.
+//! What happens during a case, as two pods record it: who runs the job, and what becomes of
+//! requests.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +68,8 @@ fn parse_beat(line: &str) -> Option<Term> {
     })
 }
 
-/// Returns the longest time between two runs, in seconds. Fails if a run began before its predecessor had ended.
+/// Returns the longest time between two runs, in seconds. Fails if a run began before its
+/// predecessor had ended.
 pub(crate) fn longest_gap(terms: &[Term]) -> Outcome<f64> {
     let mut longest: f64 = 0.0;
     for pair in terms.windows(2) {
@@ -95,7 +97,8 @@ done"#;
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     pub(crate) answered: usize,
-    /// The requests that were not sent, because their node had just left. A caller can safely ask another node.
+    /// The requests that were not sent, because their node had just left. A caller can safely ask
+    /// another node.
     pub(crate) refused: usize,
 }
 

@@ -174,7 +174,8 @@ fn the_members_of_an_application_and_the_owners_follow_each_change_at_once() {
     let app = node.register("a").unwrap();
     let own_apps = || node.owners("key", 9, |it| it.is_self && has_app(it, "b"));
 
-    // Each wait ends with a call that keeps the old state, just before the change is seen elsewhere.
+    // Each wait ends with a call that keeps the old state, just before the change is seen
+    // elsewhere.
     let await_peer = |holds: &dyn Fn(&MemberInfo) -> bool| {
         eventually("the change has arrived", || {
             app.members();
@@ -254,8 +255,8 @@ fn a_node_that_restarts_alone_remembers_that_it_is_no_majority() {
     shut_down(&[again]);
 }
 
-/// Sends everything that an application can send, and checks the replies and the errors. `to` is a peer or the
-/// application's own node.
+/// Sends everything that an application can send, and checks the replies and the errors. `to` is a
+/// peer or the application's own node.
 fn talk(app: &App, to: &NodeId) {
     app.on_request(2, |request| match &*request.payload {
         b"wrong" => Err("as asked".to_owned()),
@@ -372,7 +373,8 @@ fn inline_handlers_of_oneself_never_run_on_the_thread_that_sends() {
     shut_down(&[node]);
 }
 
-/// The handler replies while it holds a lock that the requester's function needs, too. With two nodes, this works.
+/// The handler replies while it holds a lock that the requester's function needs, too. With two
+/// nodes, this works.
 #[test]
 fn a_reply_to_oneself_is_handed_over_without_the_locks_of_the_handler() {
     let lab = Lab::new("locks");
@@ -509,7 +511,8 @@ fn a_request_to_oneself_ends_at_its_time_out_and_with_the_node() {
         outcome
     };
 
-    // The patient request comes first, because the hasty one could expire before the handler starts.
+    // The patient request comes first, because the hasty one could expire before the handler
+    // starts.
     let patient = ask(2 * TIMEOUT);
     has_entered.recv_timeout(TIMEOUT).unwrap();
     let late = ask(SECOND / 100).recv_timeout(TIMEOUT).unwrap();
@@ -562,8 +565,9 @@ fn the_next_candidate_is_asked_only_if_the_last_one_did_nothing() {
     shut_down(&nodes);
 }
 
-/// Each handler asks the other node before it replies. With `on_request_later`, the handler's thread is free while the
-/// other node works. With `on_request`, two such requests would block the only handler thread of each node.
+/// Each handler asks the other node before it replies. With `on_request_later`, the handler's
+/// thread is free while the other node works. With `on_request`, two such requests would block the
+/// only handler thread of each node.
 #[test]
 fn handlers_that_ask_each_other_need_one_thread_each() {
     let nodes = Lab::new("mutual").start(2);

@@ -1,4 +1,5 @@
-//! Tests that streams, messages and queries wait for room in order, and that nothing is dropped without a report.
+//! Tests that streams, messages and queries wait for room in order, and that nothing is dropped
+//! without a report.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -121,7 +122,8 @@ fn a_thousand_stalled_streams_hold_little_memory_and_stop_nobody() {
             .unwrap()
             .write_all(&FILE)
             .unwrap();
-        // Bytes that are in flight escape a smaller window, and these windows are too small to allow for that.
+        // Bytes that are in flight escape a smaller window, and these windows are too small to
+        // allow for that.
         assert_eq!(shell.request(&to, "there?", TIMEOUT).unwrap(), b"there?");
     }
     let connections = cluster.node("n2").connections();

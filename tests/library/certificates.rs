@@ -1,6 +1,6 @@
-//! Tests what happens when the certificates of a running cluster change. A certificate is denied or expires, all
-//! certificates are renewed, or a new authority issues them. Meanwhile, all nodes that are not denied must stay
-//! connected and lose no message.
+//! Tests what happens when the certificates of a running cluster change. A certificate is denied or
+//! expires, all certificates are renewed, or a new authority issues them. Meanwhile, all nodes that
+//! are not denied must stay connected and lose no message.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -29,8 +29,9 @@ use kit::{
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// The time limit for removing a denied node. Within this time, all other nodes must forget the node and replace the
-/// gossip key that it knew. `Node::set_denied` promises 10 s, but a busy machine needs more.
+/// The time limit for removing a denied node. Within this time, all other nodes must forget the
+/// node and replace the gossip key that it knew. `Node::set_denied` promises 10 s, but a busy
+/// machine needs more.
 const GONE_WITHIN: Duration = Duration::from_secs(30);
 
 /// Creates an identity from a new certificate. The identity trusts these authorities.
@@ -60,7 +61,8 @@ fn told(events: &Events) -> Vec<String> {
     lines
 }
 
-/// Returns the reasons why connections of `node` have ended. The connection that ended first comes first.
+/// Returns the reasons why connections of `node` have ended. The connection that ended first comes
+/// first.
 fn endings(node: &Node) -> Vec<String> {
     let closed = node.closed_connections();
     closed.into_iter().map(|closed| closed.reason).collect()
@@ -146,7 +148,8 @@ fn a_denied_node_is_gone_everywhere_and_returns_only_with_a_new_certificate() {
     assert_eq!(nodes[0].status().members.alive, 3);
     thief.abort();
 
-    // A node with the same name and a new certificate may join, although the old certificate is still denied.
+    // A node with the same name and a new certificate may join, although the old certificate is
+    // still denied.
     let honest = lab.builder("n4").seed(&seed).denied([print]);
     nodes.push(honest.start().unwrap());
     full_mesh(&nodes, TIMEOUT);
@@ -282,8 +285,8 @@ fn a_certificate_that_ends_keeps_its_connections_and_gets_no_new_ones() {
     let nodes = [n1, n2.seed(seed).start().unwrap()];
     full_mesh(&nodes, TIMEOUT);
     let chatter = Chatter::begin(&nodes);
-    // TLS reads a coarser clock, which can be some milliseconds behind `SystemTime::now`. So the test waits a little
-    // longer.
+    // TLS reads a coarser clock, which can be some milliseconds behind `SystemTime::now`. So the
+    // test waits a little longer.
     let ended_by = ends + Duration::from_millis(100);
     eventually("the certificate has ended", || SystemTime::now() > ended_by);
 
@@ -517,7 +520,8 @@ fn a_restart_without_the_old_ca_forgets_its_members_and_rotates_the_key() {
     full_mesh(&nodes, TIMEOUT);
     let [n1, n2, n3] = nodes;
     n1.shutdown(TIMEOUT);
-    // The restarted n1 has no seeds, so it makes a first key. Only a higher generation shows a rotation.
+    // The restarted n1 has no seeds, so it makes a first key. Only a higher generation shows a
+    // rotation.
     let generation = |node: &Node| node.keys().unwrap().keys[0].generation;
     let known = generation(&n3);
     n3.abort();
@@ -528,7 +532,8 @@ fn a_restart_without_the_old_ca_forgets_its_members_and_rotates_the_key() {
         .unwrap();
     n1.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
     eventually("the key is rotated", || generation(&n2) > known);
-    // n2 still gossips about n3, and n1 dials such a hint a few times. So only a handshake may appear.
+    // n2 still gossips about n3, and n1 dials such a hint a few times. So only a handshake may
+    // appear.
     let mut rows = n1.connections();
     rows.retain(|row| row.state != ConnectionState::Handshaking);
     assert!(

@@ -1,5 +1,5 @@
-//! Tests leader election on real nodes: campaigns, watches and lists, and what a node does for leases when it starts and
-//! stops. `src/lease/tests.rs` and the simulator test the rules.
+//! Tests leader election on real nodes: campaigns, watches and lists, and what a node does for
+//! leases when it starts and stops. `src/lease/tests.rs` and the simulator test the rules.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
@@ -55,8 +55,8 @@ fn standby(node: &Node, holder: &str) -> Campaign {
     eventually("the campaign knows the holder", || {
         campaign.waiting_for() == Some(LeaseError::Taken(id(holder)))
     });
-    // One voter's answer names the holder, and a later claim could still overtake this one at the others. A list waits
-    // for all voters, and follows the claim on the same connections.
+    // One voter's answer names the holder, and a later claim could still overtake this one at the
+    // others. A list waits for all voters, and follows the claim on the same connections.
     node.list_leases(TIMEOUT).unwrap();
     campaign
 }
@@ -130,7 +130,8 @@ fn a_node_that_stops_leaves_the_queue_but_does_not_give_away_a_lease_in_use() {
     nodes[4].shutdown(TIMEOUT);
     assert_eq!(leaver.wait(TIMEOUT).unwrap_err(), LeaseError::Stopped);
 
-    // A claim that was left behind would get the votes, and keep them for at least 4/5 of the lease time.
+    // A claim that was left behind would get the votes, and keep them for at least 4/5 of the lease
+    // time.
     drop(lease);
     eventually("the voters have the release", || {
         nodes[3].list_leases(TIMEOUT).unwrap().leases.is_empty()
@@ -225,7 +226,8 @@ fn the_first_request_reaches_voters_that_are_dialled_on_demand() {
         cluster.nodes().any(lacks_a_voter)
     });
 
-    // A list is requested only once, so each answer shows that the request has waited for its connection.
+    // A list is requested only once, so each answer shows that the request has waited for its
+    // connection.
     eventually("such a node hears all voters at its first try", || {
         let Some(node) = cluster.nodes().find(|it| lacks_a_voter(it)) else {
             return false;
@@ -270,7 +272,8 @@ fn a_call_that_does_not_wait_for_a_lease_still_waits_for_the_dial_of_a_distant_v
     let relay = start(lab.builder("n2").seed(addr.to_string()));
     voter.wait_voting(TIMEOUT).unwrap();
 
-    // The voter cannot dial this node, and the handshake in the other direction takes more than a second.
+    // The voter cannot dial this node, and the handshake in the other direction takes more than a
+    // second.
     path.set_delay(Duration::from_millis(300));
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let builder = lab.builder("a").seed(relay.quic_addr().to_string());

@@ -1,15 +1,16 @@
-//! Attacks real nodes on loopback. After each attack, the nodes must know the same members as before, report no false
-//! events, and have counted the attempt.
+//! Attacks real nodes on loopback. After each attack, the nodes must know the same members as
+//! before, report no false events, and have counted the attempt.
 //!
 //! There are three kinds of attacker:
 //!
-//! - The *outsider* has no key. It knows names, addresses and ids, because anybody on the network can read them, and it
-//!   can repeat recorded datagrams.
-//! - The *thief* has the gossip key, but no certificate. So it can write gossip in the name of any member.
+//! - The *outsider* has no key. It knows names, addresses and ids, because anybody on the network
+//!   can read them, and it can repeat recorded datagrams.
+//! - The *thief* has the gossip key, but no certificate. So it can write gossip in the name of any
+//!   member.
 //! - The *insider* has a certificate of the cluster, is connected, and lies.
 //!
-//! Gossip is not signed by its sender. So the thief can make a node suspect a member, but the member must always be
-//! able to refute this.
+//! Gossip is not signed by its sender. So the thief can make a node suspect a member, but the
+//! member must always be able to refute this.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -54,15 +55,15 @@ use ring::rand::SystemRandom;
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// After this many datagrams, a test waits until the node has read them. So the datagrams always fit into the socket's
-/// buffer.
+/// After this many datagrams, a test waits until the node has read them. So the datagrams always
+/// fit into the socket's buffer.
 const BURST: usize = 64;
 
 const PROTOCOL: u64 = 3;
 const OVERLOADED: u64 = 5;
 
-/// Makes the tests of this module run one after the other. Each keeps the machine busy, so the nodes of a second one
-/// would be too slow. A process of its own would not help with that.
+/// Makes the tests of this module run one after the other. Each keeps the machine busy, so the
+/// nodes of a second one would be too slow. A process of its own would not help with that.
 fn take_turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
@@ -79,8 +80,9 @@ type Row = (
     BTreeMap<String, String>,
 );
 
-/// Returns what a node knows about these members. The result does not contain the incarnation (the version number of a
-/// member's record), because the incarnation grows whenever the member refutes a suspicion.
+/// Returns what a node knows about these members. The result does not contain the incarnation (the
+/// version number of a member's record), because the incarnation grows whenever the member refutes
+/// a suspicion.
 fn rows(node: &Node, about: &[NodeId]) -> Vec<Row> {
     let row = |m: MemberInfo| (m.node, m.status, m.boot, m.quic_addr, m.gossip_addr, m.tags);
     let members = node.members().into_iter();
@@ -101,7 +103,8 @@ struct Watch<'a> {
 
 impl<'a> Watch<'a> {
     fn begin(nodes: &'a [Node]) -> Self {
-        // Nodes can be connected before they have finished joining. So this function waits until they have finished.
+        // Nodes can be connected before they have finished joining. So this function waits until
+        // they have finished.
         for node in nodes {
             node.wait_ready(Ready::Started, TIMEOUT).unwrap();
         }
@@ -124,8 +127,9 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// Waits until the nodes know the same as before the attack. Then checks that they have reported only suspicions,
-    /// refutations, and events about `liar`. Returns what each node has refused.
+    /// Waits until the nodes know the same as before the attack. Then checks that they have
+    /// reported only suspicions, refutations, and events about `liar`. Returns what each node has
+    /// refused.
     fn end(self, liar: Option<&NodeId>) -> Vec<RefusedCounts> {
         let restored = retry(TIMEOUT, || {
             for (node, before) in self.nodes.iter().zip(&self.before) {
@@ -145,7 +149,8 @@ impl<'a> Watch<'a> {
             assert!(strangers.iter().all(|n| Some(n) == liar), "{strangers:?}");
             let mut doubted = std::collections::BTreeSet::new();
             loop {
-                // An accusation that was still in flight can cause one more suspicion, whose end must follow.
+                // An accusation that was still in flight can cause one more suspicion, whose end
+                // must follow.
                 let timeout = if doubted.is_empty() {
                     Duration::ZERO
                 } else {
@@ -177,7 +182,8 @@ impl<'a> Watch<'a> {
         both.map(|(now, before)| minus(now, *before)).collect()
     }
 
-    /// Calls `holds` again and again until it returns true. Its argument is the result of [`counted`](Self::counted).
+    /// Calls `holds` again and again until it returns true. Its argument is the result of
+    /// [`counted`](Self::counted).
     fn until(&self, what: &str, mut holds: impl FnMut(&[RefusedCounts]) -> bool) {
         eventually(what, || holds(&self.counted()));
     }
@@ -200,8 +206,8 @@ fn minus(mut now: RefusedCounts, before: RefusedCounts) -> RefusedCounts {
     now
 }
 
-/// Waits until the node has read all gossip that arrived before this call. A node reads gossip before it answers
-/// commands.
+/// Waits until the node has read all gossip that arrived before this call. A node reads gossip
+/// before it answers commands.
 fn cycle(node: &Node) {
     let nobody = id("nobody");
     let unknown = CommandError::UnknownMember("nobody".to_owned());
@@ -241,7 +247,8 @@ fn member(at: &Node, node: &NodeId) -> MemberInfo {
 
 // ---- the insider
 
-/// An attacker with a valid certificate and a connection. It uses its own code instead of a real node.
+/// An attacker with a valid certificate and a connection. It uses its own code instead of a real
+/// node.
 struct Insider {
     raw: Raw,
     name: NodeId,
@@ -328,7 +335,8 @@ impl Insider {
         self.raw.cycle();
     }
 
-    /// Opens a stream for exchanging member lists and sends these frames. Ends the stream if `fin` is set.
+    /// Opens a stream for exchanging member lists and sends these frames. Ends the stream if `fin`
+    /// is set.
     fn sync(&mut self, frames: Vec<SyncFrame>, fin: bool) -> u64 {
         let stream = self.next_stream;
         self.next_stream += 4;
@@ -360,7 +368,8 @@ impl Insider {
         frames
     }
 
-    /// Asks for the gossip keys and the members' records. Every node with a certificate of the cluster gets them.
+    /// Asks for the gossip keys and the members' records. Every node with a certificate of the
+    /// cluster gets them.
     fn loot(&mut self) -> Loot {
         let (mut ring, mut records) = (Keyring::new(), BTreeMap::new());
         for frame in self.ask() {
@@ -402,8 +411,8 @@ impl Loot {
         self.records.keys().cloned().collect()
     }
 
-    /// Encrypts a datagram in the name of `from`. The datagram looks new, because it has a higher counter than all real
-    /// datagrams of `from`.
+    /// Encrypts a datagram in the name of `from`. The datagram looks new, because it has a higher
+    /// counter than all real datagrams of `from`.
     fn seal(&mut self, from: &NodeId, to: &NodeId, message: &Message) -> Vec<u8> {
         let key = self.ring.send_key().unwrap();
         let life = |node: &NodeId| self.records[node].0.boot;
@@ -466,8 +475,9 @@ fn accusation(node: &NodeId, incarnation: u64, accuser: &NodeId) -> Accusation {
     }
 }
 
-/// Returns false records about `victim`. Some say that the victim has left, has moved or has other tags. Others have a
-/// far too high incarnation (version number). Only the victim itself may sign records about itself.
+/// Returns false records about `victim`. Some say that the victim has left, has moved or has other
+/// tags. Others have a far too high incarnation (version number). Only the victim itself may sign
+/// records about itself.
 fn lies_about(victim: &Record, elsewhere: SocketAddr) -> Vec<Record> {
     let next = Record {
         incarnation: victim.incarnation + 1,
@@ -535,7 +545,8 @@ fn an_outsider_with_every_public_name_and_a_key_of_its_own_is_refused_and_counte
             for victim in public.names() {
                 let dead = Statement::Dead(accusation(&victim, 1, &from));
                 let datagram = public.seal(&from, node.id(), &says(vec![dead]));
-                // One datagram names an unknown key. The other names the right key, but is encrypted with a wrong one.
+                // One datagram names an unknown key. The other names the right key, but is
+                // encrypted with a wrong one.
                 let mut patched = datagram.clone();
                 patched[1..9].copy_from_slice(&real.0);
                 datagrams.extend([datagram, patched]);
@@ -600,16 +611,17 @@ fn recorded_gossip_opens_at_no_other_receiver_and_in_no_other_life_of_its_own() 
             assert_eq!(refused.gossip, count, "{refused:?}");
         }
     };
-    // While the nodes were joining, they ignored gossip from senders that they did not know yet. They may now accept
-    // the recorded copies of these datagrams, but each copy only once. So the test sends everything twice.
+    // While the nodes were joining, they ignored gossip from senders that they did not know yet.
+    // They may now accept the recorded copies of these datagrams, but each copy only once. So the
+    // test sends everything twice.
     let most = everything.len() as u64;
     let watch = Watch::begin(&nodes);
     for node in &nodes {
         pour(&socket, node, &everything);
         pour(&socket, node, &everything);
     }
-    // The test cannot know how many datagrams the nodes accept. So it waits until the numbers of refused datagrams stop
-    // growing.
+    // The test cannot know how many datagrams the nodes accept. So it waits until the numbers of
+    // refused datagrams stop growing.
     let (mut before, mut quiet) = (Vec::new(), 0);
     watch.until("all is seen", |refused| {
         let counts: Vec<u64> = refused.iter().map(|refused| refused.gossip).collect();
@@ -622,8 +634,8 @@ fn recorded_gossip_opens_at_no_other_receiver_and_in_no_other_life_of_its_own() 
     // Now every node must refuse all recorded datagrams, even those that were meant for it.
     replay(&nodes, &everything);
 
-    // A restarted node has forgotten which datagrams it received. It must still refuse them, because they were
-    // encrypted for its earlier process.
+    // A restarted node has forgotten which datagrams it received. It must still refuse them,
+    // because they were encrypted for its earlier process.
     let gone = nodes.pop().unwrap();
     gone.abort();
     drop(gone);
@@ -650,8 +662,8 @@ fn recorded_gossip_opens_at_no_other_receiver_and_in_no_other_life_of_its_own() 
     for node in &nodes {
         let before = node.status().refused.gossip;
         let poured = recorded.concat();
-        // The socket's buffer also holds the gossip of the real nodes, so some of these datagrams may be lost. It is
-        // enough if the node refuses half of them.
+        // The socket's buffer also holds the gossip of the real nodes, so some of these datagrams
+        // may be lost. It is enough if the node refuses half of them.
         eventually("what was recorded has been refused", || {
             pour(&socket, node, &poured);
             node.status().refused.gossip >= before + poured.len() as u64 / 2
@@ -682,7 +694,8 @@ fn a_thief_of_the_gossip_key_can_neither_move_nor_rename_nor_retire_nor_revive_a
             let (content, genuine, _) = thief.records[&victim].clone();
             let mut claims = Vec::new();
             for lie in lies_about(&content, impostor) {
-                // The thief tells each lie twice: with the victim's certificate and with an unknown certificate.
+                // The thief tells each lie twice: with the victim's certificate and with an unknown
+                // certificate.
                 claims.push(insider.forge(&lie));
                 let certificate = [0x99; 32];
                 claims.push(insider.forge(&Record { certificate, ..lie }));
@@ -693,7 +706,8 @@ fn a_thief_of_the_gossip_key_can_neither_move_nor_rename_nor_retire_nor_revive_a
                 signature,
                 ..genuine.clone()
             });
-            // Skips the node's own name, because a node refuses all gossip that seems to come from itself.
+            // Skips the node's own name, because a node refuses all gossip that seems to come from
+            // itself.
             for from in thief.names().iter().filter(|from| *from != node.id()) {
                 for claim in &claims {
                     datagrams.push(thief.seal(from, node.id(), &tells(vec![claim.clone()])));
@@ -730,12 +744,14 @@ fn a_thief_of_the_gossip_key_can_neither_move_nor_rename_nor_retire_nor_revive_a
     fn sum(refused: &[RefusedCounts], of: fn(&RefusedCounts) -> u64) -> u64 {
         refused.iter().map(of).sum()
     }
-    // Each of the three nodes gets all lies twice, once in the name of each other node. So each product below begins
-    // with `3 * 2`. Each time, the node counts:
+    // Each of the three nodes gets all lies twice, once in the name of each other node. So each
+    // product below begins with `3 * 2`. Each time, the node counts:
     //
     // - `statements`: 1 forced leave of the node itself, because the signature is invalid.
-    // - `implausible`: 6 accusations against the node itself, and 2 forced leaves of the other nodes, which are alive.
-    // - `stale`: 6 accusations against each of the 2 other nodes, with incarnations that these nodes never had.
+    // - `implausible`: 6 accusations against the node itself, and 2 forced leaves of the other
+    //   nodes, which are alive.
+    // - `stale`: 6 accusations against each of the 2 other nodes, with incarnations that these
+    //   nodes never had.
     let (statements, implausible, stale) = (3 * 2, 3 * 2 * (6 + 2), 3 * 2 * 2 * 6);
     watch.until("everything was read", |refused| {
         sum(refused, |r| r.records) >= forged
@@ -749,8 +765,8 @@ fn a_thief_of_the_gossip_key_can_neither_move_nor_rename_nor_retire_nor_revive_a
     assert_eq!(sum(&refused, |r| r.unproven_records), unproven);
     assert_eq!(sum(&refused, |r| r.statements), statements);
     assert_eq!(sum(&refused, |r| r.implausible), implausible);
-    // Each node refuses at least three datagrams that seem to come from itself. It may also refuse some real ones that
-    // arrived late.
+    // Each node refuses at least three datagrams that seem to come from itself. It may also refuse
+    // some real ones that arrived late.
     assert!(sum(&refused, |r| r.gossip) >= 3 * 3, "{refused:?}");
     assert_eq!(heard(&socket), 0, "the thief was answered where it is");
     assert_eq!(
@@ -790,9 +806,9 @@ fn events_are_neither_forged_in_the_name_of_others_nor_played_again() {
     let genuine = UserEvent::decode(&recorded.payload).unwrap();
     assert_eq!((&genuine.origin, genuine.number), (&id("n2"), 1));
 
-    // The insider forges events of n2. It signs them itself, or it copies the signature of the genuine event. One
-    // forged event names another process of n2 (`earlier`), so it counts as stale. The last event in `forged` is not
-    // forged: it is a copy of the genuine event.
+    // The insider forges events of n2. It signs them itself, or it copies the signature of the
+    // genuine event. One forged event names another process of n2 (`earlier`), so it counts as
+    // stale. The last event in `forged` is not forged: it is a copy of the genuine event.
     let sign = |event: &UserEvent, identity: &Identity| {
         let payload = event.encode();
         let signature = identity.sign_event(&payload).unwrap();
@@ -838,8 +854,8 @@ fn events_are_neither_forged_in_the_name_of_others_nor_played_again() {
     });
     watch.end(Some(&id("n9")));
 
-    // Once the insider is a member, its own events are valid. An event with a huge logical time may advance the clocks
-    // of others only by a limited step.
+    // Once the insider is a member, its own events are valid. An event with a huge logical time may
+    // advance the clocks of others only by a limited step.
     let record = insider.record(1);
     let boot = record.record.boot;
     insider.tell(Control::Record(record.signed.clone()));
@@ -912,7 +928,8 @@ fn a_thousand_forged_deaths_a_second_kill_nobody_and_are_refuted() {
     let mut sent = 0;
     while sent < SECONDS * 1_000 {
         for node in &nodes {
-            // Nodes only consider an accusation that contains the current number of the victim's record.
+            // Nodes only consider an accusation that contains the current number of the victim's
+            // record.
             let incarnation = member(node, &victim).incarnation;
             let accusers = thief.names().into_iter();
             for from in accusers.filter(|from| from != node.id() && *from != victim) {
@@ -926,8 +943,8 @@ fn a_thousand_forged_deaths_a_second_kill_nobody_and_are_refuted() {
         std::thread::park_timeout(due.saturating_duration_since(Instant::now()));
     }
 
-    // The thief's counters block the accusers' own gossip until the next key. Each suspicion that a busy host causes
-    // would last up to 20 s meanwhile, and one could follow the other.
+    // The thief's counters block the accusers' own gossip until the next key. Each suspicion that a
+    // busy host causes would last up to 20 s meanwhile, and one could follow the other.
     nodes[0].rotate_key().unwrap();
     watch.end(Some(&id("n9")));
     let after = member(&nodes[4], &victim).incarnation;
@@ -970,7 +987,8 @@ fn probes_and_requests_for_probes_are_answered_to_the_recorded_address_only() {
     }
     // The datagrams come from the victim's address, but they name n2 as their sender.
     pour(&victim, target, &datagrams);
-    // The target sends its answers to the address in n2's record. n2 has not asked, so it counts them as unexpected.
+    // The target sends its answers to the address in n2's record. n2 has not asked, so it counts
+    // them as unexpected.
     watch.until("n2 got the answers", |refused| {
         refused[1].stray >= REQUESTS as u64 / 3
     });
@@ -1022,8 +1040,8 @@ fn an_insider_lies_about_others_in_vain() {
     let watch = Watch::begin(&nodes);
     let frames_before = insider.raw.control_frames().len();
 
-    // The insider signs false records about the members. It sends each record twice: as a single message and in a
-    // member list.
+    // The insider signs false records about the members. It sends each record twice: as a single
+    // message and in a member list.
     let mut forged = 0;
     let mut frames = Vec::new();
     for (content, genuine, certificate) in loot.records.values() {
@@ -1067,8 +1085,8 @@ fn an_insider_lies_about_others_in_vain() {
         let record = insider.record(incarnation).signed.clone();
         insider.tell(Control::Record(record));
     }
-    // Sends three lists of gossip keys. The first list has a key with a far too high number. The second list has a new
-    // key and removes all older keys. The third list is malformed.
+    // Sends three lists of gossip keys. The first list has a key with a far too high number. The
+    // second list has a new key and removes all older keys. The third list is malformed.
     for ring in [keyring(u32::MAX, None), keyring(3, Some(2)), vec![0xff; 40]] {
         insider.tell(Control::Keyring(ring));
     }
@@ -1110,8 +1128,8 @@ fn an_insider_lies_about_others_in_vain() {
             .iter()
             .all(|node| node.members().iter().any(|m| m.node == insider.name))
     });
-    // The second list of gossip keys above was valid, so the node has removed its old key. The insider asks for the
-    // current keys, because it needs them to send gossip.
+    // The second list of gossip keys above was valid, so the node has removed its old key. The
+    // insider asks for the current keys, because it needs them to send gossip.
     let mut loot = insider.loot();
     let force = |insider: &Insider, at: &Node, victim: &NodeId| {
         let forced = ForcedLeave {
@@ -1189,7 +1207,8 @@ fn an_insider_that_rotates_without_end_is_slowed_down() {
     let mut insider = Insider::dial(&lab, "n9", &nodes[0]);
     insider.ask();
     let watch = Watch::begin(&nodes);
-    // The first key has the highest number that a node accepts at once, and each further one the next.
+    // The first key has the highest number that a node accepts at once, and each further one the
+    // next.
     let first = 1 << 22;
     let offers = 64;
     for generation in first..first + offers {
@@ -1253,8 +1272,8 @@ fn syncs_without_end_or_without_a_reader_are_cut_off() {
 /// The id of the first stream on which an insider can send messages or requests.
 const APP_STREAM: u64 = 2;
 
-/// Starts two nodes that accept messages of up to 64 KiB. They send to each other all the time, and an attack must not
-/// disturb this.
+/// Starts two nodes that accept messages of up to 64 KiB. They send to each other all the time, and
+/// an attack must not disturb this.
 fn talking(name: &str) -> (Lab, Vec<Node>, Chatter) {
     let lab = Lab::new(name);
     let start = |node: &str, seeds: Vec<String>| {
@@ -1358,8 +1377,8 @@ fn an_insider_that_stays_within_its_limits_gets_no_more_than_them() {
         of_insider().is_some_and(|connection| connection.streams < 16)
     });
 
-    // Sends endless requests and never reads the answers. The node must stop reading this stream, but must not close
-    // the connection.
+    // Sends endless requests and never reads the answers. The node must stop reading this stream,
+    // but must not close the connection.
     let asks: Vec<u8> = (0..300_000).flat_map(|id| request(id, b"more")).collect();
     insider.raw.reads = false;
     let requests = preamble(StreamKind::Requests, "talk");
@@ -1421,12 +1440,14 @@ fn handshakes_that_are_begun_and_left_take_no_more_than_their_share() {
         cycle(&nodes[0]);
         most = most.max(handshakes(&nodes[0]));
     }
-    // During the flood, new clients must first prove their address. A real node does this and gets in.
+    // During the flood, new clients must first prove their address. A real node does this and gets
+    // in.
     let late = lab.builder("n3").seed(nodes[0].quic_addr().to_string());
     let late = late.start().unwrap();
     late.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();
     assert!(nodes[0].status().transport.retries > 0);
-    // If a host has not proved its address, the node allows it 16 handshakes at once. This check tolerates 17.
+    // If a host has not proved its address, the node allows it 16 handshakes at once. This check
+    // tolerates 17.
     assert!((1..=17).contains(&most), "{most} handshakes at once");
     let answered: usize = sockets.iter().map(heard).sum();
     assert!(answered <= 3 * sent, "{answered} bytes for {sent}");

@@ -207,8 +207,8 @@ fn a_subscriber_that_never_reads_holds_nobody_up_and_is_told_how_much_it_missed(
     for _ in 0..CAPACITY {
         seen.push(silent.receiver().try_recv().expect("1,024 events are kept"));
     }
-    // `silent` has missed events, because its queue was full. It learns of the first one now, and of
-    // the others with its next event. After that, `silent` misses no more events.
+    // `silent` has missed events, because its queue was full. It learns of the first one now, and
+    // of the others with its next event. After that, `silent` misses no more events.
     let first = silent.receiver().try_recv().expect("told of the gap");
     assert_eq!(first.kind, EventKind::Lagged { missed: 1 });
     seen.push(first);
@@ -343,7 +343,8 @@ fn nodes_whose_messages_nobody_reads_shut_down_in_time() {
     }
     fill(1, 0);
     for node in &nodes {
-        // n1 waits a third of this for its inbox, and another for its peers. The rest must do on a busy host.
+        // n1 waits a third of this for its inbox, and another for its peers. The rest must do on a
+        // busy host.
         let timeout = 9 * SECOND;
         let started = Instant::now();
         let report = node.shutdown(timeout);
@@ -512,7 +513,8 @@ fn sixteen_mebibytes_pass_and_one_byte_more_does_not() {
     ));
     let delivery = app.broadcast(&larger, TIMEOUT);
     assert_eq!(delivery.failed, [(to.clone(), too_large)]);
-    // If a reply is too large, the caller gets an error. If an error is too long, the caller gets its beginning.
+    // If a reply is too large, the caller gets an error. If an error is too long, the caller gets
+    // its beginning.
     let [wordy, asker] = [1, 0].map(|i| nodes[i].register("wordy").unwrap());
     wordy.on_request(1, |_| Ok(vec![0; MAX + 1])).unwrap();
     let error = asker.request(to, "", TIMEOUT).unwrap_err();

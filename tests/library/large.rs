@@ -29,7 +29,8 @@ use kit::{
 
 const MEMBERS: usize = 10;
 
-/// Starts a cluster in which each node can have `max` connections, and waits until all members see each other.
+/// Starts a cluster in which each node can have `max` connections, and waits until all members see
+/// each other.
 fn start(lab: &Lab, max: usize) -> Vec<(Node, App)> {
     start_with(lab, MEMBERS, |builder| builder.max_connections(max))
 }
@@ -53,8 +54,9 @@ fn start_with(lab: &Lab, members: usize, change: impl Fn(Builder) -> Builder) ->
     nodes
 }
 
-/// A failed dial fails the requests that wait for it. Where dozens of nodes share a busy CPU, a handshake can take longer
-/// than the default allows, and frequent probes would use up what CPU time is left.
+/// A failed dial fails the requests that wait for it. Where dozens of nodes share a busy CPU, a
+/// handshake can take longer than the default allows, and frequent probes would use up what CPU
+/// time is left.
 fn with_slow_timers(builder: Builder) -> Builder {
     let config = transport::Config {
         dial_timeout: TIMEOUT,
@@ -265,7 +267,8 @@ fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
     // So many nodes would hold up the timer thread, which all tests of a process share.
     kit::alone(|| {
         let lab = Lab::new("thousands");
-        // There are many more members than connections, so each connection soon gives way to the next ones.
+        // There are many more members than connections, so each connection soon gives way to the
+        // next ones.
         let nodes = start_with(&lab, 80, |builder| {
             with_slow_timers(builder).workers(1).max_connections(12)
         });
@@ -370,7 +373,8 @@ fn a_stop_reports_the_waiting_requests_of_the_program_but_not_its_own_answer_to_
     let node = cluster.node(name.as_str());
     responder.reply(Ok(Vec::new()));
 
-    // The leave fails both requests. This callback holds up the thread that does so, as a busy host can.
+    // The leave fails both requests. This callback holds up the thread that does so, as a busy host
+    // can.
     let (release, released) = crossbeam_channel::bounded::<()>(0);
     let hold = move |_| {
         let _ = released.recv_timeout(TIMEOUT);

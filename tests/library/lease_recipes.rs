@@ -1,4 +1,5 @@
-//! Runs the code that the manual and the doc comments show for a job under a lease, and for a leader.
+//! Runs the code that the manual and the doc comments show for a job under a lease, and for a
+//! leader.
 
 use std::{
     error::Error,

@@ -1,4 +1,5 @@
-//! Tests services that get more requests than they can answer. `kit::worlds::load` has the same in virtual time.
+//! Tests services that get more requests than they can answer. `kit::worlds::load` has the same in
+//! virtual time.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -116,8 +117,9 @@ fn an_overloaded_service_refuses_some_requests_unseen_and_goes_on_answering() {
     assert!(stats.queue_times.sum() >= 3 * SECOND);
 }
 
-/// Lets a handler begin eight requests of `n2` after more than half of their timeout, and passes each to `end`. Returns the
-/// outcomes of two more requests: one that has waited as long, and a new one.
+/// Lets a handler begin eight requests of `n2` after more than half of their timeout, and passes
+/// each to `end`. Returns the outcomes of two more requests: one that has waited as long, and a new
+/// one.
 fn after_eight_misses(end: impl Fn(ReplyFuture, &Request, Responder)) -> [Outcome; 2] {
     const PATIENCE: Duration = Duration::from_secs(10);
     let cluster = cluster(2);
@@ -130,7 +132,8 @@ fn after_eight_misses(end: impl Fn(ReplyFuture, &Request, Responder)) -> [Outcom
         .map(|_| caller.try_request(&id("n1"), "", PATIENCE).unwrap())
         .collect();
     let old = ask(caller, "old", PATIENCE);
-    // The server only estimates the time before a request's arrival, so more than half must pass in its own queue.
+    // The server only estimates the time before a request's arrival, so more than half must pass in
+    // its own queue.
     eventually("all wait", || inbox(&cluster).requests == 9);
     for_a_while(PATIENCE * 11 / 20);
     drop(blocker);

@@ -1,7 +1,8 @@
 //! Tests the library on real nodes in this process.
 //!
-//! The modules share one binary, so that the support code and the library's generic functions compile once. A test that
-//! counts the threads, memory or log lines of its process belongs in `tests/isolated`.
+//! The modules share one binary, so that the support code and the library's generic functions
+//! compile once. A test that counts the threads, memory or log lines of its process belongs in
+//! `tests/isolated`.
 
 mod applications;
 mod backpressure;

@@ -1,6 +1,7 @@
 //! Makes sure that a test runs the code that the manual or a doc comment shows.
 
-/// Finds the code of `page` from `beginning` to the end of its block, and asserts that `test` has the same lines.
+/// Finds the code of `page` from `beginning` to the end of its block, and asserts that `test` has
+/// the same lines.
 #[track_caller]
 pub(crate) fn assert_shown(page: &str, beginning: &str, test: &str) {
     let start = page.find(beginning).expect(beginning);

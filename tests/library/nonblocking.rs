@@ -69,7 +69,8 @@ impl Desk {
         responder.reply(Ok(b"done".to_vec()));
     }
 
-    /// Begins large requests until one is refused. If a call waited for room, it would end with a timeout instead.
+    /// Begins large requests until one is refused. If a call waited for room, it would end with a
+    /// timeout instead.
     fn flood(&self, to: &NodeId) -> Vec<nodosum::ReplyFuture> {
         let mut replies = Vec::new();
         loop {

@@ -1,5 +1,5 @@
-//! Tests what programs see when a peer is slow, frozen or cut off: nobody else is held up, and nothing is lost without
-//! a word.
+//! Tests what programs see when a peer is slow, frozen or cut off: nobody else is held up, and
+//! nothing is lost without a word.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -251,7 +251,8 @@ fn a_majority_needs_recent_contact() {
     let node = &hosts[0].node;
     assert!(node.majority());
 
-    // Gossip still works, so the others stay alive, as they do for a cut-off host that doubts its own probes.
+    // Gossip still works, so the others stay alive, as they do for a cut-off host that doubts its
+    // own probes.
     hosts.iter().for_each(|host| host.quic.set_cut(true));
     eventually("the majority is gone", || !node.majority());
     assert_eq!(node.peers().len(), 2, "no connection has timed out yet");

@@ -1,8 +1,8 @@
 //! Counts the packets that calls take, because each costs a system call at both ends.
 //!
-//! A busy host makes timers fire and threads pause, which adds packets. So a test repeats its measurement until one
-//! attempt keeps to the limit. Without the mechanism under test, none does. If no attempt of a whole minute got the CPU promptly,
-//! the test cannot tell, and says so.
+//! A busy host makes timers fire and threads pause, which adds packets. So a test repeats its
+//! measurement until one attempt keeps to the limit. Without the mechanism under test, none does.
+//! If no attempt of a whole minute got the CPU promptly, the test cannot tell, and says so.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,

@@ -87,8 +87,8 @@ impl Narrow {
         }
     }
 
-    /// Exchanges data until the first node sends large datagrams. It uses requests, because open streams would put off
-    /// the replacement of the connection until 128 MiB have passed.
+    /// Exchanges data until the first node sends large datagrams. It uses requests, because open
+    /// streams would put off the replacement of the connection until 128 MiB have passed.
     fn await_large(&self) {
         let to = self.nodes[1].id();
         eventually("large datagrams are used", || {
@@ -108,8 +108,9 @@ impl Narrow {
 
 #[test]
 fn a_black_hole_is_noticed_while_small_packets_keep_flowing() {
-    // A node that relies on QUIC's timers loses a packet for each small request, until the host happens to stall. A
-    // busy host can add losses to any one attempt, because the search for the new size goes on meanwhile.
+    // A node that relies on QUIC's timers loses a packet for each small request, until the host
+    // happens to stall. A busy host can add losses to any one attempt, because the search for the
+    // new size goes on meanwhile.
     assert!((0..5).any(|_| losses_until_a_request_passes_chatter() <= 20));
 }
 
@@ -124,8 +125,8 @@ fn losses_until_a_request_passes_chatter() -> u64 {
         .map(|it| it.register("small").unwrap());
     chatter[1].on_inline_request(|_| Ok(Vec::new())).unwrap();
 
-    // No timer of QUIC may fire. So the pause between the small requests is longer than the delay of its loss detection,
-    // and shorter than its probe timeout.
+    // No timer of QUIC may fire. So the pause between the small requests is longer than the delay
+    // of its loss detection, and shorter than its probe timeout.
     let is_over = AtomicBool::new(false);
     let reply = thread::scope(|scope| {
         scope.spawn(|| {
@@ -134,7 +135,8 @@ fn losses_until_a_request_passes_chatter() -> u64 {
                 thread::sleep(Duration::from_millis(8));
             }
         });
-        // The request is just too large. A larger one would fill the congestion window, and so pause the small packets.
+        // The request is just too large. A larger one would fill the congestion window, and so
+        // pause the small packets.
         narrow.path.set_max_bytes(HOLE);
         let reply = narrow.apps[0].request(to, [0; HOLE + 100], 10 * SECOND);
         is_over.store(true, Relaxed);
@@ -162,7 +164,8 @@ fn a_black_hole_in_mid_transfer_is_survived_and_the_next_connection_notices_its_
     narrow.transfer(2 << 20);
     assert!(narrow.path.oversized() > 0, "some were lost");
     assert!(began.elapsed() < TIMEOUT / 2, "{:?}", began.elapsed());
-    // The limit of `send_datagram` shrinks when QUIC has found the new size. That search can outlast the transfer.
+    // The limit of `send_datagram` shrinks when QUIC has found the new size. That search can
+    // outlast the transfer.
     let to = narrow.nodes[1].id();
     eventually("the limit for datagrams has shrunk", || {
         narrow.apps[0].request(to, [1], TIMEOUT).unwrap();
@@ -178,8 +181,8 @@ fn a_black_hole_in_mid_transfer_is_survived_and_the_next_connection_notices_its_
     assert!(answer == Ok(vec![1; 100_000]));
     narrow.path.set_max_bytes(usize::MAX);
     narrow.await_large();
-    // The applications must have noticed nothing. So there must be no event `Connected` before the event
-    // `Disconnected`.
+    // The applications must have noticed nothing. So there must be no event `Connected` before the
+    // event `Disconnected`.
     narrow.nodes[1].abort();
     let seen = await_event(&events[0], "the end", |kind| {
         matches!(kind, EventKind::Disconnected { .. })

@@ -604,7 +604,8 @@ fn a_list_of_versions_is_not_answered() {
     let node = Lab::new("versions").builder("n1").start().unwrap();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    // Version 0 marks a list of versions. The node must answer only the second datagram, whose version is unknown.
+    // Version 0 marks a list of versions. The node must answer only the second datagram, whose
+    // version is unknown.
     for (version, sender) in [(0, *b"listing."), (0x0a0a_0a0a_u32, *b"asking..")] {
         let head = [
             &[0xc0],

@@ -54,8 +54,8 @@ fn check(number: u64, answer: Result<Vec<u8>, RequestError>) {
     assert_eq!(answer, Ok(square(&number.to_be_bytes()).unwrap()));
 }
 
-/// Sends requests from several threads at the same time. Each thread waits for its reply before it sends the next
-/// request.
+/// Sends requests from several threads at the same time. Each thread waits for its reply before it
+/// sends the next request.
 fn ask_from_many_threads(app: &App, to: &NodeId, threads: u64, each: u64) {
     thread::scope(|scope| {
         for thread in 0..threads {
@@ -93,7 +93,8 @@ fn the_handler_pool_answers_many_threads_in_both_directions_at_once() {
     shut_down(&nodes);
 }
 
-/// After a series of requests, a handler thread reads the connection itself, and replies wait for each other.
+/// After a series of requests, a handler thread reads the connection itself, and replies wait for
+/// each other.
 #[test]
 fn handlers_that_block_hold_up_no_other_request_or_reply() {
     const THREADS: usize = 4;
@@ -129,8 +130,8 @@ fn handlers_that_block_hold_up_no_other_request_or_reply() {
     shut_down(&nodes);
 }
 
-/// A connection has room for about a hundred applications at the same time. An application that ends makes room for
-/// another one. So the total number has no limit.
+/// A connection has room for about a hundred applications at the same time. An application that
+/// ends makes room for another one. So the total number has no limit.
 #[test]
 fn applications_come_and_go_without_end_on_one_connection() {
     let (nodes, here, there) = pair("names");
@@ -156,7 +157,8 @@ fn applications_come_and_go_without_end_on_one_connection() {
         assert!(refused.is_err(), "nobody answers for {name}: {refused:?}");
         check(number, here.request(peer, number.to_be_bytes(), TIMEOUT));
     }
-    // Beyond `max_connections`, the first rows belong to bystanders, and connections come and go by design.
+    // Beyond `max_connections`, the first rows belong to bystanders, and connections come and go by
+    // design.
     if bystanders().is_empty() {
         assert_eq!(ends(), before);
     }
@@ -390,7 +392,8 @@ fn inline_handlers_that_panic_are_contained_and_messages_keep_their_order() {
     assert!(matches!(error, RequestError::Remote { .. }), "{error:?}");
     assert_eq!(here.request(to, "fine", TIMEOUT), Ok(b"fine".to_vec()));
     here.send(to, "panic", TIMEOUT).unwrap();
-    // One thread sends requests while another one sends messages. The messages must still arrive in order.
+    // One thread sends requests while another one sends messages. The messages must still arrive in
+    // order.
     thread::scope(|scope| {
         let asking = scope.spawn(|| {
             for _ in 0..500 {
@@ -458,8 +461,8 @@ fn counts(node: &Node) -> TransportCounts {
     node.status().transport
 }
 
-/// Adds a handler that waits at the returned gate. Before it waits, it sends the payload of the request to the returned
-/// channel.
+/// Adds a handler that waits at the returned gate. Before it waits, it sends the payload of the
+/// request to the returned channel.
 fn held_up(app: &App) -> (Gate, std::sync::mpsc::Receiver<Vec<u8>>) {
     let gate = Gate::default();
     let (told, asked) = std::sync::mpsc::channel();
@@ -481,7 +484,8 @@ fn requests_that_are_given_up_are_not_sent_or_not_handled() {
         let to = nodes[1].id();
         let first = here.request_async(to, "first", TIMEOUT).unwrap();
         assert_eq!(asked.recv_timeout(TIMEOUT).unwrap(), b"first");
-        // Sends requests until all buffers are full: the receiver's inbox, the network buffers and the sender's outbox.
+        // Sends requests until all buffers are full: the receiver's inbox, the network buffers and
+        // the sender's outbox.
         let mut waiting = Vec::new();
         let error = loop {
             match here.request_async(to, vec![1; 60_000], SECOND / 2) {
@@ -492,34 +496,37 @@ fn requests_that_are_given_up_are_not_sent_or_not_handled() {
         assert!(matches!(error, RequestError::Timeout { .. }), "{error:?}");
         let sent = waiting.len() as u64;
         assert!(sent > 30, "only {sent} were taken");
-        // The newest go first. Giving up an old one makes room at the peer, through which all the others might still leave.
+        // The newest go first. Giving up an old one makes room at the peer, through which all the
+        // others might still leave.
         let mut refused = 0;
         for reply in waiting.into_iter().rev() {
             match reply.wait().unwrap_err() {
                 RequestError::Timeout { .. } => {}
-                // On a slow host, the peer can see the deadline of an old request before its caller does.
+                // On a slow host, the peer can see the deadline of an old request before its caller
+                // does.
                 RequestError::Overloaded(_) => refused += 1,
                 error => panic!("{error:?}"),
             }
         }
         let here_now = counts(&nodes[0]);
-        // Some requests were never sent. Their number depends on timing, because each request that is given up makes room
-        // for another one in the outbox.
+        // Some requests were never sent. Their number depends on timing, because each request that
+        // is given up makes room for another one in the outbox.
         assert!(here_now.requests_unsent > 0, "{here_now:?}");
         assert_eq!(
             here_now.requests_unsent + here_now.requests_given_up,
             sent - refused
         );
-        // The peer must skip the requests that were given up and handle the next one. The ping arrives after the
-        // cancellations of these requests. So when the peer answers the ping, it knows which requests were given up.
+        // The peer must skip the requests that were given up and handle the next one. The ping
+        // arrives after the cancellations of these requests. So when the peer answers the ping, it
+        // knows which requests were given up.
         nodes[0].ping(to, TIMEOUT).unwrap();
         gate.open();
         assert_eq!(first.wait(), Ok(vec![7]));
         assert_eq!(here.request(to, "next", TIMEOUT), Ok(vec![7]));
         assert_eq!(asked.recv_timeout(TIMEOUT).unwrap(), b"next");
         let given_up = here_now.requests_given_up;
-        // The peer drops a request if it knows the cancellation, or if the timeout of the request has passed. Each of
-        // these cases has its own counter.
+        // The peer drops a request if it knows the cancellation, or if the timeout of the request
+        // has passed. Each of these cases has its own counter.
         eventually("all that were sent are dropped", || {
             let there_now = counts(&nodes[1]);
             let dropped = there_now.requests_withdrawn + there_now.requests_expired;
@@ -546,8 +553,8 @@ fn a_request_that_is_being_handled_when_it_is_given_up_is_not_answered() {
     eventually("the responder is told", || {
         counts(&nodes[1]).requests_withdrawn == 1
     });
-    // An empty inbox accepts one request of any size. The second large request must wait until there is room for all of
-    // it.
+    // An empty inbox accepts one request of any size. The second large request must wait until
+    // there is room for all of it.
     let large = here.request_async(to, vec![2; 2 << 20], TIMEOUT).unwrap();
     let second = here.request(to, vec![3; 3 << 20], SECOND / 2).unwrap_err();
     assert!(matches!(second, RequestError::Timeout { .. }), "{second:?}");
@@ -613,8 +620,8 @@ fn a_replaced_connection_finishes_a_request_that_takes_long() {
     eventually("the connection is replaced", || {
         has(ConnectionState::Draining) && has(ConnectionState::Established)
     });
-    // The old connection must stay open, because a request still needs it. An unused connection would close after a
-    // second.
+    // The old connection must stay open, because a request still needs it. An unused connection
+    // would close after a second.
     thread::sleep(2 * SECOND);
     assert!(has(ConnectionState::Draining));
     finish.send(()).unwrap();
@@ -625,7 +632,8 @@ fn a_replaced_connection_finishes_a_request_that_takes_long() {
     shut_down(&nodes);
 }
 
-/// Connects two nodes with a delay of 5 ms in each direction. On each stream, only 64 KiB can travel per round trip.
+/// Connects two nodes with a delay of 5 ms in each direction. On each stream, only 64 KiB can
+/// travel per round trip.
 fn slow_pair(cluster: &str) -> (Path, Vec<Node>) {
     let config = || Config {
         stream_window: 64 << 10,
@@ -730,9 +738,10 @@ fn a_large_request_that_is_given_up_half_way_is_broken_off() {
         .on_inline_request(|request| Ok(request.payload[..1].to_vec()))
         .unwrap();
     let to = nodes[1].id();
-    // Each request has 16 MiB and needs 2.5 s, but the caller gives it up after 0.5 s. The first requests have their
-    // own streams, and the node resets these streams. The other requests share one stream. On this stream, the node
-    // finishes a request that it has begun to send, and drops the requests behind it.
+    // Each request has 16 MiB and needs 2.5 s, but the caller gives it up after 0.5 s. The first
+    // requests have their own streams, and the node resets these streams. The other requests share
+    // one stream. On this stream, the node finishes a request that it has begun to send, and drops
+    // the requests behind it.
     let replies: Vec<_> = (0..4)
         .map(|_| here.request_async(to, vec![5; 16 << 20], SECOND / 2))
         .collect();
@@ -749,8 +758,8 @@ fn a_large_request_that_is_given_up_half_way_is_broken_off() {
     drop(path);
 }
 
-/// The handler creates its reply late, and the reply needs time to travel. The shutdown must wait until the reply has
-/// arrived.
+/// The handler creates its reply late, and the reply needs time to travel. The shutdown must wait
+/// until the reply has arrived.
 #[test]
 fn a_node_that_shuts_down_answers_what_it_was_asked_before_and_is_asked_nothing_more() {
     let (path, nodes) = slow_pair("last");
@@ -797,7 +806,8 @@ fn a_node_that_shuts_down_answers_what_it_was_asked_before_and_is_asked_nothing_
     drop(path);
 }
 
-/// The connection's encryption key is good for only 33 MB here. One stream carries 30 MB, and another one is idle.
+/// The connection's encryption key is good for only 33 MB here. One stream carries 30 MB, and
+/// another one is idle.
 #[test]
 fn a_connection_whose_key_wears_out_is_replaced_and_nobody_notices() {
     let lab = Lab::new("worn");
@@ -812,7 +822,8 @@ fn a_connection_whose_key_wears_out_is_replaced_and_nobody_notices() {
     let nodes = [first, second.start().unwrap()];
     full_mesh(&nodes, TIMEOUT);
     let apps = [0, 1].map(|i| nodes[i].register("long").unwrap());
-    // Opens one stream after the other, because streams that are opened together can arrive in any order.
+    // Opens one stream after the other, because streams that are opened together can arrive in any
+    // order.
     let mut far_ends = Vec::new();
     let [idle, busy] = [(); 2].map(|()| {
         let stream = apps[0].open_stream(nodes[1].id(), TIMEOUT).unwrap();
@@ -858,8 +869,8 @@ fn a_connection_whose_key_wears_out_is_replaced_and_nobody_notices() {
 fn an_application_has_one_handler_of_a_kind_and_can_be_closed_by_whoever_holds_it() {
     let (nodes, here, there) = pair("handlers");
     let taken = Err(RegisterError::HasHandler("orders".to_owned()));
-    // This handler owns a clone of `there`. So the application ends when the test closes it, but not when the test only
-    // drops `there`.
+    // This handler owns a clone of `there`. So the application ends when the test closes it, but
+    // not when the test only drops `there`.
     let itself = there.clone();
     there
         .on_request(2, move |_| Ok(itself.name().into()))

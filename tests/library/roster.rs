@@ -46,7 +46,8 @@ impl States {
         lab.builder(node).state_dir(self.of(node))
     }
 
-    /// Starts `n1` to `n3` with state directories, on ports that stay free for a restart. `n1` is the seed.
+    /// Starts `n1` to `n3` with state directories, on ports that stay free for a restart. `n1` is
+    /// the seed.
     fn three(&self, lab: &Lab) -> Vec<Node> {
         let builder = |name| self.builder(lab, name).bind(free_addr());
         let first = builder("n1").start().unwrap();
@@ -258,7 +259,8 @@ fn read(path: &Path) -> Vec<u8> {
     fs::read(path).unwrap()
 }
 
-/// Until a child process executes its program, it has a copy of the node's sockets and of the lock on its directory.
+/// Until a child process executes its program, it has a copy of the node's sockets and of the lock
+/// on its directory.
 #[test]
 fn a_node_starts_again_at_once_in_a_program_that_spawns_processes() {
     kit::alone(|| {
@@ -267,7 +269,8 @@ fn a_node_starts_again_at_once_in_a_program_that_spawns_processes() {
         let addr = free_addr();
         let restart = || states.builder(&lab, "n1").bind(addr).start();
 
-        // Each entry of the search path costs the child a failed `exec`, so it keeps its copies for some milliseconds.
+        // Each entry of the search path costs the child a failed `exec`, so it keeps its copies for
+        // some milliseconds.
         let long_path = "/absent:".repeat(10_000) + "/usr/bin:/bin";
         thread::scope(|scope| {
             let restarts = scope.spawn(|| {
@@ -275,7 +278,8 @@ fn a_node_starts_again_at_once_in_a_program_that_spawns_processes() {
                     let began = Instant::now();
                     match restart() {
                         Ok(node) => drop(node.shutdown(TIMEOUT)),
-                        // On a busy host, a child can keep its copies for longer than the second that a start waits.
+                        // On a busy host, a child can keep its copies for longer than the second
+                        // that a start waits.
                         Err(error) => assert!(began.elapsed() >= Duration::from_secs(1), "{error}"),
                     }
                 }

@@ -186,7 +186,8 @@ fn start_three(store: &Arc<Store>) -> Cluster<Worker> {
     cluster
 }
 
-/// Waits until each shard is written by its owner among the nodes `names`, and each of those has a shard.
+/// Waits until each shard is written by its owner among the nodes `names`, and each of those has a
+/// shard.
 #[track_caller]
 fn await_spread(cluster: &Cluster<Worker>, store: &Store, names: &[&str]) {
     let node = cluster.node("n1");

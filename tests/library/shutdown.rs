@@ -1,4 +1,5 @@
-//! Tests that a stopping node refuses new work, finishes what it has accepted, and gives up only what stands still.
+//! Tests that a stopping node refuses new work, finishes what it has accepted, and gives up only
+//! what stands still.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -48,7 +49,8 @@ fn gate() -> (Sender<()>, Receiver<()>) {
     bounded(0)
 }
 
-/// Runs `meanwhile` after the stop has begun, and checks that the node then leaves with nothing unfinished.
+/// Runs `meanwhile` after the stop has begun, and checks that the node then leaves with nothing
+/// unfinished.
 #[track_caller]
 fn stop_cleanly(node: &Node, meanwhile: impl FnOnce()) {
     let events = node.events();
@@ -99,7 +101,8 @@ fn overfill(app: &App, to: &str) {
     }
 }
 
-/// A message of this size leaves an inbox no room for a [`record`]. That stays on its way until this one is dropped.
+/// A message of this size leaves an inbox no room for a [`record`]. That stays on its way until
+/// this one is dropped.
 const BLOCKER_BYTES: usize = 1_000_000;
 
 fn record(mark: u8) -> Vec<u8> {
@@ -465,7 +468,8 @@ fn the_wait_for_a_blocked_sender_does_not_count_as_a_standstill_of_its_messages(
     let (cluster, [producer, consumer]) = pair();
     let node = cluster.node("n2");
     let blocker = block(&producer, &consumer);
-    // These are one more than the inbox takes. Behind the blocker, the queue and the window may have no room for 15.
+    // These are one more than the inbox takes. Behind the blocker, the queue and the window may
+    // have no room for 15.
     for mark in 0..11 {
         producer.send(&id("n2"), record(mark), TIMEOUT).unwrap();
     }
@@ -754,7 +758,8 @@ fn a_handler_that_asks_its_sender_gets_no_backlog_that_it_has_no_time_for() {
         })
         .unwrap();
 
-    // The inbox takes about 100 jobs. At two a second, the others could get in, but not be handled within the minute.
+    // The inbox takes about 100 jobs. At two a second, the others could get in, but not be handled
+    // within the minute.
     for _ in 0..JOBS {
         producer.send(&id("n2"), vec![0; 10_000], TIMEOUT).unwrap();
     }
@@ -781,7 +786,8 @@ fn a_handler_that_asks_its_sender_gets_no_backlog_that_it_has_no_time_for() {
     assert_eq!(handled.len() as u64 + refused, JOBS);
 }
 
-/// Stops `n2` with two messages in flight, for each of which `fetch` must succeed. `n1` calls `unlock` after its flush.
+/// Stops `n2` with two messages in flight, for each of which `fetch` must succeed. `n1` calls
+/// `unlock` after its flush.
 fn flush_under_a_lock(
     pair: &(Cluster, [App; 2]),
     fetch: impl Fn() -> bool + Send + Sync + 'static,

@@ -1,4 +1,5 @@
-//! Tests that a shutdown calls the thread of a connection stuck only when the caller's timeout is over.
+//! Tests that a shutdown calls the thread of a connection stuck only when the caller's timeout is
+//! over.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Lets the kernel judge streams. The same random calls go to both ends of a `TcpStream`, of a stream to a peer, and of a
-//! stream to the own node. An outcome may differ only as the porting table in the documentation of `Stream` says.
+//! Lets the kernel judge streams. The same random calls go to both ends of a `TcpStream`, of a
+//! stream to a peer, and of a stream to the own node. An outcome may differ only as the porting
+//! table in the documentation of `Stream` says.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -113,7 +114,8 @@ struct Situation {
 }
 
 impl Situation {
-    /// Makes the call. A read waits only if something must come, so that no outcome depends on timing.
+    /// Makes the call. A read waits only if something must come, so that no outcome depends on
+    /// timing.
     fn play(self, call: Call, end: &mut Option<impl Socket>) -> Outcome {
         let Self { own, peer } = self;
         let socket = end.as_mut().unwrap();
@@ -144,7 +146,8 @@ impl Situation {
         done.map(|()| bytes).map_err(|error| error.kind())
     }
 
-    /// Returns the row of the porting table that applies, and what it makes of the kernel's outcome.
+    /// Returns the row of the porting table that applies, and what it makes of the kernel's
+    /// outcome.
     fn difference(self, call: Call, kernel: &Outcome) -> Option<(&'static str, Outcome)> {
         use ErrorKind::{BrokenPipe, ConnectionReset, NotConnected};
 
@@ -188,7 +191,8 @@ impl Bench {
         ]
     }
 
-    /// Waits until each node has the control frames of the other, which travel before the ping and its answer.
+    /// Waits until each node has the control frames of the other, which travel before the ping and
+    /// its answer.
     fn settle(&self) {
         self.cluster.node("n1").ping(&id("n2"), TIMEOUT).unwrap();
     }
@@ -214,7 +218,8 @@ impl Bench {
             }
             script.push((side, call));
 
-            // On a socket, all written bytes have arrived by now. The row for `shutdown(Read)` covers those that come later.
+            // On a socket, all written bytes have arrived by now. The row for `shutdown(Read)`
+            // covers those that come later.
             let unread = situation.peer.written - situation.own.read;
             if matches!(call, Call::Shutdown(Shutdown::Read)) && unread > 0 {
                 let end = streams[0][side].as_ref().unwrap();
@@ -238,7 +243,8 @@ impl Bench {
 
             let own = &mut histories[side];
             match (call, &kernel) {
-                // Only the socket has moved these bytes, so the two are no longer in the same state.
+                // Only the socket has moved these bytes, so the two are no longer in the same
+                // state.
                 (Call::Write(_), Ok(_)) if expected.is_err() => break,
                 (Call::Read(_), Ok(bytes)) if own.has_stopped && !bytes.is_empty() => break,
                 (Call::Write(count), Ok(_)) => own.written += count,

@@ -70,7 +70,8 @@ impl World {
         }
     }
 
-    /// Waits until `n1` has given `n3` up. Returns the number of messages that it reports as unacknowledged.
+    /// Waits until `n1` has given `n3` up. Returns the number of messages that it reports as
+    /// unacknowledged.
     fn await_disconnection(&self) -> u64 {
         let mut lost = None;
         await_event(&self.events, "disconnection", |kind| {
@@ -144,7 +145,8 @@ fn a_kept_stream_outlives_an_outage_and_nothing_else_waits_for_it() {
 
     // The leases have messages in flight too.
     assert!(world.await_disconnection() >= 1);
-    // The stream can fill the congestion window before the request leaves, which has then certainly not run.
+    // The stream can fill the congestion window before the request leaves, which has then certainly
+    // not run.
     let error = request.wait().unwrap_err();
     assert!(
         matches!(

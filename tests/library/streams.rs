@@ -65,8 +65,9 @@ impl Pair {
         (opened, accepted)
     }
 
-    /// Opens a stream, and drops those in the peer's inbox, which keep their places there. A test can open streams faster than
-    /// they arrive, so it must not wait for a place without doing that.
+    /// Opens a stream, and drops those in the peer's inbox, which keep their places there. A test
+    /// can open streams faster than they arrive, so it must not wait for a place without doing
+    /// that.
     fn open_behind_dropped(&self) -> Stream {
         let opened = retry(TIMEOUT, || {
             while self.there.streams().try_recv().is_ok() {}
@@ -75,8 +76,8 @@ impl Pair {
         opened.unwrap()
     }
 
-    /// Opens a stream after a test has opened and dropped many other streams, of which some may still wait to be
-    /// accepted.
+    /// Opens a stream after a test has opened and dropped many other streams, of which some may
+    /// still wait to be accepted.
     fn open_after_others(&self) -> (Stream, Stream) {
         let mut opened = self.open_behind_dropped();
         opened.set_read_timeout(Some(TIMEOUT));
@@ -226,7 +227,8 @@ fn windows_grow_on_a_long_path_and_64_streams_that_stall_after_that_block_nobody
     let answer = pair.here.request(pair.to(), "still there?", TIMEOUT);
     assert_eq!(answer.as_deref(), Ok("still there?".as_bytes()));
 
-    // Windows of a fixed size would have let this much pass, with a tenth for the headers of packets.
+    // Windows of a fixed size would have let this much pass, with a tenth for the headers of
+    // packets.
     let with_fixed_windows = 64 * (READ_BYTES + WINDOW) * 11 / 10;
     let received = || -> u64 {
         let connections = pair.nodes[1].connections();
@@ -264,7 +266,8 @@ fn a_stream_that_nobody_reads_stops_its_writer_and_nobody_else() {
     pair.there
         .on_request(1, |request| Ok(request.payload.clone()))
         .unwrap();
-    // Nobody reads the streams, so the peer accepts at most 512 KiB of each. The other bytes wait in this node.
+    // Nobody reads the streams, so the peer accepts at most 512 KiB of each. The other bytes wait
+    // in this node.
     let mut stalled = Vec::new();
     for _ in 0..64 {
         let mut stream = pair.here.open_stream(pair.to(), 10 * SECOND).unwrap();
@@ -372,8 +375,8 @@ fn write_all_until_reset(mut stream: &Stream) {
 #[test]
 fn streams_that_are_given_up_at_once_cost_nothing_for_good() {
     let pair = Pair::new("given-up");
-    // An application can have 1,024 streams, so this loop works only if the earlier streams end. Many of
-    // them are reset before the peer knows which application they are for.
+    // An application can have 1,024 streams, so this loop works only if the earlier streams end.
+    // Many of them are reset before the peer knows which application they are for.
     for round in 0..1_200_u64 {
         let mut stream = pair.open_behind_dropped();
         match round % 3 {

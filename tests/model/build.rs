@@ -1,8 +1,9 @@
-//! Copies the code under test from the library. One copy is unchanged. Each of the other copies contains one deliberate
-//! bug, which the tests must find.
+//! Copies the code under test from the library. One copy is unchanged. Each of the other copies
+//! contains one deliberate bug, which the tests must find.
 //!
-//! To add a bug, this program replaces a part of the source text. The build fails if the text to replace does not occur
-//! exactly once. Otherwise a later change of the library could silently remove the bug.
+//! To add a bug, this program replaces a part of the source text. The build fails if the text to
+//! replace does not occur exactly once. Otherwise a later change of the library could silently
+//! remove the bug.
 
 use std::{env, fs, path::Path};
 
@@ -21,8 +22,8 @@ const FUTEX_IN_A_MODEL: [(&str, &str); 2] = [
     ("{AtomicU32, Ordering::SeqCst}", "Ordering::SeqCst"),
 ];
 
-/// The name of each bug, its file, the original text and its replacement. `src/main.rs` says which test must find the
-/// bug.
+/// The name of each bug, its file, the original text and its replacement. `src/main.rs` says which
+/// test must find the bug.
 const PLANTED: [(&str, &str, &str, &str); 6] = [
     (
         "wakes_before_the_sleep",
@@ -83,8 +84,8 @@ fn main() {
                     code = replace_once(&code, there, instead);
                 }
             }
-            // Comments that start with `//!` are only valid at the beginning of a file, but this code is included in
-            // another one.
+            // Comments that start with `//!` are only valid at the beginning of a file, but this
+            // code is included in another one.
             let lines = code.lines().filter(|line| !line.starts_with("//!"));
             let code = lines.collect::<Vec<_>>().join("\n");
             fs::write(folder.join(file), code).expect("the folder is cargo's");

@@ -1,4 +1,5 @@
-//! The calls of the library. Each sends its own name as the payload, which the peer notes when it runs the work.
+//! The calls of the library. Each sends its own name as the payload, which the peer notes when it
+//! runs the work.
 
 use std::{
     fmt::Debug,
@@ -79,7 +80,8 @@ pub(crate) const LISTS: &[Call] = &[
     ("send_datagram", send_datagram),
 ];
 
-/// Each of these has an application of its name, because the refusal of a message is reported to the next sender.
+/// Each of these has an application of its name, because the refusal of a message is reported to
+/// the next sender.
 pub(crate) const MESSAGES: &[Call] = &[
     ("broadcast", |it| {
         it.delivered(&it.app.broadcast(it.name.as_bytes(), CALL_TIMEOUT))
@@ -167,7 +169,8 @@ pub(crate) const OTHERS: &[Call] = &[
     ("list_leases", list_leases),
 ];
 
-/// These run in turn, one timeout after the state began. They sum up that time, or change the cluster.
+/// These run in turn, one timeout after the state began. They sum up that time, or change the
+/// cluster.
 pub(crate) const LAST: &[Call] = &[
     ("events", member_events),
     ("state.watch", state_changes),
@@ -181,7 +184,8 @@ pub(crate) const LAST: &[Call] = &[
 ];
 
 fn by_load(it: &Caller<'_>) -> Returned {
-    // The order of healthy replicas varies. So the rival is a node that cannot answer, and chance decides among such.
+    // The order of healthy replicas varies. So the rival is a node that cannot answer, and chance
+    // decides among such.
     let app = it.node.register_sender("unserved").unwrap();
     let candidates = [it.node.id().clone(), it.peer.clone()];
     if (0..64).any(|_| app.by_load(&candidates) == candidates) {

@@ -1,5 +1,6 @@
-//! The commands of the program. `PEER` stands for the peer's name, `ADDRESS` for its address, and `T` for the timeout.
-//! The payload `WORK` becomes the command's line, which the peer notes when it runs the work.
+//! The commands of the program. `PEER` stands for the peer's name, `ADDRESS` for its address, and
+//! `T` for the timeout. The payload `WORK` becomes the command's line, which the peer notes when it
+//! runs the work.
 
 use crate::table::Claim;
 

@@ -1,7 +1,8 @@
-//! Makes each call and each command in each state of a peer or of the caller, and compares with `expected.txt`.
+//! Makes each call and each command in each state of a peer or of the caller, and compares with
+//! `expected.txt`.
 //!
-//! `./run released` also builds this suite with the library of an earlier commit, and lets the two builds start each
-//! other. So it has its own `main`, and uses only the interface of 0.1.3.
+//! `./run released` also builds this suite with the library of an earlier commit, and lets the two
+//! builds start each other. So it has its own `main`, and uses only the interface of 0.1.3.
 
 #![allow(
     clippy::disallowed_methods,
@@ -33,7 +34,8 @@ const PROGRAM: Program = Program {
     scratch: env!("CARGO_TARGET_TMPDIR"),
 };
 
-/// The timeout of each call. A busy host answers sooner, and the lease of a silent holder expires sooner.
+/// The timeout of each call. A busy host answers sooner, and the lease of a silent holder expires
+/// sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 const LEASE_TIME: Duration = Duration::from_secs(2);
 

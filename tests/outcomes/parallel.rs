@@ -9,7 +9,8 @@ use crate::{
     table::{Outcome, Table},
 };
 
-/// One state at a time starts its calls. Hundreds of calls at once would use up their timeouts while they wait for a CPU.
+/// One state at a time starts its calls. Hundreds of calls at once would use up their timeouts
+/// while they wait for a CPU.
 pub(crate) static TURN: Mutex<()> = Mutex::new(());
 
 /// The next call starts when this one has returned, or after this time.

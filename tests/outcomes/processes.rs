@@ -23,7 +23,8 @@ use kit::{
     wait::{TIMEOUT, for_a_while, poll, retry},
 };
 
-/// Notes its input in the journal. An input that begins with `hold` keeps it busy until the state ends.
+/// Notes its input in the journal. An input that begins with `hold` keeps it busy until the state
+/// ends.
 const WORKER: &str = r#"
 input=$(head -c 100 | tr -d '\0')
 echo "$input" >>journal
@@ -241,7 +242,8 @@ impl<'a> Scene<'a> {
                 self.node_mut(caller).start();
             }
             State::CallerCutOff => {
-                // Closed ports bring the verdict sooner than silence. For the caller, it is the same verdict.
+                // Closed ports bring the verdict sooner than silence. For the caller, it is the
+                // same verdict.
                 self.node_mut(peer).kill();
                 self.node_mut(third).kill();
                 self.await_gone(peer);

@@ -11,8 +11,8 @@ use crate::{
     table::{Expected, Table},
 };
 
-/// `build` is the folder with the earlier program and the earlier build of this suite. Cells that differ are no failure,
-/// because a release may mend something.
+/// `build` is the folder with the earlier program and the earlier build of this suite. Cells that
+/// differ are no failure, because a release may mend something.
 pub(crate) fn compare_with(build: &Path) -> bool {
     let build = fs::canonicalize(build).unwrap();
     let program = build.join("nodosum");

@@ -1,4 +1,5 @@
-//! The states in which the calls are made. Each has a cluster of its own, with a caller, its peer, and a healthy third node.
+//! The states in which the calls are made. Each has a cluster of its own, with a caller, its peer,
+//! and a healthy third node.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum State {
@@ -112,8 +113,8 @@ impl State {
         }
     }
 
-    /// Returns true if the state begins with a verdict of the failure detector. All others get a slow detector, so that no
-    /// verdict falls among the calls.
+    /// Returns true if the state begins with a verdict of the failure detector. All others get a
+    /// slow detector, so that no verdict falls among the calls.
     pub(crate) fn needs_verdict(self) -> bool {
         matches!(self, Self::Dead | Self::CallerCutOff)
     }

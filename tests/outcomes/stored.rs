@@ -1,4 +1,5 @@
-//! Lets the earlier program write each kind of file, and then starts this checkout and the earlier program on them.
+//! Lets the earlier program write each kind of file, and then starts this checkout and the earlier
+//! program on them.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -175,8 +176,8 @@ fn form(site: &Site, nodes: &mut [Node<'_>]) {
     meshed(nodes, TIMEOUT);
 }
 
-/// Upgrades the nodes one after the other, and rolls them back. Then kills all, and does both at once. They have no seed
-/// any more, so they find each other only by what they have stored.
+/// Upgrades the nodes one after the other, and rolls them back. Then kills all, and does both at
+/// once. They have no seed any more, so they find each other only by what they have stored.
 fn reopen(site: &Site, nodes: &mut [Node<'_>], earlier: &str, check: impl Fn(&[Node<'_>])) {
     check(nodes);
     write(site, "seeds", "");

@@ -1,4 +1,5 @@
-//! The cells, the rules that hold in each, and their text. The head of `expected.txt` explains the format.
+//! The cells, the rules that hold in each, and their text. The head of `expected.txt` explains the
+//! format.
 
 use std::{collections::BTreeMap, fmt, fs, path::Path};
 
@@ -146,7 +147,8 @@ impl Expected {
         Self(Table::parse(&fs::read_to_string(path).unwrap()))
     }
 
-    /// Returns true if the cell lists `seen`. A cell that is marked as wrong must be wrong in just that way.
+    /// Returns true if the cell lists `seen`. A cell that is marked as wrong must be wrong in just
+    /// that way.
     pub(crate) fn lists(&self, call: &str, state: State, seen: &str) -> bool {
         let Some(cell) = self.0.get(call, state) else {
             return false;

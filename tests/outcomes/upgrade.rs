@@ -1,4 +1,5 @@
-//! Replaces three replicas in turn under traffic, as the test of deploys does, but with another version.
+//! Replaces three replicas in turn under traffic, as the test of deploys does, but with another
+//! version.
 
 use std::{path::Path, process::Command};
 
@@ -8,10 +9,12 @@ use kit::{
     processes::Site,
 };
 
-/// This version is known to lose work at each stop, so its faults are only shown. The commit follows the plus.
+/// This version is known to lose work at each stop, so its faults are only shown. The commit
+/// follows the plus.
 const LEAVES_BEFORE_IT_DRAINS: &str = "0.1.3+";
 
-/// `from` and `to` are builds of this suite. Returns true if no call has failed, and all work has run once.
+/// `from` and `to` are builds of this suite. Returns true if no call has failed, and all work has
+/// run once.
 pub(crate) fn there_and_back(from: &Path, to: &Path) -> bool {
     let site = Site::new(PROGRAM, "upgrade");
     let mut shop = Shop::open(&site, Network::default());

@@ -1,5 +1,5 @@
-//! A program with nodosum and the system's libcurl, which uses the system's OpenSSL. `./run package` builds it outside
-//! the checkout.
+//! A program with nodosum and the system's libcurl, which uses the system's OpenSSL.
+//! `./run package` builds it outside the checkout.
 
 use std::{
     error::Error,

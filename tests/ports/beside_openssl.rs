@@ -1,5 +1,5 @@
-//! A program with nodosum, openssl and native-tls, which `./run package` builds outside the checkout. It hashes, and
-//! makes a TLS connection while two nodes are connected.
+//! A program with nodosum, openssl and native-tls, which `./run package` builds outside the
+//! checkout. It hashes, and makes a TLS connection while two nodes are connected.
 
 use std::{
     error::Error,

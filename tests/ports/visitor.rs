@@ -1,7 +1,8 @@
-//! A node that `./run ports` builds for another system, and joins to the program `nodosum` on Linux.
+//! A node that `./run ports` builds for another system, and joins to the program `nodosum` on
+//! Linux.
 //!
-//! Its arguments are its certificate directory, its state directory, and the address of the node `linux`, which is the
-//! only voter. It uses each part of `src/sys` that differs between systems.
+//! Its arguments are its certificate directory, its state directory, and the address of the node
+//! `linux`, which is the only voter. It uses each part of `src/sys` that differs between systems.
 
 #![expect(clippy::print_stdout, reason = "it reports to a person")]
 

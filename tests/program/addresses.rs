@@ -1,7 +1,8 @@
-//! Runs clusters on hosts with several addresses, two networks, NAT and IPv6, in network namespaces.
+//! Runs clusters on hosts with several addresses, two networks, NAT and IPv6, in network
+//! namespaces.
 //!
-//! If `KIT_EARLIER_PROGRAM` names the program of an earlier release, each test that calls [`form`] starts its cluster with
-//! that program, and then upgrades one node after the other.
+//! If `KIT_EARLIER_PROGRAM` names the program of an earlier release, each test that calls [`form`]
+//! starts its cluster with that program, and then upgrades one node after the other.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
@@ -69,8 +70,8 @@ impl Network {
         Some(network)
     }
 
-    /// Prepares a node with this seed that does not measure distances. On a busy host, a late measurement would replace its
-    /// connection too.
+    /// Prepares a node with this seed that does not measure distances. On a busy host, a late
+    /// measurement would replace its connection too.
     fn joiner<'site>(&self, site: &'site Site, number: u8, seed: &str) -> Node<'site> {
         let host = self.namespace(&format!("n{number}"));
         self.node(site, number, &["--seed", seed]).within(&[
@@ -83,7 +84,8 @@ impl Network {
         ])
     }
 
-    /// Puts the host `box` with the address 172.17.0.2 behind NAT on `n2`, which forwards `port` and the next one to it.
+    /// Puts the host `box` with the address 172.17.0.2 behind NAT on `n2`, which forwards `port`
+    /// and the next one to it.
     fn add_box<'site>(&mut self, site: &'site Site, port: u16) -> Node<'site> {
         let inner = self.add("box");
         let gossip = port + 1;
@@ -319,7 +321,8 @@ fn a_connection_to_a_virtual_seed_is_replaced_without_a_disconnect() {
     let site = Site::new(crate::PROGRAM, "addresses-virtual");
     network.address("n2", &address(100));
 
-    // The lower name chooses among two connections, so there is a joiner on each side of the seed's name.
+    // The lower name chooses among two connections, so there is a joiner on each side of the seed's
+    // name.
     let mut nodes = [
         network.node(&site, 2, &["--advertise", &quic(2)]),
         network.joiner(&site, 1, &quic(100)),
@@ -340,7 +343,8 @@ fn a_connection_to_a_virtual_seed_is_replaced_without_a_disconnect() {
     everybody_answers(&nodes);
 }
 
-/// Returns an application that takes everything. It echoes requests, and needs two checks of a detour for `slow`.
+/// Returns an application that takes everything. It echoes requests, and needs two checks of a
+/// detour for `slow`.
 fn sink(node: &nodosum::Node) -> App {
     let app = node.register("sink").unwrap();
     app.on_message(1, drop).unwrap();
@@ -355,7 +359,8 @@ fn sink(node: &nodosum::Node) -> App {
     app
 }
 
-/// Checks that a detour stays while the joiner or the seed keeps making `call`, and goes afterwards.
+/// Checks that a detour stays while the joiner or the seed keeps making `call`, and goes
+/// afterwards.
 fn detour_stays_during(test: &str, call: impl Fn(&App, &NodeId)) {
     let Some(network) = Network::new(test, 2) else {
         return;
@@ -372,7 +377,8 @@ fn detour_stays_during(test: &str, call: impl Fn(&App, &NodeId)) {
 
     let mut joins = 0;
     for is_seed_calling in [true, false] {
-        // On a busy host, a late measurement of the distance replaces the connection too, but not at each join.
+        // On a busy host, a late measurement of the distance replaces the connection too, but not
+        // at each join.
         eventually("the detour stays while it is used", || {
             joins += 1;
             let joiner = builder(&site, &format!("joiner{joins}"))

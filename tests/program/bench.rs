@@ -57,7 +57,8 @@ fn a_point_is_measured_in_a_cluster_of_its_own() {
     assert!(metrics["p50"] > 0.0, "{metrics:?}");
     assert!(metrics["p50"] <= metrics["p999"], "{metrics:?}");
 
-    // Three nodes with a main thread each, six threads for three connections, and two threads that send requests.
+    // Three nodes with a main thread each, six threads for three connections, and two threads that
+    // send requests.
     assert!(metrics["threads"] >= 11.0, "{metrics:?}");
     assert!(metrics["cpu_per_request"] > 0.0, "{metrics:?}");
     // A thread that waits for a reply sleeps at least once.
@@ -79,8 +80,8 @@ fn threads_that_are_shared_are_as_many_as_asked_for() {
     let shared = measure_point("--point 15 --workers 2 --for 500ms --rate 100");
     assert!(dedicated["throughput"] > 0.0 && shared["throughput"] > 0.0);
 
-    // Six nodes have 15 connections. Without workers, each connection has a thread at both ends. With them, each node
-    // has two threads. A few others come and go.
+    // Six nodes have 15 connections. Without workers, each connection has a thread at both ends.
+    // With them, each node has two threads. A few others come and go.
     let saved = dedicated["threads"] - shared["threads"];
     assert!(saved >= 2.0 * 15.0 - 6.0 * 2.0 - 6.0, "{saved}");
 }
@@ -176,7 +177,8 @@ fn a_star_counts_only_the_threads_of_the_node_that_answers() {
         let metrics = measure_point(&format!(
             "--point 10 --shape star {model} --for 500ms --rate 100"
         ));
-        // The node also has its reactor and a few more. The peers and their callers have 30 threads.
+        // The node also has its reactor and a few more. The peers and their callers have 30
+        // threads.
         let others = metrics["threads"] - threads;
         assert!((2.0..10.0).contains(&others), "{model}: {metrics:?}");
     }

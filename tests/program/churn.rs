@@ -1,6 +1,7 @@
 //! Tests that nodes and addresses which are gone cost a running node nothing.
 //!
-//! 200 short-lived nodes come and go here, and with `NODOSUM_FULL=1` as many as in a day with one every 7 s.
+//! 200 short-lived nodes come and go here, and with `NODOSUM_FULL=1` as many as in a day with one
+//! every 7 s.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
@@ -31,12 +32,14 @@ use kit::{
 /// The time of a join is the median of so many.
 const LAST_JOINS: usize = 50;
 
-/// So many nodes are killed between two measurements, because each death takes seconds. The others leave.
+/// So many nodes are killed between two measurements, because each death takes seconds. The others
+/// leave.
 const KILLED: usize = 2;
 
 const MAX_LEAVING: usize = 4;
 
-/// What the allocator may keep of the peaks in between. A member that is never forgotten takes 25 kB.
+/// What the allocator may keep of the peaks in between. A member that is never forgotten takes
+/// 25 kB.
 const MEMORY_TOLERANCE_KB: u64 = 4_096;
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -122,7 +125,8 @@ impl Observed<'_> {
 #[test]
 fn short_lived_nodes_leave_nothing_behind() {
     let is_full = std::env::var_os("NODOSUM_FULL").is_some();
-    // The figures after the first total are the baseline. Memory still rises by megabytes during the first thousand.
+    // The figures after the first total are the baseline. Memory still rises by megabytes during
+    // the first thousand.
     let totals: &[usize] = if is_full {
         &[1_000, 2_000, 4_000, 6_000, 8_000, 10_000, 12_400]
     } else {

@@ -883,8 +883,8 @@ fn a_file_overrides_the_defaults_of_a_package() {
     }
 }
 
-/// Runs a script of the Debian package, and returns what it would do. `gone` is `passwd` or `group` if there is no such
-/// entry for nodosum.
+/// Runs a script of the Debian package, and returns what it would do. `gone` is `passwd` or `group`
+/// if there is no such entry for nodosum.
 fn package_script(name: &str, action: &str, gone: &str) -> String {
     let dir = Dir::new();
     // These programs stand for the real ones and only print their arguments.

@@ -1,5 +1,5 @@
-//! Runs every command that asks a node about its cluster twice, with the same expectations: in a full mesh, and in a
-//! cluster that is larger than `max_connections`.
+//! Runs every command that asks a node about its cluster twice, with the same expectations: in a
+//! full mesh, and in a cluster that is larger than `max_connections`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
@@ -15,8 +15,9 @@ use kit::{
 /// The timeout of commands that must succeed.
 const LONG: [&str; 2] = ["--timeout", "60s"];
 
-/// Starts `n1` to `n4`, and as many other members as keep these four from being each other's permanent peers. `n1` to
-/// `n4` come first in the result, and the last three of them are the voters.
+/// Starts `n1` to `n4`, and as many other members as keep these four from being each other's
+/// permanent peers. `n1` to `n4` come first in the result, and the last three of them are the
+/// voters.
 fn start(site: &Site, max_connections: usize) -> Vec<Node<'_>> {
     let names = ["n1", "n2", "n3", "n4"].map(str::to_owned);
     let bystanders = bystanders_between(&names);

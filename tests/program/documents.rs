@@ -1,5 +1,5 @@
-//! Checks that the documents are right about the command line. It runs the commands that they show, and compares the
-//! output with their description.
+//! Checks that the documents are right about the command line. It runs the commands that they show,
+//! and compares the output with their description.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
@@ -68,7 +68,8 @@ fn is_placeholder(word: &str) -> bool {
     is_loud && !word.starts_with('-') || word.contains(['$', '…', '*', '<', '['])
 }
 
-/// Returns the different commands of a document. It skips commands that a reader must complete first.
+/// Returns the different commands of a document. It skips commands that a reader must complete
+/// first.
 fn whole_commands(text: &str) -> BTreeSet<Vec<String>> {
     let quoted = text.split('`').skip(1).step_by(2);
     let quoted = quoted.filter(|quoted| quoted.starts_with("nodosum ") && !quoted.contains('\n'));
@@ -166,8 +167,8 @@ fn the_cluster_of_the_readme_comes_up_as_it_is_typed() {
     let whole = format!("{block}\n{}", end.unwrap());
     let tour = blocks.iter().find(|block| block.contains("nodosum lock"));
     let mut script = format!("{block}\n{}\n{}", tour.unwrap(), end.unwrap());
-    // Replaces each port with a mark first, and then each mark with a free port. Without the marks, a free port such as
-    // 17956 would change again when 7956 is replaced.
+    // Replaces each port with a mark first, and then each mark with a free port. Without the marks,
+    // a free port such as 17956 would change again when 7956 is replaced.
     let ports = [
         ("7946", "@1@"),
         ("7956", "@2@"),
@@ -244,7 +245,8 @@ fn a_renewal_fails_if_the_certificate_has_not_reached_its_host() {
     }
 }
 
-/// The commands that the next test skips. They need no node, or they end the node, or another test runs them.
+/// The commands that the next test skips. They need no node, or they end the node, or another test
+/// runs them.
 const ELSEWHERE: [&str; 11] = [
     "run",
     "secret",
@@ -290,8 +292,8 @@ fn what_the_manual_says_to_ask_a_node_is_answered() {
             }
             let output = nodes[0].client(&words);
             let told = String::from_utf8_lossy(&output.stderr);
-            // A document can mention a command without its arguments. Such a command may fail with status 2.
-            // `force-leave` must fail here, because all nodes are healthy.
+            // A document can mention a command without its arguments. Such a command may fail with
+            // status 2. `force-leave` must fail here, because all nodes are healthy.
             let expected: &[i32] = match words[..] {
                 [_] => &[0, 2],
                 ["force-leave", _] => &[4],
@@ -308,10 +310,12 @@ fn what_the_manual_says_to_ask_a_node_is_answered() {
     assert!(answered >= 12, "only {answered} commands were answered");
 }
 
-/// The description of a JSON object in docs/JSON.md: for each key, the kinds of values that it can have.
+/// The description of a JSON object in docs/JSON.md: for each key, the kinds of values that it can
+/// have.
 type Object = BTreeMap<String, Vec<String>>;
 
-/// Reads the tables of docs/JSON.md. In the result, the key of each table is the anchor of the heading above it.
+/// Reads the tables of docs/JSON.md. In the result, the key of each table is the anchor of the
+/// heading above it.
 fn objects(text: &str) -> BTreeMap<String, Object> {
     let mut objects: BTreeMap<String, Object> = BTreeMap::new();
     let mut anchor = String::new();
@@ -366,7 +370,8 @@ impl Comparison {
         }
     }
 
-    /// Returns whether a value is of this kind. If the value contains objects, their content must match too.
+    /// Returns whether a value is of this kind. If the value contains objects, their content must
+    /// match too.
     fn fits(&mut self, kind: &str, value: &Value) -> bool {
         if let Some(kind) = kind.strip_prefix("list of ") {
             let list = value.as_array();
@@ -424,7 +429,8 @@ fn json_is_what_its_document_says() {
     eventually("the lease is held", || {
         nodes[0].json(&["leases"])["leases"][0].is_object()
     });
-    // Kills n3. The output then also contains values that exist only after a failure, for example `last_error`.
+    // Kills n3. The output then also contains values that exist only after a failure, for example
+    // `last_error`.
     nodes[2].kill();
     let [n1, n2, _] = &nodes;
     n1.await_event("member_dead", "n3", 1);
@@ -511,8 +517,8 @@ fn json_is_what_its_document_says() {
         status["missing"][0].is_object()
     });
 
-    // Checks that each key in the document has occurred in the output. This test cannot compare a key that never
-    // occurs. Only optional keys may be missing.
+    // Checks that each key in the document has occurred in the output. This test cannot compare a
+    // key that never occurs. Only optional keys may be missing.
     for (anchor, object) in &compared.objects {
         for (key, alternatives) in object {
             let rare = alternatives.iter().any(|one| one == "absent");

@@ -1,7 +1,7 @@
 //! Clusters whose certificates need no person: a shared secret, issuers, and join tokens.
 //!
-//! Certificates last seconds here. With `NODOSUM_FULL=1`, ten nodes renew certificates of one minute for ten minutes,
-//! and 50 nodes join with one token.
+//! Certificates last seconds here. With `NODOSUM_FULL=1`, ten nodes renew certificates of one
+//! minute for ten minutes, and 50 nodes join with one token.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
@@ -83,8 +83,8 @@ fn bare<'site>(site: &'site Site, name: &str) -> Node<'site> {
     site.node(name)
 }
 
-/// Prepares nodes with fixed addresses and hand-made certificates. The first `issuers` of them are issuers, and all
-/// have the first two nodes as seeds.
+/// Prepares nodes with fixed addresses and hand-made certificates. The first `issuers` of them are
+/// issuers, and all have the first two nodes as seeds.
 fn with_issuers<'site>(
     site: &'site Site,
     count: usize,
@@ -192,7 +192,8 @@ fn refusal(site: &Site, flags: &[&str]) -> String {
 /// The node that requests must leave alone, because it restarts.
 type Resting = Mutex<Option<String>>;
 
-/// Runs `work` while the nodes `n0` to `n<count - 1>` send requests to each other. Fails if one request fails.
+/// Runs `work` while the nodes `n0` to `n<count - 1>` send requests to each other. Fails if one
+/// request fails.
 fn under_load(site: &Site, count: usize, work: impl FnOnce(&Resting)) {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
@@ -565,7 +566,8 @@ fn without_issuers_nothing_stops_and_renewals_catch_up() {
     let doctor = String::from_utf8(nodes[2].client(&["doctor"]).stdout).unwrap();
     assert!(doctor.contains("cannot renew the certificate"), "{doctor}");
 
-    // The issuer cannot verify the last record of its earlier process, and must still sign a newer one.
+    // The issuer cannot verify the last record of its earlier process, and must still sign a newer
+    // one.
     let expires = Identity::from_dir(site.path("n1")).unwrap().not_after();
     eventually("its certificate expires", || SystemTime::now() >= expires);
     fs::remove_dir_all(site.path("n1.state")).unwrap();
@@ -706,7 +708,8 @@ fn dial(address: SocketAddr, own: &Certificate, alpn: &[u8]) -> Raw {
     Raw::dial(address, None, &mut raw_quic::config(Some(own), &[alpn]))
 }
 
-/// Returns how a node closes the connection that `open` makes. Tries again if a busy machine lets it time out.
+/// Returns how a node closes the connection that `open` makes. Tries again if a busy machine lets
+/// it time out.
 fn verdict(open: impl Fn() -> Raw) -> End {
     let timed_out = [End::Silent, End::Code(CloseCode::Overloaded.to_wire())];
     let mut end = End::Silent;
@@ -1011,7 +1014,8 @@ fn a_program_renews_under_an_intermediate_ca_and_keeps_that_in_its_state_directo
     });
 }
 
-/// Returns the certificate of a company's root CA, and an intermediate CA with a P-384 key for the cluster.
+/// Returns the certificate of a company's root CA, and an intermediate CA with a P-384 key for the
+/// cluster.
 fn intermediate_authority() -> (String, CertificateAuthority) {
     use rcgen::{
         BasicConstraints, CertificateParams, CertifiedIssuer, DnType, GeneralSubtree, IsCa,

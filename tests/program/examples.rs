@@ -33,8 +33,8 @@ struct Program {
 }
 
 impl Program {
-    /// Starts the example as the node `node`, and returns it with its address. The node uses a secret, unless the test
-    /// has made a certificate for it.
+    /// Starts the example as the node `node`, and returns it with its address. The node uses a
+    /// secret, unless the test has made a certificate for it.
     fn start(site: &Site, example: &str, node: &str, seed: Option<&str>) -> (Self, String) {
         Self::start_with(site, example, node, seed, &[])
     }
@@ -129,7 +129,8 @@ impl Program {
     }
 }
 
-/// Starts a node in this process, which joins an example and answers the requests to its application.
+/// Starts a node in this process, which joins an example and answers the requests to its
+/// application.
 fn helper(
     site: &Site,
     name: &str,
@@ -251,7 +252,8 @@ fn a_setting_that_was_not_changed_fails_the_program() {
     assert!(first.child.await_exit().success());
 }
 
-/// Starts the example as `n1` and `n2`. The second gets `line` and the end of its input before its seed can answer.
+/// Starts the example as `n1` and `n2`. The second gets `line` and the end of its input before its
+/// seed can answer.
 fn type_before_the_join(site: &Site, example: &str, line: &str) -> [Program; 2] {
     let (first, seed) = Program::start(site, example, "n1", None);
     first.signal(Signal::STOP);
@@ -379,7 +381,8 @@ fn play<'a>(program: &mut Program, lines: impl Iterator<Item = &'a str>) {
         if let Some(input) = line.strip_suffix("← you type this") {
             program.write(input.trim_end());
         } else if line == "^C" {
-            // Tests that a shell runs in the background would ignore SIGINT, and so would their children.
+            // Tests that a shell runs in the background would ignore SIGINT, and so would their
+            // children.
             program.kill();
         } else {
             shown.push(line);

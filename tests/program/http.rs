@@ -135,7 +135,8 @@ fn every_path_answers_and_what_is_wrong_is_refused() {
             .unwrap()
             > 100
     );
-    // A client reads no body after HEAD, whatever the answer is. The cookies are those of other programs.
+    // A client reads no body after HEAD, whatever the answer is. The cookies are those of other
+    // programs.
     let cookies = "a=b; ".repeat(4_000);
     let refused = format!("HEAD / HTTP/1.1\r\nHost: evil.example\r\nCookie: {cookies}\r\n\r\n");
     let refused = say(http, &refused);
@@ -184,8 +185,8 @@ fn slow_clients_hold_nobody_up_and_are_dropped() {
     kit::alone(|| {
         let lab = Lab::new("slow");
         let (nodes, http) = cluster(&lab, 1);
-        // `threads` finds threads by their names, and a thread sets its name only when it first runs.
-        // So the test waits until all threads have their names.
+        // `threads` finds threads by their names, and a thread sets its name only when it first
+        // runs. So the test waits until all threads have their names.
         eventually("every thread of the server runs", || {
             threads("nd-http").len() == 1
         });

@@ -1,4 +1,5 @@
-//! Tests leases on real nodes, and the command `nodosum lock`. `src/lease/tests.rs` and the simulator test the rules.
+//! Tests leases on real nodes, and the command `nodosum lock`. `src/lease/tests.rs` and the
+//! simulator test the rules.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 

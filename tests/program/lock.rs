@@ -905,7 +905,8 @@ fn the_log_has_the_gain_of_a_lease_and_the_reason_for_its_loss() {
     let site = Site::new(crate::PROGRAM, "lock-log");
     let [n1, mut n2, mut n3] = site.three("local");
 
-    // `nodosum lock` would end its job and release the lease before that expires. This client keeps it.
+    // `nodosum lock` would end its job and release the lease before that expires. This client keeps
+    // it.
     let mut stream = UnixStream::connect(site.short_path("n1.sock")).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = json!({ "version": 1, "command": "lock", "name": "job", "timeout_seconds": 60 });

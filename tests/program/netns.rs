@@ -417,7 +417,8 @@ fn a_connection_whose_probe_was_lost_is_replaced_once_and_nobody_notices() {
         return;
     };
     let site = Site::new(crate::PROGRAM, "netns-probe");
-    // Drops the packets with the reserved version of a probe, which follows the UDP header and one byte.
+    // Drops the packets with the reserved version of a probe, which follows the UDP header and one
+    // byte.
     let rules = "add table inet probe; \
          add chain inet probe in { type filter hook input priority 0; }; \
          add rule inet probe in meta l4proto udp @th,72,32 0x0a0a0a0a drop";
@@ -479,7 +480,8 @@ fn calm(nodes: &[Node<'_>], departures: impl Fn(&str, &str) -> usize) {
     }
 }
 
-/// Checks that the first node has logged the loss of contact and its return, and that there is no other warning.
+/// Checks that the first node has logged the loss of contact and its return, and that there is no
+/// other warning.
 fn only_the_first_has_lost_contact(nodes: &[Node<'_>]) {
     nothing_alarming(&nodes[1..]);
     eventually("the return is logged", || {
@@ -638,7 +640,8 @@ fn failed_dials(node: &Node<'_>, first_line: usize, seed: &str) -> Vec<Range<Sys
         .collect()
 }
 
-/// Waits for a dial that takes just its timeout. A busy host can delay either line of the log, but not at every dial.
+/// Waits for a dial that takes just its timeout. A busy host can delay either line of the log, but
+/// not at every dial.
 fn await_punctual_dial(node: &Node<'_>, first_line: usize, seed: &str) {
     eventually("a dial ends at its timeout", || {
         failed_dials(node, first_line, seed).iter().any(|dial| {

@@ -1,5 +1,5 @@
-//! Tests the program as an operator uses it: configuration, reload, new certificates, a file with seeds, the log
-//! filter, `doctor` and `debug bundle`.
+//! Tests the program as an operator uses it: configuration, reload, new certificates, a file with
+//! seeds, the log filter, `doctor` and `debug bundle`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(
@@ -82,7 +82,8 @@ fn a_file_configures_a_node_and_hup_takes_over_what_changed_in_it() {
     assert_eq!(tags_seen(&n2, "n1"), expected);
     assert_eq!(n1.json(&["log", "show"])["configured"], "debug");
 
-    // If the new tags are too large, the old ones stay. The next reload must still apply the change.
+    // If the new tags are too large, the old ones stay. The next reload must still apply the
+    // change.
     let tags = |large: &str| format!("{}large = \"{large}\"\n", changed.replace("\"b\"", "\"c\""));
     fs::write(&file, tags(&"x".repeat(600))).unwrap();
     reloaded(&n1, "reloaded in part");
@@ -141,8 +142,8 @@ fn renew(site: &Site, node: &str, valid_for: &str) {
 fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     let site = Site::new(crate::PROGRAM, "renewal");
     site.certify("n1");
-    // The certificate is valid for 20 s, so both nodes have time to start. Later, the test waits until this certificate
-    // has expired.
+    // The certificate is valid for 20 s, so both nodes have time to start. Later, the test waits
+    // until this certificate has expired.
     renew(&site, "n1", "20s");
     let mut n1 = site.node("n1");
     n1.start();
@@ -411,9 +412,9 @@ fn the_doctor_tells_what_answers_and_what_does_not() {
     eventually("no seed leads anywhere", || {
         level(&examined(), "seeds") == ["fail"]
     });
-    // n2 has two problems. It cannot save its state, because a directory has the name of its temporary file. This
-    // simulates a full disk. It also gets no gossip, because it advertises the address of a socket that nobody reads.
-    // This simulates a closed port.
+    // n2 has two problems. It cannot save its state, because a directory has the name of its
+    // temporary file. This simulates a full disk. It also gets no gossip, because it advertises the
+    // address of a socket that nobody reads. This simulates a closed port.
     site.create_dir("full/roster.tmp");
     let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let silent = nobody.local_addr().unwrap().to_string();
@@ -556,7 +557,8 @@ fn top_prints_one_look_after_the_other_where_there_is_no_terminal() {
     assert!(!text.contains('\u{1b}'), "{text:?}");
 }
 
-/// Reads the terminal's output until it contains `wanted`. The program draws its view again every second.
+/// Reads the terminal's output until it contains `wanted`. The program draws its view again every
+/// second.
 fn shown(terminal: &mut impl Read, seen: &mut String, wanted: &str) {
     eventually(wanted, || {
         let mut piece = [0; 4_096];
@@ -572,7 +574,8 @@ fn top_takes_keys_on_a_terminal_and_gives_it_back_when_it_is_ended() {
     let site = Site::new(crate::PROGRAM, "live");
     let mut n1 = site.node("n1");
     n1.start();
-    // The script prints the terminal's settings before and after the program. It also prints the program's process id.
+    // The script prints the terminal's settings before and after the program. It also prints the
+    // program's process id.
     let script =
         "stty -g; sh -c 'echo $$; exec \"$NODOSUM\" top --admin n1.sock'; echo exit $?; stty -g";
     let terminal = Command::new("script")
@@ -688,8 +691,9 @@ fn connections_share_the_threads_that_the_configuration_says() {
     }
 }
 
-/// Shell functions that replace `ssh`, `scp`, `apt-get` and `systemctl`, and so simulate three hosts. The directory
-/// `at/n1` replaces `/etc/nodosum` on the host `n1`. The service `nodosum` is a normal process.
+/// Shell functions that replace `ssh`, `scp`, `apt-get` and `systemctl`, and so simulate three
+/// hosts. The directory `at/n1` replaces `/etc/nodosum` on the host `n1`. The service `nodosum` is
+/// a normal process.
 pub(crate) const HOSTS: &str = r#"
 scp() {
     local to=${@: -1} host
@@ -766,8 +770,8 @@ fn the_procedures_of_the_manual_work_one_after_the_other() {
     let replace = [begin, "issuers=\n", first, by_hand, third, end].concat();
     let upgrade = typed_under(&manual, "Upgrading")[0];
     let rotate = typed_under(&identities, "Rotating gossip keys")[0];
-    // The next two procedures contain placeholders. A reader of the manual replaces each placeholder with a value from
-    // the output of the previous command.
+    // The next two procedures contain placeholders. A reader of the manual replaces each
+    // placeholder with a value from the output of the previous command.
     let deny = typed_under(&identities, "Locking a node out")[0]
         .replace("-o wide", "-o wide | grep -o '[0-9a-f]\\{64\\}$' > hash")
         .replace("HASH", "$(cat hash)");

@@ -1,7 +1,9 @@
-//! Tests the node's web page in a real browser without a window. The page must work without scripts, refresh itself,
-//! have a filter, cause no errors, and show dangerous texts as plain text. The tests use 0, 3 and 50 peers.
+//! Tests the node's web page in a real browser without a window. The page must work without
+//! scripts, refresh itself, have a filter, cause no errors, and show dangerous texts as plain text.
+//! The tests use 0, 3 and 50 peers.
 //!
-//! This needs Chromium, which `./run test --thorough` installs. Without it, the tests print that they were skipped.
+//! This needs Chromium, which `./run test --thorough` installs. Without it, the tests print that
+//! they were skipped.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
@@ -164,8 +166,8 @@ fn too_wide(browser: &str, page: &str) -> String {
         .to_owned()
 }
 
-/// Starts a proxy in front of the server `to`. Returns the proxy's address, and a counter that shows how often the page
-/// has refreshed itself.
+/// Starts a proxy in front of the server `to`. Returns the proxy's address, and a counter that
+/// shows how often the page has refreshed itself.
 fn counting(to: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
@@ -215,8 +217,8 @@ const HOSTILE: &str =
 /// Cloud providers give their hosts such long names.
 const LONG: &str = "ip-10-0-12-34-eu-central-1-compute-internal";
 
-/// Starts `n1` with an HTTP server, and `peers` other nodes: `n2`, `n3` and so on. `n2` has the tag `tag`. The fourth
-/// node has the name [`LONG`] instead of `n4`.
+/// Starts `n1` with an HTTP server, and `peers` other nodes: `n2`, `n3` and so on. `n2` has the tag
+/// `tag`. The fourth node has the name [`LONG`] instead of `n4`.
 fn cluster(lab: &Lab, peers: usize, tag: (&str, &str)) -> (Vec<Node>, SocketAddr) {
     let first = lab.builder("n1").http("127.0.0.1:0".parse().unwrap());
     let first = first.tag("role", "web").start().unwrap();

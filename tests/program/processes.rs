@@ -447,7 +447,8 @@ fn events_are_followed_without_a_gap_through_restarts_and_readers_may_die() {
         !names.any(|name| name.is_ok_and(|name| name.starts_with("nd-admin-client")))
     });
 
-    // The node rightly warns if its only peer takes more than 2 s to come back from the kill, as on a busy host.
+    // The node rightly warns if its only peer takes more than 2 s to come back from the kill, as on
+    // a busy host.
     let mut alarms = n1.log();
     alarms.retain(|line| line["level"] == "WARN" || line["level"] == "ERROR");
     match &alarms[..] {
@@ -754,7 +755,8 @@ fn a_killed_node_is_dead_within_the_bound_and_comes_back_on_other_ports() {
     }
 }
 
-/// Checks that the log reports the death of `dead` once at INFO, and the loss of its connection at most once.
+/// Checks that the log reports the death of `dead` once at INFO, and the loss of its connection at
+/// most once.
 fn logged_one_death(node: &Node<'_>, dead: &str) {
     let mut lines = node.log();
     lines.retain(|line| line["msg"] == "member dead" && line["node"] == dead);

@@ -1,5 +1,6 @@
-//! Renders the tables of docs/SETTINGS.md, docs/METRICS.md and docs/MONITORING.md from the program and its source, and
-//! compares them with those pages. With `NODOSUM_UPDATE_REFERENCES=1`, the tests rewrite the tables instead.
+//! Renders the tables of docs/SETTINGS.md, docs/METRICS.md and docs/MONITORING.md from the program
+//! and its source, and compares them with those pages. With `NODOSUM_UPDATE_REFERENCES=1`, the
+//! tests rewrite the tables instead.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
@@ -44,7 +45,8 @@ fn the_reference_has_every_setting_and_profile() {
 }
 
 fn setting_row(key: &str, template: &str, help: &str) -> String {
-    // In the template, the comment above a key ends with its environment variable, which is named like its flag.
+    // In the template, the comment above a key ends with its environment variable, which is named
+    // like its flag.
     let (above, _) = template.split_once(&format!("\n#{key} = ")).unwrap();
     let (_, ending) = above.rsplit_once("(NODOSUM_").unwrap();
     let variable = ending.split([',', ')']).next().unwrap();
@@ -99,7 +101,8 @@ fn the_reference_has_every_metric() {
     }
     meshed(&nodes, TIMEOUT);
 
-    // Only a sample shows the labels of a metric. Some have none before a request, or without a lost peer.
+    // Only a sample shows the labels of a metric. Some have none before a request, or without a
+    // lost peer.
     assert!(nodes[0].asks("n2") && nodes[1].asks("n1"));
     nodes[2].kill();
     let status = nodes[0].json(&["status"]);
@@ -144,7 +147,8 @@ fn metric_rows(scrape: &str) -> Result<BTreeMap<String, String>, String> {
     Ok(rows)
 }
 
-/// Returns the names of all metrics, without `_total`. A node serves some only under a condition, such as having voters.
+/// Returns the names of all metrics, without `_total`. A node serves some only under a condition,
+/// such as having voters.
 fn metrics_in_source() -> BTreeSet<&'static str> {
     let source = include_str!("../../src/http/metrics.rs");
     let (code, _) = source.split_once("\nmod tests").unwrap();

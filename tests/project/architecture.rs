@@ -1,6 +1,7 @@
-//! Checks the source code against the rules in docs/internals/ARCHITECTURE.md. For example, a module may import only certain
-//! other modules, and some modules may not use sockets, clocks, threads or locks. Also checks that the document lists
-//! every module, and that the tests which the documents name exist.
+//! Checks the source code against the rules in docs/internals/ARCHITECTURE.md. For example, a
+//! module may import only certain other modules, and some modules may not use sockets, clocks,
+//! threads or locks. Also checks that the document lists every module, and that the tests which the
+//! documents name exist.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,8 +11,8 @@ use std::{
 
 use crate::import_graph::ImportGraph;
 
-/// Each layer with the other layers that it may import. The lowest layer comes first. A layer is a file or a folder
-/// directly under `src/`.
+/// Each layer with the other layers that it may import. The lowest layer comes first. A layer is a
+/// file or a folder directly under `src/`.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("names", &[]),
     ("rng", &[]),
@@ -184,11 +185,12 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Words that must not occur in the pure cores, nor in `src/transport/session`. The pure cores are modules such as
-/// `membership` and `mesh`, which decide what a node does. They use no sockets, clocks, threads or locks, so a test can
-/// repeat a run exactly.
+/// Words that must not occur in the pure cores, nor in `src/transport/session`. The pure cores are
+/// modules such as `membership` and `mesh`, which decide what a node does. They use no sockets,
+/// clocks, threads or locks, so a test can repeat a run exactly.
 ///
-/// A module of std is also named as in a call, such as `thread::`, because an import can hide it in a group.
+/// A module of std is also named as in a call, such as `thread::`, because an import can hide it in
+/// a group.
 const IMPURE: &[&str] = &[
     "std::thread",
     "std::fs",
@@ -214,7 +216,8 @@ const IMPURE: &[&str] = &[
     "rustix",
 ];
 
-/// Further words that must not occur in the pure cores. The order of a hash table differs from run to run.
+/// Further words that must not occur in the pure cores. The order of a hash table differs from run
+/// to run.
 const IMPURE_FOR_CORES: &[&str] = &[
     "Atomic",
     "crossbeam",
@@ -225,7 +228,8 @@ const IMPURE_FOR_CORES: &[&str] = &[
     "HashSet",
 ];
 
-/// Code that runs under locks must not log. That is all of `src/transport/session`, and [`UNDER_LOCKS`].
+/// Code that runs under locks must not log. That is all of `src/transport/session`, and
+/// [`UNDER_LOCKS`].
 const LOGGING: &[&str] = &["log::"];
 
 /// Further files whose code runs under locks, so it must not log either.
@@ -274,8 +278,8 @@ fn live_code(file: &Path) -> String {
     without_tests(&fs::read_to_string(file).expect("readable"))
 }
 
-/// Removes comments, and modules that only tests compile. It relies on rustfmt, which puts the closing brace of a
-/// module at the beginning of a line.
+/// Removes comments, and modules that only tests compile. It relies on rustfmt, which puts the
+/// closing brace of a module at the beginning of a line.
 fn without_tests(text: &str) -> String {
     let mut live = Vec::new();
     let mut is_for_tests = false;
@@ -319,7 +323,8 @@ fn head(path: &str) -> String {
         .collect()
 }
 
-/// Returns the first name of each part of a group such as `{a::b, c::{d, e}}`. `group` begins after the opening brace.
+/// Returns the first name of each part of a group such as `{a::b, c::{d, e}}`. `group` begins after
+/// the opening brace.
 fn group_heads(group: &str) -> Vec<String> {
     let mut depth = 0;
     let mut heads = Vec::new();
@@ -403,7 +408,8 @@ fn our_own_code_reaches_the_internals_through_one_entrance() {
     let sample = "use nodosum::{ca, mesh::Mesh, unversioned::{lease, wire}}; use crate::state;";
     assert_eq!(old_entrances(sample), BTreeSet::from(["mesh".to_owned()]));
 
-    // `tests/released` and `benches/peers` keep the old paths, because they stand for, or build with, earlier releases.
+    // `tests/released` and `benches/peers` keep the old paths, because they stand for, or build
+    // with, earlier releases.
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for folder in [
         "bin",
@@ -462,7 +468,8 @@ fn program_sources() -> BTreeMap<String, String> {
     sources
 }
 
-/// Returns a cycle for each module of `admin` and `serve` that is part of one. It may lead through any other module.
+/// Returns a cycle for each module of `admin` and `serve` that is part of one. It may lead through
+/// any other module.
 fn cycles_in_admin_and_serve(sources: &BTreeMap<String, String>) -> Vec<String> {
     let graph = ImportGraph::new(sources);
     sources
@@ -561,7 +568,8 @@ fn the_pure_cores_know_no_socket_clock_thread_or_lock() {
         }
         let mut code = live_code(&file);
         if layer(&file) == "credentials" {
-            // Certificates have dates, so this core gets the wall clock's time as an argument. It must not read it.
+            // Certificates have dates, so this core gets the wall clock's time as an argument. It
+            // must not read it.
             code = code
                 .replace("SystemTime::now", "Instant::now")
                 .replace("SystemTime", "");

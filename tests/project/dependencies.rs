@@ -172,7 +172,8 @@ fn the_lock_file_of_the_raft_example_has_what_nodosum_needs() {
     assert_lock_file_has_what_nodosum_needs("examples/raft");
 }
 
-/// The package in `dir` has its own lock file. If that file lacks a crate that nodosum needs, `./run` cannot build it.
+/// The package in `dir` has its own lock file. If that file lacks a crate that nodosum needs,
+/// `./run` cannot build it.
 fn assert_lock_file_has_what_nodosum_needs(dir: &str) {
     let path = format!("{}/{dir}/Cargo.lock", env!("CARGO_MANIFEST_DIR"));
     let lock = std::fs::read_to_string(path).unwrap();

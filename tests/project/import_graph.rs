@@ -1,11 +1,13 @@
 //! Finds out which modules of a crate import which, and looks for cycles among them.
 //!
-//! It reads the code as text. A module imports another if it has a path into it that begins with `crate`, `super` or
-//! `self`, or with the name of one of its child modules. `mod child;` alone is no import.
+//! It reads the code as text. A module imports another if it has a path into it that begins with
+//! `crate`, `super` or `self`, or with the name of one of its child modules. `mod child;` alone is
+//! no import.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The modules that each module imports. A module is named by its path from the crate's root, such as `admin::watch`.
+/// The modules that each module imports. A module is named by its path from the crate's root, such
+/// as `admin::watch`.
 pub(crate) struct ImportGraph(BTreeMap<String, BTreeSet<String>>);
 
 impl ImportGraph {
@@ -47,7 +49,8 @@ impl ImportGraph {
     }
 }
 
-/// Returns the innermost module that `path` leads into, if it stands in `module`. `None` if it leaves the crate.
+/// Returns the innermost module that `path` leads into, if it stands in `module`. `None` if it
+/// leaves the crate.
 fn resolve(sources: &BTreeMap<String, String>, module: &str, path: &[&str]) -> Option<String> {
     let mut current = module.to_owned();
     for (index, &segment) in path.iter().enumerate() {
@@ -70,8 +73,8 @@ fn resolve(sources: &BTreeMap<String, String>, module: &str, path: &[&str]) -> O
     Some(current)
 }
 
-/// Returns the paths in a file as they would be written at its top level. An inline module counts as part of its file.
-/// This relies on rustfmt, which indents its content.
+/// Returns the paths in a file as they would be written at its top level. An inline module counts
+/// as part of its file. This relies on rustfmt, which indents its content.
 fn paths_of_file(code: &str) -> Vec<Vec<&str>> {
     let mut found = Vec::new();
     for item in code.split_inclusive("\n}") {

@@ -1,4 +1,5 @@
-//! Each function passes its arguments on to the released function of the same name, so the compiler checks the signature.
+//! Each function passes its arguments on to the released function of the same name, so the compiler
+//! checks the signature.
 
 mod answers {
     use crate::*;

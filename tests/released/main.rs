@@ -1,7 +1,8 @@
-//! The public interface of each release, as a program that uses it. If this stops compiling, so does somebody's program.
+//! The public interface of each release, as a program that uses it. If this stops compiling, so
+//! does somebody's program.
 //!
-//! Never change what is here to make it compile. `calls`, `shapes` and `traits` have version 0.1.0. Each later release
-//! has a file with what it has added.
+//! Never change what is here to make it compile. `calls`, `shapes` and `traits` have version 0.1.0.
+//! Each later release has a file with what it has added.
 
 #![deny(deprecated, unused_must_use)]
 #![allow(dead_code, unused_imports, reason = "compiling it is the check")]

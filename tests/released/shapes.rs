@@ -1,5 +1,5 @@
-//! The fields and variants of the released types. A struct that cannot grow is also built, and an enum that cannot grow
-//! is matched in full.
+//! The fields and variants of the released types. A struct that cannot grow is also built, and an
+//! enum that cannot grow is matched in full.
 
 use crate::*;
 

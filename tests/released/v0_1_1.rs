@@ -1,4 +1,5 @@
-//! What version 0.1.1 has added: paths, calls, fields, variants and traits. A few of them are older.
+//! What version 0.1.1 has added: paths, calls, fields, variants and traits. A few of them are
+//! older.
 
 use nodosum::{
     CaExpiry, CaId, Incomplete, JoinOutcome, NoContact, ReplyFuture, SomeNodes, testing::Cluster,

@@ -31,8 +31,8 @@ fn share_of(seeds: u64) -> u64 {
     }
 }
 
-/// `option` selects the world in `./run bench sim`. A share of the seeds may be too few to tell what never happens, and
-/// the campaign then checks only the invariants.
+/// `option` selects the world in `./run bench sim`. A share of the seeds may be too few to tell
+/// what never happens, and the campaign then checks only the invariants.
 #[track_caller]
 fn assert_campaign_passes<W: World>(world: &W, seeds: u64, option: &str) {
     assert!(

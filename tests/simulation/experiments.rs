@@ -1,4 +1,5 @@
-//! Plays tiny versions of the experiments in docs/internals/GOSSIP-BENCHMARKS.md. They must tend the same way as the full ones.
+//! Plays tiny versions of the experiments in docs/internals/GOSSIP-BENCHMARKS.md. They must tend
+//! the same way as the full ones.
 
 use kit::experiments::{Context, EXPERIMENTS, Findings, Row, promises};
 use serde_json::Value;
@@ -43,8 +44,9 @@ fn a_large_cluster_notices_crashes_in_seconds_and_a_silent_half_in_a_minute() {
     assert!(value(&findings, "crash_known_after") <= 5.0);
     assert_eq!(value(&findings, "crash_mistakes"), 0.0);
 
-    // No host refuses a datagram here, and only few members have a connection on which they notice the silence.
-    // Among so many updates, gossip can miss one of the 200 members, which then waits for the next sync.
+    // No host refuses a datagram here, and only few members have a connection on which they notice
+    // the silence. Among so many updates, gossip can miss one of the 200 members, which then waits
+    // for the next sync.
     assert!(value(&findings, "parted_from_the_first") >= 199.0);
 }
 

@@ -1,4 +1,5 @@
-//! Tests the cores in virtual time, and with generated input. Nothing here waits, so these tests use all CPUs.
+//! Tests the cores in virtual time, and with generated input. Nothing here waits, so these tests
+//! use all CPUs.
 
 mod campaigns;
 mod experiments;

@@ -1,4 +1,5 @@
-//! Tests what random scripts cannot tell about connections: that nobody notices a change, and that a restart heals soon.
+//! Tests what random scripts cannot tell about connections: that nobody notices a change, and that
+//! a restart heals soon.
 
 use kit::{
     sim::{Group, Tally},
@@ -7,7 +8,8 @@ use kit::{
 
 const SEEDS: u64 = 300;
 
-/// Plays the acts. After `end_ms`, each pair must have exactly one connection, and both ends must use it.
+/// Plays the acts. After `end_ms`, each pair must have exactly one connection, and both ends must
+/// use it.
 #[track_caller]
 fn play(seed: u64, nodes: u64, acts: &str, end_ms: u64) -> Tally {
     let text = format!(

@@ -7,7 +7,8 @@ use kit::{
     worlds::transcript::Transcript,
 };
 
-/// Each transcript is played with this many seeds, so that it cannot pass by a lucky order of events.
+/// Each transcript is played with this many seeds, so that it cannot pass by a lucky order of
+/// events.
 const SEEDS: u64 = 12;
 
 #[track_caller]

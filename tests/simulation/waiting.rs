@@ -23,7 +23,8 @@ use nodosum::{
 
 const TIME_SLICE: Duration = Duration::from_millis(3);
 
-/// Calls `test` with an application on host 1, the same one on host 0, and the name of the latter's node.
+/// Calls `test` with an application on host 1, the same one on host 0, and the name of the latter's
+/// node.
 fn with_pair(test: fn(&App, &App, &NodeId)) {
     kernel::run(1, || {
         let nodes = nodes::pair([0, 1], Config::default);
@@ -32,7 +33,8 @@ fn with_pair(test: fn(&App, &App, &NodeId)) {
     });
 }
 
-/// Checks that threads which repeat `round` take hardly longer if each yield gives a time slice away.
+/// Checks that threads which repeat `round` take hardly longer if each yield gives a time slice
+/// away.
 fn assert_no_slower_on_busy_cpus(callers: usize, round: impl Fn() + Sync) {
     let idle = time_rounds(callers, &round);
     threads::occupy_cpus(TIME_SLICE);

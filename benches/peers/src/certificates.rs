@@ -1,7 +1,7 @@
 //! The certificates of all runs, in a temporary directory.
 //!
-//! nodosum has a CA of its own, from which each node gets a certificate. For the other candidates, the server and the
-//! client share one certificate.
+//! nodosum has a CA of its own, from which each node gets a certificate. For the other candidates,
+//! the server and the client share one certificate.
 
 use std::{
     env, fs,

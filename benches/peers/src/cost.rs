@@ -1,14 +1,16 @@
-//! Compares what a blocking request costs with nodosum and with quiche alone: `./run bench cost`. quiche is the QUIC
-//! library that nodosum uses.
+//! Compares what a blocking request costs with nodosum and with quiche alone: `./run bench cost`.
+//! quiche is the QUIC library that nodosum uses.
 //!
-//! This program counts instructions and system calls, because other work on the machine does not change these counts.
-//! So it notices a small increase that a measurement of time would not show. The start and the end of a process also
-//! need instructions, but do not belong to the cost of a request. So the program compares a long run with a short run.
-//! It divides the difference between the two counts by the difference between the two numbers of requests.
+//! This program counts instructions and system calls, because other work on the machine does not
+//! change these counts. So it notices a small increase that a measurement of time would not show.
+//! The start and the end of a process also need instructions, but do not belong to the cost of a
+//! request. So the program compares a long run with a short run. It divides the difference between
+//! the two counts by the difference between the two numbers of requests.
 //!
-//! The program also measures how long a peer's requests wait while a node sends its own requests in a loop. The thread
-//! with the loop reads the node's socket only while it waits for a reply. After each reply, nobody reads the socket
-//! until the thread has sent its next request. This delays the peer's requests.
+//! The program also measures how long a peer's requests wait while a node sends its own requests in
+//! a loop. The thread with the loop reads the node's socket only while it waits for a reply. After
+//! each reply, nobody reads the socket until the thread has sent its next request. This delays the
+//! peer's requests.
 
 use std::{
     env, fs,
@@ -42,7 +44,8 @@ const MAX_SYSTEM_CALLS: Counts = Counts {
     client: 2.3,
 };
 
-/// A node that sends its own requests in a loop must answer 99 % of its peer's requests within this time.
+/// A node that sends its own requests in a loop must answer 99 % of its peer's requests within this
+/// time.
 const MAX_WAIT: Duration = Duration::from_millis(3);
 
 /// The long run must have at least this many requests more than the short one.

@@ -1,15 +1,17 @@
-//! Compares nodosum with other ways to send data between processes, the *candidates*. docs/internals/BENCHMARKS.md describes the
-//! workloads and the settings of each candidate.
+//! Compares nodosum with other ways to send data between processes, the *candidates*.
+//! docs/internals/BENCHMARKS.md describes the workloads and the settings of each candidate.
 //!
-//! - [`loopback`] is `./run bench peers`, and [`cost`] counts the instructions and system calls of its requests.
+//! - [`loopback`] is `./run bench peers`, and [`cost`] counts the instructions and system calls of
+//!   its requests.
 //! - [`load`] is `./run bench load`, which offers a service more requests than it can answer.
 //! - [`paths`] is `./run bench paths`, between two network namespaces.
 //! - [`raft`] is `./run bench raft`, a replicated store in four network namespaces.
-//! - [`regressions`] is `./run bench regressions`, which plays some of each beside an earlier commit.
+//! - [`regressions`] is `./run bench regressions`, which plays some of each beside an earlier
+//!   commit.
 //! - [`scale`] is `./run bench scale`, which sets `nodosum bench` beside bare quiche.
 //!
-//! For each run, this program starts itself again: as each server and as the client of one candidate. Only `scale` has
-//! both ends in one process. The candidates take turns ([`rounds`]).
+//! For each run, this program starts itself again: as each server and as the client of one
+//! candidate. Only `scale` has both ends in one process. The candidates take turns ([`rounds`]).
 
 mod certificates;
 mod cost;

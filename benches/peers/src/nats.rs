@@ -1,4 +1,5 @@
-//! Starts the broker `nats-server`, and speaks the text protocol of core NATS to it, with mutual TLS.
+//! Starts the broker `nats-server`, and speaks the text protocol of core NATS to it, with mutual
+//! TLS.
 
 use std::{
     fs,
@@ -76,7 +77,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects to the broker, and subscribes to `subject`, which the name of a queue group may follow.
+    /// Connects to the broker, and subscribes to `subject`, which the name of a queue group may
+    /// follow.
     pub(crate) fn open(dir: &Path, subject: &str, read_timeout: Option<Duration>) -> Result<Self> {
         let tcp = TcpStream::connect(fs::read_to_string(dir.join(ADDRESS_FILE))?)?;
         tcp.set_nodelay(true)?;
@@ -102,7 +104,8 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Queues a message. `route` is its subject, followed by the subject for the reply if it is a request.
+    /// Queues a message. `route` is its subject, followed by the subject for the reply if it is a
+    /// request.
     pub(crate) fn publish(&mut self, route: &str, payload: &[u8]) -> io::Result<()> {
         write!(self.unsent, "PUB {route} {}\r\n", payload.len())?;
         self.unsent.extend_from_slice(payload);
@@ -140,7 +143,8 @@ impl Connection {
         Ok(self.line.trim_end())
     }
 
-    /// Reads the next message into `payload`. If it is a request, returns the subject for the reply.
+    /// Reads the next message into `payload`. If it is a request, returns the subject for the
+    /// reply.
     pub(crate) fn receive(&mut self) -> io::Result<Option<String>> {
         while !self.read_line()?.starts_with("MSG ") {}
 

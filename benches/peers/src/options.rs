@@ -91,7 +91,8 @@ pub(crate) struct Options {
     pub(crate) duration: Duration,
     pub(crate) format: Format,
     pub(crate) svg: Option<PathBuf>,
-    /// This program, built with the library of an earlier commit. `./run` puts its path in the place of that commit.
+    /// This program, built with the library of an earlier commit. `./run` puts its path in the
+    /// place of that commit.
     pub(crate) against: Option<PathBuf>,
 }
 

@@ -1,7 +1,7 @@
 //! The result of a run, and how the client passes it to its parent process.
 //!
-//! The client prints a line `KEY VALUE` for each figure, a line `note TEXT` for each note, and then `end`. A process
-//! that fails prints `error TEXT` instead.
+//! The client prints a line `KEY VALUE` for each figure, a line `note TEXT` for each note, and then
+//! `end`. A process that fails prints `error TEXT` instead.
 
 use std::process::ExitCode;
 

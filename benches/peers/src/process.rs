@@ -10,8 +10,8 @@ use std::{
 
 use crate::{Result, outcome::Outcome};
 
-/// How long a run may take in addition to its warm-up and measurement. Before the warm-up, a run may have to
-/// create many certificates and open a thousand connections.
+/// How long a run may take in addition to its warm-up and measurement. Before the warm-up, a run
+/// may have to create many certificates and open a thousand connections.
 pub(crate) const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The first argument of a server and of a client.

@@ -1,5 +1,5 @@
-//! Shows on standard error how far a benchmark is. A terminal gets one line that changes, and a log gets a line for
-//! each workload.
+//! Shows on standard error how far a benchmark is. A terminal gets one line that changes, and a log
+//! gets a line for each workload.
 
 use std::{
     io::{self, IsTerminal as _, Write as _},

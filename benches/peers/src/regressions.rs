@@ -1,5 +1,5 @@
-//! Plays the main workloads of the other benchmarks on the checkout and on an earlier commit, and fails if the checkout
-//! is slower: `./run bench regressions`.
+//! Plays the main workloads of the other benchmarks on the checkout and on an earlier commit, and
+//! fails if the checkout is slower: `./run bench regressions`.
 
 use std::{process::ExitCode, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Lets candidates take turns. Each has one run in a *round*, so a slow change on the machine affects all of them.
+//! Lets candidates take turns. Each has one run in a *round*, so a slow change on the machine
+//! affects all of them.
 
 use std::{
     env,
@@ -16,7 +17,8 @@ use crate::{
     progress::Progress,
 };
 
-/// The names of this library as a candidate: that of the checkout, and that of the commit in `--against`.
+/// The names of this library as a candidate: that of the checkout, and that of the commit in
+/// `--against`.
 pub(crate) const NODOSUM: &str = "nodosum";
 pub(crate) const EARLIER: &str = "earlier";
 
@@ -37,7 +39,8 @@ pub(crate) struct Rounds<'a> {
 }
 
 impl<'a> Rounds<'a> {
-    /// `runs_per_round` is the sum of [`Options::runs_per_round`] over all calls of [`play`](Self::play).
+    /// `runs_per_round` is the sum of [`Options::runs_per_round`] over all calls of
+    /// [`play`](Self::play).
     pub(crate) fn new(options: &'a Options, runs_per_round: usize) -> Result<Self> {
         Ok(Self {
             options,
@@ -46,10 +49,11 @@ impl<'a> Rounds<'a> {
         })
     }
 
-    /// Plays all rounds of one workload. With `--against`, the earlier commit takes part beside nodosum.
+    /// Plays all rounds of one workload. With `--against`, the earlier commit takes part beside
+    /// nodosum.
     ///
-    /// The inner error of `start` says why a candidate has failed. The outer one means that this machine cannot play
-    /// the workload, so that further runs are useless.
+    /// The inner error of `start` says why a candidate has failed. The outer one means that this
+    /// machine cannot play the workload, so that further runs are useless.
     pub(crate) fn play<C: Choice>(
         &mut self,
         workload: &str,
@@ -78,7 +82,8 @@ impl<'a> Rounds<'a> {
                 })?;
                 record(&mut entrant.runs, outcome);
             }
-            // Otherwise, a machine that is slowing down would favour the first candidate in every round.
+            // Otherwise, a machine that is slowing down would favour the first candidate in every
+            // round.
             order.reverse();
         }
 

@@ -26,7 +26,8 @@ const RECEIVE_BUFFERS: usize = 4;
 /// How a thread waits for a socket.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wait {
-    /// How long the thread tries again before it sleeps in `poll`. `None` means that the socket itself blocks.
+    /// How long the thread tries again before it sleeps in `poll`. `None` means that the socket
+    /// itself blocks.
     pub(crate) spin: Option<Duration>,
     pub(crate) timeout: Duration,
 }

@@ -28,7 +28,8 @@ pub(crate) fn on_own_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) ->
     thread::scope(|scope| scope.spawn(work).join()).map_err(|_| PANICKED)?
 }
 
-/// Calls `work` with each number below `count`, on up to [`DIALS_AT_ONCE`] threads. The results are in no useful order.
+/// Calls `work` with each number below `count`, on up to [`DIALS_AT_ONCE`] threads. The results are
+/// in no useful order.
 pub(crate) fn in_parallel<T: Send>(
     count: usize,
     work: impl Fn(usize) -> Result<T> + Sync,

@@ -1,5 +1,5 @@
-//! The TLS settings of all candidates that use rustls: TLS 1.3, AES-128-GCM, X25519, no resumption. The client and the
-//! server check each other's certificate.
+//! The TLS settings of all candidates that use rustls: TLS 1.3, AES-128-GCM, X25519, no resumption.
+//! The client and the server check each other's certificate.
 
 use std::{path::Path, sync::Arc};
 

@@ -1,8 +1,8 @@
 //! Measures how long a change takes to reach every node of a large cluster.
 //!
-//! The writer runs in this process. The others run in child processes, the *hosts*, because one process may not have
-//! enough file descriptors. This process writes a value to each host's standard input, and the host answers with a line
-//! when all its nodes see that value.
+//! The writer runs in this process. The others run in child processes, the *hosts*, because one
+//! process may not have enough file descriptors. This process writes a value to each host's
+//! standard input, and the host answers with a line when all its nodes see that value.
 
 use std::{
     env,
@@ -127,7 +127,8 @@ pub(crate) fn host(words: &[String]) -> Outcome<()> {
     let authority =
         CertificateAuthority::from_pem(&env::var("CA_CERTIFICATE")?, &env::var("CA_KEY")?)?;
 
-    // All start at once, so that many joins share a sync. One after the other, each join would be gossiped by all.
+    // All start at once, so that many joins share a sync. One after the other, each join would be
+    // gossiped by all.
     let mut nodes: Vec<Node> = Vec::new();
     for number in (1 + index..count).step_by(HOSTS) {
         let seed = Some(seed.clone());

@@ -172,7 +172,8 @@ fn print_ratio(ours: Times, theirs: Times) {
     println!("nodosum / chitchat: {ratio:.4}");
 }
 
-/// Returns the entries of one owner. The values are random letters, because chitchat stores text and compresses it.
+/// Returns the entries of one owner. The values are random letters, because chitchat stores text
+/// and compresses it.
 fn entries(owner: usize) -> Vec<(String, String)> {
     let mut rng = Rng::new(owner as u64);
     let mut entries = Vec::new();

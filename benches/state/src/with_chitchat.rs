@@ -43,7 +43,8 @@ async fn start(
     Ok(spawn_chitchat(config, entries, &UdpTransport).await?)
 }
 
-/// Starts `count` nodes, spread over one gossip interval, of which the first `owners` have 1 MB of state.
+/// Starts `count` nodes, spread over one gossip interval, of which the first `owners` have 1 MB of
+/// state.
 async fn cluster(count: usize, owners: usize) -> Outcome<Vec<ChitchatHandle>> {
     let mut nodes: Vec<ChitchatHandle> = Vec::new();
     for number in 0..count {

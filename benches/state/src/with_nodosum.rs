@@ -29,7 +29,8 @@ pub(crate) fn await_value(state: &State, node: &NodeId, key: &str, value: &str) 
     Ok(())
 }
 
-/// Starts `count` nodes, of which the first `owners` have 1 MB of state, and waits until all have everything.
+/// Starts `count` nodes, of which the first `owners` have 1 MB of state, and waits until all have
+/// everything.
 fn cluster(authority: &CertificateAuthority, count: usize, owners: usize) -> Outcome<Vec<Node>> {
     let mut nodes: Vec<Node> = Vec::new();
     for number in 0..count {

@@ -1,7 +1,9 @@
-//! `nodosum answer` runs a command for each request and query of one name, and replies with its output.
+//! `nodosum answer` runs a command for each request and query of one name, and replies with its
+//! output.
 //!
-//! Requests wait for their turn in the node, which protects them from overload. Queries wait here, and so does a request
-//! whose place is still taken. A call whose sender gives up meanwhile is never run.
+//! Requests wait for their turn in the node, which protects them from overload. Queries wait here,
+//! and so does a request whose place is still taken. A call whose sender gives up meanwhile is
+//! never run.
 //!
 //! A run that has begun goes on without its sender, because half a deployment is
 //! worse than one that nobody waits for.
@@ -138,7 +140,8 @@ impl Answerer<'_> {
     }
 }
 
-/// Where the reply to a call goes. An id means something only on the connection that has brought it.
+/// Where the reply to a call goes. An id means something only on the connection that has brought
+/// it.
 struct Caller {
     connection: Connection,
     id: u64,

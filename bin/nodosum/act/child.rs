@@ -1,10 +1,12 @@
 //! Runs a program once, within limits of time and output.
 //!
-//! The program gets a process group of its own, so that a limit ends its children too. Input and output flow at the same
-//! time and never block, so a program may ignore its input, or write before it reads.
+//! The program gets a process group of its own, so that a limit ends its children too. Input and
+//! output flow at the same time and never block, so a program may ignore its input, or write before
+//! it reads.
 //!
-//! A run is over when the program exits. What it leaves running in the background stays, because starting a server is
-//! a usual job for a script. So the end of the output is not awaited: such a server may keep the pipe open for ever.
+//! A run is over when the program exits. What it leaves running in the background stays, because
+//! starting a server is a usual job for a script. So the end of the output is not awaited: such a
+//! server may keep the pipe open for ever.
 
 use std::{
     env,
@@ -34,15 +36,16 @@ use rustix::{
 use super::environment::{command_without_secrets, pass_socket_on};
 use crate::print::{Deadline, Exit, Failure, bytes, clean, duration};
 
-/// How long the processes of a run have between SIGTERM and SIGKILL, and how often to look whether they have exited.
+/// How long the processes of a run have between SIGTERM and SIGKILL, and how often to look whether
+/// they have exited.
 pub(super) const KILL_AFTER: Duration = Duration::from_secs(2);
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How much of the end of standard error is kept. The reason for a failure usually comes last.
 const MAX_STDERR_BYTES: usize = 4 * 1024;
 
-/// The most that is read from a pipe before the limits are checked again. A pipe holds no more than this, so one round
-/// after the exit of the program gets all its output.
+/// The most that is read from a pipe before the limits are checked again. A pipe holds no more than
+/// this, so one round after the exit of the program gets all its output.
 const MAX_READ_BYTES: u64 = 1 << 20;
 
 /// What is the same for all runs.
@@ -51,7 +54,8 @@ pub(super) struct Program {
     pub(super) words: Vec<OsString>,
     pub(super) timeout: Duration,
     pub(super) output: Output,
-    /// The socket that the user has named. The program's own calls of `nodosum` then reach the same node.
+    /// The socket that the user has named. The program's own calls of `nodosum` then reach the same
+    /// node.
     pub(super) admin: Option<PathBuf>,
 }
 
@@ -183,7 +187,8 @@ impl Flag {
 }
 
 impl Program {
-    /// Fails if the program is not there. Otherwise a typing error would show only when a peer asks, perhaps days later.
+    /// Fails if the program is not there. Otherwise a typing error would show only when a peer
+    /// asks, perhaps days later.
     pub(super) fn check(&self) -> Result<(), Failure> {
         let Some(name) = self.words.first() else {
             return Ok(());
@@ -241,8 +246,8 @@ impl Program {
     }
 
     fn spawn(&self, job: &Job) -> io::Result<Child> {
-        /// Some systems cannot create a pipe that is closed on `exec` in one step. A program that starts at that moment
-        /// would inherit the input of another, which then would never end.
+        /// Some systems cannot create a pipe that is closed on `exec` in one step. A program that
+        /// starts at that moment would inherit the input of another, which then would never end.
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
         let mut command = command_without_secrets(&self.words[0]);
@@ -334,8 +339,9 @@ fn check_executable(path: &Path) -> io::Result<()> {
     Ok(access(path, Access::EXEC_OK)?)
 }
 
-/// Sends SIGTERM to a process group, and SIGKILL to what is left of it after [`KILL_AFTER`]. The system does not reuse
-/// the id of a group that has a member, and no signal follows once the group is empty.
+/// Sends SIGTERM to a process group, and SIGKILL to what is left of it after [`KILL_AFTER`]. The
+/// system does not reuse the id of a group that has a member, and no signal follows once the group
+/// is empty.
 fn terminate(group: Pid) {
     let deadline = Deadline::after(KILL_AFTER);
     let mut found = kill_process_group(group, Signal::TERM);
@@ -349,7 +355,8 @@ fn terminate(group: Pid) {
     }
 }
 
-/// This process's ends of the standard streams of a program. Each is `None` if it is no pipe, or has ended.
+/// This process's ends of the standard streams of a program. Each is `None` if it is no pipe, or
+/// has ended.
 struct Pipes<'a> {
     stdin: Option<File>,
     unwritten: &'a [u8],

@@ -1,4 +1,5 @@
-//! Gives the main thread one thing at a time: what the node says, a run that has finished, or the order to stop.
+//! Gives the main thread one thing at a time: what the node says, a run that has finished, or the
+//! order to stop.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -142,7 +143,8 @@ impl<T> EventLoop<T> {
         }
     }
 
-    /// Waits for the next event, at most for `timeout`. Returns `None` when the process should exit.
+    /// Waits for the next event, at most for `timeout`. Returns `None` when the process should
+    /// exit.
     pub(super) fn next(&mut self, timeout: Option<Duration>) -> Result<Option<Event<T>>, Failure> {
         if self.phase == Phase::Finishing {
             self.updates = never();
@@ -172,7 +174,8 @@ impl<T> EventLoop<T> {
         Ok(Some(event))
     }
 
-    /// Like [`next`](Self::next), for a command that prints. Also returns `None` when nobody reads its output.
+    /// Like [`next`](Self::next), for a command that prints. Also returns `None` when nobody reads
+    /// its output.
     pub(super) fn next_while_read(
         &mut self,
         timeout: Option<Duration>,

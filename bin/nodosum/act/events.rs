@@ -1,8 +1,11 @@
-//! `nodosum events -- COMMAND` runs a command for each user event that arrives while it is connected.
+//! `nodosum events -- COMMAND` runs a command for each user event that arrives while it is
+//! connected.
 //!
-//! Events wait here for their turn, not in the node. So only those that have passed the filters take up room.
+//! Events wait here for their turn, not in the node. So only those that have passed the filters
+//! take up room.
 //!
-//! Changes of the members run nothing here. An event can be missed, so `nodosum watch` is the tool for those.
+//! Changes of the members run nothing here. An event can be missed, so `nodosum watch` is the tool
+//! for those.
 
 use std::{collections::VecDeque, mem};
 
@@ -21,7 +24,8 @@ use crate::{
     print::{Exit, Failure, note, plural},
 };
 
-/// The most events that wait for a slow command, which is the largest burst that a node sends. Further ones are dropped.
+/// The most events that wait for a slow command, which is the largest burst that a node sends.
+/// Further ones are dropped.
 const MAX_WAITING: usize = 1_024;
 
 pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {

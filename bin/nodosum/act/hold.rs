@@ -1,7 +1,8 @@
 //! `nodosum state hold` publishes an entry for as long as a health check passes.
 //!
-//! After each check, it tells the node whether the entry stands. The node deletes the entry if it hears nothing for
-//! longer than a check can take. So the entry also vanishes if this process is killed or hangs.
+//! After each check, it tells the node whether the entry stands. The node deletes the entry if it
+//! hears nothing for longer than a check can take. So the entry also vanishes if this process is
+//! killed or hangs.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Keeps one request open at the node. Whenever the connection ends, the thread `nd-link` connects again and repeats the
-//! request. It gives up only if the node calls the request itself wrong, because that would not change.
+//! Keeps one request open at the node. Whenever the connection ends, the thread `nd-link` connects
+//! again and repeats the request. It gives up only if the node calls the request itself wrong,
+//! because that would not change.
 
 use std::{
     convert::Infallible, io, io::Write as _, mem, net::Shutdown, os::unix::net::UnixStream,
@@ -18,11 +19,13 @@ use crate::{
     print::{Exit, Failure, cannot, note},
 };
 
-/// The pause before the next attempt doubles between these two. An attempt costs the node nothing while it is down.
+/// The pause before the next attempt doubles between these two. An attempt costs the node nothing
+/// while it is down.
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
-/// How many replies the thread reads ahead of the main thread. Each can have 16 MiB. Further ones wait in the node.
+/// How many replies the thread reads ahead of the main thread. Each can have 16 MiB. Further ones
+/// wait in the node.
 const READ_AHEAD: usize = 4;
 
 pub(super) enum Update {
@@ -30,7 +33,8 @@ pub(super) enum Update {
     Connected(Connection),
     /// A reply, with the payload that belongs to it.
     Reply(Box<Reply>, Vec<u8>),
-    /// There is no connection, for now. This comes once for each outage, because nobody may be reading.
+    /// There is no connection, for now. This comes once for each outage, because nobody may be
+    /// reading.
     Disconnected,
     /// Nothing more comes after [`Handle::close`].
     Ended,
@@ -62,7 +66,8 @@ impl Connection {
     }
 }
 
-/// The present state of the link. The updates lag behind it while the main thread does not read them.
+/// The present state of the link. The updates lag behind it while the main thread does not read
+/// them.
 #[derive(Clone, Default)]
 pub(super) struct Handle(Arc<Mutex<State>>);
 
@@ -75,7 +80,8 @@ enum State {
 }
 
 impl Handle {
-    /// Keeps the link from connecting again. Returns the connection that it has now, whose replies still arrive.
+    /// Keeps the link from connecting again. Returns the connection that it has now, whose replies
+    /// still arrive.
     pub(super) fn close(&self) -> Option<Connection> {
         match mem::replace(&mut *self.0.lock(), State::Closed) {
             State::Connected(connection) => Some(connection),
@@ -191,7 +197,8 @@ impl Link {
         }
     }
 
-    /// Returns the payload that hands the last view to the node. If that is too large, the watch begins like a new one.
+    /// Returns the payload that hands the last view to the node. If that is too large, the watch
+    /// begins like a new one.
     fn last_entries(&mut self) -> Vec<u8> {
         let Some(replica) = &mut self.entries else {
             return Vec::new();

@@ -1,14 +1,15 @@
-//! The commands that act on what happens in the cluster. Each is a client of the admin socket, so the node itself runs
-//! no programs, and a program has the rights of whoever started the client.
+//! The commands that act on what happens in the cluster. Each is a client of the admin socket, so
+//! the node itself runs no programs, and a program has the rights of whoever started the client.
 //!
-//! [`watch`], [`answer`], [`receive`], [`events`] and [`hold`] are each one loop around [`event_loop`]. That module
-//! merges three sources, which have threads of their own:
+//! [`watch`], [`answer`], [`receive`], [`events`] and [`hold`] are each one loop around
+//! [`event_loop`]. That module merges three sources, which have threads of their own:
 //!
 //! - [`link`] stays connected to the node, also across its restarts.
 //! - [`child`] runs a program within limits.
 //! - [`stop`] handles the signals that end this process.
 //!
-//! Text from peers reaches a program only on standard input, and names also as values of environment variables.
+//! Text from peers reaches a program only on standard input, and names also as values of
+//! environment variables.
 
 mod answer;
 mod child;

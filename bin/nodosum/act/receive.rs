@@ -1,6 +1,7 @@
 //! `nodosum receive` prints the messages of an application, or runs a command for each.
 //!
-//! It reads the next message only when it has room for it. The others wait in the node's inbox, and then at their senders.
+//! It reads the next message only when it has room for it. The others wait in the node's inbox, and
+//! then at their senders.
 
 use nodosum::{
     NodeId,
@@ -166,7 +167,8 @@ pub(super) fn start(events: &mut EventLoop<Origin>, origin: Origin, input: Vec<u
     events.start(origin, job);
 }
 
-/// A failed run is not repeated: it may have done half of its work, and it would hold up all later ones.
+/// A failed run is not repeated: it may have done half of its work, and it would hold up all later
+/// ones.
 pub(super) fn warn_if_failed(origin: &Origin, outcome: &Outcome) {
     if let Err(error) = &outcome.result {
         note(&format!("warning: {origin}: {error}"));

@@ -2,8 +2,8 @@
 //!
 //! 1. The main thread takes no new work, and finishes what it has.
 //! 2. After the stop timeout, or at a second signal, the programs that still run are terminated.
-//! 3. If the process is still there after that, it exits at once. Its main thread may be writing to a pipe that nobody
-//!    reads.
+//! 3. If the process is still there after that, it exits at once. Its main thread may be writing to
+//!    a pipe that nobody reads.
 
 use std::{io, os::unix::net::UnixStream, sync::Arc, thread, time::Duration};
 
@@ -32,7 +32,8 @@ pub(super) enum Step {
     Overdue,
 }
 
-/// Starts the thread that handles signals. It reports the first two steps, and raises `abort` at the second.
+/// Starts the thread that handles signals. It reports the first two steps, and raises `abort` at
+/// the second.
 pub(super) fn catch_signals(timeout: Duration, abort: Arc<Flag>) -> io::Result<Receiver<Step>> {
     let mut signals = vec![SIGTERM, SIGINT];
     // A handler would undo `nohup`.

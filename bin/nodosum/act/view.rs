@@ -120,8 +120,8 @@ impl<'a> View<'a> {
 
     /// Notes that the node is out of reach. Returns true if that changes the view.
     ///
-    /// The last members and entries are still the best guess, and an empty view would take a whole service down. But a
-    /// lease expires, and acting on a former holder does harm.
+    /// The last members and entries are still the best guess, and an empty view would take a whole
+    /// service down. But a lease expires, and acting on a former holder does harm.
     pub(super) fn disconnect(&mut self) -> bool {
         match self {
             Self::Members { .. } => false,
@@ -144,7 +144,8 @@ impl<'a> View<'a> {
 }
 
 fn passes(filters: &Watch, member: &WatchedMember) -> bool {
-    // The last view stays in use while the local node restarts, so that node does not drop out of it.
+    // The last view stays in use while the local node restarts, so that node does not drop out of
+    // it.
     if member.stopping && !member.is_self && !filters.status.contains(&MemberStatus::Left) {
         return false;
     }

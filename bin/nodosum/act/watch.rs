@@ -1,7 +1,8 @@
 //! `nodosum watch` runs a command with the present view, at the start and after each change.
 //!
-//! The command gets states, not events. A change only makes a run due, and the run gets the view of the moment at which
-//! it starts. So changes merge, none can be missed, and the last run has always seen the present.
+//! The command gets states, not events. A change only makes a run due, and the run gets the view of
+//! the moment at which it starts. So changes merge, none can be missed, and the last run has always
+//! seen the present.
 
 use std::time::Duration;
 
@@ -152,7 +153,8 @@ impl Watcher<'_> {
             return Ok(());
         };
 
-        // The changes may have cancelled each other. A new view need not wait for the backoff: it may be the remedy.
+        // The changes may have cancelled each other. A new view need not wait for the backoff: it
+        // may be the remedy.
         let is_retry = self.retry.is_some_and(Deadline::is_over);
         if self.last_input.as_ref() == Some(&input) && !is_retry {
             return Ok(());

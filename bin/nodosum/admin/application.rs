@@ -1,4 +1,5 @@
-//! Makes a client an application of the node: the node's side of `nodosum answer` and `nodosum receive`.
+//! Makes a client an application of the node: the node's side of `nodosum answer` and
+//! `nodosum receive`.
 //!
 //! ```text
 //! inbox ── handler ──▶ channel ── nd-admin-app ──▶ socket ──▶ client
@@ -6,11 +7,13 @@
 //!          sender ◀── reply ── Open ◀── nd-admin-client ◀── socket
 //! ```
 //!
-//! One thread writes to the client, and another reads its replies. Only these two ever wait for the client, and they
-//! wait as long as it takes. A message keeps its room in the inbox until it is written, and a request its place
-//! until it is answered. So a slow client fills its own inbox, and that makes its senders wait.
+//! One thread writes to the client, and another reads its replies. Only these two ever wait for the
+//! client, and they wait as long as it takes. A message keeps its room in the inbox until it is
+//! written, and a request its place until it is answered. So a slow client fills its own inbox, and
+//! that makes its senders wait.
 //!
-//! Unregistering closes the sources of the writer. The writer delivers what is left in them, and then says why it ends.
+//! Unregistering closes the sources of the writer. The writer delivers what is left in them, and
+//! then says why it ends.
 
 use std::{
     collections::BTreeMap,
@@ -38,16 +41,19 @@ use super::{
 };
 use crate::print::{Deadline, Failure, cannot, clock::now};
 
-/// How long a client waits for a name or a key that is taken. Its predecessor may have exited a moment ago.
+/// How long a client waits for a name or a key that is taken. Its predecessor may have exited a
+/// moment ago.
 pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The most queries that wait to be written, and the most that wait for a reply. The node refuses further ones. No
-/// sender waits for room as it does with a request, because a query is for many nodes.
+/// The most queries that wait to be written, and the most that wait for a reply. The node refuses
+/// further ones. No sender waits for room as it does with a request, because a query is for many
+/// nodes.
 const MAX_QUERIES: usize = 256;
 const TOO_MANY_QUERIES: &str = "busy: too many queries are waiting";
 
-/// The most messages whose confirmation the node waits for, which is far more than a socket holds. It forgets older ones.
+/// The most messages whose confirmation the node waits for, which is far more than a socket holds.
+/// It forgets older ones.
 const MAX_UNCONFIRMED: usize = 65_536;
 
 /// How often the writer looks for calls whose senders have stopped waiting.
@@ -102,14 +108,16 @@ impl Registered {
     fn unregister(&mut self) {
         self.queries = None;
         match &self.app {
-            // A stopping node confirms the messages that the writer still takes. It sees that only while the `App` exists.
+            // A stopping node confirms the messages that the writer still takes. It sees that only
+            // while the `App` exists.
             Some(app) if self.accepts_messages => app.close(),
             _ => self.app = None,
         }
     }
 }
 
-/// What arrives for the client. A source is `never()` if the client does not accept that traffic, or if it has ended.
+/// What arrives for the client. A source is `never()` if the client does not accept that traffic,
+/// or if it has ended.
 struct Sources {
     requests: Receiver<(Request, Responder)>,
     queries: Receiver<(Query, QueryResponder)>,
@@ -242,7 +250,8 @@ struct Session<'a> {
     open: Mutex<BTreeMap<u64, Open>>,
     /// The placeholders of the messages that the client has yet to confirm, by their ids.
     unconfirmed: Mutex<BTreeMap<u64, Message>>,
-    /// What the writer says when its sources have ended. If the reader has not set it, the node has stopped.
+    /// What the writer says when its sources have ended. If the reader has not set it, the node has
+    /// stopped.
     last_line: OnceLock<Reply>,
 }
 
@@ -446,7 +455,8 @@ impl Writer<'_> {
         self.last_id
     }
 
-    /// Frees the room of calls that nobody waits for. Otherwise a client that skips replies would fill its inbox.
+    /// Frees the room of calls that nobody waits for. Otherwise a client that skips replies would
+    /// fill its inbox.
     fn cancel_given_up(&mut self) -> io::Result<()> {
         let mut open = self.session.open.lock();
         let ids: Vec<u64> = open

@@ -1,4 +1,5 @@
-//! The client side of the admin socket. Commands use this module to send a request to a running node.
+//! The client side of the admin socket. Commands use this module to send a request to a running
+//! node.
 
 use std::{
     io::{self, BufReader, ErrorKind, Write as _},
@@ -24,7 +25,8 @@ use crate::{
     serve::settings::InUse,
 };
 
-/// The default time limit for a running node to answer a command. Commands that wait for other nodes have their own.
+/// The default time limit for a running node to answer a command. Commands that wait for other
+/// nodes have their own.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client waits this much longer than the command's timeout, so that the node's own timeout
@@ -48,8 +50,9 @@ pub(crate) enum More {
 impl Client {
     /// Connects to the node and sends `command` with `payload`.
     ///
-    /// The node waits at most `timeout` for other nodes. The client waits at most `timeout` plus `TIMEOUT_MARGIN` for each
-    /// reply. With `--follow`, the client has no time limit, because the next reply can take days.
+    /// The node waits at most `timeout` for other nodes. The client waits at most `timeout` plus
+    /// `TIMEOUT_MARGIN` for each reply. With `--follow`, the client has no time limit, because the
+    /// next reply can take days.
     pub(crate) fn ask(
         admin: &Admin,
         command: Command,
@@ -78,8 +81,9 @@ impl Client {
             (&stream).write_all(request.as_bytes())?;
             (&stream).write_all(payload)
         };
-        // The node can refuse a request and close the connection before it has read the whole request.
-        // So `BrokenPipe` is not an error here: `reply` later reads the reason for the refusal.
+        // The node can refuse a request and close the connection before it has read the whole
+        // request. So `BrokenPipe` is not an error here: `reply` later reads the reason for the
+        // refusal.
         if let Err(error) = send()
             && error.kind() != ErrorKind::BrokenPipe
         {
@@ -91,8 +95,8 @@ impl Client {
         })
     }
 
-    /// Returns the next reply from the node. If the node has sent an error instead, this function returns that error as
-    /// a [`Failure`].
+    /// Returns the next reply from the node. If the node has sent an error instead, this function
+    /// returns that error as a [`Failure`].
     pub(crate) fn reply(&mut self) -> Result<Reply, Failure> {
         self.reply_as()
     }
@@ -145,8 +149,9 @@ impl Client {
 
     /// Blocks until the node sends data, the reader of `output` goes away, or `timeout` has passed.
     ///
-    /// For example, the user can pipe the events into `head`, which closes the pipe after ten lines. Without this
-    /// function, the command would notice the closed pipe only at the next event, perhaps days later.
+    /// For example, the user can pipe the events into `head`, which closes the pipe after ten
+    /// lines. Without this function, the command would notice the closed pipe only at the next
+    /// event, perhaps days later.
     pub(crate) fn await_more(
         &self,
         output: impl AsFd,

@@ -40,8 +40,9 @@ use crate::{
     values::{SEED_HINT, log_filter},
 };
 
-/// Executes the command of `request`, and writes the answer to the socket of `reader`. The outer error means that the command has
-/// failed. The inner error means that a write has failed, because the client has disconnected or reads too slowly.
+/// Executes the command of `request`, and writes the answer to the socket of `reader`. The outer
+/// error means that the command has failed. The inner error means that a write has failed, because
+/// the client has disconnected or reads too slowly.
 pub(super) fn execute(
     node: &Node,
     held: &HeldKeys,
@@ -194,7 +195,8 @@ pub(super) fn execute(
     Ok(write_reply(client, &reply))
 }
 
-/// Logs who wants a change. The socket asks for no password, so the system's word is all that the node knows.
+/// Logs who wants a change. The socket asks for no password, so the system's word is all that the
+/// node knows.
 fn log_change(command: &str, client: &UnixStream) {
     match peer_of(client) {
         Ok(peer) => log::info!(target: "admin", command, uid = peer.uid, pid = peer.pid;
@@ -291,7 +293,8 @@ fn absence(node: &Node, peer: &NodeId) -> Failure {
     Failure::failed(message)
 }
 
-/// Returns an [`App`] that only sends. Its messages and requests go to the application `name` on other nodes.
+/// Returns an [`App`] that only sends. Its messages and requests go to the application `name` on
+/// other nodes.
 fn register(node: &Node, name: &str) -> Result<App, Failure> {
     node.client(name).map_err(|error| match error {
         RegisterError::Invalid(_) => Failure::usage(error),
@@ -299,7 +302,8 @@ fn register(node: &Node, name: &str) -> Result<App, Failure> {
     })
 }
 
-/// Sends `payload` to the nodes in `to`. If `to` is `None`, this function sends `payload` to all other members.
+/// Sends `payload` to the nodes in `to`. If `to` is `None`, this function sends `payload` to all
+/// other members.
 fn send(
     node: &Node,
     to: Option<&[NodeId]>,
@@ -314,8 +318,8 @@ fn send(
         None => app.broadcast(payload, timeout),
     };
 
-    // This error reports that the peer has refused an earlier message, perhaps of another client. Nothing was sent, and
-    // the application may be there by now.
+    // This error reports that the peer has refused an earlier message, perhaps of another client.
+    // Nothing was sent, and the application may be there by now.
     let refused_before: Vec<NodeId> = delivery
         .failed
         .extract_if(.., |(_, error)| {
@@ -356,8 +360,8 @@ fn send(
     })
 }
 
-/// Returns the filter that selects the nodes for a query. The returned `Vec` names the selected nodes that cannot
-/// answer, because they are dead or have left the cluster.
+/// Returns the filter that selects the nodes for a query. The returned `Vec` names the selected
+/// nodes that cannot answer, because they are dead or have left the cluster.
 fn filter(
     node: &Node,
     nodes: Vec<NodeId>,

@@ -1,4 +1,5 @@
-//! The answer to `nodosum members NODE --explain`. The rules of [`replies`](super::replies) hold here too.
+//! The answer to `nodosum members NODE --explain`. The rules of [`replies`](super::replies) hold
+//! here too.
 
 use std::time::Instant;
 
@@ -8,7 +9,8 @@ use nodosum::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Converts an instant to a time in RFC 3339. All times of one explanation have the same length, so they sort as text.
+/// Converts an instant to a time in RFC 3339. All times of one explanation have the same length, so
+/// they sort as text.
 type Clock<'a> = &'a dyn Fn(Instant) -> String;
 
 #[derive(Debug, Serialize, Deserialize)]

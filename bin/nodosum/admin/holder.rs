@@ -11,7 +11,8 @@ use super::{
     streams::write_reply,
 };
 
-/// How long the voters may take to tell who holds a lease. This includes a handshake with each of them.
+/// How long the voters may take to tell who holds a lease. This includes a handshake with each of
+/// them.
 pub(super) const VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn reply(name: &str, state: &LeaseState) -> Reply {
@@ -29,8 +30,8 @@ pub(super) fn reply(name: &str, state: &LeaseState) -> Reply {
     Reply::Holder(reply)
 }
 
-/// Writes the state of the lease and each change, until the node stops or the client disconnects. Repeats the state in
-/// between, so that the client notices if this process hangs.
+/// Writes the state of the lease and each change, until the node stops or the client disconnects.
+/// Repeats the state in between, so that the client notices if this process hangs.
 pub(super) fn follow(client: &UnixStream, name: &str, watch: &LeaseWatch) -> io::Result<()> {
     let mut latest = None;
     loop {

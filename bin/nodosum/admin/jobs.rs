@@ -1,8 +1,9 @@
-//! The jobs of `nodosum lock` that run under the leases of this node, and how they end when the node stops.
+//! The jobs of `nodosum lock` that run under the leases of this node, and how they end when the
+//! node stops.
 //!
-//! The node cannot release a lease while its job runs. And a lease that is not released blocks the next holder until it
-//! expires. So a stopping node keeps renewing its leases while it goes through two more [phases](Phase), and leaves the
-//! cluster as soon as the last job has exited.
+//! The node cannot release a lease while its job runs. And a lease that is not released blocks the
+//! next holder until it expires. So a stopping node keeps renewing its leases while it goes through
+//! two more [phases](Phase), and leaves the cluster as soon as the last job has exited.
 
 use std::{
     cell::Cell,
@@ -18,11 +19,13 @@ use crate::{
     sys,
 };
 
-/// How long the jobs are left alone, at most. When a pod is deleted or a host shuts down, `nodosum lock` gets a SIGTERM
-/// of its own at about the same time as the node. Many programs take a second one as the order to exit at once.
+/// How long the jobs are left alone, at most. When a pod is deleted or a host shuts down,
+/// `nodosum lock` gets a SIGTERM of its own at about the same time as the node. Many programs take
+/// a second one as the order to exit at once.
 const MAX_SIGNAL_SKEW: Duration = Duration::from_secs(1);
 
-/// The time that the node has for leaving the cluster, even if its jobs have used up the leave timeout.
+/// The time that the node has for leaving the cluster, even if its jobs have used up the leave
+/// timeout.
 const MIN_LEAVE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -40,7 +43,8 @@ pub(super) struct Jobs {
     state: Mutex<State>,
 }
 
-/// Who has asked for a lock, or waits for a condition. A worker may need either for work that a stopping node has accepted.
+/// Who has asked for a lock, or waits for a condition. A worker may need either for work that a
+/// stopping node has accepted.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin {
     ancestry: Ancestry,
@@ -101,8 +105,9 @@ impl Ancestry {
 }
 
 impl Origin {
-    /// `nodosum wait` in another container does not count, because its script may wait for this node's successor. A client
-    /// without named ancestors counts while a worker is busy, because it may be that worker or its child.
+    /// `nodosum wait` in another container does not count, because its script may wait for this
+    /// node's successor. A client without named ancestors counts while a worker is busy, because it
+    /// may be that worker or its child.
     pub(super) fn counts_as_worker(self) -> bool {
         match self.ancestry {
             Ancestry::Worker => true,
@@ -117,7 +122,8 @@ struct State {
     phase: Phase,
     /// The locks of workers follow `phase` only when the work is done.
     phase_of_workers: Phase,
-    /// An older lock counts as standalone, because the leave timeout is meant to cover a worker's longest job.
+    /// An older lock counts as standalone, because the leave timeout is meant to cover a worker's
+    /// longest job.
     workers_since: Option<Instant>,
     running: Vec<RunningJob>,
     /// The process of each registered application.
@@ -162,15 +168,16 @@ impl Jobs {
         Worker { jobs: self, pid }
     }
 
-    /// The client names its `lineage`, because a service manager may hide the processes of other users from the node.
+    /// The client names its `lineage`, because a service manager may hide the processes of other
+    /// users from the node.
     pub(super) fn origin_of(&self, node: &Node, client: &UnixStream, lineage: &[i32]) -> Origin {
         let busy_at = node.has_work().then(now);
         let ancestry = Ancestry::of(Process::of(client), lineage, &self.state.lock().workers);
         Origin { ancestry, busy_at }
     }
 
-    /// Spares each job that may have started `client`. A job that calls `nodosum leave` waits for the node, so the node must
-    /// not wait for it.
+    /// Spares each job that may have started `client`. A job that calls `nodosum leave` waits for
+    /// the node, so the node must not wait for it.
     pub(super) fn spare_ancestors_of(&self, client: &UnixStream, lineage: &[i32]) {
         let is_known = is_lineage_of(client, lineage);
         for job in &mut self.state.lock().running {
@@ -215,8 +222,8 @@ impl Jobs {
         })
     }
 
-    /// Ends the jobs while `stop` runs, which makes the node leave or shut down. The node waits up to `leave_timeout` for
-    /// them, as for its other work.
+    /// Ends the jobs while `stop` runs, which makes the node leave or shut down. The node waits up
+    /// to `leave_timeout` for them, as for its other work.
     pub(super) fn end_during<T>(
         &self,
         leave_timeout: Duration,
@@ -237,7 +244,8 @@ impl Jobs {
         }
 
         let skew = Deadline::after(MAX_SIGNAL_SKEW.min(leave_timeout / 4));
-        // A job that the stop cuts off would strand its lease, so each gets a second to exit before the leave.
+        // A job that the stop cuts off would strand its lease, so each gets a second to exit before
+        // the leave.
         let last_call =
             Deadline::after(timeout.saturating_sub(2 * MIN_LEAVE_TIME).max(timeout / 2));
         let remaining_jobs = Cell::new(jobs);
@@ -262,12 +270,13 @@ impl Jobs {
     }
 }
 
-/// Keeps a stopping node in the cluster. Drop the lease first, so that the release can still reach the voters.
+/// Keeps a stopping node in the cluster. Drop the lease first, so that the release can still reach
+/// the voters.
 pub(super) struct Job<'a> {
     jobs: &'a Jobs,
     pid: Option<i32>,
-    /// This alone decides when the job must exit. Its ancestors do not, because a worker can start a service that outlives
-    /// its request.
+    /// This alone decides when the job must exit. Its ancestors do not, because a worker can start
+    /// a service that outlives its request.
     busy_at: Option<Instant>,
 }
 

@@ -1,8 +1,9 @@
-//! Exchanges lines of JSON without blocking, on the connection of a `nodosum lock` that holds its lease.
+//! Exchanges lines of JSON without blocking, on the connection of a `nodosum lock` that holds its
+//! lease.
 //!
-//! Neither end may wait for the other: the guard must end the job even if the node hangs, and the node must keep the
-//! lease even if the guard is gone. The job inherits the connection and might write into it, so lines that make no
-//! sense are skipped.
+//! Neither end may wait for the other: the guard must end the job even if the node hangs, and the
+//! node must keep the lease even if the guard is gone. The job inherits the connection and might
+//! write into it, so lines that make no sense are skipped.
 
 use std::{
     mem,
@@ -22,11 +23,12 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::sys;
 
-/// A longer line is cut, and then makes no sense. Real lines have about 100 bytes, or 100 for each voter.
+/// A longer line is cut, and then makes no sense. Real lines have about 100 bytes, or 100 for each
+/// voter.
 const MAX_LINE_BYTES: usize = 16 * 1024;
 
-/// The most that one call reads, so that a flood cannot keep the caller from its other work. A socket holds less than
-/// this in short lines.
+/// The most that one call reads, so that a flood cannot keep the caller from its other work. A
+/// socket holds less than this in short lines.
 const MAX_READ_BYTES: usize = 256 * 1024;
 
 pub(crate) struct Lines {
@@ -50,7 +52,8 @@ impl Lines {
         self.is_closed
     }
 
-    /// Sleeps until there is something to read, at most for `timeout`. A signal ends the sleep early.
+    /// Sleeps until there is something to read, at most for `timeout`. A signal ends the sleep
+    /// early.
     pub(crate) fn wait(&self, timeout: Duration) {
         let timeout = Timespec::try_from(timeout).unwrap_or_default();
         let _ = poll(&mut [PollFd::new(self, PollFlags::IN)], Some(&timeout));
@@ -76,8 +79,8 @@ impl Lines {
         self.partial.clear();
     }
 
-    /// Sends a message, unless the socket is full or closed. Then the other end is not reading, and a later message
-    /// replaces this one.
+    /// Sends a message, unless the socket is full or closed. Then the other end is not reading, and
+    /// a later message replaces this one.
     pub(crate) fn send(&self, message: &impl Serialize) {
         let mut line = serde_json::to_vec(message).expect("messages are plain data");
         line.push(b'\n');

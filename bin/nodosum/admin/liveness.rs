@@ -1,4 +1,5 @@
-//! Whether the node still runs and is a member. Requests that take long check this, so that they end with the node.
+//! Whether the node still runs and is a member. Requests that take long check this, so that they
+//! end with the node.
 
 use std::{os::unix::net::UnixStream, time::Duration};
 
@@ -13,8 +14,8 @@ pub(crate) fn has_stopped(node: &Node) -> bool {
     matches!(started, Err(NotReady::Failed(_) | NotReady::Stopped))
 }
 
-/// Waits until the node has tried to join. Until then it knows only itself, and a client that acted on that view would
-/// take all other members for gone.
+/// Waits until the node has tried to join. Until then it knows only itself, and a client that acted
+/// on that view would take all other members for gone.
 pub(super) fn await_join(node: &Node, client: &UnixStream) -> Result<(), Failure> {
     loop {
         match node.wait_ready(Ready::Started, DISCONNECT_CHECK_INTERVAL) {
@@ -26,7 +27,8 @@ pub(super) fn await_join(node: &Node, client: &UnixStream) -> Result<(), Failure
     }
 }
 
-/// Fails if the node is no longer a member. It then loses sight of the others, although they are still there.
+/// Fails if the node is no longer a member. It then loses sight of the others, although they are
+/// still there.
 pub(super) fn check_membership(node: &Node) -> Result<(), Failure> {
     if has_stopped(node) {
         return Err(stopped());

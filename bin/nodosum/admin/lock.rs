@@ -1,4 +1,5 @@
-//! The node's side of `nodosum lock`: waits for a lease, and holds it until the client's connection closes.
+//! The node's side of `nodosum lock`: waits for a lease, and holds it until the client's connection
+//! closes.
 //!
 //! [`LockReply`] describes the dialogue.
 
@@ -15,18 +16,20 @@ use super::{
 };
 use crate::print::{Deadline, Failure, cannot, clock::uptime};
 
-/// How often the thread of a waiting client looks whether the client is still there, and what it waits for. A grant
-/// wakes the thread at once.
+/// How often the thread of a waiting client looks whether the client is still there, and what it
+/// waits for. A grant wakes the thread at once.
 const WAITING_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often the thread of a holder looks whether the lease is lost, and reports to a client of an earlier version.
-/// A question or the end of the connection wakes the thread at once.
+/// How often the thread of a holder looks whether the lease is lost, and reports to a client of an
+/// earlier version. A question or the end of the connection wakes the thread at once.
 const HOLDING_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a client may take to accept a lease. A slower one is probably suspended, and must not hold up the others.
+/// How long a client may take to accept a lease. A slower one is probably suspended, and must not
+/// hold up the others.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most notes that one client gets while it waits. More could fill the socket of a suspended client.
+/// The most notes that one client gets while it waits. More could fill the socket of a suspended
+/// client.
 const MAX_NOTES: usize = 32;
 
 /// Serves one `nodosum lock`. `dialogue` is false for a client of an earlier version.
@@ -66,7 +69,8 @@ pub(super) fn serve(
     Ok(Ok(()))
 }
 
-/// Gives the lease back, and waits for the voters. `nodosum lock` exits when its connection closes after this.
+/// Gives the lease back, and waits for the voters. `nodosum lock` exits when its connection closes
+/// after this.
 fn release(lease: Lease) {
     if !lease.is_held() {
         return;
@@ -92,7 +96,8 @@ struct Locker<'a> {
 }
 
 impl Locker<'_> {
-    /// Joins the queue, and keeps that place until it is the client's turn. Returns `None` if the client has left.
+    /// Joins the queue, and keeps that place until it is the client's turn. Returns `None` if the
+    /// client has left.
     fn acquire(&mut self, name: &str) -> Result<Option<Lease>, LeaseError> {
         if is_gone(self.client) {
             return Ok(None);
@@ -122,7 +127,8 @@ impl Locker<'_> {
                 reported = Some(obstacle);
             }
 
-            // Without any time, `wait` gives the voters seconds for one answer. So only the first call may have none.
+            // Without any time, `wait` gives the voters seconds for one answer. So only the first
+            // call may have none.
             timeout = self
                 .deadline
                 .remaining()
@@ -173,8 +179,9 @@ impl Locker<'_> {
         false
     }
 
-    /// Returns when the lease is lost, or when the client's side of the connection closes, because the job has exited.
-    /// Nothing that it writes ends the lease, because the job may still be running.
+    /// Returns when the lease is lost, or when the client's side of the connection closes, because
+    /// the job has exited. Nothing that it writes ends the lease, because the job may still be
+    /// running.
     fn hold(&mut self, lease: &Lease, job: &Job<'_>) {
         let mut is_asked_to_exit = false;
         while lease.is_held() {
@@ -214,8 +221,8 @@ impl Locker<'_> {
     }
 }
 
-/// Returns true if a person who knows `reported` should hear of `obstacle`. The text about missing voters contains a
-/// countdown, so a change of that text alone is no news.
+/// Returns true if a person who knows `reported` should hear of `obstacle`. The text about missing
+/// voters contains a countdown, so a change of that text alone is no news.
 fn is_news(obstacle: &LeaseError, reported: Option<&LeaseError>) -> bool {
     match (obstacle, reported) {
         (_, None) => true,

@@ -1,15 +1,17 @@
-//! The admin socket of a running node. Commands such as `nodosum members` send their requests to this socket.
+//! The admin socket of a running node. Commands such as `nodosum members` send their requests to
+//! this socket.
 //!
-//! The admin socket is a Unix socket, normally with the file mode 0600. Then only the owner of the socket and root can
-//! connect. [`socket`] explains when the group of the socket can connect too.
+//! The admin socket is a Unix socket, normally with the file mode 0600. Then only the owner of the
+//! socket and root can connect. [`socket`] explains when the group of the socket can connect too.
 //!
 //! - [`protocol`] defines the requests, and [`replies`] and [`explanation`] the answers.
 //! - [`client`] sends requests to a node.
 //! - [`server`] runs in the node and accepts clients.
 //! - [`seats`] limits the number of clients.
-//! - [`commands`] executes the requests. [`lock`], [`holder`] and [`wait`] serve those that take long.
-//! - [`application`] makes a client an application of the node, [`watch`] follows members and user events, and
-//!   [`state`] serves the shared state. [`views`] paces the clients that follow.
+//! - [`commands`] executes the requests. [`lock`], [`holder`] and [`wait`] serve those that take
+//!   long.
+//! - [`application`] makes a client an application of the node, [`watch`] follows members and user
+//!   events, and [`state`] serves the shared state. [`views`] paces the clients that follow.
 //! - [`liveness`] notices that the node has stopped or left.
 //! - [`jobs`] lets the jobs of `nodosum lock` end before the node stops.
 //! - [`trust`] collects what the members say about their certificates.

@@ -1,19 +1,22 @@
 //! The protocol of the admin socket. `docs/ADMIN.md` describes it for the authors of clients.
 //!
-//! The client sends one request on each connection. The request is a JSON object on one line. Some requests also have a
-//! payload: bytes that follow the line. The JSON object contains the length of the payload.
+//! The client sends one request on each connection. The request is a JSON object on one line. Some
+//! requests also have a payload: bytes that follow the line. The JSON object contains the length of
+//! the payload.
 //!
-//! The node answers with one or more JSON objects, one per line. A reply can have a payload too. The payload then
-//! follows the line of the reply, and the reply contains the length of the payload.
+//! The node answers with one or more JSON objects, one per line. A reply can have a payload too.
+//! The payload then follows the line of the reply, and the reply contains the length of the
+//! payload.
 //!
-//! Lines and payloads have a maximum length. The receiver allocates memory only for bytes that have arrived. So a
-//! request that announces a false payload length cannot exhaust the memory.
+//! Lines and payloads have a maximum length. The receiver allocates memory only for bytes that have
+//! arrived. So a request that announces a false payload length cannot exhaust the memory.
 //!
-//! Three kinds of clients go on talking after their request; see [`LockReply`], [`AppCommand`] and [`HoldCommand`].
+//! Three kinds of clients go on talking after their request; see [`LockReply`], [`AppCommand`] and
+//! [`HoldCommand`].
 //!
-//! The node first checks the protocol version in the request. If the client uses a different version, the node sends an
-//! error that names both versions. An older node ignores keys that it does not know. So a feature that must not be
-//! ignored gets a command of its own.
+//! The node first checks the protocol version in the request. If the client uses a different
+//! version, the node sends an error that names both versions. An older node ignores keys that it
+//! does not know. So a feature that must not be ignored gets a command of its own.
 //!
 //! [`replies`](super::replies) defines what the node answers.
 
@@ -35,15 +38,16 @@ use crate::{
 
 pub(crate) const VERSION: u32 = 1;
 
-/// The maximum length of a request line in bytes. Such a line has room for about a thousand node names or addresses.
+/// The maximum length of a request line in bytes. Such a line has room for about a thousand node
+/// names or addresses.
 pub(crate) const MAX_REQUEST_LINE: u64 = 64 * 1024;
 
-/// The maximum length of a reply line in bytes. Such a line has room for a list of 16,384 members, which is the maximum
-/// size of a cluster.
+/// The maximum length of a reply line in bytes. Such a line has room for a list of 16,384 members,
+/// which is the maximum size of a cluster.
 pub(crate) const MAX_REPLY_LINE: u64 = 32 * 1024 * 1024;
 
-/// The maximum length of a payload in bytes, for requests and for replies. Messages between nodes have the same maximum
-/// length.
+/// The maximum length of a payload in bytes, for requests and for replies. Messages between nodes
+/// have the same maximum length.
 pub(crate) const MAX_PAYLOAD: u64 = 16 * 1024 * 1024;
 
 /// The JSON object of a request.
@@ -52,7 +56,8 @@ pub(crate) struct Envelope {
     pub(crate) version: u32,
     #[serde(flatten)]
     pub(crate) command: Command,
-    /// The time limit for the command, in seconds. `None` if the node can answer the command immediately.
+    /// The time limit for the command, in seconds. `None` if the node can answer the command
+    /// immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeout_seconds: Option<f64>,
     /// The length of the payload that follows this line. 0 if the request has no payload.
@@ -117,7 +122,8 @@ pub(crate) enum Command {
     Owners(Owners),
     Lock {
         name: String,
-        /// True if the client knows the dialogue of [`LockReply`]. Clients and nodes of earlier versions do not.
+        /// True if the client knows the dialogue of [`LockReply`]. Clients and nodes of earlier
+        /// versions do not.
         #[serde(default)]
         dialogue: bool,
         /// The process ids of the client and of the ancestors that it can see.
@@ -170,7 +176,8 @@ impl Command {
         }
     }
 
-    /// Returns the name of a command that changes the node, the cluster or what they hold. Messages do not count.
+    /// Returns the name of a command that changes the node, the cluster or what they hold. Messages
+    /// do not count.
     pub(crate) fn change(&self) -> Option<&'static str> {
         Some(match self {
             Self::Join { .. } => "join",
@@ -220,10 +227,12 @@ pub(crate) struct Survey {
 pub(crate) struct Registration {
     pub(crate) app: String,
     pub(crate) accept: BTreeSet<Traffic>,
-    /// How many requests the client works on at once. The others wait in the node, which protects them from overload.
+    /// How many requests the client works on at once. The others wait in the node, which protects
+    /// them from overload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) parallel: Option<NonZeroU16>,
-    /// True if the client replies to each message when it has handled it. A stopping node waits for that.
+    /// True if the client replies to each message when it has handled it. A stopping node waits for
+    /// that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) confirm_messages: bool,
     #[serde(flatten)]
@@ -238,8 +247,8 @@ pub(crate) enum Traffic {
     Messages,
 }
 
-/// The nodes from which a client accepts something. Such a node has all `from_tags`. If `from` is not empty, the node
-/// is also in `from`.
+/// The nodes from which a client accepts something. Such a node has all `from_tags`. If `from` is
+/// not empty, the node is also in `from`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Senders {
@@ -306,13 +315,14 @@ pub(crate) struct StateSelection {
     /// With `follow`, how long the entries of a member stay after it has left or restarted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) grace_seconds: Option<f64>,
-    /// With `follow`, entries stay while their member is missing. The payload can then be a JSON array of the entries
-    /// that the client has from an earlier connection.
+    /// With `follow`, entries stay while their member is missing. The payload can then be a JSON
+    /// array of the entries that the client has from an earlier connection.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) keep_missing: bool,
 }
 
-/// Changes entries of the node, all or none. The payload of the request is the values of `set`, one after the other.
+/// Changes entries of the node, all or none. The payload of the request is the values of `set`, one
+/// after the other.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct StateEdit {
@@ -326,8 +336,8 @@ pub(crate) struct NewEntry {
     pub(crate) value_bytes: usize,
 }
 
-/// How long the node waits for the voters to confirm the release of a lock. It covers a round trip between continents,
-/// and delays the exit of `nodosum lock` only briefly if the voters are gone.
+/// How long the node waits for the voters to confirm the release of a lock. It covers a round trip
+/// between continents, and delays the exit of `nodosum lock` only briefly if the voters are gone.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the node sends after [`Command::Lock`], apart from an error.
@@ -337,8 +347,9 @@ pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// client:                   accept            remaining             …
 /// ```
 ///
-/// If the client accepts too late, the node joins the queue again and sends another offer. The node releases the lease
-/// when the client closes its side of the connection. It closes its own side when the voters have confirmed that.
+/// If the client accepts too late, the node joins the queue again and sends another offer. The node
+/// releases the lease when the client closes its side of the connection. It closes its own side
+/// when the voters have confirmed that.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "snake_case")]
 pub(crate) enum LockReply {
@@ -350,18 +361,20 @@ pub(crate) enum LockReply {
     Granted {
         fence: u64,
     },
-    /// The lease was valid for `remaining` when the node read the question that the client had sent at `asked_at`.
+    /// The lease was valid for `remaining` when the node read the question that the client had sent
+    /// at `asked_at`.
     Remaining {
         asked_at: Uptime,
         remaining: Duration,
     },
-    /// The node is stopping, and waits for the job to exit. A client of an earlier version skips this line.
+    /// The node is stopping, and waits for the job to exit. A client of an earlier version skips
+    /// this line.
     Stopping,
     Lost {
         reason: String,
     },
-    /// If either side does not know the dialogue, the node sends only this, again and again while it holds the lease.
-    /// `until_seconds` is the expiry, as an uptime of the node.
+    /// If either side does not know the dialogue, the node sends only this, again and again while
+    /// it holds the lease. `until_seconds` is the expiry, as an uptime of the node.
     Lease {
         fence: u64,
         until_seconds: f64,
@@ -379,8 +392,8 @@ pub(crate) enum LockRequest {
     },
 }
 
-/// A query to other nodes. It goes only to nodes that have all `tags`. If `nodes` is not empty, a node must also
-/// be in `nodes` to get the query.
+/// A query to other nodes. It goes only to nodes that have all `tags`. If `nodes` is not empty, a
+/// node must also be in `nodes` to get the query.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Query {
     pub(crate) name: String,
@@ -401,8 +414,8 @@ pub(crate) struct Owners {
     pub(crate) tags: BTreeMap<String, String>,
 }
 
-/// A request to change the tags of the node. The reply lists all tags of the node. If `set` and `delete` are both
-/// empty, the request only reads the tags.
+/// A request to change the tags of the node. The reply lists all tags of the node. If `set` and
+/// `delete` are both empty, the request only reads the tags.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TagChange {
@@ -410,7 +423,8 @@ pub(crate) struct TagChange {
     pub(crate) delete: Vec<String>,
 }
 
-/// Sets the log filter of the node. If `filter` is `None`, the node uses the filter from its configuration again.
+/// Sets the log filter of the node. If `filter` is `None`, the node uses the filter from its
+/// configuration again.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LogChange {
     pub(crate) filter: Option<String>,
@@ -429,7 +443,8 @@ pub(crate) fn read_line(reader: &mut impl BufRead, longest: u64) -> io::Result<V
     }
 }
 
-/// Reads a line that a client sends after its request. Returns `None` if the client has closed the connection.
+/// Reads a line that a client sends after its request. Returns `None` if the client has closed the
+/// connection.
 pub(super) fn read_command<T: DeserializeOwned>(
     reader: &mut impl BufRead,
 ) -> io::Result<Option<T>> {
@@ -444,8 +459,8 @@ pub(super) fn read_command<T: DeserializeOwned>(
     }
 }
 
-/// Reads exactly `length` bytes. The sender has announced this length, but the announcement can be wrong. Therefore
-/// this function allocates memory only for bytes that have arrived.
+/// Reads exactly `length` bytes. The sender has announced this length, but the announcement can be
+/// wrong. Therefore this function allocates memory only for bytes that have arrived.
 pub(crate) fn read_payload(reader: &mut impl Read, length: u64) -> io::Result<Vec<u8>> {
     if length > MAX_PAYLOAD {
         return Err(too_long(MAX_PAYLOAD));

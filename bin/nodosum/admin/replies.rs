@@ -1,7 +1,9 @@
-//! What a node answers on its admin socket. The objects that the HTTP server serves too are in [`json`].
+//! What a node answers on its admin socket. The objects that the HTTP server serves too are in
+//! [`json`].
 //!
-//! Commands and nodes of different versions talk to each other. So a key keeps its name and type, and a new field must
-//! be an `Option` or have a default. `docs/JSON.md` describes the objects that commands print.
+//! Commands and nodes of different versions talk to each other. So a key keeps its name and type,
+//! and a new field must be an `Option` or have a default. `docs/JSON.md` describes the objects that
+//! commands print.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -23,7 +25,8 @@ use crate::{
 pub(crate) enum Reply {
     Error(Failure),
     Done {
-        /// True if the node has checked the condition `--voting`. An older node ignores that condition.
+        /// True if the node has checked the condition `--voting`. An older node ignores that
+        /// condition.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         voting: bool,
         /// The same for `--in-contact`.
@@ -89,7 +92,8 @@ pub(crate) enum Reply {
         node: NodeId,
         /// Why entries may be missing or stale, if they may.
         incomplete: Option<String>,
-        /// True if the node keeps entries for the grace period that the client has asked for. An older node does not.
+        /// True if the node keeps entries for the grace period that the client has asked for. An
+        /// older node does not.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         grace: bool,
         /// The same for `keep_missing`.
@@ -136,7 +140,8 @@ impl Reply {
     }
 }
 
-/// A request or a query for a client that has registered an application. The bytes of the payload follow this line.
+/// A request or a query for a client that has registered an application. The bytes of the payload
+/// follow this line.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Call {
     pub(crate) id: u64,
@@ -171,7 +176,8 @@ pub(crate) struct WatchedMember {
     pub(crate) stopping: bool,
 }
 
-/// An entry of the shared state. Its value is text if it is UTF-8, and otherwise hexadecimal digits.
+/// An entry of the shared state. Its value is text if it is UTF-8, and otherwise hexadecimal
+/// digits.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) node: NodeId,

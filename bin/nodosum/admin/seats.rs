@@ -1,7 +1,8 @@
 //! Limits the number of admin clients. Each client costs a thread and a file descriptor.
 //!
-//! Clients that stay for long have limits of their own, so that they never shut out a command such as `status`. Each
-//! client begins as a [`Kind::Command`], and changes its seat when the server has read its request.
+//! Clients that stay for long have limits of their own, so that they never shut out a command such
+//! as `status`. Each client begins as a [`Kind::Command`], and changes its seat when the server has
+//! read its request.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +10,8 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::print::Failure;
 
-/// How long a new client waits for a seat. When many clients connect at once, most of them soon leave or change seats.
+/// How long a new client waits for a seat. When many clients connect at once, most of them soon
+/// leave or change seats.
 const SEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +58,8 @@ struct Taken {
     followers: usize,
     locks: usize,
     providers: usize,
-    /// True if a client has waited in vain, and no command has ended since. Further clients are refused at once.
+    /// True if a client has waited in vain, and no command has ended since. Further clients are
+    /// refused at once.
     is_jammed: bool,
 }
 

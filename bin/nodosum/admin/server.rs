@@ -1,13 +1,14 @@
 //! The server side of the admin socket.
 //!
-//! The thread `nd-admin` accepts clients and starts one thread for each client. Each client sends one request.
-//! [`seats`](super::seats) limits their number.
+//! The thread `nd-admin` accepts clients and starts one thread for each client. Each client sends
+//! one request. [`seats`](super::seats) limits their number.
 //!
-//! The server disconnects a client that sends its request too slowly or reads the answer too slowly. A slow client
-//! blocks only its own thread, not the node. A client that is an application may read as slowly as it likes.
+//! The server disconnects a client that sends its request too slowly or reads the answer too
+//! slowly. A slow client blocks only its own thread, not the node. A client that is an application
+//! may read as slowly as it likes.
 //!
-//! When the server stops, it waits a short time, so that its clients can get their answers and the remaining events.
-//! The process then ends, which disconnects the clients.
+//! When the server stops, it waits a short time, so that its clients can get their answers and the
+//! remaining events. The process then ends, which disconnects the clients.
 
 use std::{
     io::{self, BufRead, BufReader},
@@ -44,21 +45,22 @@ const PLACE_INTERVAL: Duration = Duration::from_secs(10);
 /// The time limit for each read from a client and for each write to a client.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time limit for each write to a client that follows something. This limit is longer than `CLIENT_TIMEOUT`, because
-/// people sometimes pause the output in their terminal.
+/// The time limit for each write to a client that follows something. This limit is longer than
+/// `CLIENT_TIMEOUT`, because people sometimes pause the output in their terminal.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// When the server stops, it waits at most `GRACE` for all clients to get their answers. During that time, it checks
-/// every `GRACE_INTERVAL` whether any client is left.
+/// When the server stops, it waits at most `GRACE` for all clients to get their answers. During
+/// that time, it checks every `GRACE_INTERVAL` whether any client is left.
 const GRACE: Duration = Duration::from_secs(1);
 const GRACE_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Server {
-    /// Counts the running threads of the server. The thread `nd-admin` and each client's thread hold one `Arc` of the
-    /// node, so the strong count is the number of these threads.
+    /// Counts the running threads of the server. The thread `nd-admin` and each client's thread
+    /// hold one `Arc` of the node, so the strong count is the number of these threads.
     users: Weak<Node>,
     shared: Arc<Common>,
-    /// Dropping this socket stops the thread `nd-admin`, which polls the other end of the socket pair.
+    /// Dropping this socket stops the thread `nd-admin`, which polls the other end of the socket
+    /// pair.
     running: UnixStream,
     accepting: JoinHandle<()>,
 }
@@ -99,8 +101,8 @@ impl Server {
         })
     }
 
-    /// Stops the server and waits for its clients, but not longer than about one second. Shut down the node first, so
-    /// that clients get the last events of the node.
+    /// Stops the server and waits for its clients, but not longer than about one second. Shut down
+    /// the node first, so that clients get the last events of the node.
     pub(crate) fn stop(self) {
         drop(self.running);
         // `join` returns soon, because the thread `nd-admin` waits for nothing but a seat.
@@ -145,8 +147,8 @@ fn accept(node: &Arc<Node>, shared: &Arc<Common>, mut bound: Bound, stopped: &Un
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => {
-                // The process probably has too many open files, and the next attempt would fail too. The pause limits
-                // this loop to about one attempt per second.
+                // The process probably has too many open files, and the next attempt would fail
+                // too. The pause limits this loop to about one attempt per second.
                 log::warn!(target: "admin", error:% = error; "cannot accept a client");
                 thread::sleep(Duration::from_secs(1));
             }
@@ -252,8 +254,9 @@ fn read_request(reader: &mut impl BufRead) -> Result<(Envelope, Vec<u8>), Failur
     Ok((envelope, payload))
 }
 
-/// Returns the failure for a request that is JSON of the right version. Clients take a message that begins with
-/// `request: unknown variant` as the sign of an older node. So only an unknown command may get it, not a mistyped value.
+/// Returns the failure for a request that is JSON of the right version. Clients take a message that
+/// begins with `request: unknown variant` as the sign of an older node. So only an unknown command
+/// may get it, not a mistyped value.
 fn invalid(line: &[u8], error: &serde_json::Error) -> Failure {
     let request: Value = serde_json::from_slice(line).unwrap_or_default();
     let Some(command) = request["command"].as_str() else {

@@ -1,27 +1,32 @@
 //! Chooses the paths of admin sockets, and protects the sockets from other users.
 //!
-//! The default directory is `/run/nodosum` for root and `$XDG_RUNTIME_DIR/nodosum` for other users. If
-//! `XDG_RUNTIME_DIR` is not set, the default directory is `nodosum-UID` in the directory for temporary files. `UID` is
-//! the number of the user. Other users must not have write access to the default directory. With write access, another
-//! user could replace the socket and pretend to be the node.
+//! The default directory is `/run/nodosum` for root and `$XDG_RUNTIME_DIR/nodosum` for other users.
+//! If `XDG_RUNTIME_DIR` is not set, the default directory is `nodosum-UID` in the directory for
+//! temporary files. `UID` is the number of the user. Other users must not have write access to the
+//! default directory. With write access, another user could replace the socket and pretend to be
+//! the node.
 //!
-//! If the user gives a command no socket path, the command first looks in that user's default directory. If no node
-//! listens there, it looks in `/run/nodosum`, which holds the socket of the systemd service from the nodosum package.
+//! If the user gives a command no socket path, the command first looks in that user's default
+//! directory. If no node listens there, it looks in `/run/nodosum`, which holds the socket of the
+//! systemd service from the nodosum package.
 //!
-//! Cleaners such as systemd-tmpfiles delete old files, but spare a socket file that is in use. They recognise such a
-//! file by the path that was passed to `bind`. Therefore the node binds the socket directly at its final path and never
-//! renames the file.
+//! Cleaners such as systemd-tmpfiles delete old files, but spare a socket file that is in use. They
+//! recognise such a file by the path that was passed to `bind`. Therefore the node binds the socket
+//! directly at its final path and never renames the file.
 //!
-//! Only the file mode protects the socket. The node does not check who connects. Therefore clients in other containers
-//! can connect too, if these containers share the directory of the socket. The mode is normally 0600. It is 0660 if the
-//! socket is in the default directory and the group of that directory can read and enter it. The systemd unit of the
-//! package gives the group this access.
+//! Only the file mode protects the socket. The node does not check who connects. Therefore clients
+//! in other containers can connect too, if these containers share the directory of the socket. The
+//! mode is normally 0600. It is 0660 if the socket is in the default directory and the group of
+//! that directory can read and enter it. The systemd unit of the package gives the group this
+//! access.
 //!
-//! If nobody listens on a socket, the node that created the socket has crashed. In this case, a new node replaces the
-//! socket. If another program deletes the socket file of a running node, the node creates the socket again.
+//! If nobody listens on a socket, the node that created the socket has crashed. In this case, a new
+//! node replaces the socket. If another program deletes the socket file of a running node, the node
+//! creates the socket again.
 //!
-//! A node never replaces the socket of a running node, with one exception. If two nodes start at the same moment, both
-//! nodes can create a socket at the same path. Clients then connect to the node that called `bind` last.
+//! A node never replaces the socket of a running node, with one exception. If two nodes start at
+//! the same moment, both nodes can create a socket at the same path. Clients then connect to the
+//! node that called `bind` last.
 
 use std::{
     ffi::OsStr,
@@ -46,11 +51,12 @@ use crate::{
     sys,
 };
 
-/// The directory for the admin sockets of nodes that run as root, or as the systemd service from the nodosum package.
+/// The directory for the admin sockets of nodes that run as root, or as the systemd service from
+/// the nodosum package.
 const SYSTEM_DIR: &str = "/run/nodosum";
 
-/// If the user gives no path, the client searches the default directory for sockets. The client checks at most this
-/// number of files.
+/// If the user gives no path, the client searches the default directory for sockets. The client
+/// checks at most this number of files.
 const MAX_FOUND: usize = 256;
 
 const RUN_HELP: &str = "is it running? see 'nodosum run --help'";
@@ -58,12 +64,13 @@ const RUN_HELP: &str = "is it running? see 'nodosum run --help'";
 /// The `listen` backlog: the maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 128;
 
-/// A listening socket. Dropping it deletes the socket file, unless another node has put its own socket at that path.
+/// A listening socket. Dropping it deletes the socket file, unless another node has put its own
+/// socket at that path.
 pub(crate) struct Bound {
     pub(crate) listener: UnixListener,
     pub(crate) path: PathBuf,
-    /// The device number and the inode number of the socket file. `None` if another program has deleted the file and
-    /// the node could not create a new file.
+    /// The device number and the inode number of the socket file. `None` if another program has
+    /// deleted the file and the node could not create a new file.
     identity: Option<(u64, u64)>,
 }
 
@@ -79,7 +86,8 @@ impl Bound {
                 log::warn!(target: "admin", path:% = self.path.display();
                     "the admin socket had been removed and was created again");
             }
-            // The server retries regularly. `take` clears `identity`, so only the first failure is logged.
+            // The server retries regularly. `take` clears `identity`, so only the first failure is
+            // logged.
             Err(failure) if self.identity.take().is_some() => {
                 log::warn!(target: "admin", error = failure.message.as_str();
                     "the admin socket has been removed");
@@ -114,8 +122,8 @@ pub(crate) fn default_dir() -> PathBuf {
     }
 }
 
-/// Returns the path for the admin socket of `node`. If the user has given no path in `asked`, chooses a path in the
-/// default directory, and creates that directory if necessary.
+/// Returns the path for the admin socket of `node`. If the user has given no path in `asked`,
+/// chooses a path in the default directory, and creates that directory if necessary.
 pub(crate) fn place(asked: Option<&Path>, node: &NodeId) -> Result<PathBuf, Failure> {
     if let Some(path) = asked {
         return Ok(path.to_owned());
@@ -126,8 +134,8 @@ pub(crate) fn place(asked: Option<&Path>, node: &NodeId) -> Result<PathBuf, Fail
     Ok(dir.join(format!("{node}.sock")))
 }
 
-/// Makes `.admin` in the runtime directory of a service lead to `socket`. So the unit's `ExecReload=` finds the node
-/// whatever its settings are, also when they are unreadable.
+/// Makes `.admin` in the runtime directory of a service lead to `socket`. So the unit's
+/// `ExecReload=` finds the node whatever its settings are, also when they are unreadable.
 pub(crate) fn link_for_systemd(socket: &Path) {
     let Some(dirs) = std::env::var_os("RUNTIME_DIRECTORY") else {
         return;
@@ -218,8 +226,8 @@ pub(crate) fn bind(path: &Path) -> Result<Bound, Failure> {
 
 /// Returns the file mode for a socket in `dir`. Normally, only the owner may use the socket.
 ///
-/// The group may use the socket too if `dir` is the default directory and has the group permissions `r` and `x`.
-/// nodosum never sets these permissions, so an administrator has set them on purpose.
+/// The group may use the socket too if `dir` is the default directory and has the group permissions
+/// `r` and `x`. nodosum never sets these permissions, so an administrator has set them on purpose.
 fn mode_in(dir: Option<&Path>, default_dir: &Path) -> u32 {
     if dir != Some(default_dir) {
         return 0o600;
@@ -230,7 +238,8 @@ fn mode_in(dir: Option<&Path>, default_dir: &Path) -> u32 {
     }
 }
 
-/// Returns the group that may use the socket at `asked`, or at the default place. Root's group does not count.
+/// Returns the group that may use the socket at `asked`, or at the default place. Root's group does
+/// not count.
 pub(crate) fn shared_group(asked: Option<&Path>) -> Option<u32> {
     let default_dir = default_dir();
     let dir = asked.map_or(Some(default_dir.as_path()), Path::parent);
@@ -241,8 +250,8 @@ pub(crate) fn shared_group(asked: Option<&Path>) -> Option<u32> {
     (group != 0).then_some(group)
 }
 
-/// Creates a listening socket. Sets the file mode before it calls `listen`, so that nobody can connect while the file
-/// still has its default mode.
+/// Creates a listening socket. Sets the file mode before it calls `listen`, so that nobody can
+/// connect while the file still has its default mode.
 fn listen(path: &Path, mode: u32) -> io::Result<UnixListener> {
     let socket = sys::unix_socket()?;
     net::bind(&socket, &SocketAddrUnix::new(path)?)?;
@@ -254,8 +263,8 @@ fn listen(path: &Path, mode: u32) -> io::Result<UnixListener> {
     Ok(socket.into())
 }
 
-/// Returns `Ok` if there is no file at `path`, or if the file is a socket on which nobody listens. Returns an error in
-/// all other cases.
+/// Returns `Ok` if there is no file at `path`, or if the file is a socket on which nobody listens.
+/// Returns an error in all other cases.
 fn refuse_live(path: &Path) -> Result<(), Failure> {
     let Ok(found) = fs::symlink_metadata(path) else {
         return Ok(());
@@ -293,8 +302,9 @@ fn unreached(path: &Path, error: &io::Error) -> Failure {
     Failure::unreachable(format!("cannot reach a node at {}: {why}", path.display())).hint(hint)
 }
 
-/// Connects to a node when the user has given no socket path. Looks in the user's default directory and, if no node
-/// listens there, in `/run/nodosum`. Returns an error if it finds no node, or several in one directory.
+/// Connects to a node when the user has given no socket path. Looks in the user's default directory
+/// and, if no node listens there, in `/run/nodosum`. Returns an error if it finds no node, or
+/// several in one directory.
 pub(crate) fn connect_only() -> Result<UnixStream, Failure> {
     connect_in([&default_dir(), Path::new(SYSTEM_DIR)])
 }
@@ -315,8 +325,8 @@ fn connect_in(dirs: [&Path; 2]) -> Result<UnixStream, Failure> {
                 continue;
             }
         };
-        // `dirs[1]` is `/run/nodosum`, which may belong to another user. That is safe, because only root can create a
-        // directory in `/run`.
+        // `dirs[1]` is `/run/nodosum`, which may belong to another user. That is safe, because only
+        // root can create a directory in `/run`.
         private(dir, dir == dirs[1])?;
 
         let paths = entries.take(MAX_FOUND).flatten().map(|entry| entry.path());
@@ -402,10 +412,11 @@ mod tests {
         };
         assert_eq!(mode(0o750, &dir.0), 0o660);
         assert_eq!(mode(0o700, &dir.0), 0o600);
-        // Here the socket is outside the default directory `/run/nodosum`. So the group gets no access to
-        // the socket, although it may enter the socket's directory.
+        // Here the socket is outside the default directory `/run/nodosum`. So the group gets no
+        // access to the socket, although it may enter the socket's directory.
         assert_eq!(mode(0o750, Path::new("/run/nodosum")), 0o600);
-        // The packaged systemd unit makes `SYSTEM_DIR` the default directory, and lets the group enter it.
+        // The packaged systemd unit makes `SYSTEM_DIR` the default directory, and lets the group
+        // enter it.
         let unit = include_str!("../../../docs/deployment/nodosum.service");
         for line in [
             "RuntimeDirectory=nodosum\n",
@@ -453,8 +464,9 @@ mod tests {
         let path = dir.0.join("made/n1.sock");
         let mut bound = bind(&path).unwrap();
         let address = bound.listener.local_addr().unwrap();
-        // systemd-tmpfiles does not delete a socket file whose path is in `/proc/net/unix`. That list shows
-        // what `local_addr` returns, so `local_addr` must return the real path of the file.
+        // systemd-tmpfiles does not delete a socket file whose path is in `/proc/net/unix`. That
+        // list shows what `local_addr` returns, so `local_addr` must return the real path of the
+        // file.
         assert_eq!(address.as_pathname(), Some(path.as_path()));
         fs::remove_dir_all(dir.0.join("made")).unwrap();
         bound.restore();

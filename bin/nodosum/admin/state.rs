@@ -25,11 +25,12 @@ use super::{
 };
 use crate::print::{Deadline, Exit, Failure, cannot};
 
-/// How long a client that does not follow waits for a complete view. After that, it gets what the node has.
+/// How long a client that does not follow waits for a complete view. After that, it gets what the
+/// node has.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Writes the selected entries. With `follow`, also writes each change, until the node leaves or the client
-/// disconnects.
+/// Writes the selected entries. With `follow`, also writes each change, until the node leaves or
+/// the client disconnects.
 pub(super) fn write(
     node: &Node,
     client: &UnixStream,
@@ -115,7 +116,8 @@ fn first_view(
         changes = merge(changes, read_when_complete(watch, timeout)?);
         changes.retain(is_set);
 
-        // Such a client acts on incomplete views too, and a new one has nothing to keep in place of what is missing.
+        // Such a client acts on incomplete views too, and a new one has nothing to keep in place of
+        // what is missing.
         let is_blind = selection.keep_missing
             && !is_resumed
             && changes.is_empty()
@@ -129,7 +131,8 @@ fn first_view(
     }
 }
 
-/// Returns the next changes. While the view is incomplete, collects further ones for up to `timeout`.
+/// Returns the next changes. While the view is incomplete, collects further ones for up to
+/// `timeout`.
 fn read_when_complete(watch: &StateWatch, timeout: Duration) -> Result<Vec<StateChange>, Failure> {
     let deadline = Deadline::after(timeout);
     let mut changes = Vec::new();
@@ -243,8 +246,8 @@ pub(super) fn update(
     Ok(())
 }
 
-/// Lets the client alone decide about the entry `key`, and deletes the entry when the client disconnects or is silent
-/// for `ttl`.
+/// Lets the client alone decide about the entry `key`, and deletes the entry when the client
+/// disconnects or is silent for `ttl`.
 pub(super) fn hold(
     node: &Node,
     held: &HeldKeys,
@@ -286,8 +289,8 @@ fn unreadable(error: io::Error) -> Failure {
     }
 }
 
-/// The keys that clients hold. A key has one writer at a time. Otherwise the exit of one holder would delete the entry
-/// of another.
+/// The keys that clients hold. A key has one writer at a time. Otherwise the exit of one holder
+/// would delete the entry of another.
 #[derive(Default)]
 pub(super) struct HeldKeys {
     keys: Mutex<BTreeSet<String>>,

@@ -14,8 +14,9 @@ pub(super) fn with_clients<T>(
     timeout: Duration,
     stop: impl FnOnce(Duration, &dyn Fn(bool) -> bool) -> T,
 ) -> T {
-    // Otherwise, the keys go with the node, and a watch with a grace period keeps them for its restart. A job of `lock` is
-    // no reason, because it may always run, and has nothing to do with them.
+    // Otherwise, the keys go with the node, and a watch with a grace period keeps them for its
+    // restart. A job of `lock` is no reason, because it may always run, and has nothing to do with
+    // them.
     if node.has_work() {
         held.withdraw(node);
     }

@@ -17,8 +17,8 @@ use super::{
     socket::is_gone,
 };
 
-/// While the thread of a client waits for events or for answers from other nodes, it checks at this interval whether
-/// the client has disconnected.
+/// While the thread of a client waits for events or for answers from other nodes, it checks at this
+/// interval whether the client has disconnected.
 pub(super) const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn write_reply(mut stream: &UnixStream, reply: &Reply) -> io::Result<()> {
@@ -32,8 +32,9 @@ pub(super) fn write_payload(mut stream: &UnixStream, payload: &[u8]) -> io::Resu
     stream.write_all(payload)
 }
 
-/// Sends the client the past events that the node remembers. If `follow` is true, also sends each new event, until the
-/// node stops or the client disconnects. The events are renumbered for each client, from 1 and without gaps.
+/// Sends the client the past events that the node remembers. If `follow` is true, also sends each
+/// new event, until the node stops or the client disconnects. The events are renumbered for each
+/// client, from 1 and without gaps.
 pub(super) fn write_events(node: &Node, stream: &UnixStream, follow: bool) -> io::Result<()> {
     let (recent, events) = node.replay();
     let mut seq = 0;
@@ -65,8 +66,9 @@ pub(super) fn write_events(node: &Node, stream: &UnixStream, follow: bool) -> io
     write_reply(stream, &Reply::End)
 }
 
-/// Sends the client each answer to its query as soon as the answer arrives. Returns early if the client disconnects.
-/// `absent` lists the selected nodes that cannot answer, because they are dead or have left the cluster.
+/// Sends the client each answer to its query as soon as the answer arrives. Returns early if the
+/// client disconnects. `absent` lists the selected nodes that cannot answer, because they are dead
+/// or have left the cluster.
 pub(super) fn write_answers(
     stream: &UnixStream,
     answers: Answers,

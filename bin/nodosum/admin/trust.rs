@@ -1,4 +1,5 @@
-//! Collects what the members say about their certificates and CAs, for `nodosum tls status` and `nodosum tls renew`.
+//! Collects what the members say about their certificates and CAs, for `nodosum tls status` and
+//! `nodosum tls renew`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -52,7 +53,8 @@ pub(super) fn survey(
         cas,
         parents: ids(&survey.parents)?,
     };
-    // A node that has not joined knows no members, and would call every round complete. One in a minority names them.
+    // A node that has not joined knows no members, and would call every round complete. One in a
+    // minority names them.
     if round.is_some()
         && let Err(why) = node.status().contact
         && !matches!(why, NoContact::Minority { .. })

@@ -47,8 +47,8 @@ pub(super) fn wait(
 fn missing(node: &Node, origin: Origin, wanted: &Conditions) -> Vec<String> {
     let status = node.status();
     let mut missing = Vec::new();
-    // The stop waits for the worker, so for the worker the node stays. Any other client may be a script that waits for this
-    // node's successor, and would then stop the next voter.
+    // The stop waits for the worker, so for the worker the node stays. Any other client may be a
+    // script that waits for this node's successor, and would then stop the next voter.
     let is_exempt = status.leaving && origin.counts_as_worker() && node.has_work();
 
     if let Some(count) = wanted.members {
@@ -96,7 +96,8 @@ fn missing(node: &Node, origin: Origin, wanted: &Conditions) -> Vec<String> {
     missing
 }
 
-/// Names a member that is alive but does not count. The others are only counted, because a whole cluster can stop.
+/// Names a member that is alive but does not count. The others are only counted, because a whole
+/// cluster can stop.
 fn stopping_members(node: &Node) -> Option<String> {
     let mut members = node.members();
     members.retain(|it| it.status == MemberStatus::Alive && !it.can_take_work());
@@ -108,7 +109,8 @@ fn stopping_members(node: &Node) -> Option<String> {
     })
 }
 
-/// Returns why the node is not in contact. For a minority, also names a missing member, which `force-leave` needs.
+/// Returns why the node is not in contact. For a minority, also names a missing member, which
+/// `force-leave` needs.
 fn explain(node: &Node, why: NoContact) -> Vec<String> {
     if let NoContact::Minority { .. } = why
         && let Err(NotReady::Timeout { missing, .. }) =
@@ -128,7 +130,8 @@ fn shortfall(wanted: Option<u32>, found: usize, what: &str) -> Option<String> {
     Some(format!("{found} of {wanted} {what}"))
 }
 
-/// Returns the failure for conditions that are still `missing`, with the reasons that the node knows.
+/// Returns the failure for conditions that are still `missing`, with the reasons that the node
+/// knows.
 fn timed_out(
     node: &Node,
     wanted: &Conditions,
@@ -161,7 +164,8 @@ fn timed_out(
     Failure { hint, ..failure }
 }
 
-/// Returns advice if the node leaves members unconnected on purpose, so that waiting longer would not help.
+/// Returns advice if the node leaves members unconnected on purpose, so that waiting longer would
+/// not help.
 fn on_demand_hint(node: &Node) -> Option<String> {
     let mut members = node.members();
     members.retain(|member| member.on_demand && !member.connected);

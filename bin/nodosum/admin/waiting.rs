@@ -1,4 +1,5 @@
-//! The admin socket of a node that waits for a certificate. It answers every command with what the node waits for.
+//! The admin socket of a node that waits for a certificate. It answers every command with what the
+//! node waits for.
 //!
 //! The error has the exit code for an unreachable node, so `nodosum wait` and `watch` go on trying.
 
@@ -41,7 +42,8 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    /// Opens the socket at `path`, or at the default place. `node` is `None` if an issuer has yet to name the node.
+    /// Opens the socket at `path`, or at the default place. `node` is `None` if an issuer has yet
+    /// to name the node.
     pub(crate) fn start(path: Option<&Path>, node: Option<&NodeId>) -> Result<Self, Failure> {
         let unnamed = NodeId::new(&format!("waiting-{}", std::process::id()));
         let unnamed = unnamed.expect("a word and a number form a name");

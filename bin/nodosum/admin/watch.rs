@@ -18,12 +18,14 @@ use super::{
 };
 use crate::print::{Deadline, Failure, cannot};
 
-/// Some changes of the members have no event, such as new tags of this node, or a dead member that is forgotten.
+/// Some changes of the members have no event, such as new tags of this node, or a dead member that
+/// is forgotten.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 const DOUBT_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Writes the members, and again after each change, until the node leaves or the client disconnects.
+/// Writes the members, and again after each change, until the node leaves or the client
+/// disconnects.
 pub(super) fn members(node: &Node, client: &UnixStream) -> Result<io::Result<()>, Failure> {
     await_join(node, client)?;
     check_membership(node)?;
@@ -44,7 +46,8 @@ pub(super) fn members(node: &Node, client: &UnixStream) -> Result<io::Result<()>
             written = Some(view);
         }
 
-        // Events only say when to look. So it does not matter which they are, or whether some were dropped.
+        // Events only say when to look. So it does not matter which they are, or whether some were
+        // dropped.
         if events.receiver().recv_timeout(RECHECK_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
             return Err(stopped());
         }
@@ -55,8 +58,8 @@ pub(super) fn members(node: &Node, client: &UnixStream) -> Result<io::Result<()>
     Ok(Ok(()))
 }
 
-/// Returns the members, after waiting up to `timeout` for the node to be sure of them. `earlier` is the reason why the
-/// last view was incomplete.
+/// Returns the members, after waiting up to `timeout` for the node to be sure of them. `earlier` is
+/// the reason why the last view was incomplete.
 fn member_view(node: &Node, timeout: Duration, earlier: Option<String>) -> MemberView {
     let deadline = Deadline::after(timeout);
     let (members, doubt) = loop {
@@ -96,13 +99,15 @@ fn doubt_about_members(node: &Node) -> Option<Incomplete> {
         .filter(Incomplete::concerns_members)
 }
 
-/// Writes the user events that arrive from now on, and reports gaps. Never writes an event from the past.
+/// Writes the user events that arrive from now on, and reports gaps. Never writes an event from the
+/// past.
 pub(super) fn user_events(
     node: &Node,
     client: &UnixStream,
     senders: &Senders,
 ) -> Result<io::Result<()>, Failure> {
-    // The client's command may take long. The subscription bounds what waits meanwhile, and counts what it drops.
+    // The client's command may take long. The subscription bounds what waits meanwhile, and counts
+    // what it drops.
     client
         .set_write_timeout(None)
         .map_err(cannot("set a timeout"))?;

@@ -9,8 +9,8 @@ use regex::Regex;
 use super::common::{Admin, App, Read};
 use crate::values::{member_statuses, run_timeout, tag, timeout, watch_interval};
 
-/// The most commands that run at once. Each costs two threads and five file descriptors, and the usual limit of open
-/// files is 1,024.
+/// The most commands that run at once. Each costs two threads and five file descriptors, and the
+/// usual limit of open files is 1,024.
 const MAX_PARALLEL: i64 = 128;
 
 /// A reply has at most 16 MiB.

@@ -1,4 +1,5 @@
-//! Names the right form for a command line that clap has refused, where clap's own tip is missing or misleads.
+//! Names the right form for a command line that clap has refused, where clap's own tip is missing
+//! or misleads.
 
 use std::env;
 
@@ -59,7 +60,8 @@ fn about_format(command: &Command, error: &Error) -> Option<String> {
     None
 }
 
-/// Asks for `--`. To do without it would be a guess: in `lock x job --timeout 1s`, the flag can be meant for either.
+/// Asks for `--`. To do without it would be a guess: in `lock x job --timeout 1s`, the flag can be
+/// meant for either.
 fn about_dashes(command: &Command, error: &Error) -> Option<String> {
     if !runs_a_command(command) || env::args_os().any(|word| word == "--") {
         return None;

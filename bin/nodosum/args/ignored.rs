@@ -1,7 +1,7 @@
 //! Finds the options that have no effect, because of the rest of the command line.
 //!
-//! Released versions accept these command lines, so they get a warning. For a new option, let clap refuse the
-//! combination.
+//! Released versions accept these command lines, so they get a warning. For a new option, let clap
+//! refuse the combination.
 
 use clap::{ArgMatches, Command, parser::ValueSource};
 
@@ -70,7 +70,8 @@ fn ignored(command: &[&str], matches: &ArgMatches) -> Option<Ignored> {
             options: &["timeout"],
             when: "without --round",
         },
-        // These require `--state`, but clap waives that beside an option that conflicts with `--state`.
+        // These require `--state`, but clap waives that beside an option that conflicts with
+        // `--state`.
         ["watch"] if !is_typed(matches, "state") => Ignored {
             options: &["grace", "keep-missing"],
             when: "without --state",

@@ -1,8 +1,8 @@
-//! Defines the commands of nodosum, their flags and their help. This module knows nothing of the code that executes
-//! them.
+//! Defines the commands of nodosum, their flags and their help. This module knows nothing of the
+//! code that executes them.
 //!
-//! clap refuses an invalid command line, and the exit code is then 2. The commands themselves check files, sockets and
-//! certificates.
+//! clap refuses an invalid command line, and the exit code is then 2. The commands themselves check
+//! files, sockets and certificates.
 
 pub(crate) mod act;
 pub(crate) mod advice;
@@ -77,8 +77,8 @@ pub(crate) fn is_run() -> bool {
     own_words().find(|word| Command::has_subcommand(word)) == Some("run".into())
 }
 
-/// Finds the value of a flag without clap. The program needs `--color` and `--log-format` even if clap rejects the
-/// command line, because they decide how the error is printed.
+/// Finds the value of a flag without clap. The program needs `--color` and `--log-format` even if
+/// clap rejects the command line, because they decide how the error is printed.
 pub(crate) fn early<T: ValueEnum>(flag: &str) -> Option<T> {
     let words: Vec<_> = own_words().collect();
     let at = words.iter().rposition(|word| word.starts_with(flag))?;

@@ -1,4 +1,5 @@
-//! The help of `nodosum` itself: its commands, in groups. clap can only list them all under one heading.
+//! The help of `nodosum` itself: its commands, in groups. clap can only list them all under one
+//! heading.
 
 use std::fmt::Write as _;
 

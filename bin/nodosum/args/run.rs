@@ -1,5 +1,5 @@
-//! The settings of a node. Each field of [`Run`] is a flag of `nodosum run`, an environment variable, and a key of the
-//! configuration file.
+//! The settings of a node. Each field of [`Run`] is a flag of `nodosum run`, an environment
+//! variable, and a key of the configuration file.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -166,8 +166,8 @@ pub(crate) enum LogFormat {
     Container,
 }
 
-/// The default log filter. `quiche` is the QUIC library that nodosum uses. `quiche` logs individual packets at INFO, so
-/// the default filter accepts only its warnings and errors.
+/// The default log filter. `quiche` is the QUIC library that nodosum uses. `quiche` logs individual
+/// packets at INFO, so the default filter accepts only its warnings and errors.
 pub(crate) const DEFAULT_FILTER: &str = "info,quiche=warn";
 
 /// Returns the library's default for `--state-capacity`, in MiB.

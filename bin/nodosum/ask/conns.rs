@@ -74,8 +74,8 @@ pub(crate) fn run(args: &Conns) -> Result<Exit, Failure> {
     })
 }
 
-/// Removes all connections that do not match the filters. Sorts the other connections in the order that the user has
-/// chosen.
+/// Removes all connections that do not match the filters. Sorts the other connections in the order
+/// that the user has chosen.
 fn select(args: &Conns, conns: &mut Vec<Connection>) {
     if !args.status.is_empty() {
         conns.retain(|conn| args.status.contains(&conn.state));
@@ -95,7 +95,8 @@ fn select(args: &Conns, conns: &mut Vec<Connection>) {
     });
 }
 
-/// Traffic and losses are sorted with the largest number first, because people look for the largest numbers.
+/// Traffic and losses are sorted with the largest number first, because people look for the largest
+/// numbers.
 fn compare(order: ConnOrder, a: &Connection, b: &Connection) -> Ordering {
     match order {
         ConnOrder::Peer => a.peer.cmp(&b.peer),

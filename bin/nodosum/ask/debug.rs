@@ -1,13 +1,14 @@
-//! `nodosum debug bundle` writes a tar file with information about a running node. The user can send this file to
-//! somebody who helps with a problem.
+//! `nodosum debug bundle` writes a tar file with information about a running node. The user can
+//! send this file to somebody who helps with a problem.
 //!
-//! The tar file contains the node's replies to admin commands, information from Linux about the process, and the
-//! results of `nodosum doctor`. The command reads some counters twice, so that people can calculate rates. If it cannot
-//! collect the file `NAME`, it writes `NAME.error` with the reason instead. It then continues with the next file,
-//! because people need the tar file most when something fails.
+//! The tar file contains the node's replies to admin commands, information from Linux about the
+//! process, and the results of `nodosum doctor`. The command reads some counters twice, so that
+//! people can calculate rates. If it cannot collect the file `NAME`, it writes `NAME.error` with
+//! the reason instead. It then continues with the next file, because people need the tar file most
+//! when something fails.
 //!
-//! The tar file contains no secret keys and no messages of applications. It shows the paths of secret files, but not
-//! their content.
+//! The tar file contains no secret keys and no messages of applications. It shows the paths of
+//! secret files, but not their content.
 
 use std::{
     fmt::{Display, Write as _},
@@ -42,7 +43,8 @@ const MAX_THREADS: usize = 10_000;
 /// The maximum number of bytes that the command reads from one file in `/proc`.
 const MAX_PROC_BYTES: u64 = 4 << 20;
 
-/// The maximum number of bytes in one HTTP response. This size is enough for the metrics of a thousand peers.
+/// The maximum number of bytes in one HTTP response. This size is enough for the metrics of a
+/// thousand peers.
 const MAX_HTTP_BYTES: u64 = 16 << 20;
 
 pub(crate) fn run(args: &Debug) -> Result<Exit, Failure> {
@@ -59,8 +61,8 @@ pub(crate) fn run(args: &Debug) -> Result<Exit, Failure> {
     let shown = path.display();
     let failed = tls::unwritable(&path);
 
-    // Creates the file before collecting the data, so that a wrong path fails at once. Only the owner may read the
-    // file, because it contains the names and addresses of nodes.
+    // Creates the file before collecting the data, so that a wrong path fails at once. Only the
+    // owner may read the file, because it contains the names and addresses of nodes.
     let file = tls::create(&path, 0o600).map_err(&failed)?;
     let archive = Archive {
         tar: tar::Builder::new(file),
@@ -78,8 +80,8 @@ struct Archive {
 }
 
 impl Archive {
-    /// Adds the text `part` to the archive. If `part` is an error, this function adds a file with the error message
-    /// instead.
+    /// Adds the text `part` to the archive. If `part` is an error, this function adds a file with
+    /// the error message instead.
     fn add(&mut self, name: &str, part: Result<String, Failure>) -> io::Result<()> {
         let (name, text) = match part {
             Ok(text) => (name.to_owned(), text),
@@ -162,7 +164,8 @@ fn about(status: &Status) -> String {
     )
 }
 
-/// Returns the events as lines of JSON. Replaces each payload by its length, because payloads can be private.
+/// Returns the events as lines of JSON. Replaces each payload by its length, because payloads can
+/// be private.
 fn events(admin: &Admin) -> Result<String, Failure> {
     let mut lines = String::new();
     for mut event in client::events(admin)? {
@@ -224,8 +227,8 @@ fn proc(name: &str) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// Requests a page from the HTTP server of the node and returns the text of the page. Reads until the server closes the
-/// connection, which marks the end of the page.
+/// Requests a page from the HTTP server of the node and returns the text of the page. Reads until
+/// the server closes the connection, which marks the end of the page.
 fn fetch(addr: SocketAddr, page: &str) -> Result<String, Failure> {
     let failed = |why: &dyn Display| Failure::failed(format!("http://{addr}{page}: {why}"));
     let ask = || {

@@ -13,9 +13,9 @@ use crate::{
 
 type Column = print::Column<Event>;
 
-/// The columns of `nodosum events`. The command prints each event as it arrives, so it cannot fit the column widths to
-/// later events. The table format omits the columns after `REASON`,
-/// because the text in `REASON` includes their values.
+/// The columns of `nodosum events`. The command prints each event as it arrives, so it cannot fit
+/// the column widths to later events. The table format omits the columns after `REASON`, because
+/// the text in `REASON` includes their values.
 pub(super) const COLUMNS: [Column; 9] = [
     Column::text("SEQ", "seq", |row| cell(row.seq)).min_width(4),
     Column::text("AT", "at", |row| cell(&row.at)).min_width(27),
@@ -53,10 +53,11 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
     let mut layout = args.read.layout;
     let mut columns = &COLUMNS[..];
     match layout.output {
-        // For events, `-o wide` falls back to the normal table. The extra columns would not be aligned, because they
-        // follow `REASON`, whose width varies from row to row.
+        // For events, `-o wide` falls back to the normal table. The extra columns would not be
+        // aligned, because they follow `REASON`, whose width varies from row to row.
         Format::Wide => layout.output = Format::Table,
-        // `-o name` prints only the first column. For events, it must print the kind, so the columns start at `EVENT`.
+        // `-o name` prints only the first column. For events, it must print the kind, so the
+        // columns start at `EVENT`.
         Format::Name => columns = &COLUMNS[2..],
         _ => {}
     }
@@ -75,8 +76,9 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
     }
 }
 
-/// Returns true if `event` passes the filters `--name` and `--event`. A `lagged` event, which has the key `missed`,
-/// always passes. It reports that the client has missed events, and these may have passed.
+/// Returns true if `event` passes the filters `--name` and `--event`. A `lagged` event, which has
+/// the key `missed`, always passes. It reports that the client has missed events, and these may
+/// have passed.
 pub(crate) fn concerns(args: &Events, event: &Event) -> bool {
     if event.missed.is_some() {
         return true;
@@ -94,7 +96,8 @@ pub(crate) fn concerns(args: &Events, event: &Event) -> bool {
     has_node && (has_name || args.events.is_empty())
 }
 
-/// Returns the text for the column `REASON`: the details of the event, such as its reason or its payload.
+/// Returns the text for the column `REASON`: the details of the event, such as its reason or its
+/// payload.
 fn explanation(event: &Event) -> String {
     let mut parts = Vec::from_iter(event.reason.clone());
     if let Some(user) = &event.user {

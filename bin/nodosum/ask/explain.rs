@@ -1,8 +1,9 @@
-//! `nodosum members NODE --explain` shows why the running node considers another node alive, suspect or dead.
+//! `nodosum members NODE --explain` shows why the running node considers another node alive,
+//! suspect or dead.
 //!
-//! The text output starts with the current state of the other node. A list of events follows, in the order of time.
-//! These events show who has suspected the other node, and why. The last event is the result of the suspicion. The JSON
-//! output is a single object.
+//! The text output starts with the current state of the other node. A list of events follows, in
+//! the order of time. These events show who has suspected the other node, and why. The last event
+//! is the result of the suspicion. The JSON output is a single object.
 
 use std::fmt::Write as _;
 
@@ -211,8 +212,9 @@ fn timeout(suspicion: &Suspicion) -> String {
     }
 }
 
-/// Returns what happened during a suspicion, each with its time, oldest first: the accusations, this node's probes,
-/// and the state of the connection when the member became suspect and when it was declared dead.
+/// Returns what happened during a suspicion, each with its time, oldest first: the accusations,
+/// this node's probes, and the state of the connection when the member became suspect and when it
+/// was declared dead.
 fn timeline<'a>(suspicion: &'a Suspicion, view: &'a Explanation) -> Vec<(&'a str, String)> {
     let mut entries: Vec<(&str, String)> = Vec::new();
     for entry in &suspicion.accusations {

@@ -1,5 +1,5 @@
-//! `nodosum keys` lists, rotates and removes the keys with which nodes encrypt gossip. The output shows the id of each
-//! key, but never the secret.
+//! `nodosum keys` lists, rotates and removes the keys with which nodes encrypt gossip. The output
+//! shows the id of each key, but never the secret.
 
 use std::{thread, time::Duration};
 
@@ -11,11 +11,12 @@ use crate::{
     },
 };
 
-/// How long `keys remove` waits for confirmations. Members that answer need a round trip, or a handshake.
+/// How long `keys remove` waits for confirmations. Members that answer need a round trip, or a
+/// handshake.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often a command checks for confirmations. The interval is short, because most members confirm within one round
-/// trip.
+/// How often a command checks for confirmations. The interval is short, because most members
+/// confirm within one round trip.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Column = print::Column<Key>;
@@ -40,8 +41,8 @@ pub(crate) fn run(args: &Keys) -> Result<Exit, Failure> {
     }
 }
 
-/// Removes a key, and names the members that have not confirmed that in time. They are no failure, because the removal
-/// reaches them without this command.
+/// Removes a key, and names the members that have not confirmed that in time. They are no failure,
+/// because the removal reaches them without this command.
 fn remove(admin: &Admin, key: String) -> Result<Exit, Failure> {
     let deadline = Deadline::after(REMOVAL_TIMEOUT);
     call(admin, Command::RemoveKey { key })?;
@@ -69,8 +70,8 @@ fn rotate(admin: &Admin, timeout: Duration) -> Result<Exit, Failure> {
 
     loop {
         let keys = client::keys(admin)?.keys;
-        // Waits for the newest key (the first in the list), even if this command did not create it. If two people
-        // rotate at the same time, all members will use the newer of the two keys.
+        // Waits for the newest key (the first in the list), even if this command did not create it.
+        // If two people rotate at the same time, all members will use the newer of the two keys.
         let newest = keys.first().ok_or_else(unexpected)?;
         if newest.seals && newest.confirmed == newest.members {
             return print(&format!(

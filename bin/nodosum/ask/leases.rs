@@ -89,8 +89,8 @@ fn holder(read: &Read, name: &str) -> Result<Exit, Failure> {
     }
 }
 
-/// Prints a line for the state of one lease, and one for each change. Fails when the node stops, because the last line
-/// no longer holds then.
+/// Prints a line for the state of one lease, and one for each change. Fails when the node stops,
+/// because the last line no longer holds then.
 fn follow(read: &Read, name: &str) -> Result<Exit, Failure> {
     let mut client = ask_for_holder(read, name, true)?;
     let mut layout = read.layout;

@@ -76,8 +76,8 @@ pub(crate) fn run(args: &Members) -> Result<Exit, Failure> {
         let mut answer = client::members(&read.admin)?;
         select(args, &mut answer.members);
 
-        // An empty list gives the exit code `Unmet`. Only a filter can empty the list, because the node itself
-        // is a member.
+        // An empty list gives the exit code `Unmet`. Only a filter can empty the list, because the
+        // node itself is a member.
         let exit = Exit::found(&answer.members);
         Ok((
             render(read.layout, &COLUMNS, &answer.members, &answer),
@@ -86,7 +86,8 @@ pub(crate) fn run(args: &Members) -> Result<Exit, Failure> {
     })
 }
 
-/// Removes all members that do not match the filters. Sorts the other members in the order that the user has chosen.
+/// Removes all members that do not match the filters. Sorts the other members in the order that the
+/// user has chosen.
 fn select(args: &Members, members: &mut Vec<Member>) {
     if !args.status.is_empty() {
         members.retain(|member| args.status.iter().any(|word| has_status(member, word)));
@@ -107,7 +108,8 @@ fn select(args: &Members, members: &mut Vec<Member>) {
     members.sort_by(|a, b| compare(args.sort, a, b).then_with(|| a.node.cmp(&b.node)));
 }
 
-/// Matches the status in JSON and the one in the table, so a member that is `stopping` is also `alive`.
+/// Matches the status in JSON and the one in the table, so a member that is `stopping` is also
+/// `alive`.
 fn has_status(member: &Member, word: &str) -> bool {
     word == member.status.as_str() || word == status_word(member.status, member.stopping)
 }
@@ -176,7 +178,8 @@ mod tests {
         );
         assert_eq!(selected(&["--tag", "zone=b"]), ["n3"]);
         assert_eq!(selected(&["--tag", "zone=c"]), [""; 0]);
-        // n2 is connected, but has sent no list of its applications. So it matches every `--app` filter.
+        // n2 is connected, but has sent no list of its applications. So it matches every `--app`
+        // filter.
         assert_eq!(selected(&["--app", "orders"]), ["n1", "n2"]);
         assert_eq!(selected(&["--app", "other"]), ["n2"]);
         assert_eq!(selected(&["--sort", "status"]), ["n1", "n2", "n3"]);

@@ -1,5 +1,5 @@
-//! The commands `nodosum ping`, `send`, `broadcast`, `request` and `event`. These commands ask the running node to send
-//! something to other nodes.
+//! The commands `nodosum ping`, `send`, `broadcast`, `request` and `event`. These commands ask the
+//! running node to send something to other nodes.
 
 use std::{
     ffi::OsStr,
@@ -136,8 +136,8 @@ pub(crate) fn request(args: &Request) -> Result<Exit, Failure> {
     };
     let mut answer = client.payload(payload_bytes)?;
 
-    // On a terminal, prints a newline after the reply, so that the prompt starts on a new line. If the output is a file
-    // or a pipe, it contains exactly the bytes of the reply.
+    // On a terminal, prints a newline after the reply, so that the prompt starts on a new line. If
+    // the output is a file or a pipe, it contains exactly the bytes of the reply.
     if is_terminal() && answer.last().is_some_and(|last| *last != b'\n') {
         answer.push(b'\n');
     }
@@ -152,13 +152,14 @@ pub(crate) fn event(args: &Event) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Returns the bytes that the command sends. If `argument` is `-`, this function reads the bytes from standard input.
-/// Otherwise `argument` contains the bytes.
+/// Returns the bytes that the command sends. If `argument` is `-`, this function reads the bytes
+/// from standard input. Otherwise `argument` contains the bytes.
 pub(crate) fn payload(argument: &OsStr) -> Result<Vec<u8>, Failure> {
     let mut payload = argument.as_bytes().to_vec();
     if argument == "-" {
         payload.clear();
-        // Reads at most `MAX_PAYLOAD + 1` bytes. The additional byte shows that the payload is too large.
+        // Reads at most `MAX_PAYLOAD + 1` bytes. The additional byte shows that the payload is too
+        // large.
         io::stdin()
             .take(MAX_PAYLOAD + 1)
             .read_to_end(&mut payload)

@@ -1,4 +1,5 @@
-//! The commands `nodosum tags` and `nodosum log`, which show and change the tags and the log filter of a running node.
+//! The commands `nodosum tags` and `nodosum log`, which show and change the tags and the log filter
+//! of a running node.
 
 use serde::Serialize;
 

@@ -25,7 +25,8 @@ struct Report {
     answers: Vec<Answer>,
     refused: Vec<NodeError>,
     missing: Vec<NodeId>,
-    /// Those of `refused` that take no new work. Like one that has left, each counts only if the user has named it.
+    /// Those of `refused` that take no new work. Like one that has left, each counts only if the
+    /// user has named it.
     #[serde(skip)]
     stopping: Vec<NodeId>,
 }
@@ -94,8 +95,9 @@ pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
     judge(args, &report)
 }
 
-/// Returns the members that `--strict` expects an answer from, although the node may not wait for them: the dead, and for
-/// an older node the suspect too. The node itself reports the dead among those that are named.
+/// Returns the members that `--strict` expects an answer from, although the node may not wait for
+/// them: the dead, and for an older node the suspect too. The node itself reports the dead among
+/// those that are named.
 fn silent_members(args: &Query) -> Result<Vec<NodeId>, Failure> {
     if !args.strict || !args.nodes.is_empty() {
         return Ok(Vec::new());
@@ -114,8 +116,8 @@ fn silent_members(args: &Query) -> Result<Vec<NodeId>, Failure> {
     Ok(silent)
 }
 
-/// Decides the exit code. A query to everybody usually reaches nodes that do not have the application, so their errors
-/// count only if the user has asked for that.
+/// Decides the exit code. A query to everybody usually reaches nodes that do not have the
+/// application, so their errors count only if the user has asked for that.
 fn judge(args: &Query, report: &Report) -> Result<Exit, Failure> {
     if report.answers.is_empty() && report.missing.is_empty() {
         let why = match report.refused[..] {
@@ -195,7 +197,8 @@ fn rows(report: &Report) -> Vec<Row> {
     rows
 }
 
-/// Returns a row for each line of the answer. The output of a command has lines, and ends with a newline.
+/// Returns a row for each line of the answer. The output of a command has lines, and ends with a
+/// newline.
 fn split_lines(row: Row) -> Vec<Row> {
     let text = row.payload.as_ref().and_then(|it| it.text.as_deref());
     let Some(text) = text.filter(|text| !text.is_empty()) else {

@@ -1,4 +1,5 @@
-//! `nodosum reload` makes a node read its settings and files again, and reports the node's own result.
+//! `nodosum reload` makes a node read its settings and files again, and reports the node's own
+//! result.
 
 use std::time::Duration;
 

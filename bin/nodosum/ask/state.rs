@@ -25,7 +25,8 @@ use crate::{
     },
 };
 
-/// The table shows this many characters of a value, so that one large value does not fill the screen.
+/// The table shows this many characters of a value, so that one large value does not fill the
+/// screen.
 const MAX_SHOWN_CHARS: usize = 60;
 
 type Column = print::Column<Entry>;
@@ -135,7 +136,8 @@ pub(crate) fn get(key: &str, args: &Reading) -> Result<Exit, Failure> {
         }
         if !args.watch {
             let exit = listing.found();
-            // Scripts have the exit code, and their logs should not fill up while they poll for a key.
+            // Scripts have the exit code, and their logs should not fill up while they poll for a
+            // key.
             if exit == Exit::Unmet && io::stderr().is_terminal() {
                 note_missing(key, args.node.as_ref());
             }
@@ -245,7 +247,8 @@ impl Listing {
     }
 }
 
-/// A copy of entries of the shared state, which follows the replies of the node. It never shows half of an update.
+/// A copy of entries of the shared state, which follows the replies of the node. It never shows
+/// half of an update.
 #[derive(Default)]
 pub(crate) struct Replica {
     /// The node asked. `None` until its first view is complete.
@@ -313,7 +316,8 @@ impl Replica {
         self.is_following
     }
 
-    /// Prepares for the replies of a new connection. The entries stay until its first view is complete.
+    /// Prepares for the replies of a new connection. The entries stay until its first view is
+    /// complete.
     pub(crate) fn start_over(&mut self) {
         self.pending.clear();
         self.is_following = false;

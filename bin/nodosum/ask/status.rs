@@ -223,8 +223,8 @@ pub(super) fn counts(counters: &impl Counters) -> String {
     in_words(counts)
 }
 
-/// Returns a text with the number of connected seeds. For each seed that the node could not reach, the text also
-/// contains the reason.
+/// Returns a text with the number of connected seeds. For each seed that the node could not reach,
+/// the text also contains the reason.
 fn seeds_in_words(seeds: &[SeedInfo]) -> String {
     if seeds.is_empty() {
         return "none".to_owned();
@@ -244,8 +244,8 @@ fn seeds_in_words(seeds: &[SeedInfo]) -> String {
     text
 }
 
-/// Returns a text with the day on which the certificate expires. If the certificate expires soon or has expired, the
-/// text also tells the user to renew the certificate.
+/// Returns a text with the day on which the certificate expires. If the certificate expires soon or
+/// has expired, the text also tells the user to renew the certificate.
 fn certificate(status: &Status) -> String {
     let day = status
         .certificate_expires

@@ -1,5 +1,5 @@
-//! `nodosum tls status` shows what the members trust, and waits for a round of a rotation. `nodosum tls renew` makes
-//! them renew their certificates.
+//! `nodosum tls status` shows what the members trust, and waits for a round of a rotation.
+//! `nodosum tls renew` makes them renew their certificates.
 
 use std::{collections::BTreeMap, fs::File, io, path::Path, thread, time::Duration};
 
@@ -23,7 +23,8 @@ use crate::{
     print::{self, Cell, Deadline, Exit, Failure, cell, clean, join, note, plural, print, render},
 };
 
-/// The time for the node to ask all members once. Those that answer need a round trip, or a handshake.
+/// The time for the node to ask all members once. Those that answer need a round trip, or a
+/// handshake.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The last survey before a timeout still gets this long, or it would call healthy members silent.
@@ -232,7 +233,8 @@ fn selected(args: &TlsRenew) -> Result<Vec<NodeId>, Failure> {
     }
 }
 
-/// Asks each member that is not done yet once: for the renewal, or how it is going. Forgets those that have left.
+/// Asks each member that is not done yet once: for the renewal, or how it is going. Forgets those
+/// that have left.
 fn advance(
     admin: &Admin,
     members: &mut BTreeMap<NodeId, Progress>,

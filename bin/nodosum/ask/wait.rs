@@ -61,7 +61,8 @@ fn attempt(admin: &Admin, conditions: &Conditions, deadline: Deadline) -> Result
         );
     }
 
-    // A node of an earlier version ignores this condition. But it lists the voters with their problems.
+    // A node of an earlier version ignores this condition. But it lists the voters with their
+    // problems.
     if conditions.voting
         && !has_checked
         && let Some(leases) = client::leases_if_configured(admin)?

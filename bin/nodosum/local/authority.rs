@@ -1,4 +1,5 @@
-//! Loads a CA from its directory, for the commands that sign with it and for a node that is an issuer.
+//! Loads a CA from its directory, for the commands that sign with it and for a node that is an
+//! issuer.
 
 use std::path::Path;
 
@@ -35,7 +36,8 @@ fn load<T>(dir: &Path, parse: fn(&str, &str) -> Result<T, CaError>) -> Result<T,
     })
 }
 
-/// Reads a PEM file, and returns it in the strict form, which every version of nodosum reads completely.
+/// Reads a PEM file, and returns it in the strict form, which every version of nodosum reads
+/// completely.
 fn read_pem(path: &Path, is_key: bool) -> Result<String, Failure> {
     let bytes = pipes::read_credential(path, is_key).map_err(Failure::configuration)?;
     pem::normalize(&bytes)

@@ -1,4 +1,5 @@
-//! `nodosum config` creates and checks configuration files. It also shows the settings that `nodosum run` would use.
+//! `nodosum config` creates and checks configuration files. It also shows the settings that
+//! `nodosum run` would use.
 
 use std::path::Path;
 

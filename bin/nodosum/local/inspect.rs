@@ -259,8 +259,8 @@ fn page(view: &Certificate) -> String {
         .collect()
 }
 
-/// Formats a duration. If the duration is one day or longer, the text contains only whole days. People plan the
-/// validity of certificates in days.
+/// Formats a duration. If the duration is one day or longer, the text contains only whole days.
+/// People plan the validity of certificates in days.
 fn lasting(seconds: i64) -> String {
     match seconds / 86_400 {
         0 => duration(Duration::from_secs(seconds.unsigned_abs())),

@@ -1,5 +1,5 @@
-//! The commands `nodosum completions` and `nodosum man`. They create their output from the definition of the command
-//! line in [`args`].
+//! The commands `nodosum completions` and `nodosum man`. They create their output from the
+//! definition of the command line in [`args`].
 
 use std::{fs, path::Path};
 
@@ -19,8 +19,8 @@ pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
     print(&script)
 }
 
-/// Returns the definition of the command line for the manual page. It has an additional section about the exit codes,
-/// which `--help` does not show.
+/// Returns the definition of the command line for the manual page. It has an additional section
+/// about the exit codes, which `--help` does not show.
 fn documented() -> clap::Command {
     let command = args::command().disable_help_subcommand(true);
     let example = command
@@ -30,8 +30,8 @@ fn documented() -> clap::Command {
     command.after_help(format!("{example}\n\n{EXIT_CODES}"))
 }
 
-/// Prints the manual page of `nodosum`. With `--out`, this function writes one page for each command to a directory
-/// instead.
+/// Prints the manual page of `nodosum`. With `--out`, this function writes one page for each
+/// command to a directory instead.
 pub(crate) fn man(out: Option<&Path>) -> Result<Exit, Failure> {
     let failed = cannot("write the manual");
     let Some(dir) = out else {

@@ -1,8 +1,9 @@
-//! `nodosum tls` creates certificate authorities and certificates. The module [`inspect`] shows certificates.
+//! `nodosum tls` creates certificate authorities and certificates. The module [`inspect`] shows
+//! certificates.
 //!
-//! The directory of an authority contains `ca.pem` and `ca.key`. The directory of a node contains `ca.pem`, `node.pem`
-//! and `node.key`. Key files have the mode 0600. These commands never overwrite a file, because nobody can restore a
-//! lost key.
+//! The directory of an authority contains `ca.pem` and `ca.key`. The directory of a node contains
+//! `ca.pem`, `node.pem` and `node.key`. Key files have the mode 0600. These commands never
+//! overwrite a file, because nobody can restore a lost key.
 
 use std::{
     fs::{DirBuilder, File, OpenOptions},
@@ -66,8 +67,8 @@ fn create_certificate(args: &CertCreate) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Issues a certificate for `node`. Writes the certificate, its key and the certificate of the authority to the
-/// directory `dir`. `nodosum run --tls-dir` reads these files.
+/// Issues a certificate for `node`. Writes the certificate, its key and the certificate of the
+/// authority to the directory `dir`. `nodosum run --tls-dir` reads these files.
 pub(crate) fn write_identity(
     authority: &CertificateAuthority,
     node: &NodeId,
@@ -93,8 +94,8 @@ pub(super) fn ca_failure(error: CaError) -> Failure {
     Failure::new(exit, error)
 }
 
-/// Writes new files. If one of the files already exists, this function returns an error and writes no file. Only the
-/// owner can read the key files.
+/// Writes new files. If one of the files already exists, this function returns an error and writes
+/// no file. Only the owner can read the key files.
 fn write_new(dir: &Path, files: &[(&str, String)]) -> Result<(), Failure> {
     DirBuilder::new()
         .recursive(true)

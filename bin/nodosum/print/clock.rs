@@ -31,8 +31,9 @@ pub(crate) fn until(then: SystemTime) -> Duration {
     then.duration_since(SystemTime::now()).unwrap_or_default()
 }
 
-/// Returns a function that formats an `Instant` as a date and time in UTC, such as `1970-01-01T00:02:00.000Z`. That
-/// function always gives the same text for the same instant, even if the wall clock changes between two calls.
+/// Returns a function that formats an `Instant` as a date and time in UTC, such as
+/// `1970-01-01T00:02:00.000Z`. That function always gives the same text for the same instant, even
+/// if the wall clock changes between two calls.
 pub(crate) fn dates() -> impl Fn(Instant) -> String {
     let now = Instant::now();
     let today = Timestamp::now();
@@ -62,8 +63,8 @@ impl Deadline {
     }
 }
 
-/// A moment, as the time since this host booted. Unlike an `Instant`, it includes the time in which the host was
-/// suspended. Processes in different time namespaces cannot compare their uptimes.
+/// A moment, as the time since this host booted. Unlike an `Instant`, it includes the time in which
+/// the host was suspended. Processes in different time namespaces cannot compare their uptimes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Uptime(Duration);
 

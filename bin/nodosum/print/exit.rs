@@ -17,15 +17,16 @@ pub(crate) enum Exit {
     Usage,
     /// 3: the command cannot connect to the node.
     Unreachable,
-    /// 4: a condition did not become true in time, or the command found nothing. For example, no member has the
-    /// requested tag.
+    /// 4: a condition did not become true in time, or the command found nothing. For example, no
+    /// member has the requested tag.
     Unmet,
-    /// 5: something in the configuration is wrong, such as a certificate, a name, an address or a permission.
+    /// 5: something in the configuration is wrong, such as a certificate, a name, an address or a
+    /// permission.
     Configuration,
     /// Any other exit code. `nodosum demo` returns 128 + n if signal number n has interrupted it.
     ///
-    /// `nodosum lock` passes on the exit code of the command that it has run. Its own codes are the constants
-    /// below.
+    /// `nodosum lock` passes on the exit code of the command that it has run. Its own codes are the
+    /// constants below.
     Command(u8),
 }
 
@@ -37,7 +38,8 @@ impl Exit {
     /// `nodosum lock` cannot run its command.
     pub(crate) const CANNOT_RUN: Self = Self::Command(127);
 
-    /// Returns the exit code of a search that has found `rows`: `Unmet` if there are none, otherwise `Done`.
+    /// Returns the exit code of a search that has found `rows`: `Unmet` if there are none,
+    /// otherwise `Done`.
     pub(crate) fn found<T>(rows: &[T]) -> Self {
         match rows {
             [] => Self::Unmet,
@@ -77,7 +79,8 @@ impl Exit {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
-    /// One sentence that begins with a lower-case letter and has no full stop. Empty if the command prints no error.
+    /// One sentence that begins with a lower-case letter and has no full stop. Empty if the command
+    /// prints no error.
     pub(crate) message: String,
     pub(crate) hint: Option<String>,
 }
@@ -114,8 +117,8 @@ impl Failure {
 
     /// Creates the [`Failure`] for an error that occurs when a command writes to standard output.
     ///
-    /// Programs such as `head` can close the output early. This is no failure, so the command then prints no message
-    /// and returns the exit code 0.
+    /// Programs such as `head` can close the output early. This is no failure, so the command then
+    /// prints no message and returns the exit code 0.
     pub(crate) fn output(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::new(Exit::Done, ""),
@@ -123,8 +126,8 @@ impl Failure {
         }
     }
 
-    /// Lets a command go on after its reader has closed the output. Use it where the exit code is a verdict, which a
-    /// reader such as `head` must not turn into 0.
+    /// Lets a command go on after its reader has closed the output. Use it where the exit code is a
+    /// verdict, which a reader such as `head` must not turn into 0.
     pub(crate) fn unless_output_closed(self) -> Result<Exit, Self> {
         match self.exit {
             Exit::Done => Ok(Exit::Done),
@@ -133,7 +136,8 @@ impl Failure {
     }
 }
 
-/// Returns a function that converts an error to a failure with the message `cannot {what}: {error}`.
+/// Returns a function that converts an error to a failure with the message
+/// `cannot {what}: {error}`.
 pub(crate) fn cannot<E: fmt::Display>(what: impl fmt::Display) -> impl Fn(E) -> Failure {
     move |error| Failure::failed(format!("cannot {what}: {error}"))
 }

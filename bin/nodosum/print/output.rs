@@ -17,10 +17,11 @@ use super::{
 /// Moves the cursor to the top left corner and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
-/// Calls `once` and prints the returned text. With an `interval`, this function repeats these two steps until `once`
-/// returns an error.
+/// Calls `once` and prints the returned text. With an `interval`, this function repeats these two
+/// steps until `once` returns an error.
 ///
-/// On a terminal, each new table replaces the old table. In a file or a pipe, an empty line separates the tables.
+/// On a terminal, each new table replaces the old table. In a file or a pipe, an empty line
+/// separates the tables.
 pub(crate) fn watch(
     format: Format,
     interval: Option<Duration>,
@@ -45,8 +46,8 @@ pub(crate) fn watch(
     }
 }
 
-/// Writes text or bytes to standard output and flushes the output. Returns [`Exit::Done`] on success. Most commands end
-/// with this call, and can return its result as their own.
+/// Writes text or bytes to standard output and flushes the output. Returns [`Exit::Done`] on
+/// success. Most commands end with this call, and can return its result as their own.
 pub(crate) fn print(output: &(impl AsRef<[u8]> + ?Sized)) -> Result<Exit, Failure> {
     write(output).map(|()| Exit::Done).map_err(Failure::output)
 }
@@ -57,8 +58,8 @@ pub(crate) fn write(output: &(impl AsRef<[u8]> + ?Sized)) -> io::Result<()> {
     stdout.flush()
 }
 
-/// Writes a human-readable note to standard error. Ignores write errors, because a lost note does not make the command
-/// fail.
+/// Writes a human-readable note to standard error. Ignores write errors, because a lost note does
+/// not make the command fail.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
@@ -77,8 +78,8 @@ pub(crate) fn is_output_closed() -> bool {
         && fds[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
-/// Escapes control characters, but keeps the lines of `text`. Indents all lines after the first, so that none of them
-/// can pose as a message of this program.
+/// Escapes control characters, but keeps the lines of `text`. Indents all lines after the first, so
+/// that none of them can pose as a message of this program.
 pub(crate) fn clean_lines(text: &str) -> String {
     join(text.lines().map(clean), "\n  ")
 }

@@ -16,7 +16,8 @@ pub(crate) fn set_colour(colour: ColorChoice) {
     let _ = COLOUR.set(colour);
 }
 
-/// Adds colours to text. If colours are off, the text does not change. They are off in `Paint::default()`.
+/// Adds colours to text. If colours are off, the text does not change. They are off in
+/// `Paint::default()`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Paint {
     colour: bool,
@@ -31,9 +32,10 @@ impl Paint {
         Self::of(io::stderr().is_terminal())
     }
 
-    /// Decides whether the output has colours. `--color` has the highest priority. Three environment variables follow,
-    /// in this order: `NO_COLOR` turns colours off, `CLICOLOR_FORCE` turns colours on, and `TERM=dumb` turns colours
-    /// off. Without these settings, the output has colours only on a terminal.
+    /// Decides whether the output has colours. `--color` has the highest priority. Three
+    /// environment variables follow, in this order: `NO_COLOR` turns colours off, `CLICOLOR_FORCE`
+    /// turns colours on, and `TERM=dumb` turns colours off. Without these settings, the output has
+    /// colours only on a terminal.
     fn of(terminal: bool) -> Self {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
         let colour = match COLOUR.get().copied().unwrap_or_default() {
@@ -56,7 +58,8 @@ impl Paint {
         self.wrap("33", text)
     }
 
-    /// Returns `word` in the colour for this state or log level. For example, `alive` is green and `dead` is red.
+    /// Returns `word` in the colour for this state or log level. For example, `alive` is green and
+    /// `dead` is red.
     pub(crate) fn state(self, word: &str) -> String {
         let code = match word.trim() {
             "alive" | "established" | "up" | "ok" | "ready" | "PASS" | "INFO" => "32",

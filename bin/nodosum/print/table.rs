@@ -1,10 +1,10 @@
 //! Formats rows: tables for people, and JSON or TSV for programs.
 //!
-//! A [`Column`] takes one [`Cell`] from each row. Programs get plain numbers, such as `0.0004`. People get numbers with
-//! a unit, such as `0.40 ms`.
+//! A [`Column`] takes one [`Cell`] from each row. Programs get plain numbers, such as `0.0004`.
+//! People get numbers with a unit, such as `0.40 ms`.
 //!
-//! Text from other nodes can contain characters that control the terminal. Therefore all formats except JSON use
-//! [`clean`] to escape these characters.
+//! Text from other nodes can contain characters that control the terminal. Therefore all formats
+//! except JSON use [`clean`] to escape these characters.
 
 use std::{fmt::Display, slice};
 
@@ -153,8 +153,8 @@ impl<T> Column<T> {
         }
     }
 
-    /// Creates a column in which words such as `dead` have a colour. Other columns have none, because a node can have
-    /// that name too.
+    /// Creates a column in which words such as `dead` have a colour. Other columns have none,
+    /// because a node can have that name too.
     pub(crate) const fn state(
         title: &'static str,
         key: &'static str,
@@ -184,7 +184,8 @@ impl<T> Column<T> {
         Self { min_width, ..self }
     }
 
-    /// Sets the function that formats this column's cells in tables. TSV and JSON show the plain value.
+    /// Sets the function that formats this column's cells in tables. TSV and JSON show the plain
+    /// value.
     pub(crate) const fn shown(self, text: fn(&T) -> String) -> Self {
         Self {
             shown: Some(text),
@@ -285,8 +286,8 @@ fn tsv<T>(layout: Layout, columns: &[Column<T>], rows: &[T]) -> String {
 
 /// Returns the lines of a table with aligned columns. The first line contains the titles.
 ///
-/// The lines can end with spaces. If a row has fewer cells than the table has columns, its line ends early, and the
-/// caller can add other text there.
+/// The lines can end with spaces. If a row has fewer cells than the table has columns, its line
+/// ends early, and the caller can add other text there.
 pub(crate) fn align<T>(
     columns: &[&Column<T>],
     rows: impl Iterator<Item = Vec<String>>,

@@ -1,11 +1,12 @@
 //! Controls the terminal for `nodosum top`, which draws whole screens and reads single keys.
 //!
-//! A [`Screen`] switches the terminal to raw mode, in which single keys arrive immediately. It also switches to the
-//! alternate screen, which covers the earlier output. Dropping the [`Screen`] restores the old state.
+//! A [`Screen`] switches the terminal to raw mode, in which single keys arrive immediately. It also
+//! switches to the alternate screen, which covers the earlier output. Dropping the [`Screen`]
+//! restores the old state.
 //!
-//! After a panic, the program first restores the terminal and then prints the panic message. Otherwise, the message
-//! would disappear together with the alternate screen. The signals SIGTERM, SIGINT and SIGHUP have the same effect as the key
-//! Ctrl-C.
+//! After a panic, the program first restores the terminal and then prints the panic message.
+//! Otherwise, the message would disappear together with the alternate screen. The signals SIGTERM,
+//! SIGINT and SIGHUP have the same effect as the key Ctrl-C.
 
 use std::{
     io, panic,
@@ -30,7 +31,8 @@ use crate::print::{Failure, cannot, write};
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 
-/// The original settings of the terminal, saved so that they can be restored. `None` while no [`Screen`] exists.
+/// The original settings of the terminal, saved so that they can be restored. `None` while no
+/// [`Screen`] exists.
 static BEFORE: Mutex<Option<Termios>> = Mutex::new(None);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +75,8 @@ impl Screen {
         Ok(screen)
     }
 
-    /// Returns the number of rows in the terminal. If the size is unknown, this function returns 24.
+    /// Returns the number of rows in the terminal. If the size is unknown, this function
+    /// returns 24.
     pub(crate) fn rows() -> usize {
         match tcgetwinsize(io::stdout()) {
             Ok(size) if size.ws_row > 0 => size.ws_row.into(),
@@ -81,7 +84,8 @@ impl Screen {
         }
     }
 
-    /// Returns the width of the terminal. An unknown width is no limit, because a guess could hide what fits.
+    /// Returns the width of the terminal. An unknown width is no limit, because a guess could hide
+    /// what fits.
     fn columns() -> usize {
         match tcgetwinsize(io::stdout()) {
             Ok(size) if size.ws_col > 0 => size.ws_col.into(),
@@ -89,10 +93,11 @@ impl Screen {
         }
     }
 
-    /// Replaces the content of the screen with `lines`. Writes the new lines over the old lines, because the screen
-    /// would flicker if this function cleared it first.
+    /// Replaces the content of the screen with `lines`. Writes the new lines over the old lines,
+    /// because the screen would flicker if this function cleared it first.
     pub(crate) fn draw(&self, lines: &[String]) -> Result<(), Failure> {
-        // The cursor cannot pass the last column, so erasing the rest of the line would erase a character there.
+        // The cursor cannot pass the last column, so erasing the rest of the line would erase a
+        // character there.
         let width = Self::columns() - 1;
         let lines: Vec<_> = lines
             .iter()
@@ -102,14 +107,15 @@ impl Screen {
         write(&format!("\x1b[H{}\x1b[J", lines.join("\r\n"))).map_err(Failure::output)
     }
 
-    /// Waits up to `timeout` for input, and returns the pressed keys. Fast typing or pasting can give several at once.
+    /// Waits up to `timeout` for input, and returns the pressed keys. Fast typing or pasting can
+    /// give several at once.
     pub(crate) fn keys(&self, timeout: Duration) -> Result<Vec<Key>, Failure> {
         let limit = Timespec::try_from(timeout).ok();
         let stdin = io::stdin();
         let mut fds = [PollFd::new(&stdin, PollFlags::IN)];
         match poll(&mut fds, limit.as_ref()) {
-            // `poll` returns `INTR` if a signal has arrived. If the signal was SIGTERM, SIGINT or SIGHUP, its handler has set
-            // `ended`.
+            // `poll` returns `INTR` if a signal has arrived. If the signal was SIGTERM, SIGINT or
+            // SIGHUP, its handler has set `ended`.
             Ok(0) | Err(Errno::INTR) if self.ended.load(Relaxed) => Ok(vec![Key::Interrupt]),
             Ok(0) | Err(Errno::INTR) => Ok(Vec::new()),
             Ok(_) => Ok(read_keys()),
@@ -130,8 +136,8 @@ const MORE: &str = " >";
 /// A longer word is no number but a name or a payload, whose beginning is worth showing.
 const MAX_NUMBER_BYTES: usize = 24;
 
-/// Shortens `line` to `width` characters. A number goes or stays with its unit, because a part of it would read as
-/// another number. Tables align numbers to the right, so they lose whole columns.
+/// Shortens `line` to `width` characters. A number goes or stays with its unit, because a part of
+/// it would read as another number. Tables align numbers to the right, so they lose whole columns.
 fn fit(line: &str, width: usize) -> String {
     let visible = visible_characters(line);
     if visible.len() <= width {
@@ -192,8 +198,9 @@ fn read_keys() -> Vec<Key> {
     }
 }
 
-/// Decodes the key presses in `bytes`, which come from a single read. A lone byte 27 is the Escape key. If more bytes
-/// follow it, they are an escape sequence, such as that of an arrow or function key, and the read is ignored.
+/// Decodes the key presses in `bytes`, which come from a single read. A lone byte 27 is the Escape
+/// key. If more bytes follow it, they are an escape sequence, such as that of an arrow or function
+/// key, and the read is ignored.
 fn keys(bytes: &[u8]) -> Vec<Key> {
     match bytes {
         [27] => vec![Key::Escape],
@@ -232,8 +239,8 @@ mod tests {
             let _screen = Screen::enter().unwrap();
             panic!("on purpose");
         }
-        // Runs this test again in a new terminal. `stty -g` prints the settings of the terminal, first before the test
-        // and then after the test.
+        // Runs this test again in a new terminal. `stty -g` prints the settings of the terminal,
+        // first before the test and then after the test.
         let name = concat!(
             module_path!(),
             "::a_panic_gives_the_terminal_back_before_it_is_told"

@@ -1,6 +1,8 @@
-//! Finds the files that root can read and the node's own user cannot, for `config check` and `doctor`.
+//! Finds the files that root can read and the node's own user cannot, for `config check` and
+//! `doctor`.
 //!
-//! No setting names that user. But a node makes its state directory private, so its user is the directory's owner.
+//! No setting names that user. But a node makes its state directory private, so its user is the
+//! directory's owner.
 
 use std::{
     fs,
@@ -38,7 +40,8 @@ impl<'a> Owner<'a> {
 }
 
 pub(crate) fn unreadable(run: &Run, config: Option<&Path>) -> Vec<Concern> {
-    // Before the first start, there is no state directory. The package gives `tls_dir` to the same user.
+    // Before the first start, there is no state directory. The package gives `tls_dir` to the same
+    // user.
     let of_state = Owner::of(run.state_dir.as_deref());
     let is_certain = of_state.is_some();
     let Some(owner) = of_state.or_else(|| Owner::of(run.tls_dir.as_deref())) else {

@@ -1,7 +1,8 @@
-//! Reads and writes configuration files. A configuration file contains the settings of a node in the TOML format.
+//! Reads and writes configuration files. A configuration file contains the settings of a node in
+//! the TOML format.
 //!
-//! If the file contains a mistake, nodosum refuses the whole file. The error message shows the mistakes with their line
-//! numbers.
+//! If the file contains a mistake, nodosum refuses the whole file. The error message shows the
+//! mistakes with their line numbers.
 
 use std::{fmt::Write as _, io, path::Path};
 
@@ -19,8 +20,8 @@ use crate::{
     },
 };
 
-/// The maximum size of a configuration file, in bytes. It limits the memory use if the user gives the path of a huge
-/// file by mistake.
+/// The maximum size of a configuration file, in bytes. It limits the memory use if the user gives
+/// the path of a huge file by mistake.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// The maximum number of mistakes in one error message.
@@ -34,8 +35,8 @@ const ALIKE: f64 = 0.75;
 pub(crate) fn read_text(path: &Path, most: u64) -> io::Result<String> {
     let bytes = pipes::read_text(path, most)?;
     let text = String::from_utf8(bytes).ok();
-    // Refuses text with NUL characters, because it is probably UTF-16. The UTF-8 check alone is not enough: UTF-16
-    // without a byte order mark can pass it.
+    // Refuses text with NUL characters, because it is probably UTF-16. The UTF-8 check alone is not
+    // enough: UTF-16 without a byte order mark can pass it.
     text.filter(|text| !text.contains('\0'))
         .ok_or_else(|| io::Error::other("it is not saved as UTF-8 text"))
 }
@@ -81,8 +82,8 @@ fn warn_of_settings_among(tags: &Setting) {
 /// The line number and the description of a mistake.
 type Mistake = (usize, String);
 
-/// Parses the text of a configuration file. The `origin` of each returned entry contains only the line number, because
-/// this function does not know the path of the file.
+/// Parses the text of a configuration file. The `origin` of each returned entry contains only the
+/// line number, because this function does not know the path of the file.
 fn parse(text: &str) -> Result<Vec<Setting>, Vec<Mistake>> {
     let line_at = |at: usize| {
         let before = text.as_bytes().get(..at).unwrap_or_default();
@@ -120,8 +121,8 @@ fn parse(text: &str) -> Result<Vec<Setting>, Vec<Mistake>> {
     Ok(entries)
 }
 
-/// Checks whether the only mistake in `line` is a value without quotes, as in `node = n1`. If so, returns an error
-/// message that shows the corrected line. Otherwise returns `None`.
+/// Checks whether the only mistake in `line` is a value without quotes, as in `node = n1`. If so,
+/// returns an error message that shows the corrected line. Otherwise returns `None`.
 fn with_quotes(line: &str) -> Option<String> {
     let (key, value) = line.split_once('=')?;
     let value = value.split('#').next()?.trim();
@@ -144,14 +145,15 @@ fn with_quotes(line: &str) -> Option<String> {
         None => quoted(value),
     };
 
-    // Suggests the correction only if quotes fix the line: the value must be invalid TOML without them, and valid with
-    // them.
+    // Suggests the correction only if quotes fix the line: the value must be invalid TOML without
+    // them, and valid with them.
     let is_toml = |value: &str| DeTable::parse(&format!("value = {value}")).is_ok();
     let is_unquoted = !value.is_empty() && !is_toml(value) && is_toml(&corrected);
     is_unquoted.then(|| format!("text needs quotes like these: {} = {corrected}", key.trim()))
 }
 
-/// Checks one key of the file and its value. If there is a mistake, this function returns a description of the mistake.
+/// Checks one key of the file and its value. If there is a mistake, this function returns a
+/// description of the mistake.
 fn entry(name: &str, value: &DeValue<'_>, line: usize, flags: &[Arg]) -> Result<Setting, String> {
     let arg = flags
         .iter()
@@ -208,8 +210,8 @@ fn one(value: &DeValue<'_>) -> Result<String, String> {
     }
 }
 
-/// Returns the text of a configuration file that contains the settings in `rows`. If `origin` is true, each line has a
-/// comment that shows where the value comes from.
+/// Returns the text of a configuration file that contains the settings in `rows`. If `origin` is
+/// true, each line has a comment that shows where the value comes from.
 pub(crate) fn to_toml(rows: &[Setting], origin: bool) -> String {
     let mut lines = String::new();
     let mut tags = String::new();
@@ -225,8 +227,8 @@ pub(crate) fn to_toml(rows: &[Setting], origin: bool) -> String {
             continue;
         }
 
-        // The table `[tags]` must be at the end of the file. In TOML, all keys below a table header belong to that
-        // table.
+        // The table `[tags]` must be at the end of the file. In TOML, all keys below a table header
+        // belong to that table.
         tags = format!("\n[tags]{from}\n");
         for tag in &row.values {
             let (key, value) = tag.split_once('=').unwrap_or((tag, ""));
@@ -245,7 +247,8 @@ fn toml_value(values: &[String], many: bool) -> String {
     }
 }
 
-/// Returns `text` as a TOML string. Characters that could deceive a reader become TOML escapes, which keep the value.
+/// Returns `text` as a TOML string. Characters that could deceive a reader become TOML escapes,
+/// which keep the value.
 fn toml_text(text: &str) -> String {
     // A JSON string is also a valid TOML string.
     let quoted = serde_json::Value::from(text).to_string();
@@ -271,15 +274,15 @@ const TEMPLATE_HEAD: &str = "\
 # 'nodosum config check FILE' validates it, 'nodosum config show --origin' prints the effective settings.
 ";
 
-/// The example is an inline table. With a `[tags]` header, every key that the user appends to the file would become a
-/// tag.
+/// The example is an inline table. With a `[tags]` header, every key that the user appends to the
+/// file would become a tag.
 const TEMPLATE_TAGS: &str = "
 # Tags of this node (NODOSUM_TAG, separated by commas)
 #tags = { zone = \"a\" }
 ";
 
-/// Returns the text of a new configuration file. The text explains each key and shows its default value or an example.
-/// All keys are commented out.
+/// Returns the text of a new configuration file. The text explains each key and shows its default
+/// value or an example. All keys are commented out.
 pub(crate) fn template() -> String {
     let mut out = TEMPLATE_HEAD.to_owned();
     for arg in flags().iter().filter(|arg| arg.get_id() != "tags") {

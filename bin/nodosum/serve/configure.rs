@@ -19,8 +19,9 @@ use crate::{
     values::check_tags,
 };
 
-/// Returns an error if two settings contradict each other. Also returns an error if the settings advertise an address
-/// that other nodes cannot reach, such as `0.0.0.0`. The whole cluster would otherwise learn the wrong address.
+/// Returns an error if two settings contradict each other. Also returns an error if the settings
+/// advertise an address that other nodes cannot reach, such as `0.0.0.0`. The whole cluster would
+/// otherwise learn the wrong address.
 pub(crate) fn check_combination(args: &Run) -> Result<(), Failure> {
     if args.bind.port() == u16::MAX && args.gossip_bind.is_none() {
         let why = "there is no port after 65535 for gossip";
@@ -60,8 +61,8 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified()
 }
 
-/// Checks the settings without starting a node, apart from its identity, which the callers check separately. Without
-/// an identity, this function skips the checks that need one.
+/// Checks the settings without starting a node, apart from its identity, which the callers check
+/// separately. Without an identity, this function skips the checks that need one.
 pub(crate) fn check_settings(args: &Run) -> Result<(), Failure> {
     check_combination(args)?;
     args.ca.as_deref().map(load_issuer).transpose()?;

@@ -1,8 +1,9 @@
-//! Reads the settings and files from which [`decide`](nodosum::unversioned::credentials::decide) finds the identity of
-//! a node, and puts its answer into words. A start, a reload, `config check` and `doctor` all come here.
-//! Nothing here writes.
+//! Reads the settings and files from which [`decide`](nodosum::unversioned::credentials::decide)
+//! finds the identity of a node, and puts its answer into words. A start, a reload, `config check`
+//! and `doctor` all come here. Nothing here writes.
 //!
-//! Secrets and tokens are no settings, because settings are shown and logged. Only the paths of their files are.
+//! Secrets and tokens are no settings, because settings are shown and logged. Only the paths of
+//! their files are.
 
 use std::{
     collections::BTreeSet,
@@ -187,7 +188,8 @@ fn hidden_certificate(run: &Run) -> Option<Failure> {
 
 /// Returns the directory that has the node's certificate.
 pub(crate) fn certificate_dir(run: &Run) -> Option<PathBuf> {
-    // If `tls_dir` is unreadable, the error about that is more useful than a node with another identity.
+    // If `tls_dir` is unreadable, the error about that is more useful than a node with another
+    // identity.
     if let Some(dir) = &run.tls_dir
         && IdentityFiles::in_dir(dir)
             .certificate
@@ -199,7 +201,8 @@ pub(crate) fn certificate_dir(run: &Run) -> Option<PathBuf> {
     dir_in_state(run).filter(|dir| dir.join("node.pem").exists())
 }
 
-/// Returns the directory for the node's first certificate. A container may have `tls_dir` as a read-only mount.
+/// Returns the directory for the node's first certificate. A container may have `tls_dir` as a
+/// read-only mount.
 pub(crate) fn dir_for_new(run: &Run) -> Option<PathBuf> {
     let Some(dir) = &run.tls_dir else {
         return dir_in_state(run);
@@ -249,7 +252,8 @@ fn host_name() -> String {
 
 fn name_of_host(host: &str) -> Option<NodeId> {
     let label = host.split('.').next()?.to_ascii_lowercase();
-    // Every host without a name would be this node, and a host that is called by its address would be `10`.
+    // Every host without a name would be this node, and a host that is called by its address would
+    // be `10`.
     if label == "localhost" || host.parse::<std::net::IpAddr>().is_ok() {
         return None;
     }
@@ -363,7 +367,8 @@ pub(crate) fn concerns(run: &Run, decision: &Decision) -> Vec<Concern> {
     concerns
 }
 
-/// Returns the concerns of a running node as problems, without the expiry dates, which the library knows by itself.
+/// Returns the concerns of a running node as problems, without the expiry dates, which the library
+/// knows by itself.
 pub(crate) fn problems(run: &Run, mut decision: Decision) -> Vec<Problem> {
     decision
         .warnings

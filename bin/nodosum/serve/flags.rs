@@ -1,21 +1,21 @@
-//! The flags of `nodosum run`, which define the settings. Values from the configuration file and from environment
-//! variables are checked as values of these flags.
+//! The flags of `nodosum run`, which define the settings. Values from the configuration file and
+//! from environment variables are checked as values of these flags.
 
 use clap::{Arg, ArgAction};
 use serde::{Deserialize, Serialize};
 
 use crate::args;
 
-/// One setting, as text. The same type holds the entries that are read from the configuration file and from environment
-/// variables.
+/// One setting, as text. The same type holds the entries that are read from the configuration file
+/// and from environment variables.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Setting {
     pub(crate) key: String,
     pub(crate) values: Vec<String>,
     /// True if the setting accepts several values.
     pub(crate) many: bool,
-    /// The place where the value comes from, such as `--bind`, `NODOSUM_BIND`, `nodosum.toml:3` or `default`. `unset`
-    /// if the setting has no value.
+    /// The place where the value comes from, such as `--bind`, `NODOSUM_BIND`, `nodosum.toml:3` or
+    /// `default`. `unset` if the setting has no value.
     pub(crate) origin: String,
 }
 
@@ -40,8 +40,9 @@ pub(crate) fn is_many(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::Append)
 }
 
-/// Returns the flags of all settings, in the order of the help text. The id of a flag is also its key in the
-/// configuration file: `gossip_bind` for `--gossip-bind`, and `seeds` for `--seed`, which accepts several values.
+/// Returns the flags of all settings, in the order of the help text. The id of a flag is also its
+/// key in the configuration file: `gossip_bind` for `--gossip-bind`, and `seeds` for `--seed`,
+/// which accepts several values.
 pub(crate) fn flags() -> Vec<Arg> {
     args::command()
         .find_subcommand("run")
@@ -52,7 +53,8 @@ pub(crate) fn flags() -> Vec<Arg> {
         .collect()
 }
 
-/// Returns `values` if they are valid for the flag `arg`. Otherwise, this function returns an error message.
+/// Returns `values` if they are valid for the flag `arg`. Otherwise, this function returns an error
+/// message.
 pub(crate) fn check_values(arg: &Arg, values: Vec<String>) -> Result<Vec<String>, String> {
     let long = arg.get_long().unwrap_or_default();
     let flags = values.iter().map(|value| format!("--{long}={value}"));
@@ -63,8 +65,8 @@ pub(crate) fn check_values(arg: &Arg, values: Vec<String>) -> Result<Vec<String>
     }
 }
 
-/// Returns the error message of clap in one line. Removes the name of the flag from the message, because the value can
-/// also come from a file.
+/// Returns the error message of clap in one line. Removes the name of the flag from the message,
+/// because the value can also come from a file.
 pub(super) fn reason(error: &clap::Error) -> String {
     let text = error.to_string();
     let lines = text.lines().take_while(|line| !line.is_empty());

@@ -11,7 +11,8 @@ use crate::print::Failure;
 pub(crate) const NEW_CERTIFICATE: &str = "create one with 'nodosum tls cert create --ca DIR --node NODE --out DIR' \
                                           ('nodosum tls ca create' creates the CA), and put it there";
 
-/// Returns a hint that tells the user how to fix `error`, a problem with the node's certificate or key.
+/// Returns a hint that tells the user how to fix `error`, a problem with the node's certificate or
+/// key.
 pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
     match error {
         IdentityError::Read { path, source }
@@ -55,8 +56,8 @@ pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
 pub(crate) fn start_failure(error: StartError) -> Failure {
     let message = error.to_string();
     match error {
-        // The certificate has expired or is not valid yet, or the clock of this machine is wrong. The hint shows the
-        // time of the clock, so that the user can find the reason.
+        // The certificate has expired or is not valid yet, or the clock of this machine is wrong.
+        // The hint shows the time of the clock, so that the user can find the reason.
         StartError::Identity(IdentityError::Validity { .. }) => {
             let now = Timestamp::now();
             let hint = format!(

@@ -1,5 +1,5 @@
-//! The limits that Linux sets for a process. A running node reports its own, because those of the shell in which
-//! somebody types `nodosum doctor` differ from those of a service or a container.
+//! The limits that Linux sets for a process. A running node reports its own, because those of the
+//! shell in which somebody types `nodosum doctor` differ from those of a service or a container.
 
 use std::{fs, io};
 
@@ -22,7 +22,8 @@ pub(crate) struct Limits {
     pub(crate) open_files: Option<u64>,
     pub(crate) threads: Option<u64>,
     pub(crate) memory_bytes: Option<u64>,
-    /// The share of the scheduling periods in which the control group, or a parent, has used up its CPU quota.
+    /// The share of the scheduling periods in which the control group, or a parent, has used up its
+    /// CPU quota.
     pub(crate) throttled_percent: Option<u64>,
 }
 

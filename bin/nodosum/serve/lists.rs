@@ -1,13 +1,15 @@
-//! Reads two lists that people keep in files of their own: the seeds and the deny-list. `#` starts a comment.
+//! Reads two lists that people keep in files of their own: the seeds and the deny-list. `#` starts
+//! a comment.
 //!
 //! A seed is the address of another node in the cluster. The seeds file has one seed on each line.
-//! [`upkeep`](crate::serve::upkeep) rereads that file every second. So the node notices new seeds even if the path is a
-//! symbolic link that gets a new target, as with a Kubernetes ConfigMap.
+//! [`upkeep`](crate::serve::upkeep) rereads that file every second. So the node notices new seeds
+//! even if the path is a symbolic link that gets a new target, as with a Kubernetes ConfigMap.
 //!
-//! The deny-list contains certificates that this node refuses, for example because somebody has stolen them. Each line
-//! is `key HASH`, `node NAME`, `token HASH` or a bare SHA-256 fingerprint. The node reads the deny-list at its start, and again when the
-//! file changes. If one line is invalid, the node refuses the whole list. If the node ignored the invalid line,
-//! it would accept a certificate that the user wants to deny.
+//! The deny-list contains certificates that this node refuses, for example because somebody has
+//! stolen them. Each line is `key HASH`, `node NAME`, `token HASH` or a bare SHA-256 fingerprint.
+//! The node reads the deny-list at its start, and again when the file changes. If one line is
+//! invalid, the node refuses the whole list. If the node ignored the invalid line, it would accept
+//! a certificate that the user wants to deny.
 
 use std::{collections::BTreeSet, io, path::Path};
 
@@ -18,11 +20,12 @@ use nodosum::{
 
 use crate::{args::Run, pipes, values::seed};
 
-/// The maximum size of the seeds file, in bytes. This size is enough, because a node has at most 256 seeds.
+/// The maximum size of the seeds file, in bytes. This size is enough, because a node has at most
+/// 256 seeds.
 const MAX_SEEDS_BYTES: u64 = 64 * 1024;
 
-/// The maximum size of the deny-list in bytes. This size is enough for the maximum of 16,384 fingerprints, even if each
-/// line has a comment.
+/// The maximum size of the deny-list in bytes. This size is enough for the maximum of 16,384
+/// fingerprints, even if each line has a comment.
 const MAX_DENIED_BYTES: u64 = 4 * 1024 * 1024;
 
 pub(crate) struct Seeds {
@@ -59,7 +62,8 @@ pub(crate) struct DenyList {
     pub(crate) bare: usize,
 }
 
-/// Reads the deny-list from the file `run.denied_file`. Returns an empty set if no such file is configured.
+/// Reads the deny-list from the file `run.denied_file`. Returns an empty set if no such file is
+/// configured.
 pub(crate) fn denied_of(run: &Run) -> Result<BTreeSet<Fingerprint>, String> {
     deny_list_of(run).map(|list| list.entries)
 }
@@ -94,7 +98,8 @@ pub(crate) fn deny_list_of(run: &Run) -> Result<DenyList, String> {
 }
 
 fn parse_fingerprint(entry: &str) -> Result<Fingerprint, String> {
-    // Without an option, OpenSSL prints SHA-1, from which nobody can compute the SHA-256 fingerprint.
+    // Without an option, OpenSSL prints SHA-1, from which nobody can compute the SHA-256
+    // fingerprint.
     if entry.to_ascii_lowercase().starts_with("sha1 fingerprint=") {
         return Err("a SHA-1 fingerprint; add -sha256 to 'openssl x509 -fingerprint'".to_owned());
     }
@@ -124,8 +129,8 @@ fn read_list(path: &Path, most: u64) -> io::Result<String> {
 fn entries(text: &str) -> Vec<(usize, &str)> {
     let mut entries = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
-        // A lone CR ends a line too, and a byte order mark begins an appended file. A comment must not hide what
-        // follows them.
+        // A lone CR ends a line too, and a byte order mark begins an appended file. A comment must
+        // not hide what follows them.
         for part in line.split(['\r', '\u{feff}']) {
             let entry = part.split('#').next().unwrap_or_default().trim();
             if !entry.is_empty() {

@@ -1,11 +1,13 @@
 //! Writes the log lines to standard error in the thread `nd-log`.
 //!
-//! All other threads put their lines into a buffer. So these threads never wait for the program that reads standard
-//! error. Without the buffer, a stopped terminal or a full pipe would block the whole node. If the buffer is full, new
-//! lines are lost. When `nd-log` can write again, `nd-log` reports the number of lost lines.
+//! All other threads put their lines into a buffer. So these threads never wait for the program
+//! that reads standard error. Without the buffer, a stopped terminal or a full pipe would block the
+//! whole node. If the buffer is full, new lines are lost. When `nd-log` can write again, `nd-log`
+//! reports the number of lost lines.
 //!
-//! Standard error stays in blocking mode, because `O_NONBLOCK` would also affect other programs on the same terminal.
-//! Panic messages go through the same buffer as log lines, so that both appear in the right order.
+//! Standard error stays in blocking mode, because `O_NONBLOCK` would also affect other programs on
+//! the same terminal. Panic messages go through the same buffer as log lines, so that both appear
+//! in the right order.
 
 use std::{
     io::{self, Write},
@@ -25,9 +27,9 @@ const MAX_WAITING_BYTES: usize = 1 << 20;
 
 pub(crate) static LINES: LazyLock<Lines> = LazyLock::new(Lines::default);
 
-/// Starts the thread `nd-log`. If lines are lost, the thread calls `report` with their number, and writes the returned
-/// line. If `is_split` is true, [`write_by_mark`] sends each line to standard output or standard error, depending on
-/// its level.
+/// Starts the thread `nd-log`. If lines are lost, the thread calls `report` with their number, and
+/// writes the returned line. If `is_split` is true, [`write_by_mark`] sends each line to standard
+/// output or standard error, depending on its level.
 pub(crate) fn start(is_split: bool, report: impl Fn(u64) -> String + Send + 'static) {
     let write = move |text: &[u8]| {
         if is_split {
@@ -41,8 +43,9 @@ pub(crate) fn start(is_split: bool, report: impl Fn(u64) -> String + Send + 'sta
     }
 }
 
-/// Writes warnings, errors and lines without a mark to `err`, and all other lines to `out`. A mark is the syslog level
-/// at the start of a line, such as `<4>` for a warning or `<6>` for information. The marks are not written.
+/// Writes warnings, errors and lines without a mark to `err`, and all other lines to `out`. A mark
+/// is the syslog level at the start of a line, such as `<4>` for a warning or `<6>` for
+/// information. The marks are not written.
 fn write_by_mark(text: &[u8], mut out: impl Write, mut err: impl Write) -> io::Result<()> {
     for line in text.split_inclusive(|byte| *byte == b'\n') {
         match line {
@@ -62,7 +65,8 @@ pub(crate) struct Lines {
 #[derive(Default)]
 struct Waiting {
     text: Vec<u8>,
-    /// The number of lost lines. A line is lost if the buffer is full or if `nd-log` cannot write the line.
+    /// The number of lost lines. A line is lost if the buffer is full or if `nd-log` cannot write
+    /// the line.
     lost: u64,
     is_writing: bool,
 }
@@ -79,8 +83,8 @@ impl Lines {
         self.changed.notify_all();
     }
 
-    /// The loop of the thread `nd-log`. Passes the buffered lines to `write`, until the process ends.
-    /// If lines were lost, `report` turns their number into an extra line.
+    /// The loop of the thread `nd-log`. Passes the buffered lines to `write`, until the process
+    /// ends. If lines were lost, `report` turns their number into an extra line.
     fn write_by(&self, write: impl Fn(&[u8]) -> io::Result<()>, report: impl Fn(u64) -> String) {
         let mut waiting = self.waiting.lock();
         loop {

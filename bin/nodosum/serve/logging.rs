@@ -1,15 +1,18 @@
-//! Selects the records that the process logs, and formats the log lines. [`log_writer`] writes the lines.
+//! Selects the records that the process logs, and formats the log lines. [`log_writer`] writes the
+//! lines.
 //!
-//! A text line contains the time, level, target, message and fields of a record. A JSON line is an object with the keys
-//! `ts`, `level`, `target` and `msg`. The object also has one key for each field. Fields can contain text from other
-//! nodes. Therefore the text format escapes all characters that control the terminal or hide text.
+//! A text line contains the time, level, target, message and fields of a record. A JSON line is an
+//! object with the keys `ts`, `level`, `target` and `msg`. The object also has one key for each
+//! field. Fields can contain text from other nodes. Therefore the text format escapes all
+//! characters that control the terminal or hide text.
 //!
-//! The filter can change while the process is running. [`set_override`] overrides the configured filter, often for a
-//! limited time. No timer ends the override. Instead, the first log record after the time limit restores the configured
-//! filter.
+//! The filter can change while the process is running. [`set_override`] overrides the configured
+//! filter, often for a limited time. No timer ends the override. Instead, the first log record
+//! after the time limit restores the configured filter.
 //!
-//! If systemd's journal reads standard error, each line begins with its level, such as `<4>` for a warning. The manual
-//! page `sd-daemon(3)` describes these marks. Without a mark, the journal stores each line as `info`.
+//! If systemd's journal reads standard error, each line begins with its level, such as `<4>` for a
+//! warning. The manual page `sd-daemon(3)` describes these marks. Without a mark, the journal
+//! stores each line as `info`.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -42,9 +45,9 @@ use crate::{
     values::LOG_TARGETS,
 };
 
-/// The maximum time that a panicking thread waits for `nd-log` to write the panic message. The thread must wait,
-/// because the panic can end the process. The time is short, because other threads can be waiting for the panicking
-/// thread.
+/// The maximum time that a panicking thread waits for `nd-log` to write the panic message. The
+/// thread must wait, because the panic can end the process. The time is short, because other
+/// threads can be waiting for the panicking thread.
 const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// When the process ends, it waits at most this long for the log writer to write the last lines.
@@ -92,9 +95,9 @@ pub(crate) fn init(format: LogFormat, filter: &str) {
     }
 }
 
-/// Returns the format of the log. Until `nodosum run` has read its settings, only `--log-format` and
-/// `NODOSUM_LOG_FORMAT` decide the format. Other commands ignore that variable and always use text, because their error
-/// messages are meant for people.
+/// Returns the format of the log. Until `nodosum run` has read its settings, only `--log-format`
+/// and `NODOSUM_LOG_FORMAT` decide the format. Other commands ignore that variable and always use
+/// text, because their error messages are meant for people.
 pub(crate) fn format() -> LogFormat {
     if let Some(log) = LOG.get() {
         return log.format;
@@ -109,8 +112,8 @@ pub(crate) fn format() -> LogFormat {
         .unwrap_or_default()
 }
 
-/// Parses a log filter. If the filter sets no level for a target, that target still logs warnings and errors. So a
-/// `RUST_LOG` that names only another program's targets does not silence the node.
+/// Parses a log filter. If the filter sets no level for a target, that target still logs warnings
+/// and errors. So a `RUST_LOG` that names only another program's targets does not silence the node.
 fn parse(filter: &str) -> Logger {
     let (directives, rest) = filter.split_at(filter.find('/').unwrap_or(filter.len()));
     let directives = directives.split(',').map(|directive| {
@@ -128,20 +131,22 @@ fn parse(filter: &str) -> Logger {
         .build()
 }
 
-/// Returns the log filter from the environment variable `RUST_LOG`. Returns `None` if the variable is missing or empty.
+/// Returns the log filter from the environment variable `RUST_LOG`. Returns `None` if the variable
+/// is missing or empty.
 pub(crate) fn from_env() -> Option<String> {
     env::var("RUST_LOG")
         .ok()
         .filter(|filter| !filter.is_empty())
 }
 
-/// Replaces the configured filter after a reload of the settings. An override from [`set_override`] stays in force.
+/// Replaces the configured filter after a reload of the settings. An override from [`set_override`]
+/// stays in force.
 pub(crate) fn set_configured(filter: &str) {
     change(|filters| filter.clone_into(&mut filters.configured));
 }
 
-/// Uses `filter` instead of the filter of the configuration, until `duration` is over, or until the next call. If
-/// `filter` is `None`, the process uses the filter of the configuration again.
+/// Uses `filter` instead of the filter of the configuration, until `duration` is over, or until the
+/// next call. If `filter` is `None`, the process uses the filter of the configuration again.
 pub(crate) fn set_override(filter: Option<String>, duration: Option<Duration>) {
     let until = duration.and_then(|duration| clock::now().checked_add(duration));
     change(|filters| filters.temporary = filter.map(|filter| Override { filter, until }));
@@ -164,7 +169,8 @@ pub(crate) struct LogFilter {
     pub(crate) until: Option<String>,
 }
 
-/// Returns the log filter of this process, which runs `node`. Returns `None` if the process has not called [`init`].
+/// Returns the log filter of this process, which runs `node`. Returns `None` if the process has not
+/// called [`init`].
 pub(crate) fn filter_of(node: &NodeId) -> Option<LogFilter> {
     let filters = LOG.get()?.filters();
     Some(LogFilter {
@@ -180,8 +186,9 @@ impl Filters {
     fn change(&mut self, change: impl FnOnce(&mut Self)) {
         change(self);
         self.active = parse(self.text());
-        // Keeps the `log` crate's maximum level at least as verbose as the configured filter. Otherwise, a
-        // temporary filter `off` would never expire: the logger checks the expiry only when it gets a record.
+        // Keeps the `log` crate's maximum level at least as verbose as the configured filter.
+        // Otherwise, a temporary filter `off` would never expire: the logger checks the expiry only
+        // when it gets a record.
         let configured = parse(&self.configured).filter();
         log::set_max_level(configured.max(self.active.filter()));
     }
@@ -233,7 +240,8 @@ impl ProcessLog {
         LINES.flush(PANIC_FLUSH_TIMEOUT);
     }
 
-    /// Returns the log line that reports the number of lost lines. The current filter does not affect this line.
+    /// Returns the log line that reports the number of lost lines. The current filter does not
+    /// affect this line.
     fn lost_lines(&self, lost: u64) -> String {
         let fields = ("lines", lost);
         let mut record = Record::builder();
@@ -257,7 +265,8 @@ pub(crate) fn between_lines(level: Level, text: &str) -> String {
     marked(level, line)
 }
 
-/// If systemd's journal reads standard error, puts a mark for `level` before each line, such as `<4>` for a warning.
+/// If systemd's journal reads standard error, puts a mark for `level` before each line, such as
+/// `<4>` for a warning.
 fn marked(level: Level, lines: String) -> String {
     static IS_READ_BY_JOURNAL: LazyLock<bool> = LazyLock::new(is_read_by_journal);
     if *IS_READ_BY_JOURNAL {
@@ -280,9 +289,10 @@ fn with_marks(level: Level, lines: &str) -> String {
         .collect()
 }
 
-/// Returns true if standard error goes to systemd's journal. systemd puts the device and inode numbers of the journal's
-/// stream into `JOURNAL_STREAM`. A process inherits this variable even if its output is redirected. So this function
-/// compares the two numbers with those of standard error.
+/// Returns true if standard error goes to systemd's journal. systemd puts the device and inode
+/// numbers of the journal's stream into `JOURNAL_STREAM`. A process inherits this variable even if
+/// its output is redirected. So this function compares the two numbers with those of standard
+/// error.
 fn is_read_by_journal() -> bool {
     let stream = env::var("JOURNAL_STREAM").unwrap_or_default();
     fstat(io::stderr()).is_ok_and(|found| stream == format!("{}:{}", found.st_dev, found.st_ino))
@@ -338,8 +348,8 @@ fn json(now: Timestamp, record: &Record<'_>) -> String {
         ("msg".into(), record.args().to_string().into()),
     ];
     for (mut key, value) in fields(record) {
-        // If the line already has this key, such as `level`, the field gets the prefix `field_`. With a duplicate key,
-        // most JSON parsers would lose one of the two values.
+        // If the line already has this key, such as `level`, the field gets the prefix `field_`.
+        // With a duplicate key, most JSON parsers would lose one of the two values.
         if pairs.iter().any(|(taken, _)| *taken == key) {
             key.insert_str(0, "field_");
         }

@@ -1,12 +1,12 @@
-//! Reports the state of the node to systemd. Each report is a datagram to a Unix socket. The manual page `sd_notify(3)`
-//! describes the format of the reports.
+//! Reports the state of the node to systemd. Each report is a datagram to a Unix socket. The manual
+//! page `sd_notify(3)` describes the format of the reports.
 //!
-//! systemd sets the variable `NOTIFY_SOCKET` for a service with `Type=notify`. If this variable is missing, the node
-//! sends no reports.
+//! systemd sets the variable `NOTIFY_SOCKET` for a service with `Type=notify`. If this variable is
+//! missing, the node sends no reports.
 //!
 //! If the service has the setting `WatchdogSec=`, systemd also expects regular reports.
-//! [`upkeep`](crate::serve::upkeep) sends these reports while the node is working. If the node hangs, the reports stop,
-//! and systemd kills the process.
+//! [`upkeep`](crate::serve::upkeep) sends these reports while the node is working. If the node
+//! hangs, the reports stop, and systemd kills the process.
 
 use std::{
     env,
@@ -24,8 +24,8 @@ use crate::sys;
 pub(crate) struct Notify {
     /// `None` if systemd does not expect reports.
     socket: Option<(UnixDatagram, SocketAddr)>,
-    /// The interval of the keep-alive reports for systemd's watchdog. It is a third of the time after which systemd
-    /// kills a silent process. `None` if the watchdog is off.
+    /// The interval of the keep-alive reports for systemd's watchdog. It is a third of the time
+    /// after which systemd kills a silent process. `None` if the watchdog is off.
     pub(crate) watchdog: Option<Duration>,
 }
 
@@ -40,17 +40,18 @@ impl Notify {
         Self { socket, watchdog }
     }
 
-    /// Reports that the node has started to reload its settings. systemd requires the current time in this report.
-    /// After the reload, the caller must call [`status`](Self::status).
+    /// Reports that the node has started to reload its settings. systemd requires the current time
+    /// in this report. After the reload, the caller must call [`status`](Self::status).
     pub(crate) fn reloading(&self) {
         let now = clock_gettime(ClockId::Monotonic);
         let micros = now.tv_sec * 1_000_000 + now.tv_nsec / 1_000;
         self.send(&format!("RELOADING=1\nMONOTONIC_USEC={micros}"));
     }
 
-    /// Reports that the node is ready, and sets the text that `systemctl status` shows. Returns false if the report is
-    /// lost, for example because the socket of systemd is full. The caller must then repeat the report, because systemd
-    /// ends a service that never reports that it is ready.
+    /// Reports that the node is ready, and sets the text that `systemctl status` shows. Returns
+    /// false if the report is lost, for example because the socket of systemd is full. The caller
+    /// must then repeat the report, because systemd ends a service that never reports that it is
+    /// ready.
     #[must_use]
     pub(crate) fn status(&self, text: &str) -> bool {
         self.send(&format!("READY=1\nSTATUS={text}"))

@@ -1,8 +1,8 @@
 //! Brings a node from its settings to a builder with a valid certificate.
 //!
-//! Each round reads the settings and files anew, and carries out the next step of the decision. So a node that waits
-//! for an issuer notices a new token, certificate or seed. It writes nothing before the decision has agreed and the
-//! state directory is locked.
+//! Each round reads the settings and files anew, and carries out the next step of the decision. So
+//! a node that waits for an issuer notices a new token, certificate or seed. It writes nothing
+//! before the decision has agreed and the state directory is locked.
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
@@ -28,7 +28,8 @@ use crate::{
     },
 };
 
-/// The time for one attempt to get a certificate. Between two attempts, the program looks for a signal.
+/// The time for one attempt to get a certificate. Between two attempts, the program looks for a
+/// signal.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often a node that waits for a certificate says so.
@@ -56,7 +57,8 @@ enum Progress {
     Waiting(String),
 }
 
-/// Returns `None` if a signal ends the wait for a certificate. `settings` are those of the last round afterwards.
+/// Returns `None` if a signal ends the wait for a certificate. `settings` are those of the last
+/// round afterwards.
 pub(crate) fn prepare(
     settings: &mut Settings,
     signals: &Signals,
@@ -115,8 +117,8 @@ impl Start {
     fn advance(&mut self, run: &Run) -> Result<Progress, Failure> {
         check_combination(run)?;
         let watches = Watches::new(run);
-        // Skips invalid lines of the seeds file; `Upkeep` logs them later. But the node does not start if the file is
-        // unreadable, or if a seed in the settings is invalid.
+        // Skips invalid lines of the seeds file; `Upkeep` logs them later. But the node does not
+        // start if the file is unreadable, or if a seed in the settings is invalid.
         let seeds = seeds_of(run).map_err(Failure::configuration)?.valid;
 
         let mut inputs = credentials::read(run, None)?;

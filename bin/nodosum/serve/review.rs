@@ -1,4 +1,5 @@
-//! Tells a person what will go wrong later, while the node runs well: it asks regularly what a start would do now.
+//! Tells a person what will go wrong later, while the node runs well: it asks regularly what a
+//! start would do now.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::{
     },
 };
 
-/// How often the node looks without a change of its files, because the answer also depends on the time.
+/// How often the node looks without a change of its files, because the answer also depends on the
+/// time.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How often the log repeats what still holds.

@@ -2,20 +2,21 @@
 //!
 //! The command starts with these steps, in this order:
 //!
-//! - Load the settings and the certificate. With a token or an expired certificate, wait for an issuer; see
-//!   [`prepare`](mod@crate::serve::prepare).
+//! - Load the settings and the certificate. With a token or an expired certificate, wait for an
+//!   issuer; see [`prepare`](mod@crate::serve::prepare).
 //! - Create the admin socket, through which commands such as `nodosum members` will reach the node.
 //! - Register the built-in application `echo`.
 //! - Start the node.
 //! - Accept commands on the admin socket.
 //! - Write the addresses of the node to the file that `--ports-file` names.
 //!
-//! The node starts after the settings, the certificate and the socket are ready, so that a problem with them does not
-//! affect other nodes. The addresses are written last, so that everything is running when their file appears.
+//! The node starts after the settings, the certificate and the socket are ready, so that a problem
+//! with them does not affect other nodes. The addresses are written last, so that everything is
+//! running when their file appears.
 //!
 //! After these steps, the main thread does regular work, such as a check of the certificate; see
-//! [`upkeep`](crate::serve::upkeep). When the user stops the command, the node leaves the cluster and shuts down. If
-//! the node stops by itself, the command fails.
+//! [`upkeep`](crate::serve::upkeep). When the user stops the command, the node leaves the cluster
+//! and shuts down. If the node stops by itself, the command fails.
 
 use std::{fs, net::SocketAddr, path::Path};
 
@@ -48,15 +49,16 @@ use crate::{
     sys,
 };
 
-/// The name of the built-in application. This application answers each request with the bytes of that request.
+/// The name of the built-in application. This application answers each request with the bytes of
+/// that request.
 pub(crate) const ECHO: &str = "echo";
 
-/// The name of a built-in query. Each node answers this query with its time in nanoseconds since 1970.
-/// [`doctor`](crate::ask::doctor) uses the answers to compare the clocks of the nodes.
+/// The name of a built-in query. Each node answers this query with its time in nanoseconds
+/// since 1970. [`doctor`](crate::ask::doctor) uses the answers to compare the clocks of the nodes.
 pub(crate) const CLOCK: &str = "clock";
 
-/// The number of threads that answer requests to `echo`. While one thread answers a large request, the other thread can
-/// answer small requests.
+/// The number of threads that answer requests to `echo`. While one thread answers a large request,
+/// the other thread can answer small requests.
 const ECHO_WORKERS: usize = 2;
 
 pub(crate) fn run() -> Result<Exit, Failure> {
@@ -81,8 +83,8 @@ pub(crate) fn run() -> Result<Exit, Failure> {
         return Ok(Exit::Done);
     };
     let args = &settings.run;
-    // The default socket path contains the node's name. So a second node with the same name fails here, before it can
-    // disturb the cluster.
+    // The default socket path contains the node's name. So a second node with the same name fails
+    // here, before it can disturb the cluster.
     let socket = bind(&place(args.admin.path.as_deref(), &name)?)?;
     link_for_systemd(&socket.path);
     settings::publish(&settings);
@@ -117,8 +119,8 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-/// Starts the admin server, and writes the file that `--ports-file` names. After an error, the caller must shut down
-/// the node.
+/// Starts the admin server, and writes the file that `--ports-file` names. After an error, the
+/// caller must shut down the node.
 fn serve(node: &Node, args: &Run, socket: Bound) -> Result<Server, Failure> {
     let admin = socket.path.clone();
     let server = Server::start(node.clone(), socket)?;
@@ -179,8 +181,8 @@ fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     written
 }
 
-/// Calls [`Upkeep::tick`] regularly, until a SIGTERM or SIGINT signal arrives or the node stops. Also handles SIGHUP and SIGUSR1
-/// signals.
+/// Calls [`Upkeep::tick`] regularly, until a SIGTERM or SIGINT signal arrives or the node stops.
+/// Also handles SIGHUP and SIGUSR1 signals.
 fn run_until_stopped(
     node: &Node,
     signals: &Signals,
@@ -218,8 +220,8 @@ fn keep_memory_private() {
     }
 }
 
-/// Raises the soft limit of file descriptors to the hard limit. A node needs a few descriptors for each peer. So the
-/// usual soft limit of 1,024 is too low for a large cluster.
+/// Raises the soft limit of file descriptors to the hard limit. A node needs a few descriptors for
+/// each peer. So the usual soft limit of 1,024 is too low for a large cluster.
 pub(crate) fn raise_descriptor_limit() {
     if let Err(error) = nodosum::unversioned::raise_open_files_limit() {
         log::debug!(target: "node", error:%; "cannot raise the limit of open files");
@@ -230,14 +232,16 @@ pub(crate) fn raise_descriptor_limit() {
 ///
 /// - The node answers requests and queries to `echo` with the bytes that it has received.
 /// - The node answers the query `clock` with its time.
-/// - If a message to `echo` arrives, the node sends no answer. It logs the sender and the size of the message at DEBUG.
+/// - If a message to `echo` arrives, the node sends no answer. It logs the sender and the size of
+///   the message at DEBUG.
 pub(crate) fn start_with_echo(
     builder: Builder,
     refused: impl FnOnce(StartError) -> Failure,
 ) -> Result<(Node, App), Failure> {
     let failed = |error: RegisterError| Failure::failed(format!("{ECHO}: {error}"));
-    // Registers the application before the node starts. In a large cluster, the node's signed record lists its
-    // applications. A later registration would need a second record, which would have to reach all members.
+    // Registers the application before the node starts. In a large cluster, the node's signed
+    // record lists its applications. A later registration would need a second record, which would
+    // have to reach all members.
     let app = builder.register(ECHO).map_err(failed)?;
     app.on_request(ECHO_WORKERS, |request| Ok(request.payload.clone()))
         .map_err(failed)?;

@@ -1,5 +1,5 @@
-//! The settings of a node. nodosum looks for the value of each setting in these places, and uses the first value that
-//! it finds:
+//! The settings of a node. nodosum looks for the value of each setting in these places, and uses
+//! the first value that it finds:
 //!
 //! - the flags on the command line
 //! - the environment variables
@@ -7,17 +7,18 @@
 //! - the environment variables with `DEFAULT` in their name, such as `NODOSUM_DEFAULT_STATE_DIR`
 //! - the default values
 //!
-//! The code defines each setting as a flag of `nodosum run`. The fields of [`Run`] are also the keys of the
-//! [configuration file](crate::serve::config_file).
+//! The code defines each setting as a flag of `nodosum run`. The fields of [`Run`] are also the
+//! keys of the [configuration file](crate::serve::config_file).
 //!
-//! clap reads the flags. This module reads the environment variables and the configuration file, and gives their values
-//! to clap as default values. So flags override them. clap also reports which values come from flags.
+//! clap reads the flags. This module reads the environment variables and the configuration file,
+//! and gives their values to clap as default values. So flags override them. clap also reports
+//! which values come from flags.
 //!
-//! The `NODOSUM_DEFAULT_*` variables are meant for packages and container images. Unlike the normal variables, they do
-//! not override the user's configuration file.
+//! The `NODOSUM_DEFAULT_*` variables are meant for packages and container images. Unlike the normal
+//! variables, they do not override the user's configuration file.
 //!
-//! Some environment variables contain a list. People separate the values in a list by commas, spaces or line breaks. A
-//! list in a variable replaces the list in the file.
+//! Some environment variables contain a list. People separate the values in a list by commas,
+//! spaces or line breaks. A list in a variable replaces the list in the file.
 
 use std::{
     env,
@@ -53,8 +54,8 @@ const PREREQUISITES: [(&str, &str); 4] = [
     ("lease_time", "voters"),
 ];
 
-/// All settings of a node. `run` contains the parsed values, and `rows` contains the same values as text. The rows have
-/// the order of [`flags`].
+/// All settings of a node. `run` contains the parsed values, and `rows` contains the same values as
+/// text. The rows have the order of [`flags`].
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) run: Run,
@@ -62,7 +63,8 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Returns a warning for each setting that has no effect. That is no error, because nodes can share a file.
+    /// Returns a warning for each setting that has no effect. That is no error, because nodes can
+    /// share a file.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (key, needed) in PREREQUISITES {
@@ -81,8 +83,8 @@ impl Settings {
         row.expect("each setting has a row")
     }
 
-    /// Restores the rows that `is_kept` selects by key to their values in `before`. Returns the keys of
-    /// the rows that differed. `self.run` keeps the new values.
+    /// Restores the rows that `is_kept` selects by key to their values in `before`. Returns the
+    /// keys of the rows that differed. `self.run` keeps the new values.
     pub(crate) fn keep(&mut self, before: &Self, is_kept: impl Fn(&str) -> bool) -> Vec<String> {
         let mut changed = Vec::new();
         for (row, old) in self.rows.iter_mut().zip(&before.rows) {
@@ -95,8 +97,8 @@ impl Settings {
     }
 }
 
-/// Loads the settings of this process from its command line, its environment variables and the configuration file. Each
-/// call reads the file again.
+/// Loads the settings of this process from its command line, its environment variables and the
+/// configuration file. Each call reads the file again.
 pub(crate) fn load() -> Result<Settings, Failure> {
     resolve(env::args_os().collect()).map_err(redacted)
 }
@@ -117,7 +119,8 @@ fn redacted(failure: Failure) -> Failure {
     }
 }
 
-/// Refuses a setting that contains a key, a secret or a token, because settings are shown and logged.
+/// Refuses a setting that contains a key, a secret or a token, because settings are shown and
+/// logged.
 fn check_no_secret(origin: &str, key: &str, value: &str) -> Result<(), Failure> {
     if redact(value) == value {
         return Ok(());
@@ -140,8 +143,8 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
 
     let flags = flags();
     for arg in &flags {
-        // A flag on the command line overrides its environment variables. They are not even read, so an
-        // invalid value in them causes no error.
+        // A flag on the command line overrides its environment variables. They are not even read,
+        // so an invalid value in them causes no error.
         if matches.value_source(arg.get_id().as_str()) != Some(ValueSource::CommandLine) {
             read_variables(arg, &mut entries)?;
         }
@@ -162,8 +165,8 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
     Ok(Settings { run, rows })
 }
 
-/// `RUST_LOG` ranks between `NODOSUM_LOG` and the file. Its syntax is not checked, because it can be meant for other
-/// programs.
+/// `RUST_LOG` ranks between `NODOSUM_LOG` and the file. Its syntax is not checked, because it can
+/// be meant for other programs.
 fn apply_rust_log(run: &mut Run, rows: &mut [Setting]) {
     if let Some(filter) = logging::from_env()
         && let Some(row) = rows.iter_mut().find(|row| row.key == "log")
@@ -175,7 +178,8 @@ fn apply_rust_log(run: &mut Run, rows: &mut [Setting]) {
     }
 }
 
-/// Reads the configuration file. The mistakes of a key file are not shown, because they would quote the key.
+/// Reads the configuration file. The mistakes of a key file are not shown, because they would quote
+/// the key.
 fn read_file(path: &Path) -> Result<Vec<Setting>, Failure> {
     config_file::read(path).map_err(|failure| {
         let Ok(text) = crate::pipes::read_credential(path, false) else {
@@ -202,8 +206,9 @@ fn parse(command: Command, line: &[OsString]) -> Result<ArgMatches, Failure> {
     Ok(matches)
 }
 
-/// Makes the values in `entries` the defaults of their flags, in all subcommands. Use the result only to parse `run`
-/// and `config show`, because other subcommands have unrelated flags of the same name.
+/// Makes the values in `entries` the defaults of their flags, in all subcommands. Use the result
+/// only to parse `run` and `config show`, because other subcommands have unrelated flags of the
+/// same name.
 fn with_defaults(command: Command, entries: &[Setting]) -> Command {
     command
         .mut_args(|arg| with_default(arg, entries))
@@ -215,8 +220,8 @@ fn with_default(arg: Arg, entries: &[Setting]) -> Arg {
         return arg;
     };
 
-    // For a value from the environment, `entry.origin` is the name of the variable. A path is read from
-    // that variable again, because `entry.values` holds only a lossy UTF-8 copy.
+    // For a value from the environment, `entry.origin` is the name of the variable. A path is read
+    // from that variable again, because `entry.values` holds only a lossy UTF-8 copy.
     if is_path(&arg)
         && let Some(exact) = env::var_os(&entry.origin)
     {
@@ -225,9 +230,10 @@ fn with_default(arg: Arg, entries: &[Setting]) -> Arg {
     arg.default_values(entry.values.clone())
 }
 
-/// Reads the environment variables of a setting into `entries`. The normal variable, such as `NODOSUM_BIND`, replaces
-/// the entry from the configuration file. The variable with `DEFAULT`, such as `NODOSUM_DEFAULT_BIND`, counts only if
-/// neither the normal variable nor the file has a value.
+/// Reads the environment variables of a setting into `entries`. The normal variable, such as
+/// `NODOSUM_BIND`, replaces the entry from the configuration file. The variable with `DEFAULT`,
+/// such as `NODOSUM_DEFAULT_BIND`, counts only if neither the normal variable nor the file has a
+/// value.
 fn read_variables(arg: &Arg, entries: &mut Vec<Setting>) -> Result<(), Failure> {
     let key = arg.get_id().as_str();
 
@@ -262,8 +268,8 @@ fn non_blank_variable(name: &str) -> Option<String> {
         .filter(|text| !text.trim().is_empty())
 }
 
-/// Splits a list at commas, spaces and line breaks. The value of a tag can contain these characters too. In a list of
-/// tags, a piece without `=` therefore belongs to the previous tag.
+/// Splits a list at commas, spaces and line breaks. The value of a tag can contain these characters
+/// too. In a list of tags, a piece without `=` therefore belongs to the previous tag.
 fn pieces(text: &str, are_tags: bool) -> Vec<String> {
     let is_between = |c: char| c == ',' || c.is_whitespace();
     let mut pieces: Vec<String> = Vec::new();
@@ -300,7 +306,8 @@ fn is_path(arg: &Arg) -> bool {
     arg.get_value_parser().type_id() == ValueParser::path_buf().type_id()
 }
 
-/// The current settings of the node in this process. `nodosum debug bundle` requests these settings from the node.
+/// The current settings of the node in this process. `nodosum debug bundle` requests these settings
+/// from the node.
 static IN_USE: Mutex<Vec<Setting>> = Mutex::new(Vec::new());
 
 pub(crate) fn publish(settings: &Settings) {

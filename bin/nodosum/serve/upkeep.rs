@@ -6,14 +6,15 @@
 //! - Warn of all that the [`review`](super::review) finds.
 //! - Report the state of the node to systemd.
 //!
-//! At SIGHUP or `nodosum reload`, the upkeep reloads the certificates, the deny-list, the seeds, the tags and the log
-//! filter. The upkeep reads the certificates and the deny-list again even if no setting has changed. If one part is
-//! invalid, the node keeps the old version of that part, and the log contains the reason. The upkeep reloads the other
-//! parts nevertheless.
+//! At SIGHUP or `nodosum reload`, the upkeep reloads the certificates, the deny-list, the seeds,
+//! the tags and the log filter. The upkeep reads the certificates and the deny-list again even if
+//! no setting has changed. If one part is invalid, the node keeps the old version of that part, and
+//! the log contains the reason. The upkeep reloads the other parts nevertheless.
 //!
-//! The upkeep applies only the differences between the old settings and the new settings. Therefore a reload keeps the
-//! changes that the user has made with `nodosum tags`, and the addresses from `nodosum join` that answer. If the seeds file
-//! contains invalid seeds, the node uses the valid seeds.
+//! The upkeep applies only the differences between the old settings and the new settings. Therefore
+//! a reload keeps the changes that the user has made with `nodosum tags`, and the addresses from
+//! `nodosum join` that answer. If the seeds file contains invalid seeds, the node uses the valid
+//! seeds.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -61,8 +62,9 @@ const RELOADED: [&str; 9] = [
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
-/// The state for the periodic tasks of `nodosum run`, such as loading a renewed certificate. The main thread calls
-/// [`tick`](Self::tick) in a loop, and waits at most [`pause`](Self::pause) between two calls.
+/// The state for the periodic tasks of `nodosum run`, such as loading a renewed certificate. The
+/// main thread calls [`tick`](Self::tick) in a loop, and waits at most [`pause`](Self::pause)
+/// between two calls.
 pub(crate) struct Upkeep {
     settings: Settings,
     /// The seeds that the node uses now. They come from the settings and from the seeds file.
@@ -97,8 +99,8 @@ impl Upkeep {
         }
     }
 
-    /// Returns the time until the next call of [`tick`](Self::tick). This is [`TICK`], or less if the watchdog of
-    /// systemd needs more frequent reports.
+    /// Returns the time until the next call of [`tick`](Self::tick). This is [`TICK`], or less if
+    /// the watchdog of systemd needs more frequent reports.
     pub(crate) fn pause(&self) -> Duration {
         self.notify.watchdog.unwrap_or(TICK).min(TICK)
     }
@@ -115,8 +117,8 @@ impl Upkeep {
         self.review.tick(node, &status, &self.settings.run);
         self.report_status(&status);
         self.publish_problems(node);
-        // `explain` only serves to test whether the reactor answers. If the reactor hangs, the call times out.
-        // systemd then gets no watchdog report and kills the process.
+        // `explain` only serves to test whether the reactor answers. If the reactor hangs, the call
+        // times out. systemd then gets no watchdog report and kills the process.
         if self.notify.watchdog.is_some()
             && !matches!(node.explain(node.id()), Err(CommandError::Timeout(_)))
         {
@@ -238,8 +240,8 @@ impl Upkeep {
     /// Reloads the settings after a SIGHUP signal, and reports the reload to systemd.
     pub(crate) fn reload_for_signal(&mut self, node: &Node) {
         self.notify.reloading();
-        // Clears the stored status, so that the next call of `tick` sends the status to systemd again. That message
-        // also tells systemd that the node is ready after the reload.
+        // Clears the stored status, so that the next call of `tick` sends the status to systemd
+        // again. That message also tells systemd that the node is ready after the reload.
         self.status.clear();
         self.reload(node);
     }
@@ -253,8 +255,8 @@ impl Upkeep {
             let why = failure.message.replace("\nerror: ", "; ");
             self.wrong_settings
                 .push(format!("the previous settings stay in use: {why}"));
-            // Continues with the old settings. The certificates and the deny-list are separate files, so the code below
-            // still reloads them.
+            // Continues with the old settings. The certificates and the deny-list are separate
+            // files, so the code below still reloads them.
             self.settings.clone()
         });
 
@@ -264,8 +266,8 @@ impl Upkeep {
         let before = &self.settings.run;
         let after = &new.run;
         let mut kept = Vec::new();
-        // Reloads the certificates first, because the new deny-list can contain the old certificate of this node. In
-        // the other order, the node would log an error about its own certificate.
+        // Reloads the certificates first, because the new deny-list can contain the old certificate
+        // of this node. In the other order, the node would log an error about its own certificate.
         let stamps = Stamps::of_certificates(after);
         let certificates = reload_certificates(node, after);
         self.watches.certificates.note(stamps, &certificates);
@@ -297,8 +299,8 @@ impl Upkeep {
 
         self.review.hasten();
         if kept.contains(&"tags") {
-            // The node has refused the new tags, so the settings keep the old ones. Otherwise, the next reload would
-            // see no change and would not try the new tags again.
+            // The node has refused the new tags, so the settings keep the old ones. Otherwise, the
+            // next reload would see no change and would not try the new tags again.
             new.run.tags.clone_from(&self.settings.run.tags);
         }
         new.keep(&self.settings, |key| kept.contains(&key));
@@ -309,7 +311,8 @@ impl Upkeep {
             log::warn!(target: "node", keys = restart.join(",").as_str();
                 "changed settings need a restart");
         }
-        // The sockets stay bound until a restart, so `check_address` must keep checking their address.
+        // The sockets stay bound until a restart, so `check_address` must keep checking their
+        // address.
         new.run.bind = self.settings.run.bind;
 
         settings::publish(&new);
@@ -330,8 +333,8 @@ impl Upkeep {
     }
 }
 
-/// Removes the seeds from `nodosum join` that do not answer. A node without peers keeps them, because the reload may have
-/// mended what kept it out.
+/// Removes the seeds from `nodosum join` that do not answer. A node without peers keeps them,
+/// because the reload may have mended what kept it out.
 fn remove_failing_joins(node: &Node) {
     let status = node.status();
     if status.connections.established == 0 {
@@ -503,8 +506,9 @@ mod tests {
         assert_eq!(used, "10.0.0.1:5 a:1 b:2");
         assert!(wrong.starts_with("cannot read the seeds in "), "{wrong}");
         assert_eq!(look(Some("a:1")), is("a:1", ""));
-        // A node that has left the cluster refuses the new seed `e:5`. `update_seeds` must report this error each time.
-        // If the first call stored the refused seed, the second call would find no new seed and report no error.
+        // A node that has left the cluster refuses the new seed `e:5`. `update_seeds` must report
+        // this error each time. If the first call stored the refused seed, the second call would
+        // find no new seed and report no error.
         node.leave(Duration::ZERO).unwrap();
         for _ in 0..2 {
             let (used, wrong) = look(Some("e:5"));

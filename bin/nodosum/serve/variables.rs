@@ -1,4 +1,5 @@
-//! The names of the environment variables that nodosum reads, and warnings about those that it would ignore.
+//! The names of the environment variables that nodosum reads, and warnings about those that it
+//! would ignore.
 
 use std::{collections::BTreeMap, env};
 
@@ -10,7 +11,8 @@ use crate::{
     serve::{config_file::nearest, flags::flags},
 };
 
-/// The variables that are no settings, but have a meaning: for the node, for its build, or for a job of `nodosum lock`.
+/// The variables that are no settings, but have a meaning: for the node, for its build, or for a
+/// job of `nodosum lock`.
 const OTHERS: [&str; 6] = [
     "NODOSUM_CONFIG",
     "NODOSUM_SECRET",
@@ -20,7 +22,8 @@ const OTHERS: [&str; 6] = [
     "NODOSUM_FENCE",
 ];
 
-/// What a script of `nodosum answer` inherits. `NODOSUM_NAME` alone is more likely meant as `NODOSUM_NODE`.
+/// What a script of `nodosum answer` inherits. `NODOSUM_NAME` alone is more likely meant as
+/// `NODOSUM_NODE`.
 const OF_SCRIPTS: [&str; 4] = [
     "NODOSUM_KIND",
     "NODOSUM_NAME",
@@ -28,8 +31,8 @@ const OF_SCRIPTS: [&str; 4] = [
     "NODOSUM_WORKER_PID",
 ];
 
-/// Returns the variables of a setting; the first one that is set counts. A list has two, one like its flag
-/// (`NODOSUM_SEED`) and one like its key in the configuration file (`NODOSUM_SEEDS`).
+/// Returns the variables of a setting; the first one that is set counts. A list has two, one like
+/// its flag (`NODOSUM_SEED`) and one like its key in the configuration file (`NODOSUM_SEEDS`).
 pub(crate) fn names(arg: &Arg) -> Vec<String> {
     spellings(arg, "")
 }
@@ -46,8 +49,8 @@ fn spellings(arg: &Arg, prefix: &str) -> Vec<String> {
     names
 }
 
-/// Returns a warning for each `NODOSUM_*` variable of this process that has no effect. No warning has the value, which
-/// could be a secret.
+/// Returns a warning for each `NODOSUM_*` variable of this process that has no effect. No warning
+/// has the value, which could be a secret.
 pub(crate) fn warnings() -> Vec<String> {
     let mut set = BTreeMap::new();
     for (name, value) in env::vars_os() {
@@ -99,8 +102,9 @@ fn unknown(name: &str, known: &[String]) -> String {
     }
 }
 
-/// Returns true for the variables that Kubernetes gives every pod if a Service is called `nodosum` or `nodosum-…`, such
-/// as `NODOSUM_SERVICE_HOST`, `NODOSUM_PORT=udp://10.96.0.7:7946` and `NODOSUM_PORT_7946_UDP_ADDR`.
+/// Returns true for the variables that Kubernetes gives every pod if a Service is called `nodosum`
+/// or `nodosum-…`, such as `NODOSUM_SERVICE_HOST`, `NODOSUM_PORT=udp://10.96.0.7:7946` and
+/// `NODOSUM_PORT_7946_UDP_ADDR`.
 fn is_of_a_service(name: &str, value: &str) -> bool {
     if name.ends_with("_SERVICE_HOST") || name.contains("_SERVICE_PORT") {
         return true;

@@ -1,8 +1,9 @@
 //! Notices when files that a running node depends on have changed, and decides when to load them.
 //!
-//! Files are loaded once they have stayed the same for one check. Otherwise, the node could load a new certificate
-//! before its key is written, or a deny-list that is still empty. After a failure, every check tries again, because the
-//! cause can pass without a change to the files: a certificate becomes valid, or a file descriptor becomes free.
+//! Files are loaded once they have stayed the same for one check. Otherwise, the node could load a
+//! new certificate before its key is written, or a deny-list that is still empty. After a failure,
+//! every check tries again, because the cause can pass without a change to the files: a certificate
+//! becomes valid, or a file descriptor becomes free.
 
 use std::{fmt::Display, fs, os::unix::fs::MetadataExt as _, path::Path};
 
@@ -93,8 +94,8 @@ impl Watch {
         self.error.as_deref()
     }
 
-    /// Notes the result of an attempt to load the versions `tried`. Returns the error, unless the previous attempt has
-    /// failed in the same way with the same files.
+    /// Notes the result of an attempt to load the versions `tried`. Returns the error, unless the
+    /// previous attempt has failed in the same way with the same files.
     pub(crate) fn note<E: Display>(
         &mut self,
         tried: Stamps,

@@ -1,5 +1,5 @@
-//! A client sends each command to the replica that it takes for the leader. A follower names the leader. After an
-//! error, the client tries the next replica.
+//! A client sends each command to the replica that it takes for the leader. A follower names the
+//! leader. After an error, the client tries the next replica.
 
 use std::{
     thread,
@@ -34,8 +34,9 @@ impl<C: Caller> Client<C> {
 
     /// Returns `Ok` once a quorum has the write in its log.
     ///
-    /// The client repeats a write whose reply is lost, so the write can be applied twice, even after a later one. If
-    /// that matters, number the commands of each client, and let the store skip old ones.
+    /// The client repeats a write whose reply is lost, so the write can be applied twice, even
+    /// after a later one. If that matters, number the commands of each client, and let the store
+    /// skip old ones.
     pub fn put(&mut self, key: &str, value: &str) -> Result<()> {
         let command = Command::Put {
             key: key.to_owned(),

@@ -1,8 +1,9 @@
 //! The file in which a replica keeps what it must not forget.
 //!
-//! The file is a sequence of records, and a later record overrides an earlier one. Each has its length and a checksum,
-//! because a crash can cut off the last write. Raft has promised nothing about such a write, so reading stops there.
-//! Damage to the disk looks the same, and this example does not tell the two apart.
+//! The file is a sequence of records, and a later record overrides an earlier one. Each has its
+//! length and a checksum, because a crash can cut off the last write. Raft has promised nothing
+//! about such a write, so reading stops there. Damage to the disk looks the same, and this example
+//! does not tell the two apart.
 
 use std::{
     fs::{self, File},

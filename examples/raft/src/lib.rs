@@ -11,8 +11,9 @@
 //! - `storage` keeps Raft's log, `disk` writes it to a file, and `store` is the state machine.
 //! - `protocol` has the requests and replies, and `client` finds the leader.
 //!
-//! The set of replicas is fixed. Every node of the cluster may read and write. A replica has no graceful stop: SIGTERM is
-//! a crash, which loses no acknowledged write, but costs an election if the replica leads.
+//! The set of replicas is fixed. Every node of the cluster may read and write. A replica has no
+//! graceful stop: SIGTERM is a crash, which loses no acknowledged write, but costs an election if
+//! the replica leads.
 
 mod client;
 mod disk;

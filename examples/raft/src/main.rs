@@ -1,4 +1,5 @@
-//! Runs a replica of the store, or one command of a client. Start each replica in a terminal of its own:
+//! Runs a replica of the store, or one command of a client. Start each replica in a terminal of its
+//! own:
 //!
 //! ```sh
 //! cargo run -- secret create --cluster demo > target/secret
@@ -76,7 +77,8 @@ fn serve(id: &str, dir: &str) -> Result<()> {
     let builder = builder(&replica_names(count)?[index], &addrs)?.bind(addrs[index]);
     // The handler is set before the start, so that no request arrives too early.
     let network = NodosumNetwork::new(Replicas::new(builder.register(APP)?, count)?)?;
-    // The start fails if the port is in use. So a replica that is started twice leaves the log alone.
+    // The start fails if the port is in use. So a replica that is started twice leaves the log
+    // alone.
     let _node = builder.start()?;
     Replica::new(&settings, network)?.run()
 }

@@ -1,4 +1,5 @@
-//! What a replica and a client need from a network. `./run bench raft` also implements this with TLS over TCP.
+//! What a replica and a client need from a network. `./run bench raft` also implements this with
+//! TLS over TCP.
 
 use std::time::Instant;
 
@@ -16,7 +17,8 @@ pub enum Input<Responder> {
     SnapshotSent { to: ReplicaId, has_arrived: bool },
 }
 
-/// The network of a replica. Only `receive` may wait, so that a slow peer never stops the event loop.
+/// The network of a replica. Only `receive` may wait, so that a slow peer never stops the event
+/// loop.
 pub trait Network {
     /// Takes the reply to one request.
     type Responder;

@@ -1,7 +1,8 @@
 //! Puts replicas and clients on nodosum.
 //!
-//! The event loop sends each message and each reply by itself. It needs no queue and no thread for a peer, because
-//! nodosum has the queues, keeps the connections, and packs what is sent in a burst.
+//! The event loop sends each message and each reply by itself. It needs no queue and no thread for
+//! a peer, because nodosum has the queues, keeps the connections, and packs what is sent in a
+//! burst.
 //!
 //! - Appends, votes and heartbeats are messages with a timeout of zero. So a slow replica never
 //!   stops the loop, and Raft repeats what is dropped.
@@ -70,7 +71,8 @@ impl Caller for Replicas {
     }
 }
 
-/// If this many inputs wait for the event loop, further requests wait in the node, which handles overload.
+/// If this many inputs wait for the event loop, further requests wait in the node, which handles
+/// overload.
 const INPUT_CAPACITY: usize = 256;
 
 pub struct NodosumNetwork {
@@ -135,7 +137,8 @@ impl Network for NodosumNetwork {
     }
 
     fn send(&self, to: ReplicaId, payload: Vec<u8>) -> bool {
-        // Without a timeout, the call fails at once if the peer is away or far behind. Raft repeats what is lost.
+        // Without a timeout, the call fails at once if the peer is away or far behind. Raft repeats
+        // what is lost.
         let name = self.replicas.name_of(to);
         let sent = self.replicas.app.send(name, payload, Duration::ZERO);
         sent.inspect_err(|error| log::debug!("dropped a message to {name}: {error}"))

@@ -14,7 +14,8 @@ pub(crate) enum Request {
     Status,
 }
 
-/// An entry of the log. Reads go through the log too, so a deposed leader cannot return an old value.
+/// An entry of the log. Reads go through the log too, so a deposed leader cannot return an old
+/// value.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Command {
     Put { key: String, value: String },
@@ -26,7 +27,8 @@ pub(crate) enum Reply {
     Written,
     Value(Option<String>),
     Status(Status),
-    /// This replica does not lead, or no longer. In the second case, the command may still be committed.
+    /// This replica does not lead, or no longer. In the second case, the command may still be
+    /// committed.
     NotLeader {
         leader: Option<ReplicaId>,
     },

@@ -1,7 +1,8 @@
 //! The event loop of a replica.
 //!
-//! Each iteration gives Raft the inputs that have arrived, and then does what Raft asks for: it sends messages, applies
-//! committed entries, and saves new ones. A client gets its reply when its entry is applied.
+//! Each iteration gives Raft the inputs that have arrived, and then does what Raft asks for: it
+//! sends messages, applies committed entries, and saves new ones. A client gets its reply when its
+//! entry is applied.
 
 use std::{
     collections::BTreeMap,
@@ -28,18 +29,21 @@ pub struct Settings {
     pub id: ReplicaId,
     /// How many replicas there are.
     pub replicas: u64,
-    /// Where the log is kept. Without a directory it is only in memory, and the replica must never restart.
+    /// Where the log is kept. Without a directory it is only in memory, and the replica must never
+    /// restart.
     pub dir: Option<PathBuf>,
     /// The log is compacted each time it has grown by this many entries.
     pub entries_per_snapshot: NonZero<u64>,
 }
 
-/// The leader sends a heartbeat every 100 ms. After 0.5 to 1 s without one, a follower starts an election.
+/// The leader sends a heartbeat every 100 ms. After 0.5 to 1 s without one, a follower starts an
+/// election.
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
 const HEARTBEAT_TICKS: usize = 2;
 const ELECTION_TICKS: usize = 10;
 
-/// The inputs of one iteration share a write to the disk. Further ones wait, so that replies and ticks are not late.
+/// The inputs of one iteration share a write to the disk. Further ones wait, so that replies and
+/// ticks are not late.
 const MAX_INPUTS_PER_ITERATION: usize = 256;
 
 pub struct Replica<N: Network> {
@@ -48,7 +52,8 @@ pub struct Replica<N: Network> {
     store: Store,
     applied: u64,
     entries_per_snapshot: NonZero<u64>,
-    /// The clients that wait for a commit, by the index of their entry. The network bounds the unanswered requests.
+    /// The clients that wait for a commit, by the index of their entry. The network bounds the
+    /// unanswered requests.
     waiting: BTreeMap<u64, N::Responder>,
     snapshots_total: u64,
     dropped_total: u64,
@@ -66,7 +71,8 @@ impl<N: Network> Replica<N> {
             heartbeat_tick: HEARTBEAT_TICKS,
             election_tick: ELECTION_TICKS,
             max_size_per_msg: MAX_REQUEST_BYTES as u64,
-            // A leader without a quorum steps down, and a replica that comes back does not depose a working one.
+            // A leader without a quorum steps down, and a replica that comes back does not depose a
+            // working one.
             check_quorum: true,
             pre_vote: true,
             ..raft::Config::default()

@@ -1,7 +1,7 @@
 //! Raft's log, its hard state (term, vote and commit index) and the latest snapshot.
 //!
-//! All of it is in memory, and a [`Disk`] can keep a copy. A new snapshot discards the entries only up to the previous
-//! one, so a follower that is a little behind still gets entries.
+//! All of it is in memory, and a [`Disk`] can keep a copy. A new snapshot discards the entries only
+//! up to the previous one, so a follower that is a little behind still gets entries.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! Requests and replies in a program with Tokio. Run it with `./run tokio`.
 //!
-//! Two nodes share one runtime with a single thread. So if a call of nodosum blocked that thread, no request would be
-//! answered, and the program would fail.
+//! Two nodes share one runtime with a single thread. So if a call of nodosum blocked that thread,
+//! no request would be answered, and the program would fail.
 
 use std::{
     error::Error,

@@ -15,11 +15,12 @@ use crate::{
     },
 };
 
-/// The time that the voters get for their answers if the timeout is zero. Such a call could otherwise never succeed.
+/// The time that the voters get for their answers if the timeout is zero. Such a call could
+/// otherwise never succeed.
 const ONE_ROUND: Duration = Duration::from_secs(1);
 
-/// The time that they get while this node has connections to a quorum, or is dialling them. It adds the timeout of a
-/// handshake.
+/// The time that they get while this node has connections to a quorum, or is dialling them. It adds
+/// the timeout of a handshake.
 const DIAL_AND_ROUND: Duration = Duration::from_secs(6);
 
 /// How often such a call looks whether the dials have failed.
@@ -31,13 +32,13 @@ const DIAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub enum CampaignEvent {
     /// This node holds the lease. Keep the value as long as you lead, and drop it to resign.
     Gained(Lease),
-    /// This node no longer holds the lease. Stop your work, and then drop the [`Lease`]. No such event follows if you
-    /// resign.
+    /// This node no longer holds the lease. Stop your work, and then drop the [`Lease`]. No such
+    /// event follows if you resign.
     Lost(LeaseLoss),
 }
 
-/// This node's candidacy for a lease; see [`Node::campaign`](crate::Node::campaign). Drop it to stop waiting. A
-/// [`Lease`] that you have taken from it stays yours.
+/// This node's candidacy for a lease; see [`Node::campaign`](crate::Node::campaign). Drop it to
+/// stop waiting. A [`Lease`] that you have taken from it stays yours.
 #[must_use = "dropping it ends the campaign"]
 pub struct Campaign {
     leases: Arc<Leases>,
@@ -50,7 +51,8 @@ impl Campaign {
         Self::new(leases, name, false)
     }
 
-    /// See [`Node::lease`](crate::Node::lease). Its campaign is awaited from the start, or a stop could end it at once.
+    /// See [`Node::lease`](crate::Node::lease). Its campaign is awaited from the start, or a stop
+    /// could end it at once.
     pub(crate) fn acquire(
         leases: &Arc<Leases>,
         name: &str,
@@ -80,8 +82,8 @@ impl Campaign {
         })
     }
 
-    /// Returns the channel of gains and losses, for a loop or for `crossbeam_channel::select!`. It loses no event, and
-    /// disconnects when the node stops.
+    /// Returns the channel of gains and losses, for a loop or for `crossbeam_channel::select!`. It
+    /// loses no event, and disconnects when the node stops.
     pub fn receiver(&self) -> &Receiver<CampaignEvent> {
         &self.events
     }
@@ -92,13 +94,13 @@ impl Campaign {
         self.receiver()
     }
 
-    /// Takes the next lease out of the [channel](Self::receiver), and skips the losses before it. `timeout` has the same
-    /// meaning as in [`Node::lease`](crate::Node::lease).
+    /// Takes the next lease out of the [channel](Self::receiver), and skips the losses before it.
+    /// `timeout` has the same meaning as in [`Node::lease`](crate::Node::lease).
     ///
     /// # Errors
     ///
-    /// [`LeaseError::Taken`] or [`LeaseError::NoMajority`] at the timeout. The campaign goes on, and keeps its place in
-    /// the queue. [`LeaseError::Stopped`] if the node has stopped.
+    /// [`LeaseError::Taken`] or [`LeaseError::NoMajority`] at the timeout. The campaign goes on,
+    /// and keeps its place in the queue. [`LeaseError::Stopped`] if the node has stopped.
     pub fn wait(&self, timeout: Duration) -> Result<Lease, LeaseError> {
         if fork::refuses() {
             return Err(LeaseError::Forked);
@@ -131,9 +133,10 @@ impl Campaign {
         }
     }
 
-    /// Returns what the campaign waits for: [`LeaseError::Taken`] names the holder, and [`LeaseError::NoMajority`] the
-    /// voters whose votes are missing. Returns `None` if the campaign does not wait, or if the first answers are still on
-    /// their way. This call does not use the network.
+    /// Returns what the campaign waits for: [`LeaseError::Taken`] names the holder, and
+    /// [`LeaseError::NoMajority`] the voters whose votes are missing. Returns `None` if the
+    /// campaign does not wait, or if the first answers are still on their way. This call does not
+    /// use the network.
     pub fn waiting_for(&self) -> Option<LeaseError> {
         if fork::refuses() {
             return Some(LeaseError::Forked);
@@ -147,8 +150,8 @@ impl Campaign {
         }
     }
 
-    /// Waits until there is an event, or until the voters have had the time to answer. Fails as soon as another node
-    /// certainly holds the lease.
+    /// Waits until there is an event, or until the voters have had the time to answer. Fails as
+    /// soon as another node certainly holds the lease.
     fn await_decision(&self) -> Result<(), LeaseError> {
         let began = now();
         let snapshot = &self.leases.context().snapshot;

@@ -1,9 +1,11 @@
-//! Connects the claims in the core with the [`Campaign`](super::Campaign)s and [`Lease`]s of the program.
+//! Connects the claims in the core with the [`Campaign`](super::Campaign)s and [`Lease`]s of the
+//! program.
 //!
-//! A campaign has one claim at a time. That claim waits, then belongs to a `Lease`, and only when the program drops the
-//! `Lease` does the campaign make the next one.
+//! A campaign has one claim at a time. That claim waits, then belongs to a `Lease`, and only when
+//! the program drops the `Lease` does the campaign make the next one.
 //!
-//! All this runs under the lock of [`Leases`]. Dropping a `Lease` takes that lock, so none may be dropped here.
+//! All this runs under the lock of [`Leases`]. Dropping a `Lease` takes that lock, so none may be
+//! dropped here.
 
 use std::{
     collections::BTreeMap,
@@ -20,8 +22,8 @@ use crate::{
     names::NodeId,
 };
 
-/// A campaign has at most three unread events: the loss of its last lease, the next gain, and its loss. To cause more,
-/// the program would have to take that gain out of the channel and drop it.
+/// A campaign has at most three unread events: the loss of its last lease, the next gain, and its
+/// loss. To cause more, the program would have to take that gain out of the channel and drop it.
 const MAX_EVENTS: usize = 3;
 
 /// A campaign is identified by its first claim.
@@ -35,7 +37,8 @@ struct Candidate {
     /// The other end of `events`. It is never the last receiver, so dropping it drops no `Lease`.
     unread: Receiver<CampaignEvent>,
     claim: ClaimId,
-    /// When a thread first blocked for this lease. `None` if the campaign only runs in the background.
+    /// When a thread first blocked for this lease. `None` if the campaign only runs in the
+    /// background.
     awaited_since: Option<Uptime>,
 }
 
@@ -55,7 +58,8 @@ pub(super) struct Claims {
     campaigns: BTreeMap<CampaignId, Candidate>,
     waiting: BTreeMap<ClaimId, CampaignId>,
     held: BTreeMap<ClaimId, Term>,
-    /// The holder at which the latest attempt without a timeout has failed. A program that polls waits for it.
+    /// The holder at which the latest attempt without a timeout has failed. A program that polls
+    /// waits for it.
     pub(super) polled_holder: Option<NodeId>,
 }
 
@@ -193,7 +197,8 @@ impl Claims {
             .collect()
     }
 
-    /// Ends the campaigns that wait, except those for which a thread has blocked for less than `max_wait`.
+    /// Ends the campaigns that wait, except those for which a thread has blocked for less than
+    /// `max_wait`.
     pub(super) fn withdraw_waiting(&mut self, core: &mut Core, now: Now, max_wait: Duration) {
         self.polled_holder = None;
         let waiting: Vec<CampaignId> = self.waiting.values().copied().collect();
@@ -207,8 +212,8 @@ impl Claims {
         }
     }
 
-    /// Takes back the leases that the program has not taken out of their campaigns. The caller must drop the result
-    /// without the lock.
+    /// Takes back the leases that the program has not taken out of their campaigns. The caller must
+    /// drop the result without the lock.
     pub(super) fn take_unread(&self) -> Vec<CampaignEvent> {
         self.campaigns
             .values()

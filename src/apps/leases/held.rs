@@ -15,9 +15,9 @@ use crate::{
     sys::fork::{self, ParentReceiver},
 };
 
-/// A lease that this node holds; see [`Node::lease`](crate::Node::lease). When you drop this value, the
-/// next node gets the lease at once. So drop it before this node leaves the cluster. [`release`](Self::release) also
-/// waits until the voters know.
+/// A lease that this node holds; see [`Node::lease`](crate::Node::lease). When you drop this value,
+/// the next node gets the lease at once. So drop it before this node leaves the cluster.
+/// [`release`](Self::release) also waits until the voters know.
 #[must_use = "dropping it gives the lease back"]
 pub struct Lease {
     pub(super) leases: Arc<Leases>,
@@ -35,18 +35,20 @@ impl Lease {
         &self.name
     }
 
-    /// Returns true if this node still holds the lease. Call this function before each step of your work: it is cheap,
-    /// and does not use the network. After the first `false`, the lease is lost for good.
+    /// Returns true if this node still holds the lease. Call this function before each step of your
+    /// work: it is cheap, and does not use the network. After the first `false`, the lease is lost
+    /// for good.
     ///
-    /// While this function returns true, no other node holds the lease. There is one exception: if somebody pauses a
-    /// virtual machine together with its clocks, the node does not notice that its lease has expired. The
-    /// [`fencing_token`](Self::fencing_token) protects your data in this case.
+    /// While this function returns true, no other node holds the lease. There is one exception: if
+    /// somebody pauses a virtual machine together with its clocks, the node does not notice that
+    /// its lease has expired. The [`fencing_token`](Self::fencing_token) protects your data in this
+    /// case.
     pub fn is_held(&self) -> bool {
         !self.remaining().is_zero()
     }
 
-    /// Returns how long the lease stays valid if it is not renewed. The node renews it regularly, so
-    /// the result is normally between half and four fifths of the lease's full duration.
+    /// Returns how long the lease stays valid if it is not renewed. The node renews it regularly,
+    /// so the result is normally between half and four fifths of the lease's full duration.
     pub fn remaining(&self) -> Duration {
         if fork::refuses() {
             return Duration::ZERO;
@@ -61,8 +63,8 @@ impl Lease {
         }
     }
 
-    /// Returns a channel that disconnects when the lease is lost. It never contains a value. Use it in
-    /// `crossbeam_channel::select!`.
+    /// Returns a channel that disconnects when the lease is lost. It never contains a value. Use it
+    /// in `crossbeam_channel::select!`.
     pub fn lost(&self) -> &Receiver<Infallible> {
         &self.lost
     }
@@ -76,25 +78,28 @@ impl Lease {
         self.loss.get().cloned()
     }
 
-    /// Returns the fencing token: a number that is higher for each later holder of the lease. Send it with each write,
-    /// and let your data store refuse a token that is lower than the highest one it has seen. Then a holder that was
-    /// paused in the middle of a write cannot damage the work of the next holder.
+    /// Returns the fencing token: a number that is higher for each later holder of the lease. Send
+    /// it with each write, and let your data store refuse a token that is lower than the highest
+    /// one it has seen. Then a holder that was paused in the middle of a write cannot damage the
+    /// work of the next holder.
     pub fn fencing_token(&self) -> u64 {
         self.fence.0
     }
 
-    /// Gives the lease back, and waits until a quorum of the voters has confirmed that. This takes one round trip. Do not
-    /// call this function in an inline handler.
+    /// Gives the lease back, and waits until a quorum of the voters has confirmed that. This takes
+    /// one round trip. Do not call this function in an inline handler.
     ///
-    /// Dropping the lease gives it back too, but does not wait. So use this call before you tell another node that it is
-    /// its turn. That node then finds the lease free, unless a waiting one has got it. If the lease is from a
-    /// [`Campaign`](crate::Campaign) that you still have, that campaign is such a waiting one.
+    /// Dropping the lease gives it back too, but does not wait. So use this call before you tell
+    /// another node that it is its turn. That node then finds the lease free, unless a waiting one
+    /// has got it. If the lease is from a [`Campaign`](crate::Campaign) that you still have, that
+    /// campaign is such a waiting one.
     ///
     /// # Errors
     ///
-    /// [`LeaseError::NoMajority`] if no quorum has confirmed within `timeout`, [`LeaseError::TooManyWatches`] or
-    /// [`LeaseError::Stopped`]. This node no longer holds the lease in any case, but others may have to wait until it
-    /// expires. With a `timeout` of zero, or after [`Node::leave`](crate::Node::leave), no confirmation can arrive.
+    /// [`LeaseError::NoMajority`] if no quorum has confirmed within `timeout`,
+    /// [`LeaseError::TooManyWatches`] or [`LeaseError::Stopped`]. This node no longer holds the
+    /// lease in any case, but others may have to wait until it expires. With a `timeout` of zero,
+    /// or after [`Node::leave`](crate::Node::leave), no confirmation can arrive.
     pub fn release(self, timeout: Duration) -> Result<(), LeaseError> {
         if fork::refuses() {
             return Err(LeaseError::Forked);

@@ -1,4 +1,5 @@
-//! What the log says about leases. Entries are collected under the lock, and logged after it is released.
+//! What the log says about leases. Entries are collected under the lock, and logged after it is
+//! released.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,8 +1,10 @@
-//! Leases, which let only one node at a time do a job. The module [`lease`](crate::lease) decides who holds a lease.
-//! This module feeds it with the time and with the messages of other nodes, and passes its decisions on to the program.
+//! Leases, which let only one node at a time do a job. The module [`lease`](crate::lease) decides
+//! who holds a lease. This module feeds it with the time and with the messages of other nodes, and
+//! passes its decisions on to the program.
 //!
-//! An inline handler answers the messages. One more thread handles the timeouts, and sends what had to wait for a
-//! connection. A node without a list of voters has neither the handler nor the thread.
+//! An inline handler answers the messages. One more thread handles the timeouts, and sends what had
+//! to wait for a connection. A node without a list of voters has neither the handler nor the
+//! thread.
 
 mod campaign;
 mod claims;
@@ -81,7 +83,8 @@ struct State {
     claims: Claims,
     watches: BTreeMap<WatchId, Subscriber>,
     outbox: Outbox,
-    /// True while some thread sends the outbox. Only one may do that, so that a release never overtakes its claim.
+    /// True while some thread sends the outbox. Only one may do that, so that a release never
+    /// overtakes its claim.
     is_sending: bool,
     /// The peers take such a node for dead, so it sends nothing, and its leases expire.
     reactor_hangs: bool,
@@ -121,8 +124,8 @@ impl Leases {
             wake_timer,
         });
 
-        // The handler holds `leases`, and the application in `leases` holds the handler. This cycle does not leak,
-        // because the node drops the handler when it stops.
+        // The handler holds `leases`, and the application in `leases` holds the handler. This cycle
+        // does not leak, because the node drops the handler when it stops.
         let reader = Arc::clone(&leases);
         leases.app.set_inline_messages(move |message| {
             reader.update(|state, now| {
@@ -147,7 +150,8 @@ impl Leases {
         self.state.lock().core.own_state(clocks())
     }
 
-    /// Returns whether a quorum of the voters answers this node, or `None` if this node is no voter.
+    /// Returns whether a quorum of the voters answers this node, or `None` if this node is no
+    /// voter.
     pub(crate) fn reaches_quorum(&self) -> Option<bool> {
         self.own_state()?;
         Some(self.attendance().reaches_quorum)
@@ -214,7 +218,8 @@ impl Leases {
 
     /// Waits until a quorum knows that the claim with `fence` is released.
     ///
-    /// A release gets no answer. But a watch follows it on the same connections, and each voter answers that.
+    /// A release gets no answer. But a watch follows it on the same connections, and each voter
+    /// answers that.
     fn await_release(
         self: &Arc<Self>,
         name: &str,
@@ -255,8 +260,8 @@ impl Leases {
         state.claims.awaited_holders(&state.core, clocks())
     }
 
-    /// Leaves the queues in which a stopping node only stands by: no thread blocks for the lease, or one has done so for
-    /// `max_wait`. The other leases may be what its handlers need.
+    /// Leaves the queues in which a stopping node only stands by: no thread blocks for the lease,
+    /// or one has done so for `max_wait`. The other leases may be what its handlers need.
     pub(crate) fn withdraw_standbys(self: &Arc<Self>, max_wait: Duration) {
         self.update(|state, now| {
             state
@@ -265,9 +270,11 @@ impl Leases {
         });
     }
 
-    /// Leaves all queues, because the node leaves the cluster. Waits at most `timeout` for connections to the voters.
+    /// Leaves all queues, because the node leaves the cluster. Waits at most `timeout` for
+    /// connections to the voters.
     ///
-    /// The leases that the program has received stay, because it may rely on them until they expire.
+    /// The leases that the program has received stay, because it may rely on them until they
+    /// expire.
     pub(crate) fn withdraw(self: &Arc<Self>, timeout: Duration) {
         let deadline = deadline_after(now(), timeout);
         let unread = self.update(|state, now| {
@@ -296,7 +303,8 @@ impl Leases {
         }
     }
 
-    /// Ends all leases, campaigns and watches, because the node has stopped. The votes for held leases expire later.
+    /// Ends all leases, campaigns and watches, because the node has stopped. The votes for held
+    /// leases expire later.
     pub(crate) fn stop(self: &Arc<Self>) {
         self.update(|state, _| {
             state.phase = Phase::Stopped;
@@ -313,7 +321,8 @@ impl Leases {
     }
 
     fn run_timer(self: &Arc<Self>, woken: &Receiver<()>) {
-        // The inline handler takes all messages. So this channel stays empty, and disconnects when the node stops.
+        // The inline handler takes all messages. So this channel stays empty, and disconnects when
+        // the node stops.
         let stopped = self.app.messages();
         let snapshot = &self.context().snapshot;
         let mut next_tick = now();
@@ -360,7 +369,8 @@ impl Leases {
         outcome
     }
 
-    /// Sends what can be sent now. Releases the lock for each message, so other threads may add more.
+    /// Sends what can be sent now. Releases the lock for each message, so other threads may add
+    /// more.
     fn send_outbox(&self, state: &mut MutexGuard<'_, State>) {
         state.is_sending = true;
         while let Some((to, letter)) = state.outbox.pop() {

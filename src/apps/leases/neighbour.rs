@@ -1,13 +1,15 @@
 //! Chooses the member with which this node compares its list of voters.
 //!
-//! That is the next connected member in the order of names, and the first after the last. If any two lists differ, so do
-//! those of two neighbours. Talking to all members would give each idle connection a thread of its own.
+//! That is the next connected member in the order of names, and the first after the last. If any
+//! two lists differ, so do those of two neighbours. Talking to all members would give each idle
+//! connection a thread of its own.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use crate::{apps::context::AppContext, lease::Uptime, names::NodeId};
 
-/// After so many members without voters, this node looks no further. Few nodes of its cluster use leases.
+/// After so many members without voters, this node looks no further. Few nodes of its cluster use
+/// leases.
 const MAX_SKIPPED: usize = 8;
 
 #[derive(Debug, Default)]

@@ -1,6 +1,7 @@
 //! Keeps messages about leases in order until there is a connection for them.
 //!
-//! In a large cluster, a node dials a voter only when it has something to say. The messages must survive that wait.
+//! In a large cluster, a node dials a voter only when it has something to say. The messages must
+//! survive that wait.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,8 +10,9 @@ use std::{
 
 use crate::{lease::Uptime, names::NodeId};
 
-/// The maximum memory for the messages to one node, apart from the newest. At this limit, the oldest ones are dropped.
-/// That is safe, because requests are repeated, and a vote that is not released expires.
+/// The maximum memory for the messages to one node, apart from the newest. At this limit, the
+/// oldest ones are dropped. That is safe, because requests are repeated, and a vote that is not
+/// released expires.
 const MAX_BYTES: usize = 1 << 20;
 
 /// The memory that a message needs beside its bytes, rounded up.
@@ -70,7 +72,8 @@ impl Outbox {
         Some((to, letter))
     }
 
-    /// Puts back the letter from [`pop`](Self::pop), and blocks its node. Returns true if that begins a backlog.
+    /// Puts back the letter from [`pop`](Self::pop), and blocks its node. Returns true if that
+    /// begins a backlog.
     pub(super) fn put_back(&mut self, to: &NodeId, letter: Letter) -> bool {
         let mut queue = self.ready.remove(to).unwrap_or_default();
         queue.bytes += letter.bytes.len() + OVERHEAD_BYTES;

@@ -32,7 +32,8 @@ impl From<Holder> for LeaseHolder {
 /// What the voters say about a lease.
 ///
 /// Use it to find the leader, never to decide that this node may act as the leader: only
-/// [`Lease::is_held`](crate::Lease::is_held) tells that. The voters name a holder that has crashed until its lease expires.
+/// [`Lease::is_held`](crate::Lease::is_held) tells that. The voters name a holder that has crashed
+/// until its lease expires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaseState {
@@ -40,7 +41,8 @@ pub enum LeaseState {
     Held(LeaseHolder),
     /// Nobody holds the lease.
     Free,
-    /// No quorum of the voters votes and answers this node. Some node may hold the lease all the same.
+    /// No quorum of the voters votes and answers this node. Some node may hold the lease all the
+    /// same.
     Unknown,
 }
 

@@ -20,7 +20,8 @@ use crate::{
     },
 };
 
-/// The maximum number of unread changes. At this limit the oldest is dropped, because the latest matters most.
+/// The maximum number of unread changes. At this limit the oldest is dropped, because the latest
+/// matters most.
 const MAX_CHANGES: usize = 64;
 
 /// The node's end of a [`LeaseWatch`].
@@ -90,8 +91,8 @@ impl LeaseWatch {
     /// Returns a channel with the first answer, and then each change. The first answer is
     /// [`Unknown`](LeaseState::Unknown) if no quorum answers within a second.
     ///
-    /// The channel holds the latest 64 changes, and disconnects when the node stops. A holder that keeps the lease for
-    /// less than a round trip may not appear.
+    /// The channel holds the latest 64 changes, and disconnects when the node stops. A holder that
+    /// keeps the lease for less than a round trip may not appear.
     pub fn receiver(&self) -> &Receiver<LeaseState> {
         &self.changes
     }
@@ -102,8 +103,8 @@ impl LeaseWatch {
         self.receiver()
     }
 
-    /// Returns the latest state, which is [`Unknown`](LeaseState::Unknown) before the first answer. This call does not
-    /// use the network.
+    /// Returns the latest state, which is [`Unknown`](LeaseState::Unknown) before the first answer.
+    /// This call does not use the network.
     pub fn state(&self) -> LeaseState {
         if fork::refuses() {
             return LeaseState::Unknown;

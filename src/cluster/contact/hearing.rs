@@ -1,11 +1,12 @@
 //! Counts the members that answer this node.
 //!
-//! A node that is cut off needs long to declare the others dead, because it doubts its own probes. Its connections show
-//! the truth much sooner. A peer is *heard* once it has accepted this node. When there is a reason for doubt, this node
-//! pings the peer, and takes it for silent if no answer comes within [`PING_TIMEOUT`].
+//! A node that is cut off needs long to declare the others dead, because it doubts its own probes.
+//! Its connections show the truth much sooner. A peer is *heard* once it has accepted this node.
+//! When there is a reason for doubt, this node pings the peer, and takes it for silent if no answer
+//! comes within [`PING_TIMEOUT`].
 //!
-//! Living members without a connection are those that are about to connect, and most members of a large cluster. They
-//! count in the same proportion as those that have one.
+//! Living members without a connection are those that are about to connect, and most members of a
+//! large cluster. They count in the same proportion as those that have one.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +19,8 @@ use crate::{
     observe::rows::MemberStatus,
 };
 
-/// How long a peer may take to answer a ping before it counts as silent. This covers several retransmissions.
+/// How long a peer may take to answer a ping before it counts as silent. This covers several
+/// retransmissions.
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What this node knows about the way to a connected peer.
@@ -29,7 +31,8 @@ enum Path {
     Silent,
 }
 
-/// How a member counts. Suspects, members that have left, and living ones without a connection have no class.
+/// How a member counts. Suspects, members that have left, and living ones without a connection have
+/// no class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
     Heard,
@@ -156,7 +159,8 @@ impl Cluster {
         self.extrapolate(hearing.count(Class::Heard) + hearing.count(Class::Pinged))
     }
 
-    /// Like [`reached`](Self::reached), but leaves out the members whose answers to a ping are still on their way.
+    /// Like [`reached`](Self::reached), but leaves out the members whose answers to a ping are
+    /// still on their way.
     pub(super) fn confirmed(&self) -> usize {
         self.extrapolate(self.contact.hearing.count(Class::Heard))
     }

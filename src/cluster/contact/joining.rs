@@ -1,12 +1,12 @@
 //! Decides when a new node has learned who is in its cluster.
 //!
-//! The first peer is not enough, because it may have just started too, or gossip may not have reached it yet. So this
-//! node waits until each address of each seed has answered or failed, and until it has synced with those that have
-//! answered. It waits less for an address at which a peer knows a member, because the usual rules find out whether
-//! that member is alive.
+//! The first peer is not enough, because it may have just started too, or gossip may not have
+//! reached it yet. So this node waits until each address of each seed has answered or failed, and
+//! until it has synced with those that have answered. It waits less for an address at which a peer
+//! knows a member, because the usual rules find out whether that member is alive.
 //!
-//! The members that had died or left before this node's restart may be back, and unable to find each other without it.
-//! So it asks those *former members* once too.
+//! The members that had died or left before this node's restart may be back, and unable to find
+//! each other without it. So it asks those *former members* once too.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,11 +20,12 @@ use crate::{
     observe::rows::MemberStatus,
 };
 
-/// How long after its first sync a node waits for the seeds that a peer lists as living. A handshake between continents
-/// takes less, and an unreachable seed holds up the start no longer.
+/// How long after its first sync a node waits for the seeds that a peer lists as living. A
+/// handshake between continents takes less, and an unreachable seed holds up the start no longer.
 pub(super) const LISTED_SEED_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How many former members a starting node asks. A roster can have thousands, and one that is in the cluster is enough.
+/// How many former members a starting node asks. A roster can have thousands, and one that is in
+/// the cluster is enough.
 pub(super) const MAX_FORMER_ASKED: usize = 16;
 
 /// The wait for the seeds that a peer lists as living.
@@ -113,7 +114,8 @@ impl Cluster {
         }
     }
 
-    /// Returns true if a former member may still answer, or has answered and not sent its members yet.
+    /// Returns true if a former member may still answer, or has answered and not sent its members
+    /// yet.
     pub(super) fn awaits_former_members(&self) -> bool {
         let joining = &self.contact.joining;
         let is_dialling = joining
@@ -207,7 +209,8 @@ impl Cluster {
         })
     }
 
-    /// Returns the status of the member at `addr`. Of several, a living one counts first, and one that has left last.
+    /// Returns the status of the member at `addr`. Of several, a living one counts first, and one
+    /// that has left last.
     fn status_at(&self, addr: SocketAddr) -> Option<MemberStatus> {
         self.swim
             .members()

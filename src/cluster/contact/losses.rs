@@ -1,17 +1,21 @@
-//! Decides whether a member that has vanished without leaving is gone, or whether this node is cut off from it.
+//! Decides whether a member that has vanished without leaving is gone, or whether this node is cut
+//! off from it.
 //!
-//! When this node declares a member dead, it pings its peers. If more than half of the members answer, counting the dead
-//! one, the fault is not this node's, and it *accepts* the loss. The member then no longer counts, so a cluster can lose
-//! any number of members, a minority at a time. That takes one round trip.
+//! When this node declares a member dead, it pings its peers. If more than half of the members
+//! answer, counting the dead one, the fault is not this node's, and it *accepts* the loss. The
+//! member then no longer counts, so a cluster can lose any number of members, a minority at a time.
+//! That takes one round trip.
 //!
-//! Every other missing member has a deadline: those that died while too few answered, those that this node remembers
-//! from before its restart, and those of which a joiner has only heard. This node gives up on such a member when it has
-//! missed it for [`RECOVERY`] with a majority, or for `give_up_after` while anybody answered. A node that hears nobody
-//! learns nothing, so that time does not count. Nothing begins a wait anew.
+//! Every other missing member has a deadline: those that died while too few answered, those that
+//! this node remembers from before its restart, and those of which a joiner has only heard. This
+//! node gives up on such a member when it has missed it for [`RECOVERY`] with a majority, or for
+//! `give_up_after` while anybody answered. A node that hears nobody learns nothing, so that time
+//! does not count. Nothing begins a wait anew.
 //!
-//! This node does not forget a member that still counts, however short `remember_for` is. Otherwise, the smaller side of a
-//! partition would become a majority just by waiting, and would stop dialling the other side. Only this module stores who
-//! counts. The table of members, the roster and the mesh borrow that set when they forget or dial.
+//! This node does not forget a member that still counts, however short `remember_for` is.
+//! Otherwise, the smaller side of a partition would become a majority just by waiting, and would
+//! stop dialling the other side. Only this module stores who counts. The table of members, the
+//! roster and the mesh borrow that set when they forget or dial.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,11 +33,12 @@ use crate::{
     },
 };
 
-/// How long a node with a majority waits for a member to return. A member that hears of this node dials it within 4 s,
-/// and a handshake may take 5 s.
+/// How long a node with a majority waits for a member to return. A member that hears of this node
+/// dials it within 4 s, and a handshake may take 5 s.
 pub(super) const RECOVERY: Duration = Duration::from_secs(10);
 
-/// The wait is a second longer for each so many members, because hundreds that return together arrive by many syncs.
+/// The wait is a second longer for each so many members, because hundreds that return together
+/// arrive by many syncs.
 const MEMBERS_PER_SECOND: usize = 50;
 
 /// Who answers this node.
@@ -55,13 +60,15 @@ struct Elapsed {
 /// Why this node misses a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    /// It is dead, and nothing suggests that this node is at fault. Only the answers to the pings are awaited.
+    /// It is dead, and nothing suggests that this node is at fault. Only the answers to the pings
+    /// are awaited.
     Died,
     /// It has vanished while this node may have been cut off.
     CutOff,
     /// It was alive before this node's restart.
     Remembered,
-    /// A peer or an outdated roster takes it for living, or a peer has given up on it and it may yet return.
+    /// A peer or an outdated roster takes it for living, or a peer has given up on it and it may
+    /// yet return.
     Hearsay,
     /// This node lists it as left, while a peer lists another process of it as living.
     Succeeded,
@@ -102,8 +109,8 @@ pub(in crate::cluster) struct Losses {
 impl Losses {
     /// Adds a member that was not known to be gone when this node last saved its roster.
     ///
-    /// If it was already suspect or missing, this node may have been cut off. Then its seeds may be on its own side, and
-    /// it proves nothing that they do not know the member after a restart.
+    /// If it was already suspect or missing, this node may have been cut off. Then its seeds may be
+    /// on its own side, and it proves nothing that they do not know the member after a restart.
     pub(in crate::cluster) fn remember(&mut self, node: &NodeId, status: MemberStatus) {
         if status == MemberStatus::Alive {
             self.set_cause(node, Cause::Remembered);
@@ -197,7 +204,8 @@ impl Losses {
             since: self.elapsed,
         };
 
-        // Suspicions from the time of a cut can end in deaths just after it. Those share the wait of the others.
+        // Suspicions from the time of a cut can end in deaths just after it. Those share the wait
+        // of the others.
         if self.company == Company::Majority
             && let Some(awaited) = self.missing.values().find(|it| it.cause != Cause::Died)
         {
@@ -219,8 +227,8 @@ impl Losses {
 }
 
 impl Cluster {
-    /// Returns the members that may be alive although this node does not list them so, as of the last
-    /// [`standing`](Self::standing).
+    /// Returns the members that may be alive although this node does not list them so, as of the
+    /// last [`standing`](Self::standing).
     pub fn missing(&self) -> impl Iterator<Item = MissingMember> {
         let losses = &self.contact.losses;
         losses.missing.iter().map(|(node, loss)| MissingMember {
@@ -242,8 +250,8 @@ impl Cluster {
         self.roster.handle_given_up(node);
     }
 
-    /// Notes the members that a sync lists as living, although this joining node has been told that they are dead, or
-    /// that another process of theirs has left. A probe decides who is right.
+    /// Notes the members that a sync lists as living, although this joining node has been told that
+    /// they are dead, or that another process of theirs has left. A probe decides who is right.
     pub(in crate::cluster) fn note_disputed(&mut self, entries: &[SyncEntry]) {
         if self.contact.joining.is_over() {
             return;
@@ -257,7 +265,8 @@ impl Cluster {
             };
             match known.status {
                 MemberStatus::Dead => losses.expect(&listed.node),
-                // If two processes overlap, the farewell of the old one can outrank the record of the new one.
+                // If two processes overlap, the farewell of the old one can outrank the record of
+                // the new one.
                 MemberStatus::Left if known.record.record.boot != listed.boot => {
                     losses.set_cause(&listed.node, Cause::Succeeded);
                 }
@@ -266,9 +275,11 @@ impl Cluster {
         }
     }
 
-    /// Handles the names of living members whose entries a peer has left out of its response to a sync.
+    /// Handles the names of living members whose entries a peer has left out of its response to a
+    /// sync.
     pub fn handle_omitted(&mut self, nodes: &[NodeId]) {
-        // Only a node that knows nobody gets such a response. So a peer cannot keep a view incomplete with names.
+        // Only a node that knows nobody gets such a response. So a peer cannot keep a view
+        // incomplete with names.
         if self.contact.joining.is_over() {
             return;
         }
@@ -297,8 +308,8 @@ impl Cluster {
         }
     }
 
-    /// Stops counting the remembered members that no peer knows, once all seeds have answered. The cluster has moved
-    /// on while this node was stopped, and may have shrunk to less than half.
+    /// Stops counting the remembered members that no peer knows, once all seeds have answered. The
+    /// cluster has moved on while this node was stopped, and may have shrunk to less than half.
     pub(super) fn discount_outdated_memory(&mut self) {
         let missing = &self.contact.losses.missing;
         if missing.is_empty() || !self.mesh.has_reached_all_seeds() {
@@ -318,7 +329,8 @@ impl Cluster {
         }
     }
 
-    /// Stops counting a member that a peer knows to be gone. It keeps the time to return that a majority would give it.
+    /// Stops counting a member that a peer knows to be gone. It keeps the time to return that a
+    /// majority would give it.
     pub(super) fn stop_counting(&mut self, now: Instant, node: &NodeId) {
         if self.contact.losses.counted.contains(node) {
             self.contact.losses.set_cause(node, Cause::Hearsay);
@@ -383,7 +395,8 @@ impl Cluster {
 
         // The pings in flight may yet show that this node is cut off.
         if losses.is_confirmed {
-            // Giving up on the first can make a majority, which then proves nothing about the others.
+            // Giving up on the first can make a majority, which then proves nothing about the
+            // others.
             if !overdue.is_empty() && !losses.has_majority() {
                 self.contact.search.add(now, &losses.counted);
             }
@@ -394,7 +407,8 @@ impl Cluster {
         }
     }
 
-    /// Returns when this node gives up on a member if its company stays as it is, or `None` for never.
+    /// Returns when this node gives up on a member if its company stays as it is, or `None` for
+    /// never.
     fn deadline_of(&self, node: &NodeId, loss: &Loss) -> Option<Instant> {
         let losses = &self.contact.losses;
         let with_anybody = losses.elapsed.with_anybody - loss.since.with_anybody;

@@ -1,19 +1,23 @@
-//! Decides whether this node is in contact with its cluster. Every statement about readiness, a majority or a complete
-//! view derives from this one answer.
+//! Decides whether this node is in contact with its cluster. Every statement about readiness, a
+//! majority or a complete view derives from this one answer.
 //!
-//! A node that is cut off sees the others die one by one, just as if they had crashed. So its table of members proves
-//! nothing by itself. The node is in contact if two things hold:
+//! A node that is cut off sees the others die one by one, just as if they had crashed. So its table
+//! of members proves nothing by itself. The node is in contact if two things hold:
 //!
-//! - It has *joined*: each seed has answered or failed, and those that answered have sent their members (`joining`).
-//! - More than half of the members answer on their connections (`hearing`). Members that have vanished without leaving
-//!   still count towards the total, until this node has given up on them (`losses`), or a peer has (`witnesses`). The
-//!   names of a worker in a crash loop count as one (`newcomers`).
+//! - It has *joined*: each seed has answered or failed, and those that answered have sent their
+//!   members (`joining`).
+//! - More than half of the members answer on their connections (`hearing`). Members that have
+//!   vanished without leaving still count towards the total, until this node has given up on them
+//!   (`losses`), or a peer has (`witnesses`). The names of a worker in a crash loop count as one
+//!   (`newcomers`).
 //!
 //! A node that has given up without a majority may be wrong, and keeps dialling (`search`).
 //!
-//! A node that knows no other member, and has no seed but itself, is a cluster of one, and is in contact.
+//! A node that knows no other member, and has no seed but itself, is a cluster of one, and is in
+//! contact.
 //!
-//! The counts follow each change of a member, so an answer takes the same time in a cluster of any size.
+//! The counts follow each change of a member, so an answer takes the same time in a cluster of any
+//! size.
 
 mod hearing;
 mod joining;
@@ -47,8 +51,8 @@ use crate::{
 pub struct Standing {
     /// Whether the node is in contact with its cluster.
     pub contact: Result<(), NoContact>,
-    /// True if the node has joined its cluster or founded one, and is still a member. Unlike contact, this does not
-    /// depend on what has happened to the others since.
+    /// True if the node has joined its cluster or founded one, and is still a member. Unlike
+    /// contact, this does not depend on what has happened to the others since.
     pub has_joined: bool,
     /// True if the members that answer outnumber all others, also those that died long ago.
     pub has_majority: bool,
@@ -83,8 +87,8 @@ pub(super) struct Contact {
     pub(super) losses: Losses,
     pub(super) newcomers: Newcomers,
     pub(super) search: Search,
-    /// True if a peer has closed a connection in favour of another process with this node's name, and this node has not
-    /// been in contact since.
+    /// True if a peer has closed a connection in favour of another process with this node's name,
+    /// and this node has not been in contact since.
     pub(super) is_superseded: bool,
     /// True once this node has been in contact.
     has_had_contact: bool,
@@ -154,7 +158,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the time after which the last [`standing`](Self::standing) is outdated, unless this node has run again.
+    /// Returns the time after which the last [`standing`](Self::standing) is outdated, unless this
+    /// node has run again.
     pub fn standing_expires_at(&self) -> Option<Instant> {
         if self.swim.live_count() <= 1 {
             return None;

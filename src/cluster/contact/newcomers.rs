@@ -1,15 +1,16 @@
 //! Keeps a crash loop under ever new names from outnumbering the cluster.
 //!
-//! Declaring a member dead takes seconds, in which a worker can crash a dozen times. All its names would then be missing
-//! together, as if this node were cut off from most of its cluster.
+//! Declaring a member dead takes seconds, in which a worker can crash a dozen times. All its names
+//! would then be missing together, as if this node were cut off from most of its cluster.
 //!
-//! A *newcomer* is a member whose name has first appeared less than [`BRIEF`] ago, or that has failed within that time. It has
-//! *exited* if its host then reports a closed port. A firewall that rejects packets does that too, and the members behind it
-//! could be a majority. But those have run at the same time. So of the newcomers that have exited, as many count as this node
-//! has seen run together. For a crash loop, that is one.
+//! A *newcomer* is a member whose name has first appeared less than [`BRIEF`] ago, or that has
+//! failed within that time. It has *exited* if its host then reports a closed port. A firewall that
+//! rejects packets does that too, and the members behind it could be a majority. But those have run
+//! at the same time. So of the newcomers that have exited, as many count as this node has seen run
+//! together. For a crash loop, that is one.
 //!
-//! This helps only while most of the other members are alive. Otherwise, a crash loop could lend its running processes to the
-//! smaller side of a partition.
+//! This helps only while most of the other members are alive. Otherwise, a crash loop could lend
+//! its running processes to the smaller side of a partition.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -29,7 +30,8 @@ const BRIEF: Duration = Duration::from_secs(10);
 /// If more members appear within [`BRIEF`], the further ones count like any other.
 const MAX_RECENT: usize = 256;
 
-/// If more newcomers run, a further one causes no pings. Otherwise, a mass start would cost each node one for each pair.
+/// If more newcomers run, a further one causes no pings. Otherwise, a mass start would cost each
+/// node one for each pair.
 const MAX_PINGED: usize = 8;
 
 #[derive(Debug)]
@@ -83,7 +85,8 @@ impl Newcomers {
         self.note_change();
     }
 
-    /// Returns the number of the newcomers that have exited, less the most of them that have run together.
+    /// Returns the number of the newcomers that have exited, less the most of them that have run
+    /// together.
     fn successors(&self) -> usize {
         let (mut starts, mut ends): (Vec<Instant>, Vec<Instant>) = self
             .members
@@ -119,7 +122,8 @@ impl Cluster {
         }
         self.ping_newcomers();
 
-        // One sync can bring several names that have followed each other. Only their answers show that they run together.
+        // One sync can bring several names that have followed each other. Only their answers show
+        // that they run together.
         let newcomers = &mut self.contact.newcomers;
         let appeared_at = match newcomers.recent.back() {
             Some((previous, _)) => now.max(*previous + Duration::from_nanos(1)),
@@ -135,7 +139,8 @@ impl Cluster {
         newcomers.recent.push_back((appeared_at, node.clone()));
     }
 
-    /// Finds out whether the earlier newcomers still run. A cut can come before their next regular pings.
+    /// Finds out whether the earlier newcomers still run. A cut can come before their next regular
+    /// pings.
     fn ping_newcomers(&mut self) {
         let newcomers = &self.contact.newcomers.members;
         let running: Vec<&NodeId> = newcomers
@@ -155,7 +160,8 @@ impl Cluster {
         }
     }
 
-    /// Turns the newcomers that have outlived [`BRIEF`] into ordinary members. Probes wake the node often enough for that.
+    /// Turns the newcomers that have outlived [`BRIEF`] into ordinary members. Probes wake the node
+    /// often enough for that.
     pub(super) fn age_newcomers(&mut self, now: Instant) {
         while let Some((appeared_at, _)) = self.contact.newcomers.recent.front()
             && *appeared_at + BRIEF <= now

@@ -1,11 +1,11 @@
 //! Keeps dialling the members on which this node has given up without a majority.
 //!
-//! They may be the other side of a partition, which forgets this side too. If no seed leads across, only these dials unite
-//! the two again. In every other respect, such a member is forgotten after `remember_for`: it is not listed, not counted, and
-//! no problem.
+//! They may be the other side of a partition, which forgets this side too. If no seed leads across,
+//! only these dials unite the two again. In every other respect, such a member is forgotten after
+//! `remember_for`: it is not listed, not counted, and no problem.
 //!
-//! When so many of them have returned that this node has a majority even if it counts the rest, it drops the rest as any
-//! majority would.
+//! When so many of them have returned that this node has a majority even if it counts the rest, it
+//! drops the rest as any majority would.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -15,13 +15,16 @@ use std::{
 use super::is_majority;
 use crate::{cluster::Cluster, names::NodeId};
 
-/// How long a search lasts. This is the default of `remember_for`, so a shorter setting does not hinder the healing.
+/// How long a search lasts. This is the default of `remember_for`, so a shorter setting does not
+/// hinder the healing.
 pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// How long a search goes on once a majority is back. The rest may be about to return too, and get two more dials.
+/// How long a search goes on once a majority is back. The rest may be about to return too, and get
+/// two more dials.
 pub(super) const LAST_DIALS: Duration = Duration::from_secs(60);
 
-/// Beyond this many members, the oldest searches end. One member that answers is enough to heal a partition.
+/// Beyond this many members, the oldest searches end. One member that answers is enough to heal a
+/// partition.
 const MAX_SOUGHT: usize = 256;
 
 #[derive(Debug)]

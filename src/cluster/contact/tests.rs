@@ -1,5 +1,5 @@
-//! Transcripts of one node, `n1`, with hand-made peers. `tests/kit/src/worlds/cluster` has the rules for whole
-//! clusters.
+//! Transcripts of one node, `n1`, with hand-made peers. `tests/kit/src/worlds/cluster` has the
+//! rules for whole clusters.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -163,7 +163,8 @@ impl Transcript {
         (node, links)
     }
 
-    /// Waits until `count` members are dead. Panics if the view is complete meanwhile and lacks a member.
+    /// Waits until `count` members are dead. Panics if the view is complete meanwhile and lacks a
+    /// member.
     fn await_deaths_without_contact(&mut self, count: usize) {
         let living = self.cluster.swim.live_count();
         while self.cluster.swim.live_count() > living - count {
@@ -478,7 +479,8 @@ fn members_that_have_left_for_good_cost_a_start_only_a_few_dials() {
 
 const REMEMBER_FOR: Duration = Duration::from_secs(20);
 
-/// Returns a node of five with a short memory. It has been cut off from `n3` to `n5` for much longer than that.
+/// Returns a node of five with a short memory. It has been cut off from `n3` to `n5` for much
+/// longer than that.
 fn forgetful_minority(give_up_after: Option<Duration>) -> (Transcript, ConnectionId) {
     let config = mesh::Config {
         remember_for: REMEMBER_FOR,
@@ -652,7 +654,8 @@ impl Transcript {
         self.cluster.handle_down(self.now, connection, reason);
     }
 
-    /// Lets members appear one after the other. The connection of each ends with `reason` before the next one appears.
+    /// Lets members appear one after the other. The connection of each ends with `reason` before
+    /// the next one appears.
     fn crash_loop(&mut self, numbers: std::ops::Range<u8>, reason: &CloseReason) {
         for number in numbers {
             let link = self.connect(number, 1);

@@ -1,14 +1,15 @@
 //! Lets a node without a majority learn from its peers that members which it misses are gone.
 //!
-//! While a node is cut off, members can leave or die, and the others can forget them. After its return, that node would go
-//! on counting them, and might never have a majority again. So it names them in each sync, and the peer answers with those
-//! that it knows to be gone.
+//! While a node is cut off, members can leave or die, and the others can forget them. After its
+//! return, that node would go on counting them, and might never have a majority again. So it names
+//! them in each sync, and the peer answers with those that it knows to be gone.
 //!
-//! It proves nothing that a peer does not know a member, or has only heard of its death. That peer may have joined the
-//! smaller side of a partition.
+//! It proves nothing that a peer does not know a member, or has only heard of its death. That peer
+//! may have joined the smaller side of a partition.
 //!
-//! A member may have restarted before it went, so that the two know different processes of it. A peer with a majority then
-//! answers with the last one that it knows. The node believes that unless it has seen the member return after that process.
+//! A member may have restarted before it went, so that the two know different processes of it. A
+//! peer with a majority then answers with the last one that it knows. The node believes that unless
+//! it has seen the member return after that process.
 
 use std::time::Instant;
 

@@ -1,23 +1,26 @@
 //! Chooses the fence of a claim, and a new one if the voters do not accept it.
 //!
-//! The first fence is the wall clock, which usually puts the claim at the end of the queue in one round trip. A voter
-//! that refuses a fence names a *floor* above which it would accept one.
+//! The first fence is the wall clock, which usually puts the claim at the end of the queue in one
+//! round trip. A voter that refuses a fence names a *floor* above which it would accept one.
 //!
-//! - If the floor is near the fence, another claim was faster. This claim moves above the floor at once. That also
-//!   resolves split votes, because the claim with the highest fence stays and gets the freed votes.
-//! - If the floor is far away, some clock is wrong or was wrong. The claim follows such a floor only if it finds no
-//!   quorum otherwise. So one wrong clock does not move the fences of the cluster.
+//! - If the floor is near the fence, another claim was faster. This claim moves above the floor at
+//!   once. That also resolves split votes, because the claim with the highest fence stays and gets
+//!   the freed votes.
+//! - If the floor is far away, some clock is wrong or was wrong. The claim follows such a floor
+//!   only if it finds no quorum otherwise. So one wrong clock does not move the fences of the
+//!   cluster.
 
 use std::time::Duration;
 
 use crate::lease::{Config, Fence, Now, Uptime, message::Verdict, voter::MAX_AHEAD};
 
-/// How often a claim changes its fence in one tick. At this limit it waits for the next tick, so that it cannot flood
-/// voters that accept no fence at all.
+/// How often a claim changes its fence in one tick. At this limit it waits for the next tick, so
+/// that it cannot flood voters that accept no fence at all.
 const MAX_CHANGES_PER_TICK: u32 = 8;
 
-/// The share of its lead that a bid adds to the floor. That is enough while fences are ahead of the clocks, because they
-/// then rise in small steps. The whole lead would let distant nodes drive the fences ever further ahead.
+/// The share of its lead that a bid adds to the floor. That is enough while fences are ahead of the
+/// clocks, because they then rise in small steps. The whole lead would let distant nodes drive the
+/// fences ever further ahead.
 const LEAD_ABOVE_FLOOR: u32 = 64;
 
 /// How a claim came to its present fence.
@@ -28,7 +31,8 @@ pub(super) struct Bid {
     /// True if `above` is a floor that is far from this node's clock.
     pub(super) follows_voters: bool,
     made_at: Now,
-    /// How far the bid aims ahead, because the floor of a busy lease rises while the request travels.
+    /// How far the bid aims ahead, because the floor of a busy lease rises while the request
+    /// travels.
     lead: Duration,
     /// False once the voters have found this node's clock to be ahead.
     trusts_clock: bool,
@@ -112,7 +116,8 @@ impl Bid {
     }
 
     fn raise(&self, now: Now, config: &Config, floor: Fence) -> Self {
-        // A bid that is refused at once has lived for one round trip. An older one tells nothing about the distance.
+        // A bid that is refused at once has lived for one round trip. An older one tells nothing
+        // about the distance.
         let lived = now.uptime.since(self.made_at.uptime);
         let lead = if lived < config.max_lead() {
             (2 * lived.max(self.lead)).min(config.max_lead())
@@ -134,8 +139,9 @@ impl Bid {
     }
 }
 
-/// Returns the lowest of the `floors` that wins enough further voters for a quorum, or a slightly higher one that wins
-/// more. Returns `None` if no further voter is needed, or if all of them are not enough.
+/// Returns the lowest of the `floors` that wins enough further voters for a quorum, or a slightly
+/// higher one that wins more. Returns `None` if no further voter is needed, or if all of them are
+/// not enough.
 fn floor_for_quorum(config: &Config, accepting: usize, mut floors: Vec<Fence>) -> Option<Fence> {
     if accepting >= config.quorum() {
         return None;

@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{names::NodeId, rng::Rng};
 
-/// A random number up to this one is added to each fence. Otherwise, nodes that are told the same floor would choose
-/// the same fence again and again.
+/// A random number up to this one is added to each fence. Otherwise, nodes that are told the same
+/// floor would choose the same fence again and again.
 const JITTER: u64 = 16;
 
 #[derive(Debug, Clone, Copy)]
@@ -106,7 +106,8 @@ impl Proposer {
         id
     }
 
-    /// Ends a claim. It is deleted before the voters hear of that, so no late vote can make it a holder.
+    /// Ends a claim. It is deleted before the voters hear of that, so no late vote can make it a
+    /// holder.
     pub(super) fn release(&mut self, now: Now, id: ClaimId, out: &mut Output) {
         let Some(claim) = self.claims.remove(&id) else {
             return;
@@ -203,8 +204,8 @@ impl Proposer {
 
     /// Repeats all claims to these voters.
     pub(super) fn renew(&self, now: Now, voters: &[NodeId], out: &mut Output) {
-        // Held leases get a request of their own, because a voter of protocol version 2 refuses a whole request for one
-        // fence from a wrong clock.
+        // Held leases get a request of their own, because a voter of protocol version 2 refuses a
+        // whole request for one fence from a wrong clock.
         let (waiting, held): (Vec<&Claim>, Vec<&Claim>) =
             self.claims.values().partition(|claim| claim.is_waiting());
         for claims in [held, waiting] {
@@ -215,7 +216,8 @@ impl Proposer {
         }
     }
 
-    /// Returns the holder of the lease for which a claim waits, if so many voters name one that the others are no quorum.
+    /// Returns the holder of the lease for which a claim waits, if so many voters name one that the
+    /// others are no quorum.
     pub(super) fn certain_holder(&self, now: Now, id: ClaimId) -> Option<NodeId> {
         let claim = self.claims.get(&id).filter(|claim| claim.is_waiting())?;
         let holders = self.named_holders(now, claim);
@@ -244,7 +246,8 @@ impl Proposer {
             && now.uptime.since(claim.requested_at) < self.config.straggler_timeout()
     }
 
-    /// Returns true if no quorum has answered a claim, but the voters that are `reachable` would complete one.
+    /// Returns true if no quorum has answered a claim, but the voters that are `reachable` would
+    /// complete one.
     pub(super) fn expects_quorum(
         &self,
         now: Now,

@@ -1,4 +1,5 @@
-//! What the voters have answered to one fence of a claim, and which of their votes the claim may rely on.
+//! What the voters have answered to one fence of a claim, and which of their votes the claim may
+//! rely on.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,8 @@ pub(super) struct Votes {
 }
 
 impl Votes {
-    /// Notes the answer to the request that was sent at `sent_at`. Returns false if the answer no longer counts.
+    /// Notes the answer to the request that was sent at `sent_at`. Returns false if the answer no
+    /// longer counts.
     pub(super) fn note(
         &mut self,
         config: &Config,

@@ -1,15 +1,17 @@
 //! The floors of leases that nobody claims at the moment.
 //!
-//! A voter cannot remember a floor for every name that was ever used. So old names share one floor, the highest of
-//! theirs. A name keeps its own floor for a while after each use, also after a refusal. Otherwise, busy leases would
-//! raise the floor of all others faster than a distant node can follow.
+//! A voter cannot remember a floor for every name that was ever used. So old names share one floor,
+//! the highest of theirs. A name keeps its own floor for a while after each use, also after a
+//! refusal. Otherwise, busy leases would raise the floor of all others faster than a distant node
+//! can follow.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
 use crate::lease::{Fence, Uptime, message::FloorReport};
 
-/// The maximum number of names in one generation. Both generations together take about 2 MiB at most. At this limit,
-/// names lose their own floors earlier, which can cost a proposer one more round trip.
+/// The maximum number of names in one generation. Both generations together take about 2 MiB at
+/// most. At this limit, names lose their own floors earlier, which can cost a proposer one more
+/// round trip.
 const MAX_NAMES: usize = 4_096;
 
 #[derive(Debug, Default)]

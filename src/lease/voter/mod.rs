@@ -1,4 +1,5 @@
-//! The voter's side of leases: it checks requests, keeps a [`Queue`] for each claimed lease, and answers.
+//! The voter's side of leases: it checks requests, keeps a [`Queue`] for each claimed lease, and
+//! answers.
 
 mod floors;
 mod queue;
@@ -28,15 +29,15 @@ use crate::names::NodeId;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// No fence is accepted that is further ahead of the clock than this. So nobody can use up the range of fences, and they
-/// stay below 2^53, which JSON can carry.
+/// No fence is accepted that is further ahead of the clock than this. So nobody can use up the
+/// range of fences, and they stay below 2^53, which JSON can carry.
 pub(super) const MAX_AHEAD: Duration = DAY.saturating_mul(100 * 365);
 
 #[derive(Debug)]
 pub(super) struct Voter {
     config: Config,
-    /// The voter votes for nobody before this time, because votes of its previous process may still be valid. `None`
-    /// once it votes.
+    /// The voter votes for nobody before this time, because votes of its previous process may still
+    /// be valid. `None` once it votes.
     silent_until: Option<Uptime>,
     queues: BTreeMap<String, Queue>,
     /// Counts the entries of all queues.
@@ -97,7 +98,8 @@ impl Voter {
         }
     }
 
-    /// Ends what has expired. Returns when this function must be called again at the latest, apart from the ticks.
+    /// Ends what has expired. Returns when this function must be called again at the latest, apart
+    /// from the ticks.
     pub(super) fn handle_timeout(&mut self, now: Now, out: &mut Output) -> Option<Uptime> {
         self.end_silence(now, out);
         self.settle_all(now, out);
@@ -122,7 +124,8 @@ impl Voter {
             reach: self.recovery.reach(now, &self.config),
         };
         for (name, queue) in &self.queues {
-            // Waiting claims keep their places only if the other voter learns the exact floor of their lease.
+            // Waiting claims keep their places only if the other voter learns the exact floor of
+            // their lease.
             if queue.has_waiters() && report.named.len() < MAX_CLAIMS {
                 report.named.insert(name.clone(), queue.floor());
             } else {
@@ -144,7 +147,8 @@ impl Voter {
             return;
         }
 
-        // The named leases must leave the shared floor before it rises. The next tick removes the queues that stay empty.
+        // The named leases must leave the shared floor before it rises. The next tick removes the
+        // queues that stay empty.
         for name in report.named.keys() {
             if !self.queues.contains_key(name) {
                 let queue = Queue::new(self.floors.take(name));
@@ -162,7 +166,8 @@ impl Voter {
     fn refusal(&self, request: &Request) -> Option<String> {
         let voters = &self.config.voters;
         let differences = voters.symmetric_difference(&request.voters).count();
-        // Quorums of lists that differ by one name still overlap. A list request shows people any difference.
+        // Quorums of lists that differ by one name still overlap. A list request shows people any
+        // difference.
         let tolerated = match request.body {
             RequestBody::List => 0,
             _ => 1,
@@ -260,16 +265,16 @@ impl Voter {
             return Err(Verdict::TooLow { floor: tail });
         }
 
-        // A holder got its fence from a quorum, so the floor does not apply to it. A silent voter is still learning its
-        // floors, and applies them when it begins to vote.
+        // A holder got its fence from a quorum, so the floor does not apply to it. A silent voter
+        // is still learning its floors, and applies them when it begins to vote.
         let is_holder = matches!(claim.standing, Standing::Holding { .. });
         let has_floor = !is_holder && self.silent_until.is_none();
         if has_floor && claim.fence <= queue.floor().max(assumed_floor) {
             return Err(Verdict::TooLow { floor: tail });
         }
 
-        // A fence from a wrong clock would raise all later ones. Protocol version 2 cannot choose a lower fence when it
-        // is told to, so it gets more room.
+        // A fence from a wrong clock would raise all later ones. Protocol version 2 cannot choose a
+        // lower fence when it is told to, so it gets more room.
         let allowed_ahead = match request.version {
             _ if is_holder || claim.follows_voters => MAX_AHEAD,
             Version::First => DAY,
@@ -349,8 +354,8 @@ impl Voter {
             out.events.push_back(Event::Voting);
         }
 
-        // Only here does the assumed floor apply to claims that are already queued. It follows the wall clock, so the
-        // smallest step of that clock could otherwise cost a waiter its place.
+        // Only here does the assumed floor apply to claims that are already queued. It follows the
+        // wall clock, so the smallest step of that clock could otherwise cost a waiter its place.
         let assumed_floor = self.recovery.assumed_floor(now, &self.config);
         let mut queues = std::mem::take(&mut self.queues);
         for queue in queues.values_mut() {
@@ -373,7 +378,8 @@ impl Voter {
         }
     }
 
-    /// Takes the queue of a lease out of the table, without what has expired. Also returns what others last heard of it.
+    /// Takes the queue of a lease out of the table, without what has expired. Also returns what
+    /// others last heard of it.
     fn open(&mut self, now: Now, name: &str) -> (Queue, Summary) {
         let mut queue = match self.queues.remove(name) {
             Some(queue) => queue,
@@ -394,8 +400,8 @@ impl Voter {
         }
     }
 
-    /// Casts the vote after a change of the queue, and tells everybody whom that concerns. The caller itself tells the
-    /// claim `answered`.
+    /// Casts the vote after a change of the queue, and tells everybody whom that concerns. The
+    /// caller itself tells the claim `answered`.
     fn settle(
         &mut self,
         now: Now,
@@ -428,7 +434,8 @@ impl Voter {
         }
     }
 
-    /// Removes the waiting claims that are above neither `floor` nor the floor of the queue, and tells their proposers.
+    /// Removes the waiting claims that are above neither `floor` nor the floor of the queue, and
+    /// tells their proposers.
     fn refuse_too_low(&mut self, now: Now, queue: &mut Queue, floor: Fence, out: &mut Output) {
         let assumed_floor = self.recovery.assumed_floor(now, &self.config);
         for (fence, entry) in queue.remove_too_low(floor) {

@@ -1,6 +1,7 @@
 //! The claims to one lease at one voter, and the voter's vote.
 //!
-//! Mutual exclusion rests on this file: a vote ends only when it has expired, or when its proposer has given it back.
+//! Mutual exclusion rests on this file: a vote ends only when it has expired, or when its proposer
+//! has given it back.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -112,11 +113,12 @@ impl Queue {
         self.entries.remove(&fence)
     }
 
-    /// Takes back the vote for a claim that yields in the request `stamp`. The floor stays, because the vote has made
-    /// nobody a holder.
+    /// Takes back the vote for a claim that yields in the request `stamp`. The floor stays, because
+    /// the vote has made nobody a holder.
     pub(super) fn take_back(&mut self, fence: Fence, stamp: Stamp) {
         let Some(vote) = self.vote else { return };
-        // The request may have been delayed. The proposer relies again on votes that answer it or a later one.
+        // The request may have been delayed. The proposer relies again on votes that answer it or a
+        // later one.
         if self.votes_for(fence, stamp.process) && vote.stamp.sent_at < stamp.sent_at {
             self.vote = None;
         }
@@ -131,7 +133,8 @@ impl Queue {
         expired.into_iter().map(|(_, entry)| entry).collect()
     }
 
-    /// Removes and returns the waiting claims that can never get the vote, because they are not above the floor.
+    /// Removes and returns the waiting claims that can never get the vote, because they are not
+    /// above the floor.
     pub(super) fn remove_too_low(&mut self, other_floor: Fence) -> Vec<(Fence, Entry)> {
         let floor = self.floor().max(other_floor);
         let voted = self.vote.map(|vote| vote.fence);
@@ -140,7 +143,8 @@ impl Queue {
         })
     }
 
-    /// Renews the vote, or casts one if there is none. The holder comes first, and then the lowest fence.
+    /// Renews the vote, or casts one if there is none. The holder comes first, and then the lowest
+    /// fence.
     pub(super) fn cast_vote(&mut self) {
         let fence = match self.vote {
             Some(_) if self.is_recalled() => return,
@@ -168,8 +172,8 @@ impl Queue {
         });
     }
 
-    /// Returns the answer to a stored claim. Call [`cast_vote`](Self::cast_vote) first, so that a vote covers the
-    /// claim's latest request.
+    /// Returns the answer to a stored claim. Call [`cast_vote`](Self::cast_vote) first, so that a
+    /// vote covers the claim's latest request.
     pub(super) fn verdict(&self, fence: Fence, process: u64) -> Verdict {
         if !self.votes_for(fence, process) {
             return Verdict::Queued;
@@ -218,8 +222,9 @@ impl Queue {
             .is_some_and(|vote| vote.fence == fence && vote.stamp.process == process)
     }
 
-    /// Returns true if the vote is with a waiting claim, although another claim holds the lease. That happens if the
-    /// holder could not reach this voter for a while. The holder needs the vote to survive the loss of another voter.
+    /// Returns true if the vote is with a waiting claim, although another claim holds the lease.
+    /// That happens if the holder could not reach this voter for a while. The holder needs the vote
+    /// to survive the loss of another voter.
     fn is_recalled(&self) -> bool {
         let Some(vote) = self.vote else { return false };
         let entry = self.entries.get(&vote.fence);
@@ -232,8 +237,8 @@ impl Queue {
         self.vote = None;
     }
 
-    /// Several claims can say that they hold the lease, if a message was late or a host was paused. Only the last of
-    /// them can be right.
+    /// Several claims can say that they hold the lease, if a message was late or a host was paused.
+    /// Only the last of them can be right.
     fn latest_holder(&self) -> Option<Fence> {
         self.entries
             .iter()

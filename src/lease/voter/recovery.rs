@@ -1,11 +1,12 @@
 //! Makes up for the floors that a voter has forgotten in a restart.
 //!
-//! The voter asks the other voters for theirs. Each earlier holder had a quorum, so the reports are complete once so
-//! many voters have answered that each quorum contains one of them.
+//! The voter asks the other voters for theirs. Each earlier holder had a quorum, so the reports are
+//! complete once so many voters have answered that each quorum contains one of them.
 //!
-//! The reports only reach back to the last time when too many voters were down together. For the time before that
-//! *horizon*, the voter assumes that fences were close to the wall clock. It computes this floor anew from the present
-//! clock each time, so a clock that was wrong leaves no trace.
+//! The reports only reach back to the last time when too many voters were down together. For the
+//! time before that *horizon*, the voter assumes that fences were close to the wall clock. It
+//! computes this floor anew from the present clock each time, so a clock that was wrong leaves no
+//! trace.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -34,8 +35,8 @@ impl Horizon {
 #[derive(Debug)]
 pub(super) struct Recovery {
     start: Horizon,
-    /// From this time on, no vote of the previous process can make a new holder. Only a report that was requested later
-    /// knows all holders that such votes have made.
+    /// From this time on, no vote of the previous process can make a new holder. Only a report that
+    /// was requested later knows all holders that such votes have made.
     final_at: Uptime,
     /// The horizon of each voter whose final report has arrived.
     reports: BTreeMap<NodeId, Horizon>,
@@ -49,8 +50,9 @@ impl Recovery {
                 noted_at: now.uptime,
                 age_when_noted: Duration::ZERO,
             },
-            // A proposer relies on a vote for 4/5 of the lease time. On a clock that runs 13/11 as fast, that is just
-            // below 19/20. The rest is for the reports to arrive before this voter votes.
+            // A proposer relies on a vote for 4/5 of the lease time. On a clock that runs 13/11 as
+            // fast, that is just below 19/20. The rest is for the reports to arrive before this
+            // voter votes.
             final_at: now.uptime + config.lease_time * 19 / 20,
             reports: BTreeMap::new(),
             next_request_at: now.uptime,
@@ -71,7 +73,8 @@ impl Recovery {
             .max(own)
     }
 
-    /// Returns a fence above all those before the horizon, unless clocks differed by more than a lease time.
+    /// Returns a fence above all those before the horizon, unless clocks differed by more than a
+    /// lease time.
     pub(super) fn assumed_floor(&self, now: Now, config: &Config) -> Fence {
         let horizon = now.wall.saturating_sub(self.reach(now, config));
         Fence::at(horizon) + config.lease_time + config.max_lead()
@@ -94,8 +97,8 @@ impl Recovery {
         }
     }
 
-    /// Asks the voters whose final report is missing. Earlier reports help if a voter fails before its final one.
-    /// Returns when to call this function again.
+    /// Asks the voters whose final report is missing. Earlier reports help if a voter fails before
+    /// its final one. Returns when to call this function again.
     pub(super) fn handle_timeout(
         &mut self,
         now: Now,
@@ -123,8 +126,9 @@ impl Recovery {
         Some(self.next_request_at)
     }
 
-    /// The restart may have added a voter to the list or removed one. A quorum of other voters also meets each quorum of
-    /// such an earlier list in a voter other than this one. With an even number of voters, fewer would not.
+    /// The restart may have added a voter to the list or removed one. A quorum of other voters also
+    /// meets each quorum of such an earlier list in a voter other than this one. With an even
+    /// number of voters, fewer would not.
     fn is_complete(&self, config: &Config) -> bool {
         self.reports.len() >= config.quorum()
     }

@@ -21,7 +21,8 @@ pub(super) struct Watchers {
 }
 
 impl Watchers {
-    /// Adds a watcher or renews it. A node beyond its quota learns of changes only when it asks again.
+    /// Adds a watcher or renews it. A node beyond its quota learns of changes only when it asks
+    /// again.
     pub(super) fn add(&mut self, name: &str, node: &NodeId, stamp: Stamp, expires_at: Uptime) {
         let is_known = self
             .by_name

@@ -26,17 +26,18 @@ use crate::{
 /// The maximum number of reasons in [`StateError::Timeout`].
 const MAX_REASONS: usize = 8;
 
-/// Shared state: each node has a map of keys to bytes that only it writes, and every member can read all maps.
-/// [`Node::state`](crate::Node::state) and [`Builder::state`](crate::Builder::state) return this handle. Cloning is
-/// cheap.
+/// Shared state: each node has a map of keys to bytes that only it writes, and every member can
+/// read all maps. [`Node::state`](crate::Node::state) and [`Builder::state`](crate::Builder::state)
+/// return this handle. Cloning is cheap.
 ///
-/// Reads come from memory and never wait. They show this node's own writes at once, and those of others usually
-/// within a few round trips.
+/// Reads come from memory and never wait. They show this node's own writes at once, and those of
+/// others usually within a few round trips.
 ///
-/// - **Entries live as long as their process.** They vanish when the member leaves, restarts or is declared dead. They
-///   return if it was only cut off.
-/// - **A member's map only moves forward.** A reader may skip versions, but never sees an older one, a part of an
-///   [`update`](Self::update), or a removed key again. The maps of different members are independent.
+/// - **Entries live as long as their process.** They vanish when the member leaves, restarts or is
+///   declared dead. They return if it was only cut off.
+/// - **A member's map only moves forward.** A reader may skip versions, but never sees an older
+///   one, a part of an [`update`](Self::update), or a removed key again. The maps of different
+///   members are independent.
 /// - **Nobody can forge another node's entries**, because the owner signs each version.
 ///
 /// ```
@@ -65,8 +66,8 @@ struct Inner {
     snapshot: Arc<Snapshot>,
     /// Set when the node starts. It is weak, so that the handle keeps no socket open.
     shared: OnceLock<Weak<Shared>>,
-    /// Lets one writer at a time prepare its changes. The reactor never takes it, so application code may run under
-    /// it. It is reentrant, because that code may call `set`.
+    /// Lets one writer at a time prepare its changes. The reactor never takes it, so application
+    /// code may run under it. It is reentrant, because that code may call `set`.
     writer: ReentrantMutex<()>,
 }
 
@@ -80,7 +81,8 @@ pub struct StateEntry {
     pub key: String,
     /// The value.
     pub value: Bytes,
-    /// True if this is only the last known value, in a watch that [keeps the missing](StateWatch::keep_missing).
+    /// True if this is only the last known value, in a watch that
+    /// [keeps the missing](StateWatch::keep_missing).
     pub is_kept: bool,
 }
 
@@ -182,7 +184,8 @@ impl State {
         assert!(attached.is_ok(), "a node starts only once");
     }
 
-    /// Sets a key of this node. Does not wait for other nodes. Setting the value that the key has already costs nothing.
+    /// Sets a key of this node. Does not wait for other nodes. Setting the value that the key has
+    /// already costs nothing.
     ///
     /// # Errors
     ///
@@ -200,11 +203,13 @@ impl State {
         self.update(|own| own.remove(key))
     }
 
-    /// Changes several keys of this node at once: every reader sees all of the changes or none. Other writers of this
-    /// node wait while `change` runs, so it can also read and then write. Write only through its argument: a
-    /// [`set`](Self::set) on this handle is a separate update, even inside `change`.
+    /// Changes several keys of this node at once: every reader sees all of the changes or none.
+    /// Other writers of this node wait while `change` runs, so it can also read and then write.
+    /// Write only through its argument: a [`set`](Self::set) on this handle is a separate update,
+    /// even inside `change`.
     ///
-    /// The changes are published whatever `change` returns. If it can fail, use [`try_update`](Self::try_update).
+    /// The changes are published whatever `change` returns. If it can fail, use
+    /// [`try_update`](Self::try_update).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -249,7 +254,8 @@ impl State {
     ///
     /// # Errors
     ///
-    /// The error of `change`, or one of [`update`](Self::update). After an error, nothing has changed.
+    /// The error of `change`, or one of [`update`](Self::update). After an error, nothing has
+    /// changed.
     pub fn try_update<T, E: From<StateError>>(
         &self,
         change: impl FnOnce(&mut StateUpdate) -> Result<T, E>,
@@ -288,15 +294,18 @@ impl State {
         }
     }
 
-    /// Waits until every living member has all that this node has written so far. Use it before you act on a write, for
-    /// example before you stop a service that you have withdrawn. Do not call it in an inline handler.
+    /// Waits until every living member has all that this node has written so far. Use it before you
+    /// act on a write, for example before you stop a service that you have withdrawn. Do not call
+    /// it in an inline handler.
     ///
-    /// The call asks each member, so in a large cluster it opens a connection to each. Readers on a member that has
-    /// confirmed see the write, but a program that watches there may not have reacted yet.
+    /// The call asks each member, so in a large cluster it opens a connection to each. Readers on a
+    /// member that has confirmed see the write, but a program that watches there may not have
+    /// reacted yet.
     ///
     /// # Errors
     ///
-    /// - [`StateError::Unconfirmed`], which names the members that have not confirmed within `timeout`.
+    /// - [`StateError::Unconfirmed`], which names the members that have not confirmed within
+    ///   `timeout`.
     /// - [`StateError::MembersUnknown`] if this node is not in contact with its cluster.
     /// - [`StateError::Left`] or [`StateError::Stopped`].
     ///
@@ -335,13 +344,15 @@ impl State {
 
     /// Returns the value that a member has for a key. `node` can be this node.
     ///
-    /// Two calls can see different versions. To read several keys at one moment, use [`scan`](Self::scan).
+    /// Two calls can see different versions. To read several keys at one moment, use
+    /// [`scan`](Self::scan).
     pub fn get(&self, node: &NodeId, key: &str) -> Option<Bytes> {
         self.snapshot().state.map(node)?.get(key).cloned()
     }
 
-    /// Returns the entries whose keys begin with `prefix`, of this node and of all members that are alive or suspect.
-    /// They are from one moment, and sorted by node and key. An empty prefix gives all entries.
+    /// Returns the entries whose keys begin with `prefix`, of this node and of all members that are
+    /// alive or suspect. They are from one moment, and sorted by node and key. An empty prefix
+    /// gives all entries.
     pub fn scan(&self, prefix: &str) -> Vec<StateEntry> {
         let mut entries = Vec::new();
         for (node, map) in self.snapshot().state.view().iter() {
@@ -352,33 +363,33 @@ impl State {
         entries
     }
 
-    /// Follows the entries whose keys begin with `prefix`, of all members including this node. The watch first reports
-    /// the entries that exist, and then each change.
+    /// Follows the entries whose keys begin with `prefix`, of all members including this node. The
+    /// watch first reports the entries that exist, and then each change.
     pub fn watch(&self, prefix: &str) -> StateWatch {
         StateWatch::begin(Arc::clone(self.snapshot()), prefix)
     }
 
-    /// Returns why this node's view may lack entries or have stale ones, or `None` if the view is complete. Only in a
-    /// complete view does a missing key mean anything.
+    /// Returns why this node's view may lack entries or have stale ones, or `None` if the view is
+    /// complete. Only in a complete view does a missing key mean anything.
     ///
-    /// The view is complete if this node is in [contact](crate::Node::contact) with its cluster, and has the state of
-    /// every living member. A write that is on its way does not make it incomplete. A member that joins, restarts or
-    /// dies does so for a few round trips.
+    /// The view is complete if this node is in [contact](crate::Node::contact) with its cluster,
+    /// and has the state of every living member. A write that is on its way does not make it
+    /// incomplete. A member that joins, restarts or dies does so for a few round trips.
     ///
-    /// The answer can change between this call and a read. [`StateWatch::incomplete`] is of the same moment as the
-    /// entries.
+    /// The answer can change between this call and a read. [`StateWatch::incomplete`] is of the
+    /// same moment as the entries.
     pub fn incomplete(&self) -> Option<Incomplete> {
         let snapshot = self.snapshot();
         let members = snapshot.standing().incomplete();
         members.or_else(|| snapshot.state.incomplete())
     }
 
-    /// Waits until this node's view is [complete](Self::incomplete). Call it after the start, before you conclude
-    /// anything from a missing key.
+    /// Waits until this node's view is [complete](Self::incomplete). Call it after the start,
+    /// before you conclude anything from a missing key.
     ///
-    /// A seed that does not answer at all can delay the call by 5 s, unless a peer knows the member at its address.
-    /// After a restart, a member that has died meanwhile delays it by 10 s, and by 1 s more for
-    /// each 50 members.
+    /// A seed that does not answer at all can delay the call by 5 s, unless a peer knows the member
+    /// at its address. After a restart, a member that has died meanwhile delays it by 10 s, and by
+    /// 1 s more for each 50 members.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! Follows shared state.
 //!
-//! A watch has no queue. It keeps the entries that it has last reported, and compares them with the present ones.
+//! A watch has no queue. It keeps the entries that it has last reported, and compares them with the
+//! present ones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,13 +45,15 @@ pub enum StateChange {
 
 /// Follows the shared state under a prefix; see [`State::watch`](crate::State::watch).
 ///
-/// Each batch has all differences between the last batch and the present state, and is never empty. So if nothing
-/// matches the prefix, the first batch comes only with the first entry. A batch never splits an
-/// [`update`](crate::State::update). A slow reader skips values in between, but cannot overflow a queue, and always
-/// ends at the present state. Until it reads, it keeps the old values under its prefix in memory.
+/// Each batch has all differences between the last batch and the present state, and is never empty.
+/// So if nothing matches the prefix, the first batch comes only with the first entry. A batch never
+/// splits an [`update`](crate::State::update). A slow reader skips values in between, but cannot
+/// overflow a queue, and always ends at the present state. Until it reads, it keeps the old values
+/// under its prefix in memory.
 ///
 /// A node that is cut off sees the entries of all others vanish. So let the watch
-/// [keep the missing](Self::keep_missing), or ask [`incomplete`](Self::incomplete) before you act on a removal.
+/// [keep the missing](Self::keep_missing), or ask [`incomplete`](Self::incomplete) before you act
+/// on a removal.
 ///
 /// As an iterator, the watch waits for each batch, and ends when the node stops.
 ///
@@ -84,14 +87,16 @@ pub struct StateWatch {
 /// What a watch has last reported.
 #[derive(Default)]
 struct Reported {
-    /// Has only the entries under the prefix, so that a watch that nobody reads keeps no other values alive.
+    /// Has only the entries under the prefix, so that a watch that nobody reads keeps no other
+    /// values alive.
     moment: Moment,
     /// The whole maps from which those entries were selected.
     sources: BTreeMap<NodeId, Weak<Map>>,
 }
 
 impl Reported {
-    /// Returns the part of `present` under `prefix`. It shares the maps that have not changed with this one.
+    /// Returns the part of `present` under `prefix`. It shares the maps that have not changed with
+    /// this one.
     fn select(&self, present: Moment, prefix: &str) -> Self {
         let mut view = BTreeMap::new();
         let mut sources = BTreeMap::new();
@@ -128,11 +133,11 @@ impl StateWatch {
         }
     }
 
-    /// Keeps the entries of a member that leaves or restarts for `period`, so that the restart of a node does not look
-    /// like an outage of its services. Choose more than a restart takes.
+    /// Keeps the entries of a member that leaves or restarts for `period`, so that the restart of a
+    /// node does not look like an outage of its services. Choose more than a restart takes.
     ///
-    /// A kept entry is replaced as soon as the next process sets its key. An entry that its owner removes still goes at
-    /// once, and so do the entries of a member that is declared dead.
+    /// A kept entry is replaced as soon as the next process sets its key. An entry that its owner
+    /// removes still goes at once, and so do the entries of a member that is declared dead.
     pub fn with_grace(self, period: Duration) -> Self {
         if fork::refuses() {
             return self;
@@ -143,12 +148,14 @@ impl StateWatch {
         self
     }
 
-    /// Keeps the last entries of each member for as long as this node cannot tell what has become of it, for example
-    /// because this node is cut off. The changes of all other members still arrive, so you can act on every batch,
-    /// whatever [`incomplete`](Self::incomplete) says. Use it for service discovery.
+    /// Keeps the last entries of each member for as long as this node cannot tell what has become
+    /// of it, for example because this node is cut off. The changes of all other members still
+    /// arrive, so you can act on every batch, whatever [`incomplete`](Self::incomplete) says. Use
+    /// it for service discovery.
     ///
-    /// Deaths alone never empty such a watch: the last entries stay until there is another one, or their owners are
-    /// [forced out](crate::Node::force_leave). An entry is reported again whenever [`StateEntry::is_kept`] changes.
+    /// Deaths alone never empty such a watch: the last entries stay until there is another one, or
+    /// their owners are [forced out](crate::Node::force_leave). An entry is reported again whenever
+    /// [`StateEntry::is_kept`] changes.
     pub fn keep_missing(self) -> Self {
         if fork::refuses() {
             return self;
@@ -168,9 +175,9 @@ impl StateWatch {
         self.snapshot.wake_reactor();
     }
 
-    /// Returns why the entries that this watch has reported may not be all, or `None` if they are; see
-    /// [`State::incomplete`](crate::State::incomplete). The answer is of the moment of the last call that looked for a
-    /// batch, whether it found one or not.
+    /// Returns why the entries that this watch has reported may not be all, or `None` if they are;
+    /// see [`State::incomplete`](crate::State::incomplete). The answer is of the moment of the last
+    /// call that looked for a batch, whether it found one or not.
     ///
     /// This can change while no entry does. [`receiver`](Self::receiver) signals that too.
     pub fn incomplete(&self) -> Option<Incomplete> {
@@ -231,8 +238,9 @@ impl StateWatch {
         }
     }
 
-    /// Returns a channel for `crossbeam_channel::select!`. It is ready when there may be a batch or another answer of
-    /// [`incomplete`](Self::incomplete), and when the node has stopped. Call [`try_recv`](Self::try_recv) then.
+    /// Returns a channel for `crossbeam_channel::select!`. It is ready when there may be a batch or
+    /// another answer of [`incomplete`](Self::incomplete), and when the node has stopped. Call
+    /// [`try_recv`](Self::try_recv) then.
     pub fn receiver(&self) -> &Receiver<()> {
         &self.ready
     }
@@ -273,8 +281,8 @@ impl Drop for StateWatch {
     }
 }
 
-/// Returns the changes under `prefix` that turn `old` into `new`. The removals come first, so that an entry that moves
-/// between nodes is there in the end, even for a reader that ignores the nodes.
+/// Returns the changes under `prefix` that turn `old` into `new`. The removals come first, so that
+/// an entry that moves between nodes is there in the end, even for a reader that ignores the nodes.
 fn differences(old: &Moment, new: &Moment, prefix: &str) -> Vec<StateChange> {
     let mut removed = Vec::new();
     let mut set = Vec::new();
@@ -344,7 +352,8 @@ fn is_same(one: Option<&Bytes>, other: &Bytes) -> bool {
     one.is_some_and(|one| std::ptr::eq(&**one, &**other) || one == other)
 }
 
-/// Returns each map of `view` that `other` does not have, with the map that `other` has of the same node.
+/// Returns each map of `view` that `other` does not have, with the map that `other` has of the same
+/// node.
 fn changed_maps<'a>(
     view: &'a View,
     other: &'a View,

@@ -1,7 +1,7 @@
 //! Files that other users must not read or replace: keys, and the state directory.
 //!
-//! On Unix, this module sets and checks owners and modes. On Windows, files inherit the access control list of their
-//! directory, and nothing is checked.
+//! On Unix, this module sets and checks owners and modes. On Windows, files inherit the access
+//! control list of their directory, and nothing is checked.
 
 use std::{
     fs,
@@ -25,7 +25,8 @@ pub(crate) use system::{
     sync_dir,
 };
 
-/// Describes an error about the file `name` in a node's directory: its path, the error, and any known remedy.
+/// Describes an error about the file `name` in a node's directory: its path, the error, and any
+/// known remedy.
 pub fn describe_error(dir: &Path, name: &str, error: &io::Error) -> String {
     let file = dir.join(name);
     let text = format!("{}: {error}", file.display());
@@ -37,7 +38,8 @@ pub fn describe_error(dir: &Path, name: &str, error: &io::Error) -> String {
     text
 }
 
-/// Replaces or creates a file for this user alone. Readers and a crash find either the old content or the new one.
+/// Replaces or creates a file for this user alone. Readers and a crash find either the old content
+/// or the new one.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");

@@ -29,10 +29,11 @@ pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Makes sure that no other user can replace the files in a directory. The error gives the reason why one can. `marker`
-/// names a file that the directory has if a node has run there.
+/// Makes sure that no other user can replace the files in a directory. The error gives the reason
+/// why one can. `marker` names a file that the directory has if a node has run there.
 pub(crate) fn ensure_private_dir(path: &Path, dir: &Metadata, marker: &str) -> Result<(), String> {
-    // Volumes often belong to root. This is no additional risk, because root can write to every directory.
+    // Volumes often belong to root. This is no additional risk, because root can write to every
+    // directory.
     if dir.uid() != 0 && dir.uid() != geteuid().as_raw() {
         let advice = explain_denial(path, &path.join(marker));
         return Err(advice.unwrap_or_else(|| format!("it belongs to user {}", dir.uid())));
@@ -55,8 +56,9 @@ pub(crate) fn ensure_private_dir(path: &Path, dir: &Metadata, marker: &str) -> R
     }
 }
 
-/// Returns the owner and the remedy, if this process may not open a node's `file` in `dir` because it is another user's.
-/// Advises nothing for a directory without that file, which could be one like `/var/lib`.
+/// Returns the owner and the remedy, if this process may not open a node's `file` in `dir` because
+/// it is another user's. Advises nothing for a directory without that file, which could be one like
+/// `/var/lib`.
 pub(crate) fn explain_denial(dir: &Path, file: &Path) -> Option<String> {
     let owner = match fs::symlink_metadata(file) {
         Ok(found) => found.uid(),
@@ -81,8 +83,9 @@ pub(crate) fn explain_denial(dir: &Path, file: &Path) -> Option<String> {
     ))
 }
 
-/// Takes write access to an empty directory from its group, and returns whether it did. A plain `mkdir` gives that access
-/// under umask 002, which is usual on Ubuntu. A directory with files stays as it is, because others may have written them.
+/// Takes write access to an empty directory from its group, and returns whether it did. A plain
+/// `mkdir` gives that access under umask 002, which is usual on Ubuntu. A directory with files
+/// stays as it is, because others may have written them.
 fn restrict_if_empty(path: &Path, mode: u32) -> io::Result<bool> {
     if !is_empty(path)? {
         return Ok(false);
@@ -124,7 +127,8 @@ pub(crate) struct Lock(File);
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Closing is not enough: a child that another thread spawns has a copy of the descriptor until its `exec`.
+        // Closing is not enough: a child that another thread spawns has a copy of the descriptor
+        // until its `exec`.
         let _ = flock(&self.0, FlockOperation::Unlock);
     }
 }
@@ -157,7 +161,8 @@ pub(crate) fn mode(file: &Metadata) -> u32 {
     file.mode() & 0o7777
 }
 
-/// Returns true if the permissions of a file keep it secret. Normally, only the owner may have access.
+/// Returns true if the permissions of a file keep it secret. Normally, only the owner may have
+/// access.
 ///
 /// The file's group may also have read access, if both of these conditions hold:
 ///

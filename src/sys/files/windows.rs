@@ -1,4 +1,5 @@
-//! Private files on Windows. The access control list of the directory decides who else can use them.
+//! Private files on Windows. The access control list of the directory decides who else can use
+//! them.
 
 #![expect(
     clippy::unnecessary_wraps,

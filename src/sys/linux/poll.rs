@@ -1,6 +1,7 @@
 //! Waiting for many sockets on Linux: a [`PollSet`] is an epoll set, and a [`Waker`] is an eventfd.
 //!
-//! The two calls that block go through the C library, which rustix bypasses. So the simulator can take their place.
+//! The two calls that block go through the C library, which rustix bypasses. So the simulator can
+//! take their place.
 
 use std::{
     io,
@@ -17,7 +18,8 @@ use crate::sys::waker::{Woken, back_off};
 /// The events of a descriptor that can end a sleep: `IN` (readable), `OUT` (writable), or both.
 pub(crate) use epoll::EventFlags as Interest;
 
-/// Waits until one of the descriptors is ready, or for `timeout`, whose seconds must fit into 31 bits.
+/// Waits until one of the descriptors is ready, or for `timeout`, whose seconds must fit into 31
+/// bits.
 #[expect(unsafe_code, reason = "the C library has no safe wrapper")]
 pub(crate) fn await_any(
     fds: &[(BorrowedFd<'_>, Interest)],
@@ -60,7 +62,8 @@ fn ready_count(result: libc::c_int) -> io::Result<usize> {
     Err(error)
 }
 
-/// Wakes one thread through an eventfd. If the thread is not sleeping, its next sleep ends immediately.
+/// Wakes one thread through an eventfd. If the thread is not sleeping, its next sleep ends
+/// immediately.
 #[derive(Debug)]
 pub(crate) struct Waker(OwnedFd);
 
@@ -87,8 +90,8 @@ impl AsFd for Waker {
     }
 }
 
-/// An epoll set with all descriptors that can wake one thread. Each descriptor has a key, which identifies its
-/// connection.
+/// An epoll set with all descriptors that can wake one thread. Each descriptor has a key, which
+/// identifies its connection.
 #[derive(Debug, Clone)]
 pub(crate) struct PollSet(Arc<OwnedFd>);
 
@@ -100,9 +103,10 @@ impl PollSet {
         Ok(Self(Arc::new(epoll::create(epoll::CreateFlags::CLOEXEC)?)))
     }
 
-    /// Sleeps until a descriptor is ready. For each ready descriptor, calls `ready` with the descriptor's key: the
-    /// number under which it was added to this set. A socket and a waker can share a key, so `ready` can get the same
-    /// key twice. A waker stays ready until the caller resets it with `Waker::clear`.
+    /// Sleeps until a descriptor is ready. For each ready descriptor, calls `ready` with the
+    /// descriptor's key: the number under which it was added to this set. A socket and a waker can
+    /// share a key, so `ready` can get the same key twice. A waker stays ready until the caller
+    /// resets it with `Waker::clear`.
     #[expect(unsafe_code, reason = "the C library has no safe wrapper")]
     pub(crate) fn sleep(&self, mut ready: impl FnMut(u64, Woken)) -> io::Result<()> {
         back_off();
@@ -143,12 +147,14 @@ pub(crate) struct Poller {
     /// `None` after [`leave`](Self::leave).
     set: Option<PollSet>,
     key: u64,
-    /// The socket events that wake the thread that waits on `set`. If there are none, the socket is not in the set.
+    /// The socket events that wake the thread that waits on `set`. If there are none, the socket is
+    /// not in the set.
     interest: Interest,
 }
 
 impl Poller {
-    /// Adds `waker` to `set` with the key `key`. The first call of [`watch`](Self::watch) adds the socket.
+    /// Adds `waker` to `set` with the key `key`. The first call of [`watch`](Self::watch) adds the
+    /// socket.
     pub(crate) fn new(set: PollSet, key: u64, waker: &Waker) -> io::Result<Self> {
         epoll::add(&set.0, waker, waker_data(key), Interest::IN)?;
         Ok(Self {
@@ -158,11 +164,11 @@ impl Poller {
         })
     }
 
-    /// Sets which events of the socket end a sleep. Returns `false` if the kernel refuses, for example because it is
-    /// out of memory. The caller must then try again.
+    /// Sets which events of the socket end a sleep. Returns `false` if the kernel refuses, for
+    /// example because it is out of memory. The caller must then try again.
     ///
-    /// If `interest` is empty, the socket leaves the set. If it stayed there without events, the kernel would still
-    /// visit the set for each datagram that is sent or received.
+    /// If `interest` is empty, the socket leaves the set. If it stayed there without events, the
+    /// kernel would still visit the set for each datagram that is sent or received.
     pub(crate) fn watch(&mut self, socket: BorrowedFd<'_>, interest: Interest) -> bool {
         let Some(set) = &self.set else {
             return true;
@@ -185,8 +191,8 @@ impl Poller {
         true
     }
 
-    /// Removes the waker and the socket from the set for good. Closing them is not enough, because the kernel keeps a
-    /// closed descriptor in the set while a duplicate of it is open.
+    /// Removes the waker and the socket from the set for good. Closing them is not enough, because
+    /// the kernel keeps a closed descriptor in the set while a duplicate of it is open.
     pub(crate) fn leave(&mut self, waker: &Waker, socket: Option<BorrowedFd<'_>>) {
         if let Some(set) = self.set.take() {
             for fd in [Some(waker.as_fd()), socket].into_iter().flatten() {

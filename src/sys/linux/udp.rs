@@ -1,27 +1,29 @@
 //! The parts of UDP that only Linux has.
 //!
-//! **Batches.** Linux can split one large send into datagrams of equal size (GSO, `UDP_SEGMENT`). Linux can also join
-//! several datagrams from one sender into one receive (GRO, `UDP_GRO`). Both features save most of the CPU time that a
-//! datagram needs. This module sets the GSO segment size as a socket option. With the size in a control message
-//! instead, the kernel would have to look up the route for each send.
+//! **Batches.** Linux can split one large send into datagrams of equal size (GSO, `UDP_SEGMENT`).
+//! Linux can also join several datagrams from one sender into one receive (GRO, `UDP_GRO`). Both
+//! features save most of the CPU time that a datagram needs. This module sets the GSO segment size
+//! as a socket option. With the size in a control message instead, the kernel would have to look up
+//! the route for each send.
 //!
 //! When a node starts, this module tests both features on a separate socket. If a feature is not
 //! supported or [`Offload`] switches it off, this module handles datagrams one by one.
 //!
-//! **Accepted connections.** An accepted connection gets a new socket on the listener's port. The new socket is
-//! connected to the peer, so the kernel delivers the peer's datagrams to the new socket. But
-//! between the calls of `bind` and `connect`, the new socket could also receive datagrams from
-//! other senders. To prevent this, a BPF program makes the kernel deliver these datagrams to the
-//! listener. The program is attached to the *reuseport group* (`SO_REUSEPORT`), which contains all
-//! sockets on this port.
+//! **Accepted connections.** An accepted connection gets a new socket on the listener's port. The
+//! new socket is connected to the peer, so the kernel delivers the peer's datagrams to the new
+//! socket. But between the calls of `bind` and `connect`, the new socket could also receive
+//! datagrams from other senders. To prevent this, a BPF program makes the kernel deliver these
+//! datagrams to the listener. The program is attached to the *reuseport group* (`SO_REUSEPORT`),
+//! which contains all sockets on this port.
 //!
 //! The program has one instruction, "return 0", which selects the first socket of the group. The
 //! first socket is always the listener, because the node closes the listener last. If a datagram
 //! arrives at the wrong socket anyway, the connection passes the datagram to the reactor.
 //!
-//! **Several addresses.** A listener on `0.0.0.0` or `[::]` receives on all addresses of the host. A peer accepts
-//! answers only from the address to which it has sent. So the kernel tells the listener at which address each datagram
-//! arrived (`IP_PKTINFO`), and the node answers from that address. The code calls this address `asked`.
+//! **Several addresses.** A listener on `0.0.0.0` or `[::]` receives on all addresses of the host.
+//! A peer accepts answers only from the address to which it has sent. So the kernel tells the
+//! listener at which address each datagram arrived (`IP_PKTINFO`), and the node answers from that
+//! address. The code calls this address `asked`.
 
 use std::{
     io,
@@ -62,8 +64,8 @@ fn accepts_option(option: i32, value: i32) -> bool {
         .is_ok()
 }
 
-/// Returns true if a kernel with this version can use GSO. Before Linux 5.4, a socket with GSO loses all datagrams that
-/// are shorter than the segment size, if a real network device sends them.
+/// Returns true if a kernel with this version can use GSO. Before Linux 5.4, a socket with GSO
+/// loses all datagrams that are shorter than the segment size, if a real network device sends them.
 fn is_sound(release: &str) -> bool {
     let mut numbers = release.split('.').map(str::parse::<u32>);
     match (numbers.next(), numbers.next()) {
@@ -78,7 +80,8 @@ pub(crate) fn enlarge_buffers(socket: &Socket) -> io::Result<()> {
     socket.set_send_buffer_size(BUFFER_BYTES)
 }
 
-/// Turns a socket into the listener. Returns true if accepted connections can have their own sockets on its port.
+/// Turns a socket into the listener. Returns true if accepted connections can have their own
+/// sockets on its port.
 pub(crate) fn prepare_listener(socket: &BoundSocket, offload: Offload) -> io::Result<bool> {
     if socket.addr.ip().is_unspecified() {
         match socket.addr {
@@ -104,7 +107,8 @@ pub(crate) fn send_from(
     peer: SocketAddr,
     source: IpAddr,
 ) -> io::Result<usize> {
-    // The value is an `in_pktinfo` or `in6_pktinfo`. Its interface index is 0, so the kernel chooses the interface.
+    // The value is an `in_pktinfo` or `in6_pktinfo`. Its interface index is 0, so the kernel
+    // chooses the interface.
     let control = match as_seen_from(socket.addr, (source, 0).into()).ip() {
         IpAddr::V4(ip) => {
             let info = [&[0; 4][..], &ip.octets(), &[0; 4]].concat();
@@ -137,8 +141,8 @@ fn control_message(level: i32, kind: i32, value: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// Opens the socket for an accepted connection on the listener's port. `asked` is the local address at which the peer's
-/// datagram arrived.
+/// Opens the socket for an accepted connection on the listener's port. `asked` is the local address
+/// at which the peer's datagram arrived.
 pub(crate) fn accept(
     listener: SocketAddr,
     peer: SocketAddr,
@@ -147,9 +151,9 @@ pub(crate) fn accept(
     let peer = as_seen_from(listener, peer);
     let socket = connect(bind_shared(listener)?, peer)?;
 
-    // The peer has sent its datagram to the local address `asked`, and accepts answers only from there.
-    // If `connect` has chosen another source address, this code opens a socket that is bound to
-    // `asked`.
+    // The peer has sent its datagram to the local address `asked`, and accepts answers only from
+    // there. If `connect` has chosen another source address, this code opens a socket that is bound
+    // to `asked`.
     //
     // A new socket shares the listener's port. So between `bind` and `connect`, it can receive
     // datagrams that are meant for the listener. The connection passes those to the reactor.
@@ -163,8 +167,8 @@ pub(crate) fn accept(
     }
 }
 
-/// Connects a socket to a peer. The socket stays in blocking mode, so that a thread can sleep until a reply arrives.
-/// Calls that must not block pass `MSG_DONTWAIT`.
+/// Connects a socket to a peer. The socket stays in blocking mode, so that a thread can sleep until
+/// a reply arrives. Calls that must not block pass `MSG_DONTWAIT`.
 pub(crate) fn connect(socket: Socket, peer: SocketAddr) -> io::Result<UdpSocket> {
     socket.connect(&peer.into())?;
     socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
@@ -183,16 +187,16 @@ fn bind_shared(addr: SocketAddr) -> io::Result<Socket> {
 /// from senders that have no connected socket. `listener` must be the first socket on the port.
 fn guard(listener: &BoundSocket) -> io::Result<()> {
     SockRef::from(listener).set_reuse_port(true)?;
-    // The kernel accepts the BPF program only if at least two sockets share the port. So a helper socket shares the
-    // port until this function returns.
+    // The kernel accepts the BPF program only if at least two sockets share the port. So a helper
+    // socket shares the port until this function returns.
     let _helper = bind_shared(listener.addr)?;
     steer_to_first(listener)
 }
 
 #[expect(unsafe_code, reason = "SO_ATTACH_REUSEPORT_CBPF has no safe wrapper")]
 fn steer_to_first(listener: &BoundSocket) -> io::Result<()> {
-    // This BPF program is "return 0" (`BPF_RET | BPF_K`). If a datagram matches no connected socket,
-    // the kernel then delivers it to socket 0 on the port, which is the listener.
+    // This BPF program is "return 0" (`BPF_RET | BPF_K`). If a datagram matches no connected
+    // socket, the kernel then delivers it to socket 0 on the port, which is the listener.
     let mut program = [libc::sock_filter {
         code: 0x06,
         jt: 0,
@@ -208,20 +212,22 @@ fn steer_to_first(listener: &BoundSocket) -> io::Result<()> {
     unsafe { set_option(listener, libc::SOL_SOCKET, option, filter) }
 }
 
-/// Sets the GSO segment size: the kernel then splits each send into datagrams of `bytes` bytes. The last datagram may
-/// be shorter. If a send is not larger than `bytes`, the kernel does not split it.
+/// Sets the GSO segment size: the kernel then splits each send into datagrams of `bytes` bytes. The
+/// last datagram may be shorter. If a send is not larger than `bytes`, the kernel does not split
+/// it.
 pub(crate) fn set_gso_segment(socket: &UdpSocket, bytes: usize) -> io::Result<()> {
     let bytes = libc::c_int::try_from(bytes).map_err(io::Error::other)?;
     set_int(socket, libc::SOL_UDP, libc::UDP_SEGMENT, bytes)
 }
 
-/// Turns on GRO, so that one receive can return several datagrams. After this call, threads must read the socket with
-/// [`receive`], which finds out where each datagram ends.
+/// Turns on GRO, so that one receive can return several datagrams. After this call, threads must
+/// read the socket with [`receive`], which finds out where each datagram ends.
 pub(crate) fn gather(socket: &UdpSocket) -> io::Result<()> {
     set_int(socket, libc::SOL_UDP, libc::UDP_GRO, 1)
 }
 
-/// Sends on a connection's own socket. If the send buffer is full, returns `WouldBlock` without waiting.
+/// Sends on a connection's own socket. If the send buffer is full, returns `WouldBlock` without
+/// waiting.
 pub(crate) fn send(socket: &UdpSocket, bytes: &[u8]) -> io::Result<usize> {
     SockRef::from(socket).send_with_flags(bytes, libc::MSG_DONTWAIT)
 }
@@ -229,18 +235,19 @@ pub(crate) fn send(socket: &UdpSocket, bytes: &[u8]) -> io::Result<usize> {
 /// Wakes a thread that waits in [`receive`]. Later calls of `receive` return immediately. The
 /// socket can send datagrams as before.
 pub(crate) fn wake_readers(socket: &UdpSocket) {
-    // It is safe to ignore the error: `shutdown` fails only on an unconnected socket, where no thread waits in
-    // `receive`.
+    // It is safe to ignore the error: `shutdown` fails only on an unconnected socket, where no
+    // thread waits in `receive`.
     let _ = SockRef::from(socket).shutdown(Shutdown::Read);
 }
 
-/// Returns true if this datagram was too large for the network device, or an earlier one for a router.
+/// Returns true if this datagram was too large for the network device, or an earlier one for a
+/// router.
 pub(crate) fn is_too_large(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::EMSGSIZE)
 }
 
-/// Returns true if GSO may be the reason why a send has failed: either the network device has no checksum offload, or
-/// the segments exceed the path MTU.
+/// Returns true if GSO may be the reason why a send has failed: either the network device has no
+/// checksum offload, or the segments exceed the path MTU.
 pub(crate) fn is_gso_error(error: &io::Error) -> bool {
     let batch_errors = [libc::EIO, libc::EINVAL, libc::EMSGSIZE, libc::EOPNOTSUPP];
     error
@@ -248,14 +255,15 @@ pub(crate) fn is_gso_error(error: &io::Error) -> bool {
         .is_some_and(|code| batch_errors.contains(&code))
 }
 
-/// A buffer for the control messages of one receive: the GRO segment size (`UDP_GRO`), or the address to which a
-/// datagram was sent (`IP_PKTINFO`). The buffer also has room for the header and for alignment.
+/// A buffer for the control messages of one receive: the GRO segment size (`UDP_GRO`), or the
+/// address to which a datagram was sent (`IP_PKTINFO`). The buffer also has room for the header and
+/// for alignment.
 #[repr(C, align(8))]
 struct ControlRoom([u8; 64]);
 
-/// Receives one datagram, or several if the kernel has joined datagrams from the same sender (GRO). `buffer` must have
-/// `RECEIVE_BYTES` bytes, so that no data is cut off. If there is no data and `may_block` is true, waits up to
-/// [`RECEIVE_TIMEOUT`].
+/// Receives one datagram, or several if the kernel has joined datagrams from the same sender (GRO).
+/// `buffer` must have `RECEIVE_BYTES` bytes, so that no data is cut off. If there is no data and
+/// `may_block` is true, waits up to [`RECEIVE_TIMEOUT`].
 #[expect(
     unsafe_code,
     reason = "the size of the segments comes in a control message"
@@ -381,7 +389,8 @@ mod tests {
             ("[::]:0", "127.0.0.2"),
             ("[::]:0", "::1"),
         ] {
-            // Where IPv6 is only switched off, a socket can have the address `[::]`, but not `[::1]`.
+            // Where IPv6 is only switched off, a socket can have the address `[::]`, but not
+            // `[::1]`.
             if UdpSocket::bind(addr).is_err() || UdpSocket::bind((asked, 0)).is_err() {
                 kit::skip("this system has no IPv6");
                 continue;
@@ -389,7 +398,8 @@ mod tests {
             let listener = listen(addr.parse().unwrap(), Offload::ALL).unwrap();
             let port = listener.socket.addr.port();
             let asked = SocketAddr::new(asked.parse().unwrap(), port);
-            // `peer` is a connected socket, so it receives the answers below only if they come from `asked`.
+            // `peer` is a connected socket, so it receives the answers below only if they come from
+            // `asked`.
             let peer = dial(asked).unwrap();
             peer.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
             peer.send(b"hello").unwrap();

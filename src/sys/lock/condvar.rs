@@ -1,5 +1,5 @@
-//! A condition variable. Each notification raises a number, and a thread sleeps only while that number is the one that
-//! it has seen under the mutex.
+//! A condition variable. Each notification raises a number, and a thread sleeps only while that
+//! number is the one that it has seen under the mutex.
 
 use std::{
     sync::{
@@ -19,8 +19,8 @@ use super::{
 #[derive(Debug, Default)]
 pub(crate) struct Condvar {
     waiters: AtomicU32,
-    /// It is shared, because a deferred wake-up can outlive this value. The first wait allocates it, so a caller that
-    /// reads its own reply does not pay for it.
+    /// It is shared, because a deferred wake-up can outlive this value. The first wait allocates
+    /// it, so a caller that reads its own reply does not pay for it.
     futex: OnceLock<Arc<Futex>>,
 }
 

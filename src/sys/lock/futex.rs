@@ -1,5 +1,5 @@
-//! A portable futex, and the usual lock of three states on it. `tests/model` checks them under many interleavings of
-//! the threads.
+//! A portable futex, and the usual lock of three states on it. `tests/model` checks them under many
+//! interleavings of the threads.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering::SeqCst},
@@ -12,8 +12,8 @@ use parking_lot::{Condvar, Mutex};
 #[derive(Debug)]
 pub(super) struct Futex {
     pub(super) value: AtomicU32,
-    /// Keeps a wake-up from falling between a thread's look at the value and its sleep. It is held so briefly that
-    /// threads hardly ever wait for it.
+    /// Keeps a wake-up from falling between a thread's look at the value and its sleep. It is held
+    /// so briefly that threads hardly ever wait for it.
     gate: Mutex<()>,
     sleepers: Condvar,
 }
@@ -33,7 +33,8 @@ impl Futex {
         }
     }
 
-    /// Sleeps until a wake-up, unless the value differs from `expected`. Returns false at `deadline`.
+    /// Sleeps until a wake-up, unless the value differs from `expected`. Returns false at
+    /// `deadline`.
     pub(super) fn wait(&self, expected: u32, deadline: Option<Instant>) -> bool {
         let mut gate = self.gate.lock();
         if self.value.load(SeqCst) != expected {

@@ -1,13 +1,15 @@
-//! A mutex and a condition variable for the locks that threads contend for on the path of each call.
+//! A mutex and a condition variable for the locks that threads contend for on the path of each
+//! call.
 //!
 //! They have the interface of `parking_lot`, and sleep by its means. Two things differ:
 //!
-//! - **A thread that waits for the mutex yields only [while that is quick](super::yielding).** The mutex of
-//!   `parking_lot` also yields on a busy CPU, and that of `std` has no timeout.
-//! - **A notified thread wakes only when the notifier has released all of these mutexes.** Otherwise, it would preempt
-//!   the notifier, find the mutex locked, and sleep again.
+//! - **A thread that waits for the mutex yields only [while that is quick](super::yielding).** The
+//!   mutex of `parking_lot` also yields on a busy CPU, and that of `std` has no timeout.
+//! - **A notified thread wakes only when the notifier has released all of these mutexes.**
+//!   Otherwise, it would preempt the notifier, find the mutex locked, and sleep again.
 //!
-//! The mutex is not fair, because a thread that was handed the lock would hold it while it waits for a CPU.
+//! The mutex is not fair, because a thread that was handed the lock would hold it while it waits
+//! for a CPU.
 
 mod condvar;
 mod futex;
@@ -30,8 +32,9 @@ use super::yielding::try_yield_for_lock;
 pub(crate) type Mutex<T> = lock_api::Mutex<RawMutex, T>;
 pub(crate) type MutexGuard<'a, T> = lock_api::MutexGuard<'a, RawMutex, T>;
 
-/// A thread looks at the lock after each of these numbers of spins, and then yields this often before it sleeps, as in
-/// `parking_lot`. Without the yields, or with longer spins, a flood of messages is up to a quarter slower.
+/// A thread looks at the lock after each of these numbers of spins, and then yields this often
+/// before it sleeps, as in `parking_lot`. Without the yields, or with longer spins, a flood of
+/// messages is up to a quarter slower.
 const SPINS: [u32; 3] = [2, 4, 8];
 const MAX_YIELDS: usize = 7;
 

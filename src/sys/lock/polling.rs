@@ -1,7 +1,8 @@
 //! Takes a lock for which hundreds of threads can come to wait, when its holder loses its CPU.
 //!
-//! In the queue of any mutex, also [ours](super::Mutex), each of them would wake the next only after it has got a CPU
-//! itself. With 1,024 busy connections on two cores, that adds up to seconds. Threads that poll wake by themselves.
+//! In the queue of any mutex, also [ours](super::Mutex), each of them would wake the next only
+//! after it has got a CPU itself. With 1,024 busy connections on two cores, that adds up to
+//! seconds. Threads that poll wake by themselves.
 
 use std::{
     hint,
@@ -13,7 +14,8 @@ use std::{
 /// A holder of the lock that has a CPU is done within so many attempts.
 const LOCK_SPINS: usize = 100;
 
-/// The pauses of a thread that waits for the lock double between these two. The longest is a few time slices of the system.
+/// The pauses of a thread that waits for the lock double between these two. The longest is a few
+/// time slices of the system.
 const MIN_LOCK_PAUSE: Duration = Duration::from_micros(20);
 const MAX_LOCK_PAUSE: Duration = Duration::from_millis(10);
 

@@ -1,4 +1,5 @@
-//! Holds back the wake-ups that a thread causes, until it has released its last [`Mutex`](super::Mutex).
+//! Holds back the wake-ups that a thread causes, until it has released its last
+//! [`Mutex`](super::Mutex).
 
 use std::{
     cell::{Cell, RefCell},
@@ -9,9 +10,11 @@ use super::futex::{Futex, Wake};
 
 thread_local! {
     static HELD_MUTEXES: Cell<u32> = const { Cell::new(0) };
-    /// True if `DEFERRED` is not empty. Each unlock asks, and a variable without a destructor is cheaper to read.
+    /// True if `DEFERRED` is not empty. Each unlock asks, and a variable without a destructor is
+    /// cheaper to read.
     static HAS_DEFERRED: Cell<bool> = const { Cell::new(false) };
-    /// The work that a thread does under one lock bounds this list, such as the replies of one cycle.
+    /// The work that a thread does under one lock bounds this list, such as the replies of one
+    /// cycle.
     static DEFERRED: RefCell<Vec<WakeUp>> = const { RefCell::new(Vec::new()) };
 }
 

@@ -1,7 +1,8 @@
 //! Waiting for many sockets with `poll`.
 //!
-//! A [`PollSet`] is a table, which its thread copies before each sleep. Whoever changes the table meanwhile wakes that
-//! thread, so that it takes a new copy. The copy shares ownership of the sockets, so none is closed during a sleep.
+//! A [`PollSet`] is a table, which its thread copies before each sleep. Whoever changes the table
+//! meanwhile wakes that thread, so that it takes a new copy. The copy shares ownership of the
+//! sockets, so none is closed during a sleep.
 
 use std::{
     collections::BTreeMap,
@@ -66,7 +67,8 @@ fn socket_pair() -> io::Result<(WakeSocket, WakeSocket)> {
     Ok((first, second))
 }
 
-/// Wakes one thread through a pair of sockets. If the thread is not sleeping, its next sleep ends immediately.
+/// Wakes one thread through a pair of sockets. If the thread is not sleeping, its next sleep ends
+/// immediately.
 #[derive(Debug)]
 pub(crate) struct Waker {
     sender: WakeSocket,
@@ -104,15 +106,17 @@ impl Waker {
                 break;
             }
         }
-        // The flag is reset last. Otherwise the loop could take the datagram of a new `wake`, whose flag would then
-        // silence all later ones. `swap` also makes visible what the silenced callers have written.
+        // The flag is reset last. Otherwise the loop could take the datagram of a new `wake`, whose
+        // flag would then silence all later ones. `swap` also makes visible what the silenced
+        // callers have written.
         self.is_set.swap(false, SeqCst);
     }
 }
 
 lend_socket!(Waker, receiver);
 
-/// All descriptors that can wake one thread. Each descriptor has a key, which identifies its connection.
+/// All descriptors that can wake one thread. Each descriptor has a key, which identifies its
+/// connection.
 #[derive(Debug, Clone)]
 pub(crate) struct PollSet(Arc<SharedTable>);
 
@@ -146,9 +150,10 @@ impl PollSet {
         })))
     }
 
-    /// Sleeps until a descriptor is ready. For each ready descriptor, calls `ready` with the descriptor's key: the
-    /// number under which it was added to this set. A socket and a waker can share a key, so `ready` can get the same
-    /// key twice. A waker stays ready until the caller resets it with `Waker::clear`.
+    /// Sleeps until a descriptor is ready. For each ready descriptor, calls `ready` with the
+    /// descriptor's key: the number under which it was added to this set. A socket and a waker can
+    /// share a key, so `ready` can get the same key twice. A waker stays ready until the caller
+    /// resets it with `Waker::clear`.
     pub(crate) fn sleep(&self, mut ready: impl FnMut(u64, Woken)) -> io::Result<()> {
         back_off();
         loop {
@@ -170,7 +175,8 @@ impl PollSet {
         }
     }
 
-    /// Returns the ready descriptors among `entries`. There may be none after a signal or a change of the table.
+    /// Returns the ready descriptors among `entries`. There may be none after a signal or a change
+    /// of the table.
     fn wait(&self, entries: &BTreeMap<u64, Entry>) -> io::Result<Vec<(u64, Woken)>> {
         let mut polled = vec![PollFd::new(&self.0.changed, PollFlags::IN)];
         let mut meanings = Vec::new();
@@ -210,8 +216,8 @@ impl PollSet {
     }
 }
 
-/// The registration of one connection's waker and socket in a [`PollSet`]. With [`watch`](Self::watch), any thread can
-/// choose whether the socket wakes the set's thread.
+/// The registration of one connection's waker and socket in a [`PollSet`]. With
+/// [`watch`](Self::watch), any thread can choose whether the socket wakes the set's thread.
 #[derive(Debug)]
 pub(crate) struct Poller {
     /// `None` after [`leave`](Self::leave).
@@ -223,7 +229,8 @@ pub(crate) struct Poller {
 }
 
 impl Poller {
-    /// Adds `waker` to `set` with the key `key`. The first call of [`watch`](Self::watch) adds the socket.
+    /// Adds `waker` to `set` with the key `key`. The first call of [`watch`](Self::watch) adds the
+    /// socket.
     #[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
     pub(crate) fn new(set: PollSet, key: u64, waker: &Waker) -> io::Result<Self> {
         let entry = Entry {
@@ -242,8 +249,8 @@ impl Poller {
         })
     }
 
-    /// Sets which events of the socket end a sleep. Returns `false` if the process has no file descriptor left. The
-    /// caller must then try again.
+    /// Sets which events of the socket end a sleep. Returns `false` if the process has no file
+    /// descriptor left. The caller must then try again.
     pub(crate) fn watch(&mut self, socket: BorrowedFd<'_>, interest: Interest) -> bool {
         let Some(set) = &self.set else {
             return true;

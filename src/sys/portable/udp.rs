@@ -1,8 +1,8 @@
 //! UDP with what every system has.
 //!
-//! Each send and each receive moves one datagram. Accepted connections use the listener's socket. A listener on
-//! `0.0.0.0` or `[::]` answers from the address that the system chooses. All sockets are non-blocking, because Windows
-//! has no `MSG_DONTWAIT`.
+//! Each send and each receive moves one datagram. Accepted connections use the listener's socket. A
+//! listener on `0.0.0.0` or `[::]` answers from the address that the system chooses. All sockets
+//! are non-blocking, because Windows has no `MSG_DONTWAIT`.
 
 use std::{
     io,
@@ -77,8 +77,8 @@ pub(crate) fn enlarge_buffers(socket: &Socket) -> io::Result<()> {
     set_largest(|bytes| socket.set_send_buffer_size(bytes))
 }
 
-/// Halves the size of a buffer until the system accepts it, because macOS refuses a size above its limit. The buffer
-/// must hold at least the largest datagram.
+/// Halves the size of a buffer until the system accepts it, because macOS refuses a size above its
+/// limit. The buffer must hold at least the largest datagram.
 fn set_largest(mut set: impl FnMut(usize) -> io::Result<()>) -> io::Result<()> {
     let mut bytes = BUFFER_BYTES;
     loop {
@@ -95,10 +95,12 @@ pub(crate) fn connect(socket: Socket, peer: SocketAddr) -> io::Result<UdpSocket>
     Ok(socket.into())
 }
 
-/// Sends on a connection's own socket. If the send buffer is full, returns `WouldBlock` without waiting.
+/// Sends on a connection's own socket. If the send buffer is full, returns `WouldBlock` without
+/// waiting.
 ///
-/// macOS reports a full queue of the interface as `ENOBUFS`. That must not become `WouldBlock`, because the socket
-/// stays writable, and the worker would spin. The datagram counts as lost, and congestion control slows down.
+/// macOS reports a full queue of the interface as `ENOBUFS`. That must not become `WouldBlock`,
+/// because the socket stays writable, and the worker would spin. The datagram counts as lost, and
+/// congestion control slows down.
 pub(crate) fn send(socket: &UdpSocket, bytes: &[u8]) -> io::Result<usize> {
     socket.send(bytes).map_err(as_on_linux)
 }
@@ -106,8 +108,8 @@ pub(crate) fn send(socket: &UdpSocket, bytes: &[u8]) -> io::Result<usize> {
 /// Does nothing. A thread that waits in [`receive`] returns after [`RECEIVE_TIMEOUT`] anyway.
 pub(crate) fn wake_readers(_socket: &UdpSocket) {}
 
-/// Receives one datagram, and truncates it if it exceeds `buffer`. If there is none and `may_block` is true, waits up
-/// to [`RECEIVE_TIMEOUT`].
+/// Receives one datagram, and truncates it if it exceeds `buffer`. If there is none and `may_block`
+/// is true, waits up to [`RECEIVE_TIMEOUT`].
 #[expect(unsafe_code, reason = "socket2 reads only into `MaybeUninit`")]
 pub(crate) fn receive(
     socket: &UdpSocket,
@@ -119,7 +121,8 @@ pub(crate) fn receive(
         poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&timeout))?;
     }
 
-    // SAFETY: Both types have the same layout, and socket2 promises to write no uninitialised bytes.
+    // SAFETY: Both types have the same layout, and socket2 promises to write no uninitialised
+    // bytes.
     let buffer = unsafe { &mut *(std::ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };
     // Unlike `recv_from`, this function truncates on Windows too, instead of failing.
     let (bytes, _flags, from) = SockRef::from(socket)
@@ -137,13 +140,14 @@ pub(crate) fn receive(
     })
 }
 
-/// Translates the errors by which Windows reports ICMP messages about earlier datagrams. It does so on unconnected
-/// sockets too.
+/// Translates the errors by which Windows reports ICMP messages about earlier datagrams. It does so
+/// on unconnected sockets too.
 fn as_on_linux(error: io::Error) -> io::Error {
     match Errno::from_io_error(&error) {
         // The port is closed.
         Some(Errno::CONNRESET) => io::ErrorKind::ConnectionRefused.into(),
-        // The time to live has expired. That says nothing about the socket, so the caller should try again.
+        // The time to live has expired. That says nothing about the socket, so the caller should
+        // try again.
         Some(Errno::NETRESET) => io::ErrorKind::Interrupted.into(),
         _ => error,
     }

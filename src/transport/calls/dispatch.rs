@@ -72,7 +72,8 @@ pub(in crate::transport) enum Effect {
     },
     /// A stream that the peer has opened for an application.
     Stream { inbox: Arc<Inbox>, stream: Stream },
-    /// The warning that an application is overloaded. Its handler threads cannot log that if they all hang.
+    /// The warning that an application is overloaded. Its handler threads cannot log that if they
+    /// all hang.
     Warning(Arc<Inbox>),
 }
 
@@ -92,7 +93,8 @@ pub(in crate::transport) struct Dispatch {
 }
 
 impl Dispatch {
-    /// Returns whether `effects` contains work, such as calls of inline handlers, and no thread is doing that work.
+    /// Returns whether `effects` contains work, such as calls of inline handlers, and no thread is
+    /// doing that work.
     pub(in crate::transport) fn has_work(&self) -> bool {
         !self.effects.is_empty() && !self.is_running
     }
@@ -103,15 +105,17 @@ impl Dispatch {
         self.asked_at.is_some() || !self.effects.is_empty()
     }
 
-    /// Returns whether the peer has sent a message, a request or a datagram to an application within the last `span`.
+    /// Returns whether the peer has sent a message, a request or a datagram to an application
+    /// within the last `span`.
     pub(in crate::transport) fn is_asked(&self, span: Duration, now: Instant) -> bool {
         self.asked_at.is_some_and(|at| now < at + span)
     }
 }
 
 impl Connection {
-    /// Runs the queued *effects* in order. An effect is work that must run without the connection's lock, such as a
-    /// call of an inline handler. Does nothing if another thread is already running the effects.
+    /// Runs the queued *effects* in order. An effect is work that must run without the connection's
+    /// lock, such as a call of an inline handler. Does nothing if another thread is already running
+    /// the effects.
     pub(in crate::transport) fn run_effects<'a>(
         &'a self,
         mut state: Guard<'a>,
@@ -126,8 +130,9 @@ impl Connection {
         let is_measured = self.context.registry.is_measured();
         let mut done = 0;
         while let Some(effect) = state.dispatch.effects.pop_front() {
-            // Sends now if data is waiting (`has_more`), because the next handler may be slow. Also sends
-            // after every `EFFECTS_AT_ONCE` effects, so that the first replies do not wait for the last.
+            // Sends now if data is waiting (`has_more`), because the next handler may be slow. Also
+            // sends after every `EFFECTS_AT_ONCE` effects, so that the first replies do not wait
+            // for the last.
             if state.has_more || (done > 0 && done % EFFECTS_AT_ONCE == 0) {
                 self.finish_cycle(&mut state, buffer, now);
             }
@@ -144,8 +149,9 @@ impl Connection {
         state.dispatch.is_running = false;
         state.dispatch.effects.shrink_to(MAX_SPARE_EFFECTS);
         if state.session.is_stalled() {
-            // The session may have stopped reading the peer's requests because too many were waiting for inline
-            // handlers. Those are answered now, so the worker can continue to read.
+            // The session may have stopped reading the peer's requests because too many were
+            // waiting for inline handlers. Those are answered now, so the worker can continue to
+            // read.
             self.waker.wake();
         }
         state
@@ -153,7 +159,8 @@ impl Connection {
 }
 
 impl Effect {
-    /// Calls the application. For a request, returns the application's inbox, the request's id and the answer.
+    /// Calls the application. For a request, returns the application's inbox, the request's id and
+    /// the answer.
     fn run(self, now: Instant, is_measured: bool) -> Option<(Arc<Inbox>, u64, Answer)> {
         match self {
             Self::Reply { then, outcome } => then(outcome),
@@ -260,8 +267,8 @@ impl<'a> NodeHost<'a> {
         let Some(inbox) = inbox.filter(|inbox| inbox.takes_requests.load(Relaxed)) else {
             let app = app.into();
             if !outbox.has_room_for_no_handler(&app, REPLY_HEAD_BYTES) {
-                // The queue of `NoHandler` replies is full: the peer keeps sending requests, but does not read the
-                // replies. So this node closes the connection.
+                // The queue of `NoHandler` replies is full: the peer keeps sending requests, but
+                // does not read the replies. So this node closes the connection.
                 return Err(refusal(CloseCode::Overloaded));
             }
 
@@ -292,8 +299,8 @@ impl<'a> NodeHost<'a> {
         let from = connection.peer_name();
         let inline_handler = inbox.inline_requests();
         if inline_handler.is_some() {
-            // An inline handler runs on this thread, so its requests need no room in an inbox. But the
-            // replies need memory, so the number of unanswered requests is limited.
+            // An inline handler runs on this thread, so its requests need no room in an inbox. But
+            // the replies need memory, so the number of unanswered requests is limited.
             if outbox.answering >= connection.context.config.max_requests_in_flight {
                 return Ok(Admitted::Later);
             }
@@ -433,7 +440,8 @@ impl Host for NodeHost<'_> {
         timing: &Timing,
         outbox: &mut Outbox,
     ) -> Result<Admitted<()>, Refusal> {
-        // An expired request is refused at once, because its stream must reach its end even while the inbox is full.
+        // An expired request is refused at once, because its stream must reach its end even while
+        // the inbox is full.
         let is_expired = timing.deadline < self.now;
         let admitted = self.admit_request(app, head.id, timing, is_expired, outbox)?;
         Ok(match admitted {

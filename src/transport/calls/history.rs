@@ -1,8 +1,9 @@
-//! What a connection must know about earlier connections to the same peer: which of them still have messages in
-//! flight, and which messages they have lost.
+//! What a connection must know about earlier connections to the same peer: which of them still have
+//! messages in flight, and which messages they have lost.
 //!
-//! The connections that the reactor chooses form a chain, and applications send only on the last one. The peer relies on
-//! that: it [drops](crate::delivery::order) the messages of a connection once another one has brought some.
+//! The connections that the reactor chooses form a chain, and applications send only on the last
+//! one. The peer relies on that: it [drops](crate::delivery::order) the messages of a connection
+//! once another one has brought some.
 
 use std::{
     collections::BTreeMap,
@@ -44,8 +45,8 @@ pub(crate) struct Loss {
 /// The information that a new connection needs about earlier connections to the same peer.
 #[derive(Default, Clone)]
 pub(crate) struct History {
-    /// Counts the lost messages. A message is lost if the peer refuses it, or if its connection ends
-    /// before the peer has acknowledged it. Later connections to the same peer share this map.
+    /// Counts the lost messages. A message is lost if the peer refuses it, or if its connection
+    /// ends before the peer has acknowledged it. Later connections to the same peer share this map.
     losses: Losses,
     /// Earlier connections to the same peer that may not have ended yet. Messages on these
     /// connections must arrive before messages on this connection. The weak references do not keep
@@ -53,13 +54,14 @@ pub(crate) struct History {
     pub(super) replaced: Vec<Weak<Connection>>,
 }
 
-/// The maximum length of `History::replaced`. Beyond it, this node forgets the oldest connection. New messages could then
-/// overtake that connection's messages, but so old a connection rarely still carries messages.
+/// The maximum length of `History::replaced`. Beyond it, this node forgets the oldest connection.
+/// New messages could then overtake that connection's messages, but so old a connection rarely
+/// still carries messages.
 const MAX_REPLACED: usize = 16;
 
 impl History {
-    /// Returns true if all messages of `app` on the earlier connections are acknowledged, or reported as lost. Waits
-    /// until `deadline` for the connections that are still draining.
+    /// Returns true if all messages of `app` on the earlier connections are acknowledged, or
+    /// reported as lost. Waits until `deadline` for the connections that are still draining.
     pub(crate) fn is_flushed(&self, app: &Arc<str>, deadline: Instant) -> bool {
         let mut replaced = self.replaced.iter().filter_map(Weak::upgrade);
         if !replaced.all(|connection| connection.await_acknowledged(deadline)) {
@@ -74,17 +76,17 @@ impl History {
 }
 
 impl Connection {
-    /// Waits until the peer has acknowledged all messages, or the connection has ended and counted its losses. Returns
-    /// false at `deadline`.
+    /// Waits until the peer has acknowledged all messages, or the connection has ended and counted
+    /// its losses. Returns false at `deadline`.
     fn await_acknowledged(&self, deadline: Instant) -> bool {
         self.await_condition(deadline, |session| {
             session.phase.has_ended() || session.outbox.unacknowledged() == 0
         })
     }
 
-    /// Returns the `History` that the next connection to the same peer inherits. Its list `replaced`
-    /// contains the earlier connections and, unless it is down, this one. They may still carry
-    /// messages, which must arrive before those on the next connection.
+    /// Returns the `History` that the next connection to the same peer inherits. Its list
+    /// `replaced` contains the earlier connections and, unless it is down, this one. They may still
+    /// carry messages, which must arrive before those on the next connection.
     #[cold]
     pub(crate) fn history(&self) -> History {
         self.forget_gone();
@@ -97,10 +99,12 @@ impl Connection {
         history
     }
 
-    /// Makes this the connection on which applications send, in place of the earlier ones in `history`.
+    /// Makes this the connection on which applications send, in place of the earlier ones in
+    /// `history`.
     #[cold]
     pub(crate) fn take_over(&self, history: History) {
-        // Their workers may not have begun to drain them yet, and a caller may have looked one up just now.
+        // Their workers may not have begun to drain them yet, and a caller may have looked one up
+        // just now.
         for earlier in history.replaced.iter().filter_map(Weak::upgrade) {
             earlier.is_replaced.store(true, Release);
         }
@@ -116,8 +120,9 @@ impl Connection {
         self.was_chosen.load(Acquire)
     }
 
-    /// Returns true once a later connection has taken over. A sender must ask while it holds the connection's lock. Then
-    /// a sender on the later connection sees all that is ever queued here, and can wait for it.
+    /// Returns true once a later connection has taken over. A sender must ask while it holds the
+    /// connection's lock. Then a sender on the later connection sees all that is ever queued here,
+    /// and can wait for it.
     pub(crate) fn is_replaced(&self) -> bool {
         self.is_replaced.load(Acquire)
     }
@@ -146,8 +151,9 @@ impl Connection {
         loss.was_refused = lost.was_refused;
 
         if losses.len() > MAX_REFUSALS {
-            // Forgets the lost messages of applications that are not registered, because nobody can ask for
-            // them with `flush`. The event about the end of the connection still includes their number.
+            // Forgets the lost messages of applications that are not registered, because nobody can
+            // ask for them with `flush`. The event about the end of the connection still includes
+            // their number.
             losses.retain(|app, _| self.context.registry.get(app).is_some());
         }
     }

@@ -1,8 +1,9 @@
 //! What applications do with a connection: they send messages and datagrams, and open streams.
 //! [`requests`](self::requests) and [`replies`](self::replies) work in the same way.
 //!
-//! Each of these calls puts its data into the outbox. If the outbox is full, most calls wait for room. Then the calling
-//! thread sends the data itself, unless another thread is sending ([`drive`](super::threads::drive)).
+//! Each of these calls puts its data into the outbox. If the outbox is full, most calls wait for
+//! room. Then the calling thread sends the data itself, unless another thread is sending
+//! ([`drive`](super::threads::drive)).
 
 pub(super) mod dispatch;
 pub(super) mod history;
@@ -42,8 +43,8 @@ use crate::{
 
 /// The reason why a connection did not accept a message, a request or a stream.
 pub(crate) enum Rejected<E> {
-    /// The connection has ended or is being replaced. The caller must try again on the next connection
-    /// to the peer.
+    /// The connection has ended or is being replaced. The caller must try again on the next
+    /// connection to the peer.
     Gone,
     /// The peer is stopping, so no other connection would help.
     Stopping,
@@ -66,12 +67,12 @@ impl<E> From<E> for Rejected<E> {
 impl Connection {
     // ---- waiting
 
-    /// Waits until applications may use the connection and `take` returns a value. Returns that value
-    /// and the lock guard. If `deadline` passes first, returns the error that `late` creates.
+    /// Waits until applications may use the connection and `take` returns a value. Returns that
+    /// value and the lock guard. If `deadline` passes first, returns the error that `late` creates.
     ///
-    /// Returns `Rejected::Gone` if the connection is replaced, draining or has ended. Nothing was queued, so the
-    /// caller can try another connection. But if the connection has ended and this thread must not wait
-    /// (as in an inline handler), returns `Rejected::Failed`.
+    /// Returns `Rejected::Gone` if the connection is replaced, draining or has ended. Nothing was
+    /// queued, so the caller can try another connection. But if the connection has ended and this
+    /// thread must not wait (as in an inline handler), returns `Rejected::Failed`.
     pub(super) fn await_open<T, E: From<SendErrorKind>>(
         &self,
         deadline: Instant,
@@ -92,8 +93,8 @@ impl Connection {
         Ok((taken?, state))
     }
 
-    /// Waits until the earlier connections to this peer have sent the application's older requests, so that new ones cannot
-    /// overtake them. Returns `false` if `deadline` passes first.
+    /// Waits until the earlier connections to this peer have sent the application's older requests,
+    /// so that new ones cannot overtake them. Returns `false` if `deadline` passes first.
     pub(super) fn await_earlier_requests(&self, app: &Arc<str>, deadline: Instant) -> bool {
         let replaced = self.history.lock().replaced.clone();
         replaced.iter().filter_map(Weak::upgrade).all(|connection| {
@@ -103,8 +104,9 @@ impl Connection {
         })
     }
 
-    /// Keeps a message behind those that the application has sent on earlier connections to this peer. Returns true if it has
-    /// joined them there, and false once the peer has acknowledged them all.
+    /// Keeps a message behind those that the application has sent on earlier connections to this
+    /// peer. Returns true if it has joined them there, and false once the peer has acknowledged
+    /// them all.
     fn join_backlog(
         &self,
         app: &Arc<str>,
@@ -142,17 +144,19 @@ impl Connection {
 
     // ---- errors
 
-    /// Fails if one of the two nodes is stopping, and takes no new message or stream of `app`. The lock is held, so a stop of
-    /// this node waits for everything that passes.
+    /// Fails if one of the two nodes is stopping, and takes no new message or stream of `app`. The
+    /// lock is held, so a stop of this node waits for everything that passes.
     ///
-    /// A call that `can_fail_over` learns its outcome, so it fails even while the peer still takes messages.
+    /// A call that `can_fail_over` learns its outcome, so it fails even while the peer still takes
+    /// messages.
     fn check_admission(&self, outbox: &Outbox, app: &str, can_fail_over: bool) -> Sent<()> {
         let is_refused = outbox.peer_refuses_messages || (can_fail_over && self.is_peer_stopping());
         if is_refused && self.is_of_program(app) {
             return Err(Rejected::Stopping);
         }
 
-        // A reply's callback may still send, because it completes a request for which the stop has waited.
+        // A reply's callback may still send, because it completes a request for which the stop has
+        // waited.
         let is_closed = self.context.registry.admission.get() == Admission::Nothing;
         if is_closed && !must_not_wait() && self.is_of_program(app) {
             return Err(SendErrorKind::Stopped.into());
@@ -167,8 +171,8 @@ impl Connection {
         }
     }
 
-    /// Returns the error `Disconnected` for lost messages. The error says why the connection has ended. If the
-    /// connection has not ended, the error contains the text `otherwise` instead.
+    /// Returns the error `Disconnected` for lost messages. The error says why the connection has
+    /// ended. If the connection has not ended, the error contains the text `otherwise` instead.
     fn lost(&self, session: &Session, otherwise: &str) -> SendErrorKind {
         let reason = session
             .phase
@@ -207,8 +211,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Does the same as [`send`](Self::send) for a message of `bytes` bytes that is framed already. If the caller
-    /// tries again after a timeout, `reservation` has kept its place.
+    /// Does the same as [`send`](Self::send) for a message of `bytes` bytes that is framed already.
+    /// If the caller tries again after a timeout, `reservation` has kept its place.
     pub(crate) fn send_unit(
         &self,
         app: &Arc<str>,
@@ -222,8 +226,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Puts a message into the outbox. If the caller passes a `slot`, the slot later tells whether the
-    /// message arrived, was refused or was lost.
+    /// Puts a message into the outbox. If the caller passes a `slot`, the slot later tells whether
+    /// the message arrived, was refused or was lost.
     fn put(
         &self,
         app: &Arc<str>,
@@ -241,8 +245,9 @@ impl Connection {
             self.check_admission(outbox, app, slot.is_some())?;
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The peer has refused earlier messages. A caller with a `slot` learns the fate of its own message, so
-                // it may try again. The earlier messages count as lost, and `flush` reports them.
+                // The peer has refused earlier messages. A caller with a `slot` learns the fate of
+                // its own message, so it may try again. The earlier messages count as lost, and
+                // `flush` reports them.
                 (Some(messages), Some(_)) => self.add_loss(Undelivered {
                     app: Arc::clone(app),
                     messages,
@@ -328,8 +333,9 @@ impl Connection {
         self.flush_own(app, reported, deadline)
     }
 
-    /// Does the same as [`flush`](Self::flush), but only for this connection. `reported` is the number of lost messages
-    /// that the application already knows about. These losses cause no second error.
+    /// Does the same as [`flush`](Self::flush), but only for this connection. `reported` is the
+    /// number of lost messages that the application already knows about. These losses cause no
+    /// second error.
     fn flush_own(
         &self,
         app: &Arc<str>,
@@ -365,9 +371,9 @@ impl Connection {
                 return Some(Ok(()));
             }
 
-            // `flush` fails if the peer has refused messages because it lacks this application. A draining
-            // connection reports each refused message only once (`count` is the number of unreported ones).
-            // Otherwise, a later `flush` could not succeed on the new connection.
+            // `flush` fails if the peer has refused messages because it lacks this application. A
+            // draining connection reports each refused message only once (`count` is the number of
+            // unreported ones). Otherwise, a later `flush` could not succeed on the new connection.
             let refused = session.outbox.report_refused(app);
             if refused.is_some_and(|count| count > 0 || !session.phase.is_draining()) {
                 return Some(Err(self.no_application(app)));
@@ -459,8 +465,8 @@ impl Connection {
         let full = || DatagramError::Full(self.peer_name());
         let mut state = State::enter(&self.state).ok_or_else(full)?;
 
-        // The reactor publishes a connection as soon as it has chosen it, and the session may learn that a moment later.
-        // Until then, the datagram waits in QUIC's queue at the peer.
+        // The reactor publishes a connection as soon as it has chosen it, and the session may learn
+        // that a moment later. Until then, the datagram waits in QUIC's queue at the peer.
         if matches!(state.session.phase, Phase::Draining(_) | Phase::Ended(_)) {
             return Err(DatagramError::NotConnected(self.peer_name()));
         }
@@ -470,8 +476,8 @@ impl Connection {
 
         self.note_use();
         self.note_work_of(app);
-        // If many datagrams wait, this thread sends them at once. If it left them to the worker, the queue could fill
-        // up before the worker runs.
+        // If many datagrams wait, this thread sends them at once. If it left them to the worker,
+        // the queue could fill up before the worker runs.
         if state.session.outbox.datagrams.len() > DATAGRAM_QUEUE / 2 {
             self.send_now(state, clock())
         } else {
@@ -488,7 +494,8 @@ impl Connection {
     }
 }
 
-/// Returns true if a replaced connection still has data of this `kind` that newer data of `app` must follow.
+/// Returns true if a replaced connection still has data of this `kind` that newer data of `app`
+/// must follow.
 fn has_backlog(session: &mut Session, kind: StreamKind, app: &Arc<str>) -> bool {
     !session.phase.has_ended()
         && !session.phase.is_parked()

@@ -33,8 +33,8 @@ type Read = fn(&mut Session, u64, &mut [u8]) -> RawRead;
 
 /// This node's end of a raw stream, on which applications exchange plain bytes.
 ///
-/// An application can keep a stream for longer than its node runs. So the reference to the connection is weak.
-/// Otherwise, the connection's socket would still occupy the node's port.
+/// An application can keep a stream for longer than its node runs. So the reference to the
+/// connection is weak. Otherwise, the connection's socket would still occupy the node's port.
 pub(crate) struct RawPipe {
     connection: Weak<Connection>,
     state: Arc<Mutex<State>>,
@@ -82,7 +82,8 @@ impl RawPipe {
         }
     }
 
-    /// Calls `attempt` until it fails or returns a value. In between, waits for the slot that `subscribe` returns.
+    /// Calls `attempt` until it fails or returns a value. In between, waits for the slot that
+    /// `subscribe` returns.
     fn await_outbox<T>(
         &self,
         deadline: Instant,
@@ -131,8 +132,9 @@ impl RawPipe {
                 return Err(Self::late());
             }
 
-            // The closure reads the new bytes before this node sends the ACK for them. Reading raises the
-            // flow-control limit, and the new limit can then go out in the same datagram as the ACK.
+            // The closure reads the new bytes before this node sends the ACK for them. Reading
+            // raises the flow-control limit, and the new limit can then go out in the same datagram
+            // as the ACK.
             connection.send_and_wait(self.lock()?, &slot, deadline, |session| {
                 outcome = Some(read(session, self.id, buffer));
             });

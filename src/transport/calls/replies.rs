@@ -19,8 +19,8 @@ use crate::{
     wire::framing::{self, ReplyStatus, StreamKind},
 };
 
-/// The maximum time that a handler's thread waits for room in the outbox for its reply. The outbox fills up if the peer
-/// does not read the earlier replies.
+/// The maximum time that a handler's thread waits for room in the outbox for its reply. The outbox
+/// fills up if the peer does not read the earlier replies.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What became of the reply of a handler thread.
@@ -32,9 +32,9 @@ enum Replied {
 }
 
 impl Connection {
-    /// Converts a handler's answer into the status and the payload of the reply. The requester would close the
-    /// connection on a reply above `max_message_bytes`. So this function replaces such a reply with an error, and
-    /// truncates an error message that is too long.
+    /// Converts a handler's answer into the status and the payload of the reply. The requester
+    /// would close the connection on a reply above `max_message_bytes`. So this function replaces
+    /// such a reply with an error, and truncates an error message that is too long.
     fn reply_of(&self, answer: Answer) -> (ReplyStatus, Vec<u8>) {
         let max = self.context.config.max_message_bytes;
         let (status, mut payload) = match answer {
@@ -52,7 +52,8 @@ impl Connection {
         (status, payload)
     }
 
-    /// Queues the answer to a request that no handler has seen. Such an answer is short, and never waits for room.
+    /// Queues the answer to a request that no handler has seen. Such an answer is short, and never
+    /// waits for room.
     #[cold]
     pub(super) fn push_refusal(
         &self,
@@ -65,14 +66,16 @@ impl Connection {
         outbox.push_reply(app, &Unit::new(&framing::reply_head(id, status), &payload));
     }
 
-    /// Puts the reply of an inline handler into the outbox without waiting, because the calling thread also serves
-    /// other requests. If the outbox has no room for the reply, the requester receives an error instead. This is rare,
-    /// because the outbox has more room for replies than for other data. Returns the guard of the connection's lock.
+    /// Puts the reply of an inline handler into the outbox without waiting, because the calling
+    /// thread also serves other requests. If the outbox has no room for the reply, the requester
+    /// receives an error instead. This is rare, because the outbox has more room for replies than
+    /// for other data. Returns the guard of the connection's lock.
     pub(super) fn reply_at_once(&self, app: &Arc<str>, id: u64, answer: Answer) -> Guard<'_> {
         let (status, payload) = self.reply_of(answer);
         let head = framing::reply_head(id, status);
 
-        // Builds the unit before taking the lock, so that other threads do not wait while a large reply is copied.
+        // Builds the unit before taking the lock, so that other threads do not wait while a large
+        // reply is copied.
         let unit = Unit::new(&head, &payload);
         let mut state = self.state.lock();
         let Session { phase, outbox, .. } = &mut state.session;
@@ -90,8 +93,8 @@ impl Connection {
         state
     }
 
-    /// Puts the reply of a handler thread into the outbox. Returns the guard of the connection's lock, or `None` if the
-    /// reply was dropped. The requester then gets an error.
+    /// Puts the reply of a handler thread into the outbox. Returns the guard of the connection's
+    /// lock, or `None` if the reply was dropped. The requester then gets an error.
     fn queue_reply(
         &self,
         app: &Arc<str>,
@@ -108,15 +111,16 @@ impl Connection {
             return Some(state);
         }
 
-        // Limits the wait for room in the outbox. A reply after `expires_at` is useless, because the
-        // requester has stopped waiting. `REPLY_TIMEOUT` also limits the wait, because other requests need
-        // this thread.
+        // Limits the wait for room in the outbox. A reply after `expires_at` is useless, because
+        // the requester has stopped waiting. `REPLY_TIMEOUT` also limits the wait, because other
+        // requests need this thread.
         let deadline = expires_at.min(clock() + REPLY_TIMEOUT);
         let (status, payload) = self.reply_of(answer);
         let head = framing::reply_head(id, status);
         let unit = Unit::new(&head, &payload);
         let outcome = self.await_session(deadline, |Session { phase, outbox, .. }| {
-            // If `id` is not among the peer's unanswered requests, the peer has withdrawn it and expects no reply.
+            // If `id` is not among the peer's unanswered requests, the peer has withdrawn it and
+            // expects no reply.
             if !outbox.asked.contains(&id) {
                 return Some(Replied::Unwanted);
             }

@@ -29,8 +29,8 @@ use crate::{
 pub(crate) struct RequestOptions<'a> {
     pub(crate) app: &'a Inbox,
     pub(crate) started_at: Instant,
-    /// The request carries this timeout to the peer. So the peer does not start to handle a request whose caller has
-    /// stopped waiting.
+    /// The request carries this timeout to the peer. So the peer does not start to handle a request
+    /// whose caller has stopped waiting.
     pub(crate) timeout: Duration,
     pub(crate) deadline: Instant,
     /// Whoever accepts the request takes this along.
@@ -58,8 +58,8 @@ impl<'a> RequestOptions<'a> {
         self.tracking.take().end(Some(error), clock());
     }
 
-    /// Returns the error for a request whose caller stops waiting. This is normally `Timeout`. A thread that must not
-    /// wait, such as an inline handler, gives up at once and gets `Busy`.
+    /// Returns the error for a request whose caller stops waiting. This is normally `Timeout`. A
+    /// thread that must not wait, such as an inline handler, gives up at once and gets `Busy`.
     fn late(&self, peer: NodeId) -> RequestError {
         if must_not_wait() {
             return RequestError::Busy(peer);
@@ -91,8 +91,8 @@ pub(in crate::transport) struct Awaited {
 }
 
 impl Awaited {
-    /// Returns the time at which the connection must fail the request with a timeout. Returns `None` if a thread waits
-    /// for the reply, because that thread checks the deadline itself.
+    /// Returns the time at which the connection must fail the request with a timeout. Returns
+    /// `None` if a thread waits for the reply, because that thread checks the deadline itself.
     pub(in crate::transport) fn expires_at(&self) -> Option<Instant> {
         match self.waiter {
             Waiter::Slot(_) => None,
@@ -158,7 +158,8 @@ impl Connection {
         })
     }
 
-    /// Returns the header of a request. It rounds up, or the peer would skip a request with a tiny timeout.
+    /// Returns the header of a request. It rounds up, or the peer would skip a request with a tiny
+    /// timeout.
     fn head(&self, id: u64, options: &RequestOptions<'_>) -> RequestHead {
         let (timeout, deadline_ms) = match self.clock_started_at.get() {
             Some(start) => (options.timeout, Some(millis(options.deadline - *start) + 1)),
@@ -214,8 +215,9 @@ impl Connection {
         })
     }
 
-    /// Sends a request and does not wait for the reply. On success, takes the callback out of `then`;
-    /// the thread that reads the reply will call it. On failure, leaves the callback in `then`.
+    /// Sends a request and does not wait for the reply. On success, takes the callback out of
+    /// `then`; the thread that reads the reply will call it. On failure, leaves the callback in
+    /// `then`.
     ///
     /// Returns the id with which the caller can [give up](Self::give_up).
     pub(crate) fn request_then(
@@ -289,7 +291,8 @@ impl SentRequest {
         self.slot.is_done()
     }
 
-    /// Waits for the reply, but leaves it in place. Returns false if the request is still open at `until`.
+    /// Waits for the reply, but leaves it in place. Returns false if the request is still open at
+    /// `until`.
     pub(crate) fn await_ready(&self, until: Instant) -> bool {
         let Some(connection) = self.connection.upgrade() else {
             return true;

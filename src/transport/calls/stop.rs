@@ -19,7 +19,8 @@ use crate::{
     },
 };
 
-/// How long after its deadline a survey still waits for the lock. Only a logger that blocks holds it for so long.
+/// How long after its deadline a survey still waits for the lock. Only a logger that blocks holds
+/// it for so long.
 const LOCK_GRACE: Duration = Duration::from_millis(100);
 
 impl Connection {
@@ -60,8 +61,8 @@ impl Connection {
         }
     }
 
-    /// Confirms or refuses the peer's late messages; see [`Sender`] for `holds_up_a_thread`. Returns true if that has
-    /// interrupted the peer.
+    /// Confirms or refuses the peer's late messages; see [`Sender`] for `holds_up_a_thread`.
+    /// Returns true if that has interrupted the peer.
     pub(crate) fn settle_late_messages(
         &self,
         stop: &Stop,
@@ -124,9 +125,10 @@ impl Connection {
 
     /// Waits for the last words of a node that has left.
     ///
-    /// A peer that knows of the leave counts the replies that it lacks. On a replaced connection, QUIC's acknowledgements tell
-    /// instead, unless the peer `is_frozen`. The replies that handlers have given may take until `deadline`. What the library itself has sent, such as the
-    /// release of a lease, may take until `soon`.
+    /// A peer that knows of the leave counts the replies that it lacks. On a replaced connection,
+    /// QUIC's acknowledgements tell instead, unless the peer `is_frozen`. The replies that handlers
+    /// have given may take until `deadline`. What the library itself has sent, such as the release
+    /// of a lease, may take until `soon`.
     pub(crate) fn await_last_words(&self, is_frozen: bool, soon: Instant, deadline: Instant) {
         self.await_condition(deadline, |session| {
             if !matches!(session.phase, Phase::InUse | Phase::Draining(_))

@@ -1,18 +1,22 @@
-//! Chooses the congestion control and the largest packet of a connection by the distance of its peer.
+//! Chooses the congestion control and the largest packet of a connection by the distance of its
+//! peer.
 //!
-//! No controller of quiche suits all paths. BBR fills long paths, also under random loss. But its window follows the
-//! shortest round trip, which on a LAN is less than the time for which the two ends hold a batch of packets. It then
-//! gets half of the possible rate, and a tenth of a port that it shares with TCP. There, Reno does as well as TCP.
+//! No controller of quiche suits all paths. BBR fills long paths, also under random loss. But its
+//! window follows the shortest round trip, which on a LAN is less than the time for which the two
+//! ends hold a batch of packets. It then gets half of the possible rate, and a tenth of a port that
+//! it shares with TCP. There, Reno does as well as TCP.
 //!
-//! quiche cannot change the controller of a connection, and the first connection to a seed comes before any other
-//! traffic. So the dialler measures the round trip before its handshake, with a [`probe`] that every QUIC server
-//! answers. It marks its connection id if the peer is on its LAN, and the acceptor follows that mark.
+//! quiche cannot change the controller of a connection, and the first connection to a seed comes
+//! before any other traffic. So the dialler measures the round trip before its handshake, with a
+//! [`probe`] that every QUIC server answers. It marks its connection id if the peer is on its LAN,
+//! and the acceptor follows that mark.
 //!
-//! A probe can be lost or late. If the connection then shows that the peer is on the LAN, the dialler replaces it. That
-//! dial needs no probe, so it cannot go wrong in the same way.
+//! A probe can be lost or late. If the connection then shows that the peer is on the LAN, the
+//! dialler replaces it. That dial needs no probe, so it cannot go wrong in the same way.
 //!
-//! The CPU time of a transfer follows the number of its packets. So packets to a near peer are as large as the route
-//! allows, and QUIC finds out whether the path really carries them. A long path hardly ever does.
+//! The CPU time of a transfer follows the number of its packets. So packets to a near peer are as
+//! large as the route allows, and QUIC finds out whether the path really carries them. A long path
+//! hardly ever does.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -24,11 +28,13 @@ use crate::{
     transport::{Config, MIN_DATAGRAM_BYTES, config::ETHERNET_DATAGRAM_BYTES},
 };
 
-/// A peer is on the LAN if it answers a probe within this time. That leaves room for two threads to wake up, and Reno
-/// still fills a path of this length. It is also the longest that a probe delays a dial.
+/// A peer is on the LAN if it answers a probe within this time. That leaves room for two threads to
+/// wake up, and Reno still fills a path of this length. It is also the longest that a probe delays
+/// a dial.
 pub(in crate::transport) const LAN_ROUND_TRIP: Duration = Duration::from_millis(5);
 
-/// The first bytes of the connection id of a dialler whose peer is on its LAN. Earlier releases draw them at random.
+/// The first bytes of the connection id of a dialler whose peer is on its LAN. Earlier releases
+/// draw them at random.
 const LAN_MARK: &[u8] = b"lan";
 
 /// A version that RFC 9000 §15 reserves for causing a version negotiation.
@@ -41,7 +47,8 @@ const LONG_HEADER: u8 = 0xc0;
 pub(in crate::transport) enum Distance {
     SameHost,
     Lan,
-    /// Also if the distance is unknown, because BBR is slow on a LAN, but Reno can be useless on a long path.
+    /// Also if the distance is unknown, because BBR is slow on a LAN, but Reno can be useless on a
+    /// long path.
     Far,
 }
 
@@ -77,8 +84,8 @@ impl Distance {
         id
     }
 
-    /// Changes the settings for the next connection. `route_bytes` is the largest payload that the route to the peer
-    /// carries, if the system has told it.
+    /// Changes the settings for the next connection. `route_bytes` is the largest payload that the
+    /// route to the peer carries, if the system has told it.
     pub(super) fn adapt(
         self,
         quic: &mut quiche::Config,
@@ -89,8 +96,9 @@ impl Distance {
         quic.set_cc_algorithm(self.controller());
         quic.set_max_send_udp_payload_size(packet_bytes);
 
-        // quiche counts the first window in packets, however large they turn out to be. Half as many are a compromise
-        // between a long burst of large packets, and a small window on a path that drops them.
+        // quiche counts the first window in packets, however large they turn out to be. Half as
+        // many are a compromise between a long burst of large packets, and a small window on a path
+        // that drops them.
         let mut window_packets = INITIAL_WINDOW_PACKETS;
         if packet_bytes > 2 * config.usual_packet_bytes() {
             window_packets /= 2;
@@ -115,8 +123,8 @@ impl Distance {
 
     /// Returns the congestion controller for this distance.
     ///
-    /// quiche's CUBIC undoes a reduction of its window unless a fifth of the window was lost. That is the fastest way
-    /// within one host, but on a switch it crowds TCP out.
+    /// quiche's CUBIC undoes a reduction of its window unless a fifth of the window was lost. That
+    /// is the fastest way within one host, but on a switch it crowds TCP out.
     pub(in crate::transport) fn controller(self) -> CongestionControlAlgorithm {
         match self {
             Self::SameHost => CongestionControlAlgorithm::CUBIC,
@@ -126,7 +134,8 @@ impl Distance {
     }
 }
 
-/// Returns a datagram that a QUIC server answers at once with its list of versions, without keeping any state.
+/// Returns a datagram that a QUIC server answers at once with its list of versions, without keeping
+/// any state.
 pub(in crate::transport) fn probe(id: &[u8]) -> Vec<u8> {
     let mut datagram = vec![LONG_HEADER];
     datagram.extend(RESERVED_VERSION.to_be_bytes());

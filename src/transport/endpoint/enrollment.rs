@@ -1,7 +1,8 @@
 //! Asks a member for a certificate, over a connection that carries one request and one reply.
 //!
-//! The caller is no member yet, or no longer: it has a join token or an expired certificate. So this client needs no
-//! running node. It drives one QUIC connection on the calling thread. `session::enrollment` is the other end.
+//! The caller is no member yet, or no longer: it has a join token or an expired certificate. So
+//! this client needs no running node. It drives one QUIC connection on the calling thread.
+//! `session::enrollment` is the other end.
 
 #![expect(
     clippy::disallowed_methods,
@@ -35,7 +36,8 @@ use crate::{
 /// The time for an exchange. The member closes the connection after the same time.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time after which a silent address is given up, so that the others get their turn. It allows for one lost packet.
+/// The time after which a silent address is given up, so that the others get their turn. It allows
+/// for one lost packet.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often a waiting call checks whether it is cancelled.
@@ -75,11 +77,12 @@ struct Setbacks {
     reasons: Vec<String>,
 }
 
-/// Asks the nodes at `seeds`, each once, until one has a usable certificate or a final refusal. As when a node joins, all
-/// names are looked up at once, a slow one holds up no other, and its late answer is still used.
+/// Asks the nodes at `seeds`, each once, until one has a usable certificate or a final refusal. As
+/// when a node joins, all names are looked up at once, a slow one holds up no other, and its late
+/// answer is still used.
 ///
-/// Stops early when `is_cancelled` returns true. It gets the time that the present seeds have waited for their turn.
-/// `bind` is the address on which the node listens, or will.
+/// Stops early when `is_cancelled` returns true. It gets the time that the present seeds have
+/// waited for their turn. `bind` is the address on which the node listens, or will.
 pub(crate) fn ask_for_certificate(
     applicant: &Applicant,
     bind: Option<IpAddr>,
@@ -165,8 +168,9 @@ fn ask_at(
     Ok(None)
 }
 
-/// Asks from the address that the system chooses, and then from `bind`, because a firewall may admit only that. Unlike a
-/// connection, an exchange is too short to suffer from a source that moves to another host.
+/// Asks from the address that the system chooses, and then from `bind`, because a firewall may
+/// admit only that. Unlike a connection, an exchange is too short to suffer from a source that
+/// moves to another host.
 fn exchange_from_either(
     applicant: &Applicant,
     bind: Option<IpAddr>,

@@ -7,11 +7,12 @@
 //!
 //! 1. If the datagram has less than 1,200 bytes, the listener drops it. If the QUIC version is
 //!    unknown, the listener answers with the supported version.
-//! 2. If 512 handshakes are in progress, or 64 from the same source address, the listener drops the datagram. On a busy
-//!    host, both limits are lower.
-//! 3. If 32 handshakes from unproven addresses are in progress, or 16 of them from the sender (fewer on a busy host),
-//!    the sender must first prove its address. The listener answers with a Retry packet and stores nothing. The sender
-//!    proves its address by sending back the token from that packet.
+//! 2. If 512 handshakes are in progress, or 64 from the same source address, the listener drops the
+//!    datagram. On a busy host, both limits are lower.
+//! 3. If 32 handshakes from unproven addresses are in progress, or 16 of them from the sender
+//!    (fewer on a busy host), the sender must first prove its address. The listener answers with a
+//!    Retry packet and stores nothing. The sender proves its address by sending back the token from
+//!    that packet.
 //!
 //! After the handshake, QUIC packets have a short header. After a restart of this node, such a
 //! packet may belong to no known connection. The listener then answers with a *stateless reset*.
@@ -60,17 +61,18 @@ use crate::{
     wire::close::CloseCode,
 };
 
-/// The maximum number of handshakes in progress with unvalidated source addresses. Above this limit, a sender must
-/// first validate its address with a Retry token (RFC 9000 §8.1).
+/// The maximum number of handshakes in progress with unvalidated source addresses. Above this
+/// limit, a sender must first validate its address with a Retry token (RFC 9000 §8.1).
 const MAX_UNPROVEN: usize = 32;
 /// The maximum number of handshakes in progress from one unvalidated IP address. Above this limit,
 /// a sender at that address must first validate it with a Retry token.
 const MAX_UNPROVEN_PER_SOURCE: usize = 16;
 
-/// The maximum number of incoming handshakes in progress, with or without a validated source address.
+/// The maximum number of incoming handshakes in progress, with or without a validated source
+/// address.
 const MAX_HALF_OPEN: usize = 512;
-/// The maximum number of incoming handshakes in progress from one IP address. The value lets 64 nodes on one host dial
-/// this node at the same time.
+/// The maximum number of incoming handshakes in progress from one IP address. The value lets 64
+/// nodes on one host dial this node at the same time.
 const MAX_HALF_OPEN_PER_SOURCE: usize = 64;
 
 /// The minimum length of the connection id that a client chooses for its first Initial packet
@@ -83,8 +85,9 @@ const MIN_INITIAL_BYTES: usize = 1_200;
 /// The QUIC error for an invalid Retry token (RFC 9000 §20.1).
 const INVALID_TOKEN: u64 = 0xb;
 
-/// The maximum number of answers per second to unknown senders. The limit applies separately to each kind of answer:
-/// version negotiation, Retry, the close after an invalid token, and stateless reset.
+/// The maximum number of answers per second to unknown senders. The limit applies separately to
+/// each kind of answer: version negotiation, Retry, the close after an invalid token, and stateless
+/// reset.
 const MAX_ANSWERS_PER_SECOND: u32 = 100;
 
 /// The minimum size of a datagram that the listener answers with a stateless reset. A smaller
@@ -92,8 +95,8 @@ const MAX_ANSWERS_PER_SECOND: u32 = 100;
 /// again (RFC 9000 §10.3.3).
 const MIN_RESET_TRIGGER_BYTES: usize = 43;
 
-/// The length of a stateless reset: unpredictable bytes, followed by a token of 16 bytes. RFC 9000 §10.3 requires at
-/// least 21 bytes in total, and allows more.
+/// The length of a stateless reset: unpredictable bytes, followed by a token of 16 bytes. RFC 9000
+/// §10.3 requires at least 21 bytes in total, and allows more.
 const RESET_BYTES: usize = 40;
 
 /// The maximum number of accepted connections that have their own socket on the listener's port.
@@ -235,9 +238,9 @@ impl Endpoint {
         self.links.len()
     }
 
-    /// Stores the current [`SchedulingLag`], which tells how busy the host is. On a busy host, the node
-    /// accepts fewer handshakes at the same time. Otherwise, all handshakes would take too long,
-    /// and the dialling nodes would give up.
+    /// Stores the current [`SchedulingLag`], which tells how busy the host is. On a busy host, the
+    /// node accepts fewer handshakes at the same time. Otherwise, all handshakes would take too
+    /// long, and the dialling nodes would give up.
     pub(crate) fn handle_lag(&mut self, lag: &SchedulingLag) {
         self.lag = *lag;
     }
@@ -271,8 +274,8 @@ impl Endpoint {
         self.dial_on(udp::dial(addr), id, node, addr)
     }
 
-    /// Does the same as [`dial`](Self::dial), but from the listener's address if that is possible. Returns true if the
-    /// system would have chosen another one.
+    /// Does the same as [`dial`](Self::dial), but from the listener's address if that is possible.
+    /// Returns true if the system would have chosen another one.
     pub(crate) fn dial_from_bind(
         &mut self,
         id: ConnectionId,
@@ -347,7 +350,8 @@ impl Endpoint {
             .find_map(|link| link.measured_distance)
     }
 
-    /// Creates the QUIC connection for a dial of the node with the full name `name`. It sends nothing yet.
+    /// Creates the QUIC connection for a dial of the node with the full name `name`. It sends
+    /// nothing yet.
     fn connect(
         &self,
         name: Option<&str>,
@@ -365,7 +369,8 @@ impl Endpoint {
             .map_err(|error| error.to_string())
     }
 
-    /// Creates a connection and gives it to a worker. The worker begins with the commands in `first`.
+    /// Creates a connection and gives it to a worker. The worker begins with the commands in
+    /// `first`.
     fn start(
         &mut self,
         start: Start,
@@ -397,8 +402,9 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Handles a datagram that arrived at the listener. Also handles a datagram that a connection received on its own
-    /// socket, but that was not meant for that connection. `allocate` returns the id for a new connection.
+    /// Handles a datagram that arrived at the listener. Also handles a datagram that a connection
+    /// received on its own socket, but that was not meant for that connection. `allocate` returns
+    /// the id for a new connection.
     pub(crate) fn handle_datagram(
         &mut self,
         now: Instant,
@@ -411,8 +417,9 @@ impl Endpoint {
         }
     }
 
-    /// Passes a datagram from the listener's socket to its connection. If there is no such connection,
-    /// may accept a new one or send a stateless answer. Returns `None` if the datagram is dropped.
+    /// Passes a datagram from the listener's socket to its connection. If there is no such
+    /// connection, may accept a new one or send a stateless answer. Returns `None` if the datagram
+    /// is dropped.
     fn route(
         &mut self,
         now: Instant,
@@ -426,12 +433,13 @@ impl Endpoint {
                 if header.ty != quiche::Type::Short {
                     return None;
                 }
-                // The datagram comes from a new address, perhaps because of a NAT, but a connection cannot move. So
-                // this node sends a stateless reset with a deliberately wrong token. The peer then tests whether the
-                // connection still works (`Session::note_refused`).
+                // The datagram comes from a new address, perhaps because of a NAT, but a connection
+                // cannot move. So this node sends a stateless reset with a deliberately wrong
+                // token. The peer then tests whether the connection still works
+                // (`Session::note_refused`).
                 //
-                // With the right token, the peer would close the connection at once. An attacker could then end the
-                // connection by replaying a datagram from another address.
+                // With the right token, the peer would close the connection at once. An attacker
+                // could then end the connection by replaying a datagram from another address.
                 self.answer_by_reset(now, &datagram, &[]);
             }
 
@@ -447,10 +455,12 @@ impl Endpoint {
                 self.answer_by_version(now, &datagram, &header)
             }
             quiche::Type::Initial => self.admit(now, datagram, &header, allocate),
-            // This packet gets no answer, because two nodes could otherwise answer each other forever (RFC 9000 §6.1).
+            // This packet gets no answer, because two nodes could otherwise answer each other
+            // forever (RFC 9000 §6.1).
             quiche::Type::VersionNegotiation => None,
-            // If the QUIC version is unknown, this packet may really be an Initial packet: versions can number the
-            // packet types differently. So the listener tells the sender which version this node supports.
+            // If the QUIC version is unknown, this packet may really be an Initial packet: versions
+            // can number the packet types differently. So the listener tells the sender which
+            // version this node supports.
             quiche::Type::ZeroRTT | quiche::Type::Handshake | quiche::Type::Retry => {
                 if length >= MIN_INITIAL_BYTES && !quiche::version_is_supported(header.version) {
                     return self.answer_by_version(now, &datagram, &header);
@@ -466,8 +476,8 @@ impl Endpoint {
         }
     }
 
-    /// Handles an Initial packet: accepts a new connection, answers with a Retry or a close, or drops
-    /// the packet.
+    /// Handles an Initial packet: accepts a new connection, answers with a Retry or a close, or
+    /// drops the packet.
     fn admit(
         &mut self,
         now: Instant,
@@ -559,9 +569,9 @@ impl Endpoint {
                 .map_err(|error| io::Error::other(error.to_string()))?
         };
 
-        // `ids` are the connection ids that route packets to the new connection. A client that gets no
-        // answer repeats its Initial packet with the same `dcid`. So `ids` must contain `dcid` too. After a
-        // Retry, `scid` already equals `dcid`.
+        // `ids` are the connection ids that route packets to the new connection. A client that gets
+        // no answer repeats its Initial packet with the same `dcid`. So `ids` must contain `dcid`
+        // too. After a Retry, `scid` already equals `dcid`.
         let mut ids = vec![scid];
         if odcid.is_none() {
             ids.push(header.dcid.as_ref().to_vec());
@@ -657,8 +667,9 @@ impl Endpoint {
         Some(())
     }
 
-    /// Closes a handshake with INVALID_TOKEN, because the client's Retry token is invalid. A second Retry would not
-    /// help, because a client accepts only one (RFC 9000 §17.2.5.2). So the client must start a new handshake.
+    /// Closes a handshake with INVALID_TOKEN, because the client's Retry token is invalid. A second
+    /// Retry would not help, because a client accepts only one (RFC 9000 §17.2.5.2). So the client
+    /// must start a new handshake.
     fn answer_by_close(
         &mut self,
         now: Instant,
@@ -684,8 +695,9 @@ impl Endpoint {
 
     fn answer_by_reset(&mut self, now: Instant, datagram: &Datagram, dcid: &[u8]) -> Option<()> {
         let length = RESET_BYTES.min(datagram.bytes.len().saturating_sub(1));
-        // A node that is shutting down sends no resets. In a normal shutdown, it closes each connection explicitly. In
-        // a silent shutdown, it imitates a killed process and tells its peers nothing.
+        // A node that is shutting down sends no resets. In a normal shutdown, it closes each
+        // connection explicitly. In a silent shutdown, it imitates a killed process and tells its
+        // peers nothing.
         if datagram.bytes.len() < MIN_RESET_TRIGGER_BYTES || !self.is_accepting {
             return None;
         }
@@ -718,8 +730,8 @@ impl Endpoint {
         }
     }
 
-    /// Closes each connection whose peer has shown a certificate in `denied`, or whose peer is in `nodes`. `nodes` must
-    /// be sorted. The peers can connect again with a new certificate.
+    /// Closes each connection whose peer has shown a certificate in `denied`, or whose peer is in
+    /// `nodes`. `nodes` must be sorted. The peers can connect again with a new certificate.
     pub(crate) fn close_denied(&self, denied: &DenyList, nodes: &[NodeId]) {
         for link in self.links.values() {
             let is_denied = link.certificate.is_some_and(|own| denied.contains(&own));
@@ -732,7 +744,8 @@ impl Endpoint {
 
     /// Removes a connection after `Notice::Gone`, and waits until its worker thread has ended.
     ///
-    /// Until this call, a failed handshake still has a socket, so it counts as a handshake in progress.
+    /// Until this call, a failed handshake still has a socket, so it counts as a handshake in
+    /// progress.
     pub(crate) fn handle_gone(&mut self, id: ConnectionId) {
         if let Some(link) = self.links.remove(&id) {
             for route in &link.ids {
@@ -746,7 +759,8 @@ impl Endpoint {
         }
     }
 
-    /// Hands over the connection threads that nobody has joined yet, so that a shutdown can wait for them.
+    /// Hands over the connection threads that nobody has joined yet, so that a shutdown can wait
+    /// for them.
     pub(crate) fn take_threads(&self) -> Vec<threads::Handle> {
         self.connections()
             .filter_map(|connection| connection.worker.lock().take())

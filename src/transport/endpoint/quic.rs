@@ -29,12 +29,13 @@ impl quiche::BufFactory for Pieces {
     }
 }
 
-/// The maximum number of application datagrams that a connection queues in each direction. If the queue of received
-/// datagrams is full, quiche drops the oldest one. If the queue for sending is full, the application gets an error.
+/// The maximum number of application datagrams that a connection queues in each direction. If the
+/// queue of received datagrams is full, quiche drops the oldest one. If the queue for sending is
+/// full, the application gets an error.
 pub(in crate::transport) const DATAGRAM_QUEUE: usize = 256;
 
-/// The maximum size of a datagram that a peer can send to this node. The value is as large as possible, so that only
-/// the path MTU limits the size.
+/// The maximum size of a datagram that a peer can send to this node. The value is as large as
+/// possible, so that only the path MTU limits the size.
 const MAX_RECEIVED_DATAGRAM_BYTES: usize = crate::sys::udp::MAX_BATCH_BYTES;
 
 /// The first congestion window. A request or a reply of 40 KB needs no second round trip.
@@ -76,12 +77,14 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
     quic.set_initial_max_streams_bidi(config.max_bidi_streams);
     quic.set_initial_max_streams_uni(config.max_uni_streams);
 
-    // Each connection uses only one connection id and one network path. This keeps the routing of datagrams simple. The
-    // limit for active connection ids is still 2, because QUIC allows no lower limit (RFC 9000 §18.2).
+    // Each connection uses only one connection id and one network path. This keeps the routing of
+    // datagrams simple. The limit for active connection ids is still 2, because QUIC allows no
+    // lower limit (RFC 9000 §18.2).
     quic.set_active_connection_id_limit(2);
     quic.set_disable_active_migration(true);
     quic.set_initial_congestion_window_packets(INITIAL_WINDOW_PACKETS);
-    // Once a packet that seemed lost has arrived, BBR waits longer for late ones, however many have overtaken them.
+    // Once a packet that seemed lost has arrived, BBR waits longer for late ones, however many have
+    // overtaken them.
     quic.set_enable_relaxed_loss_threshold(true);
     quic.grease(false);
     quic.enable_dgram(true, DATAGRAM_QUEUE, DATAGRAM_QUEUE);

@@ -22,21 +22,23 @@ use boring::{
 use super::quic::{ENROLLMENT_ALPN, Quic};
 use crate::{transport::Config, trust::Identity};
 
-/// Returns true if the connection's key may encrypt only a limited number of packets (the AEAD confidentiality limit).
-/// This limit exists for AES-GCM. A ChaCha20 key can encrypt more packets than a connection can send (RFC 9001 §6.6).
+/// Returns true if the connection's key may encrypt only a limited number of packets (the AEAD
+/// confidentiality limit). This limit exists for AES-GCM. A ChaCha20 key can encrypt more packets
+/// than a connection can send (RFC 9001 §6.6).
 ///
-/// QUIC also limits the number of received packets that fail authentication (the integrity limit). quiche does not
-/// count them, so this node does not enforce that limit. An attacker would have to send very many: at a million forged
-/// packets per second, an AES-GCM key is safe for 142 years, and a ChaCha20 key for 19 hours.
+/// QUIC also limits the number of received packets that fail authentication (the integrity limit).
+/// quiche does not count them, so this node does not enforce that limit. An attacker would have to
+/// send very many: at a million forged packets per second, an AES-GCM key is safe for 142 years,
+/// and a ChaCha20 key for 19 hours.
 pub(in crate::transport) fn has_key_limit(quic: &mut Quic) -> bool {
     let tls: &mut SslRef = quic.as_mut();
     let cipher = tls.current_cipher();
     cipher.is_none_or(|cipher| !cipher.name().contains("CHACHA20"))
 }
 
-/// Creates settings for an incoming connection that this node will close at once. The callback below pauses TLS at the
-/// ClientHello, so the connection costs no key exchange or signature. `RETRY` is BoringSSL's name for this pause, and
-/// has nothing to do with a QUIC Retry.
+/// Creates settings for an incoming connection that this node will close at once. The callback
+/// below pauses TLS at the ClientHello, so the connection costs no key exchange or signature.
+/// `RETRY` is BoringSSL's name for this pause, and has nothing to do with a QUIC Retry.
 pub(super) fn closing_config() -> Result<quiche::Config, quiche::Error> {
     let tls = SslContextBuilder::new(SslMethod::tls());
     let mut tls = tls.map_err(|_| quiche::Error::TlsFail)?;
@@ -44,7 +46,8 @@ pub(super) fn closing_config() -> Result<quiche::Config, quiche::Error> {
     quiche::Config::with_boring_ssl_ctx_builder(quiche::PROTOCOL_VERSION, tls)
 }
 
-/// Returns true if this node is the server of a connection on which the client asks for a certificate.
+/// Returns true if this node is the server of a connection on which the client asks for a
+/// certificate.
 fn is_enrollment(context: &X509StoreContextRef) -> bool {
     let tls = X509StoreContext::ssl_idx()
         .ok()

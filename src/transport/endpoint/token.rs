@@ -6,12 +6,13 @@
 //! contains a connection id and an expiry time. The token is signed with a key, and valid only for
 //! this address.
 //!
-//! A node sends a stateless reset (RFC 9000 §10.3) if it no longer knows a connection, usually after a restart. The
-//! reset token proves that the reset comes from that node. The node calculates the token from the connection id and a
-//! secret. This secret depends only on the node's private key, so it is the same after a restart.
+//! A node sends a stateless reset (RFC 9000 §10.3) if it no longer knows a connection, usually
+//! after a restart. The reset token proves that the reset comes from that node. The node calculates
+//! the token from the connection id and a secret. This secret depends only on the node's private
+//! key, so it is the same after a restart.
 //!
-//! If the node restarts with a new private key, peers cannot verify its resets of earlier connections. A peer that gets
-//! an unverifiable reset checks whether the node still answers.
+//! If the node restarts with a new private key, peers cannot verify its resets of earlier
+//! connections. A peer that gets an unverifiable reset checks whether the node still answers.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -19,9 +20,10 @@ use ring::{hmac, rand::SystemRandom};
 
 use crate::wire::record::encode_addr;
 
-/// The length in bytes of the connection ids that this node chooses. In practice, nobody can guess an id of eight
-/// bytes. Longer ids would make every packet to this node larger. They might also not fit into the handshake: quiche
-/// has only 128 bytes for the transport parameters, which contain three ids after a Retry.
+/// The length in bytes of the connection ids that this node chooses. In practice, nobody can guess
+/// an id of eight bytes. Longer ids would make every packet to this node larger. They might also
+/// not fit into the handshake: quiche has only 128 bytes for the transport parameters, which
+/// contain three ids after a Retry.
 pub const ID_BYTES: usize = 8;
 
 /// The time for which a Retry token is valid.
@@ -38,9 +40,10 @@ impl RetryTokens {
         key.ok().map(Self)
     }
 
-    /// Returns a token for `addr`. `scid` is the source connection id of this node's Retry packet. `odcid` is the
-    /// original destination connection id, from the client's first Initial packet. `age` is the time since the start of
-    /// the node. The token's expiry time is `age` plus `RETRY_LIFETIME`.
+    /// Returns a token for `addr`. `scid` is the source connection id of this node's Retry packet.
+    /// `odcid` is the original destination connection id, from the client's first Initial packet.
+    /// `age` is the time since the start of the node. The token's expiry time is `age` plus
+    /// `RETRY_LIFETIME`.
     pub fn seal(
         &self,
         addr: SocketAddr,
@@ -55,8 +58,9 @@ impl RetryTokens {
         token
     }
 
-    /// Checks a token that arrived from `addr` in a packet for the connection id `scid`. Returns the original
-    /// destination connection id, which the token contains. Returns `None` if the token is forged or too old.
+    /// Checks a token that arrived from `addr` in a packet for the connection id `scid`. Returns
+    /// the original destination connection id, which the token contains. Returns `None` if the
+    /// token is forged or too old.
     pub fn open(
         &self,
         addr: SocketAddr,
@@ -72,8 +76,8 @@ impl RetryTokens {
     }
 }
 
-/// Returns the bytes that a token's HMAC covers. Both the address and `body` vary in length. The address gets a length
-/// prefix, so that no two inputs give the same bytes.
+/// Returns the bytes that a token's HMAC covers. Both the address and `body` vary in length. The
+/// address gets a length prefix, so that no two inputs give the same bytes.
 fn signed(addr: SocketAddr, scid: &[u8; ID_BYTES], body: &[u8]) -> Vec<u8> {
     let addr = encode_addr(addr);
     [&[addr.len() as u8], &addr[..], scid, body].concat()

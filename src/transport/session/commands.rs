@@ -57,8 +57,8 @@ impl Session {
             Command::StartSync(frames) => {
                 if self.syncs() < MAX_SYNCS {
                     let stream = self.outbox.start_sync(&frames);
-                    // Registers the stream as a sync stream now, because the peer's answer does not say what kind of
-                    // stream it is.
+                    // Registers the stream as a sync stream now, because the peer's answer does not
+                    // say what kind of stream it is.
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
                 } else {
                     self.notices.push_back(Notice::SyncRefused);

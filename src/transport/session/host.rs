@@ -25,11 +25,13 @@ use crate::{
     },
 };
 
-/// The functions with which a connection reaches the rest of its node, for example the applications.
+/// The functions with which a connection reaches the rest of its node, for example the
+/// applications.
 pub(crate) trait Host {
     fn hello(&self) -> Hello;
     fn is_denied(&self, leaf: &[u8]) -> bool;
-    /// Returns false if this node has reached its hard limit of connections, and `peer` would add one.
+    /// Returns false if this node has reached its hard limit of connections, and `peer` would add
+    /// one.
     fn admits(&self, peer: &NodeId) -> bool;
     /// Returns true once the reactor has chosen this connection for what applications send.
     fn has_chosen(&self) -> bool;
@@ -37,13 +39,13 @@ pub(crate) trait Host {
     fn reactor_age(&self) -> Duration;
     /// Returns the time between two health pings. This time is longer if the node has many peers.
     fn ping_interval(&self) -> Duration;
-    /// Returns the version of this node's list of applications, and the names in that list. Returns `None` if the
-    /// version still equals the argument `known`.
+    /// Returns the version of this node's list of applications, and the names in that list. Returns
+    /// `None` if the version still equals the argument `known`.
     fn new_apps(&self, known: Option<u64>) -> Option<(u64, Vec<String>)>;
     /// Stores the names of the peer's applications.
     fn take_apps(&mut self, names: Vec<String>);
-    /// Registers a new stream of messages from the peer. If this node has no such application, counts the peer's data
-    /// as dropped and returns `None`.
+    /// Registers a new stream of messages from the peer. If this node has no such application,
+    /// counts the peer's data as dropped and returns `None`.
     fn open_messages(&mut self, app: &str) -> Option<StreamOrder>;
     fn begin_assembly(&self, app: &str, kind: UnitKind) -> Assembly;
     fn take_message(&mut self, app: &str, payload: Cow<'_, [u8]>) -> Taken;
@@ -69,7 +71,8 @@ pub(crate) trait Host {
     fn take_datagram(&mut self, datagram: Vec<u8>);
     /// Gives an application a stream on which the peer sends plain bytes, or counts it as dropped.
     fn take_stream(&mut self, app: &str, id: u64) -> Result<(), StreamRefusal>;
-    /// Charges an application for a stream that outlives its connection, until the result is dropped.
+    /// Charges an application for a stream that outlives its connection, until the result is
+    /// dropped.
     fn keep_stream(&mut self, app: &str, bytes: usize) -> Option<Permit>;
     fn has_app(&self, app: &str) -> bool;
     fn admission(&self) -> Admission;
@@ -87,7 +90,8 @@ pub(crate) trait Host {
 /// The result of offering a message or a request to an application.
 pub(crate) enum Taken {
     Yes,
-    /// The message is in this inbox. But the node is stopping, so its confirmation must wait for the program.
+    /// The message is in this inbox. But the node is stopping, so its confirmation must wait for
+    /// the program.
     Late(Arc<Inbox>, Ticket),
     /// The application has no room now. The caller must offer these bytes again later.
     Later(Vec<u8>),

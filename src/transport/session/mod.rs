@@ -1,12 +1,14 @@
-//! The state of one connection, as a state machine without a socket or a thread. It never waits for a caller, but it does
-//! take short locks, for example to put a result into the `Slot` on which a caller waits.
+//! The state of one connection, as a state machine without a socket or a thread. It never waits for
+//! a caller, but it does take short locks, for example to put a result into the `Slot` on which a
+//! caller waits.
 //!
-//! The caller passes in received datagrams, commands and the current time. The session returns datagrams to send, and
-//! *notices*, which are reports for the reactor. The session passes received data to applications through the [`Host`].
-//! Only the QUIC library (quiche) reads the clock itself.
+//! The caller passes in received datagrams, commands and the current time. The session returns
+//! datagrams to send, and *notices*, which are reports for the reactor. The session passes received
+//! data to applications through the [`Host`]. Only the QUIC library (quiche) reads the clock
+//! itself.
 //!
-//! The *peer* is the other node of the connection. The *dialler* is the node that has opened the connection,
-//! and the *acceptor* is the other one.
+//! The *peer* is the other node of the connection. The *dialler* is the node that has opened the
+//! connection, and the *acceptor* is the other one.
 //!
 //! A session has five parts. Each is a folder, and keeps its state in one field.
 //!
@@ -148,8 +150,8 @@ impl Session {
         self.on_time(cycle);
     }
 
-    /// Returns whether the connection has a raw stream, on which applications exchange plain bytes. A stream counts
-    /// until it has ended in both directions.
+    /// Returns whether the connection has a raw stream, on which applications exchange plain bytes.
+    /// A stream counts until it has ended in both directions.
     fn has_raws(&self) -> bool {
         self.incoming().any(|(_, it)| it.is_open_raw()) || self.outbox.has_raws()
     }

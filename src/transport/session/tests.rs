@@ -235,7 +235,8 @@ mod of_two {
             act(&mut self.session, &mut cycle);
         }
 
-        /// Moves outgoing data to QUIC. Pretends that an acknowledgement is owed, as after a received datagram.
+        /// Moves outgoing data to QUIC. Pretends that an acknowledgement is owed, as after a
+        /// received datagram.
         fn write(&mut self, now: Instant) {
             self.session.path.acks.note_packets(0);
             self.session.write(now);
@@ -246,7 +247,8 @@ mod of_two {
             self.cycle(now, |session, cycle| session.on_time(cycle));
         }
 
-        /// Returns the next datagrams that this end has to send, in one buffer, and their segment size.
+        /// Returns the next datagrams that this end has to send, in one buffer, and their segment
+        /// size.
         fn next_batch(&mut self, together: bool, now: Instant) -> Option<(Vec<u8>, usize)> {
             let mut buffer = vec![0; 65_536];
             let batch = self.session.fill(&mut buffer, together, now);
@@ -254,7 +256,8 @@ mod of_two {
             (batch.bytes > 0).then_some((buffer, batch.segment))
         }
 
-        /// Gives `other` all datagrams that this end has to send. Returns `false` if there were none.
+        /// Gives `other` all datagrams that this end has to send. Returns `false` if there were
+        /// none.
         fn carry(&mut self, other: &mut Self, now: Instant) -> bool {
             let mut has_said = false;
             self.write(now);
@@ -285,8 +288,8 @@ mod of_two {
         panic!("they never have enough");
     }
 
-    /// Completes the handshake. The ends exchange datagrams, the first end gets `Command::Accept` as if
-    /// from the reactor, and they exchange datagrams again.
+    /// Completes the handshake. The ends exchange datagrams, the first end gets `Command::Accept`
+    /// as if from the reactor, and they exchange datagrams again.
     fn settle(ends: &mut [End; 2], now: Instant) {
         exchange(ends, now);
         ends[0].cycle(now, |session, cycle| {
@@ -401,7 +404,8 @@ mod of_two {
         });
         assert_eq!(waits, [3_200, 1_000, 5_000]);
 
-        // An older version of nodosum sends a `Pong` without a ping interval. This node then uses its own.
+        // An older version of nodosum sends a `Pong` without a ping interval. This node then uses
+        // its own.
         let session = &mut ends[0].session;
         session.life.health.pings.insert(
             0,
@@ -596,8 +600,8 @@ mod of_two {
         });
         settle(&mut ends, now);
         let [first, second] = &mut ends;
-        // The dialler opens a raw stream to an application that does not exist. The acknowledgement of the
-        // stream's first bytes is lost.
+        // The dialler opens a raw stream to an application that does not exist. The acknowledgement
+        // of the stream's first bytes is lost.
         let id = 4;
         let preamble = Preamble {
             kind: StreamKind::Raw,
@@ -645,15 +649,16 @@ mod of_two {
             .open_raw(&"none".into(), &Reservation::default())
             .unwrap();
         first.session.expect(id, StreamKind::Raw, "none", 0);
-        // The second node has no application `none`, so it refuses the stream as soon as it arrives.
+        // The second node has no application `none`, so it refuses the stream as soon as it
+        // arrives.
         first.carry(second, now);
         assert!(second.session.inbound.streams.contains_key(&id));
         first.session.outbox.finish_raw(id);
         first.session.stop_raw(id, None);
         assert!(lose(first, now) > 0);
         second.carry(first, now);
-        // Fires QUIC's retransmission timers. A timeout of 5 s or more is the idle timeout, which means
-        // that nothing is left to retransmit.
+        // Fires QUIC's retransmission timers. A timeout of 5 s or more is the idle timeout, which
+        // means that nothing is left to retransmit.
         let repeats_soon = |timeout: &Duration| *timeout < Duration::from_secs(5);
         while let Some(timeout) = first.session.quic.timeout().filter(repeats_soon) {
             std::thread::sleep(timeout);
@@ -684,15 +689,15 @@ mod of_two {
         first.session.expect(id, StreamKind::Raw, "none", 0);
         first.carry(second, now);
         assert!(second.session.inbound.streams.contains_key(&id));
-        // The acknowledgement is late, so the first node retransmits the bytes. It adds the stream's FIN
-        // to that packet, which then gets lost.
+        // The acknowledgement is late, so the first node retransmits the bytes. It adds the
+        // stream's FIN to that packet, which then gets lost.
         std::thread::sleep(first.session.quic.timeout().unwrap());
         let later = Instant::now();
         first.on_time(later);
         first.session.outbox.finish_raw(id);
         assert!(lose(first, later) > 0);
-        // The loop below fires QUIC's timers until nothing is left to retransmit. Then only the idle
-        // timeout remains, which is at least 5 s away.
+        // The loop below fires QUIC's timers until nothing is left to retransmit. Then only the
+        // idle timeout remains, which is at least 5 s away.
         let repeats_soon = |timeout: &Duration| *timeout < Duration::from_secs(5);
         second.carry(first, later);
         while let Some(timeout) = first.session.quic.timeout().filter(repeats_soon) {
@@ -707,8 +712,8 @@ mod of_two {
         );
     }
 
-    /// Returns the two ends of a connection, and the id of a raw stream that the first end has opened.
-    /// The connection's keys may encrypt only 655 KB (320 packets of 2,048 bytes).
+    /// Returns the two ends of a connection, and the id of a raw stream that the first end has
+    /// opened. The connection's keys may encrypt only 655 KB (320 packets of 2,048 bytes).
     fn with_a_stream(now: Instant) -> ([End; 2], u64) {
         let config = Config {
             max_packets: 320,
@@ -780,7 +785,8 @@ mod of_two {
         let (mut ends, id) = with_a_stream(now);
         let (mut total, mut piece) = (0, [0; 65_536]);
         while !ends[0].session.is_over() {
-            // If the test thread stalls, quiche declares packets lost. It needs its timer to retransmit them.
+            // If the test thread stalls, quiche declares packets lost. It needs its timer to
+            // retransmit them.
             let now = Instant::now();
             for end in &mut ends {
                 end.on_time(now);
@@ -822,8 +828,8 @@ mod of_two {
             !ends.iter().any(|end| end.session.is_over())
         };
         assert!((0..10).all(|_| pass(&mut ends)), "nobody uses the stream");
-        // `ends[1]` finishes writing first, but does not read the last bytes from `ends[0]` yet. The
-        // connection must stay open until it has read them.
+        // `ends[1]` finishes writing first, but does not read the last bytes from `ends[0]` yet.
+        // The connection must stay open until it has read them.
         ends[1].session.outbox.finish_raw(id);
         let bytes = Given::Borrowed(b"the last words");
         ends[0].session.outbox.write_raw(id, bytes).unwrap();
@@ -875,9 +881,9 @@ mod of_two {
         assert!(ends[0].session.outbox.raws.incomplete(false).is_empty());
     }
 
-    /// If two nodes dial each other at once, they get two connections. The second one can come up when
-    /// the first is already in use. Only one of the nodes then gets `Command::Drain` for the second
-    /// connection. The test sends that command to each node in turn.
+    /// If two nodes dial each other at once, they get two connections. The second one can come up
+    /// when the first is already in use. Only one of the nodes then gets `Command::Drain` for the
+    /// second connection. The test sends that command to each node in turn.
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn only_the_lower_id_closes_an_unused_connection_after_a_second() {
@@ -957,8 +963,8 @@ mod of_two {
         for expected in [8, 0] {
             let count = ends[1].session.read_raw(id, &mut [0; 10]);
             assert!(matches!(count, RawRead::Done(Ok(count)) if count == expected));
-            // After the first read, `find_missed_ends` makes the session read the finished stream once more.
-            // `ends[1]` must still be able to write its answer below.
+            // After the first read, `find_missed_ends` makes the session read the finished stream
+            // once more. `ends[1]` must still be able to write its answer below.
             if expected > 0 {
                 ends[1].session.find_missed_ends();
             }
@@ -992,8 +998,8 @@ mod of_two {
         );
         first.carry(second, now);
         assert_eq!(second.node.messages.len(), 1);
-        // Delays the ACK until `first` times out and retransmits. `first` may build only one 300-byte
-        // packet, so it has retransmitted only a part of the message when the ACK arrives.
+        // Delays the ACK until `first` times out and retransmits. `first` may build only one
+        // 300-byte packet, so it has retransmitted only a part of the message when the ACK arrives.
         std::thread::sleep(first.session.quic.timeout().unwrap());
         let later = Instant::now();
         first.on_time(later);
@@ -1052,8 +1058,8 @@ mod of_two {
         ends
     }
 
-    /// Lets two ends exchange small messages, which carry all acknowledgements. `next_datagram` takes what an end has
-    /// to send. Returns true if BBR has then ended its startup.
+    /// Lets two ends exchange small messages, which carry all acknowledgements. `next_datagram`
+    /// takes what an end has to send. Returns true if BBR has then ended its startup.
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn ends_startup_after_small_messages(
         next_datagram: fn(&mut End, Instant) -> Option<Vec<u8>>,
@@ -1124,7 +1130,8 @@ mod of_two {
         }
     }
 
-    /// Sends a message whose first packet is overtaken by all others. Returns how many packets the sender took for lost.
+    /// Sends a message whose first packet is overtaken by all others. Returns how many packets the
+    /// sender took for lost.
     fn losses_by_reordering([sender, receiver]: &mut [End; 2]) -> usize {
         let lost_before = sender.session.quic.stats().lost;
         let unit = Unit::new(&[], &[7; 8_000]);
@@ -1151,7 +1158,8 @@ mod of_two {
         let mut ends = far_apart(Instant::now());
         assert!(losses_by_reordering(&mut ends) > 0);
 
-        // On a busy host, this thread can pause between two packets, and then the first is really overdue.
+        // On a busy host, this thread can pause between two packets, and then the first is really
+        // overdue.
         assert!((0..10).any(|_| losses_by_reordering(&mut ends) == 0));
     }
 
@@ -1403,7 +1411,8 @@ mod of_two {
         let now = Instant::now();
         let mut ends = far_apart(now);
 
-        // The session's clock is far behind quiche's. So only the few packets of the first burst are due.
+        // The session's clock is far behind quiche's. So only the few packets of the first burst
+        // are due.
         let long_ago = now - 10 * SEND_AHEAD;
         let payload = vec![7; 100_000];
         let unit = Unit::new(&[], &payload);
@@ -1440,8 +1449,8 @@ mod of_two {
         id
     }
 
-    /// Sends a few datagrams of the first end, and calls `abort` while QUIC still has unsent data. Of the datagrams that
-    /// follow, loses the one with the number `lost`.
+    /// Sends a few datagrams of the first end, and calls `abort` while QUIC still has unsent data.
+    /// Of the datagrams that follow, loses the one with the number `lost`.
     fn abort_and_lose(ends: &mut [End; 2], lost: usize, now: Instant, abort: impl Fn(&mut Outbox)) {
         let [first, second] = ends;
         first.write(now);
@@ -1482,7 +1491,8 @@ mod of_two {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn an_aborted_stream_ends_with_an_error_whichever_packet_is_lost() {
-        // A writer of version 2 sends nothing that tells a final 0 from the mark of a finished stream.
+        // A writer of version 2 sends nothing that tells a final 0 from the mark of a finished
+        // stream.
         for (version, byte) in [(3, 0), (3, 1), (2, 7)] {
             for lost in 0..5 {
                 let now = Instant::now();
@@ -1990,8 +2000,8 @@ mod of_two {
         to_write: usize,
         to_read: usize,
         finish: Finish,
-        /// True if the application reads until the end of the stream. If false, it drops the stream after
-        /// `to_read` bytes, without seeing the end.
+        /// True if the application reads until the end of the stream. If false, it drops the stream
+        /// after `to_read` bytes, without seeing the end.
         reads_end: bool,
         written_at: Option<Instant>,
         read: usize,
@@ -2068,7 +2078,8 @@ mod of_two {
         delay: Duration,
         lost_percent: usize,
         chance: Chance,
-        /// The datagrams in transit: the arrival time, the index of the receiving end, and the bytes.
+        /// The datagrams in transit: the arrival time, the index of the receiving end, and the
+        /// bytes.
         in_flight: VecDeque<(Instant, usize, Vec<u8>)>,
     }
 

@@ -43,8 +43,8 @@ impl Session {
         }
     }
 
-    /// Looks for the changes of incoming streams that no packet announces. This needs no timer of its own, because it
-    /// runs with each regular health ping.
+    /// Looks for the changes of incoming streams that no packet announces. This needs no timer of
+    /// its own, because it runs with each regular health ping.
     #[cold]
     pub(super) fn recheck_streams(&mut self) {
         self.find_missed_ends();
@@ -78,8 +78,9 @@ impl Session {
         }
     }
 
-    /// Empties the queues that quiche keeps for its user, and that have no limit. Each change of the path MTU adds a
-    /// path event. This node needs none of them, because it uses one path and one connection id.
+    /// Empties the queues that quiche keeps for its user, and that have no limit. Each change of
+    /// the path MTU adds a path event. This node needs none of them, because it uses one path and
+    /// one connection id.
     fn drop_quic_events(&mut self) {
         while self.quic.path_event_next().is_some() {}
         while self.quic.retired_scid_next().is_some() {}
@@ -97,9 +98,9 @@ impl Session {
         if self.config.keep_streams_for.is_some() {
             self.life.health.last_probe = LastProbe::Expected;
         }
-        // The timeout may mean that the path MTU has shrunk (a black hole). This call makes QUIC probe the path MTU
-        // again, and send small datagrams meanwhile. Otherwise, QUIC would retransmit the lost data forever in
-        // datagrams that are too large.
+        // The timeout may mean that the path MTU has shrunk (a black hole). This call makes QUIC
+        // probe the path MTU again, and send small datagrams meanwhile. Otherwise, QUIC would
+        // retransmit the lost data forever in datagrams that are too large.
         self.quic.revalidate_pmtu();
     }
 

@@ -4,11 +4,11 @@
 //! connection needs no buffer. A buffer has 64 KiB, because one send or receive can carry many
 //! datagrams.
 //!
-//! The buffers also hold large pieces of outgoing data until the peer has acknowledged them. Each connection limits how
-//! much unacknowledged data it has.
+//! The buffers also hold large pieces of outgoing data until the peer has acknowledged them. Each
+//! connection limits how much unacknowledged data it has.
 //!
-//! The pool saves time, because fresh memory must come from the system page by page. The pool keeps at most
-//! [`MAX_KEPT`] unused buffers.
+//! The pool saves time, because fresh memory must come from the system page by page. The pool keeps
+//! at most [`MAX_KEPT`] unused buffers.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -20,13 +20,14 @@ use parking_lot::Mutex;
 
 use crate::sys::udp::RECEIVE_BYTES;
 
-/// The maximum number of unused buffers in the pool (4 MiB in all). That is enough for one busy stream with the default
-/// settings, or for one thread per CPU on most machines.
+/// The maximum number of unused buffers in the pool (4 MiB in all). That is enough for one busy
+/// stream with the default settings, or for one thread per CPU on most machines.
 const MAX_KEPT: usize = 64;
 
-/// Each slot has a lock of its own, and a thread passes over a locked one. If the holder of a single lock lost the CPU, the
-/// threads of all connections would either queue up, or each allocate a buffer. Every search begins at the first slot, so
-/// the same few buffers stay in use, and in the CPU's cache.
+/// Each slot has a lock of its own, and a thread passes over a locked one. If the holder of a
+/// single lock lost the CPU, the threads of all connections would either queue up, or each allocate
+/// a buffer. Every search begins at the first slot, so the same few buffers stay in use, and in the
+/// CPU's cache.
 static KEPT: [Mutex<Option<Box<[u8]>>>; MAX_KEPT] = [const { Mutex::new(None) }; MAX_KEPT];
 
 /// A buffer of [`RECEIVE_BYTES`] bytes. When this value is dropped, its memory goes back to this
@@ -40,8 +41,9 @@ pub(in crate::transport) fn take() -> Buffer {
     Buffer(kept.unwrap_or_else(|| vec![0; RECEIVE_BYTES].into_boxed_slice()))
 }
 
-/// Copies `bytes`. The copy uses a pooled buffer (64 KiB) only if `bytes` fill at least 7/8 of it. Otherwise, a 1 KiB
-/// message could occupy 64 KiB, but count as only 1 KiB against the connection's memory limit.
+/// Copies `bytes`. The copy uses a pooled buffer (64 KiB) only if `bytes` fill at least 7/8 of it.
+/// Otherwise, a 1 KiB message could occupy 64 KiB, but count as only 1 KiB against the connection's
+/// memory limit.
 pub(in crate::transport) fn copy_of(bytes: &[u8]) -> Bytes {
     if bytes.len() < RECEIVE_BYTES / 8 * 7 || bytes.len() > RECEIVE_BYTES {
         return Bytes::copy_from_slice(bytes);
@@ -61,9 +63,10 @@ pub(in crate::transport) fn lent(bytes: Bytes) -> Bytes {
     })
 }
 
-/// Wraps the last bytes that this node sends on a stream, so that the caller can tell when they have arrived. The
-/// wrapper holds a clone of `in_flight`. When the peer has acknowledged all bytes of the stream, quiche drops the
-/// wrapper. The caller then sees the reference count of `in_flight` fall.
+/// Wraps the last bytes that this node sends on a stream, so that the caller can tell when they
+/// have arrived. The wrapper holds a clone of `in_flight`. When the peer has acknowledged all bytes
+/// of the stream, quiche drops the wrapper. The caller then sees the reference count of `in_flight`
+/// fall.
 pub(in crate::transport) fn end(bytes: &'static [u8], in_flight: &Arc<()>) -> Bytes {
     Bytes::from_owner(Wrapper {
         bytes: bytes.into(),

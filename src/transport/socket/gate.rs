@@ -1,8 +1,9 @@
 //! Lets a test cut the network between nodes of its own process.
 //!
-//! Every datagram of a node passes its [`Gate`] before it is sent. The gate knows the receiver by its port, and drops
-//! the datagram if the two nodes are on different sides of a partition, if that direction is cut, or if one of them is
-//! paused. So both nodes notice only silence. The reactor of a paused node also waits at its gate.
+//! Every datagram of a node passes its [`Gate`] before it is sent. The gate knows the receiver by
+//! its port, and drops the datagram if the two nodes are on different sides of a partition, if that
+//! direction is cut, or if one of them is paused. So both nodes notice only silence. The reactor of
+//! a paused node also waits at its gate.
 //!
 //! Without the feature `testing`, a gate has no size, and lets everything pass.
 

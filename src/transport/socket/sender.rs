@@ -9,7 +9,8 @@ use std::{
 
 use crate::sys::udp::{self, BoundSocket};
 
-/// If a path shrinks, each datagram of a batch causes an ICMP message, and each of those can fail one send.
+/// If a path shrinks, each datagram of a batch causes an ICMP message, and each of those can fail
+/// one send.
 const MAX_ICMP_ERRORS: usize = udp::MAX_SEGMENTS;
 
 /// The socket that a connection uses.
@@ -17,8 +18,9 @@ const MAX_ICMP_ERRORS: usize = udp::MAX_SEGMENTS;
 pub(in crate::transport) enum Path {
     /// The connection's own socket. This socket is connected to the peer.
     Own(UdpSocket),
-    /// The listener's socket, the peer's address, and the local address to which the peer sends. The reactor reads this
-    /// socket and passes the datagrams to the connection with `Command::Inject`.
+    /// The listener's socket, the peer's address, and the local address to which the peer sends.
+    /// The reactor reads this socket and passes the datagrams to the connection with
+    /// `Command::Inject`.
     Shared(Arc<BoundSocket>, SocketAddr, Option<IpAddr>),
     /// One of the other paths in a test cluster, and the peer's address.
     #[cfg(feature = "testing")]
@@ -37,8 +39,9 @@ impl Path {
         }
     }
 
-    /// Sends again after "too large", because that may be a router's ICMP message about an earlier datagram. The kernel
-    /// reports such a message once, in place of the next send. An error that stays is about these bytes.
+    /// Sends again after "too large", because that may be a router's ICMP message about an earlier
+    /// datagram. The kernel reports such a message once, in place of the next send. An error that
+    /// stays is about these bytes.
     fn send_despite_icmp(&self, bytes: &[u8]) -> io::Result<usize> {
         for _ in 0..MAX_ICMP_ERRORS {
             match self.send(bytes) {
@@ -58,8 +61,9 @@ impl Path {
         }
     }
 
-    /// Sets the GSO segment size, so that the kernel splits each send into datagrams of `segment` bytes. Returns
-    /// `false` if the kernel refuses, or if the connection uses the listener's socket.
+    /// Sets the GSO segment size, so that the kernel splits each send into datagrams of `segment`
+    /// bytes. Returns `false` if the kernel refuses, or if the connection uses the listener's
+    /// socket.
     pub(in crate::transport) fn cut_to(&self, segment: usize) -> bool {
         let socket = self.own();
         socket.is_some_and(|socket| udp::set_gso_segment(socket, segment).is_ok())
@@ -72,7 +76,8 @@ pub(in crate::transport) struct Sender {
     /// the last may be shorter.
     pub(in crate::transport) unsent: Vec<u8>,
     unsent_segment: usize,
-    /// The GSO segment size that is currently set on the socket, in bytes. `None` if GSO is turned off there.
+    /// The GSO segment size that is currently set on the socket, in bytes. `None` if GSO is turned
+    /// off there.
     segment: Option<usize>,
     /// True if one send can contain several datagrams.
     pub(in crate::transport) gso: bool,
@@ -94,8 +99,8 @@ impl Sender {
         !self.unsent.is_empty()
     }
 
-    /// Tries again to send the datagrams that did not fit into the socket's send buffer. Like [`send`](Self::send),
-    /// returns true if the peer's host has reported a closed port.
+    /// Tries again to send the datagrams that did not fit into the socket's send buffer. Like
+    /// [`send`](Self::send), returns true if the peer's host has reported a closed port.
     #[cold]
     pub(in crate::transport) fn retry(&mut self, path: &Path) -> bool {
         let unsent = std::mem::take(&mut self.unsent);
@@ -103,11 +108,11 @@ impl Sender {
     }
 
     /// Sends `batch`, which consists of datagrams of `segment` bytes. Only the last datagram may be
-    /// shorter. If the socket's send buffer is full, keeps the unsent datagrams for later. Returns true
-    /// if the peer's host has reported a closed port.
+    /// shorter. If the socket's send buffer is full, keeps the unsent datagrams for later. Returns
+    /// true if the peer's host has reported a closed port.
     pub(in crate::transport) fn send(&mut self, path: &Path, batch: &[u8], segment: usize) -> bool {
-        // With GSO, the kernel cuts each send into pieces of `self.segment` bytes. `fits` is true if those pieces would
-        // be exactly the datagrams of `batch`.
+        // With GSO, the kernel cuts each send into pieces of `self.segment` bytes. `fits` is true
+        // if those pieces would be exactly the datagrams of `batch`.
         let fits = if batch.len() > segment {
             self.segment == Some(segment)
         } else {
@@ -115,8 +120,8 @@ impl Sender {
         };
 
         if self.gso && !fits {
-            // Sets the socket's GSO segment size to `segment`. If that fails, the loop below sends the
-            // datagrams one by one.
+            // Sets the socket's GSO segment size to `segment`. If that fails, the loop below sends
+            // the datagrams one by one.
             self.gso = path.cut_to(segment);
             self.segment = Some(segment);
         }
@@ -142,20 +147,22 @@ impl Sender {
                     self.unsent_segment = segment;
                     return was_refused;
                 }
-                // An ICMP message about an earlier datagram has caused this error. The kernel has not
-                // sent the current datagram, so this code sends it again.
+                // An ICMP message about an earlier datagram has caused this error. The kernel has
+                // not sent the current datagram, so this code sends it again.
                 Some(io::ErrorKind::ConnectionRefused) => {
                     was_refused = true;
                     let _ = path.send(piece);
                 }
                 _ if is_refused_here && self.avoid_batches(path, length <= segment) => continue,
-                // A single datagram fails too, so the MTU of the interface has shrunk. Batches of smaller ones will work.
+                // A single datagram fails too, so the MTU of the interface has shrunk. Batches of
+                // smaller ones will work.
                 _ if is_refused_here && had_gso && !self.gso => {
                     self.gso = true;
                     return was_refused;
                 }
-                // After any other error, the datagram counts as lost, and QUIC sends the data again. If the datagram
-                // was too large for the network device, QUIC then uses smaller datagrams.
+                // After any other error, the datagram counts as lost, and QUIC sends the data
+                // again. If the datagram was too large for the network device, QUIC then uses
+                // smaller datagrams.
                 _ => {}
             }
 
@@ -164,12 +171,14 @@ impl Sender {
         was_refused
     }
 
-    /// Turns GSO off on the socket after a failed send. Returns `true` if the caller must send again.
+    /// Turns GSO off on the socket after a failed send. Returns `true` if the caller must send
+    /// again.
     ///
-    /// If the send had several datagrams, GSO stays off, because the network device may lack checksum offload.
+    /// If the send had several datagrams, GSO stays off, because the network device may lack
+    /// checksum offload.
     ///
-    /// If it had one datagram (`is_single`), the next batch of several datagrams turns GSO on again.
-    /// Some systems refuse a single datagram while GSO is on.
+    /// If it had one datagram (`is_single`), the next batch of several datagrams turns GSO on
+    /// again. Some systems refuse a single datagram while GSO is on.
     #[cold]
     fn avoid_batches(&mut self, path: &Path, is_single: bool) -> bool {
         if !is_single {

@@ -1,25 +1,30 @@
 //! Decides whether an application's thread sends its data itself, or leaves it to the worker.
 //!
-//! A lone call is fastest if its own thread sends it. But an event loop often sends a *burst*: many messages and replies
-//! in a row, to one peer or to several in turn. So do many threads that share a connection. Each call would then have its
-//! own packet and its own system call. Instead, the calls of a burst wake the worker, which packs all that has gathered
-//! until it runs. Nothing waits for a timer.
+//! A lone call is fastest if its own thread sends it. But an event loop often sends a *burst*: many
+//! messages and replies in a row, to one peer or to several in turn. So do many threads that share
+//! a connection. Each call would then have its own packet and its own system call. Instead, the
+//! calls of a burst wake the worker, which packs all that has gathered until it runs. Nothing waits
+//! for a timer.
 //!
-//! A call is part of a burst if it follows another one closely, and cannot be the reaction to an answer. Time in a system
-//! call does not count as a pause, because one can take longer than a thread needs to prepare many messages.
+//! A call is part of a burst if it follows another one closely, and cannot be the reaction to an
+//! answer. Time in a system call does not count as a pause, because one can take longer than a
+//! thread needs to prepare many messages.
 //!
-//! Nobody knows whether a call is the first of a burst. It is taken for one while bursts are frequent. Each call that
-//! follows another earns a *credit*, and each that does not spends one. So a connection without bursts has none.
+//! Nobody knows whether a call is the first of a burst. It is taken for one while bursts are
+//! frequent. Each call that follows another earns a *credit*, and each that does not spends one. So
+//! a connection without bursts has none.
 
 use std::{
     cell::Cell,
     time::{Duration, Instant},
 };
 
-/// A longer pause between two calls ends a burst. It is about the time that waking the worker takes on a slow host.
+/// A longer pause between two calls ends a burst. It is about the time that waking the worker takes
+/// on a slow host.
 const MAX_PAUSE: Duration = Duration::from_micros(50);
 
-/// After the last burst, at most this many lone calls take the way through the worker, and none after this time.
+/// After the last burst, at most this many lone calls take the way through the worker, and none
+/// after this time.
 const MAX_CREDITS: u32 = 4;
 const EXPECTED_FOR: Duration = Duration::from_millis(20);
 
@@ -87,7 +92,8 @@ impl Calls {
     }
 }
 
-/// Notes that the current thread has made a system call for its last call, and is only now free for the next.
+/// Notes that the current thread has made a system call for its last call, and is only now free for
+/// the next.
 pub(super) fn end_call(now: Instant) {
     if let Some(mut series) = OF_THREAD.get() {
         series.last_at = now;

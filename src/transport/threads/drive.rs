@@ -1,18 +1,22 @@
-//! How threads send and receive on a connection. One round of this work is a *cycle*, and any thread can run one.
+//! How threads send and receive on a connection. One round of this work is a *cycle*, and any
+//! thread can run one.
 //!
-//! **Sending.** A thread puts its data into the outbox, and makes packets of the data. It takes the `Sender` out of the
-//! state, so that it can release the connection's lock during the system call. A second thread that finds no `Sender`
-//! leaves its data in the outbox, and the first thread sends that data after its system call. So the data of many
-//! threads can share a packet, and no thread waits for another thread's system call.
+//! **Sending.** A thread puts its data into the outbox, and makes packets of the data. It takes the
+//! `Sender` out of the state, so that it can release the connection's lock during the system call.
+//! A second thread that finds no `Sender` leaves its data in the outbox, and the first thread sends
+//! that data after its system call. So the data of many threads can share a packet, and no thread
+//! waits for another thread's system call.
 //!
-//! In a [burst](super::burst), the thread only queues its data and wakes the worker. It still sends the data itself if
-//! the worker may be slow to come: while that runs inline handlers or blocks in a receive, or if it serves other
-//! connections too.
+//! In a [burst](super::burst), the thread only queues its data and wakes the worker. It still sends
+//! the data itself if the worker may be slow to come: while that runs inline handlers or blocks in
+//! a receive, or if it serves other connections too.
 //!
-//! **Receiving.** The socket is read by the worker, by a thread that waits for the peer, or by a thread that writes much
-//! data to a stream. The module [`reader`](super::reader) chooses the thread.
+//! **Receiving.** The socket is read by the worker, by a thread that waits for the peer, or by a
+//! thread that writes much data to a stream. The module [`reader`](super::reader) chooses the
+//! thread.
 //!
-//! **Time.** The end of each cycle tells the [`timer`](super::timer) when the connection needs its next cycle.
+//! **Time.** The end of each cycle tells the [`timer`](super::timer) when the connection needs its
+//! next cycle.
 
 use std::{
     io,
@@ -49,8 +53,8 @@ use crate::{
     wire::close::{CloseCode, CloseReason},
 };
 
-/// A cycle makes at most this many receive calls, and reads at most this many bytes. Without the limits, a peer that
-/// never stops sending could keep the thread reading forever.
+/// A cycle makes at most this many receive calls, and reads at most this many bytes. Without the
+/// limits, a peer that never stops sending could keep the thread reading forever.
 const MAX_RECEIVES: usize = 64;
 const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
 
@@ -60,9 +64,9 @@ const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
 /// cycle sends an ACK, so more cycles would slow down bulk transfers.
 const MAX_URGENT_BYTES: usize = 32 * 1_024;
 
-/// A cycle makes at most this many send calls, and leaves the rest to the worker. Without the limit,
-/// data from other threads could keep a caller sending beyond its deadline, or keep the timer
-/// thread from serving other connections.
+/// A cycle makes at most this many send calls, and leaves the rest to the worker. Without the
+/// limit, data from other threads could keep a caller sending beyond its deadline, or keep the
+/// timer thread from serving other connections.
 const MAX_SENDS: usize = 64;
 
 /// To save a system call, a cycle stops after a small read and assumes that the socket is empty.
@@ -71,15 +75,16 @@ const LOOK_FOR_MORE: u32 = 16;
 
 /// A peer counts as quiet if it has sent no message, request or application datagram for this long.
 ///
-/// A thread that sends a request reads the reply from the socket itself. Afterwards, the worker normally takes over the
-/// socket. But if the peer is quiet, the socket can stay unread until the next request ([`Reader::Vacant`]).
+/// A thread that sends a request reads the reply from the socket itself. Afterwards, the worker
+/// normally takes over the socket. But if the peer is quiet, the socket can stay unread until the
+/// next request ([`Reader::Vacant`]).
 const QUIET_AFTER: Duration = Duration::from_millis(100);
 
 /// The maximum time between two checks of a connection by the timer.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The timer tries again after this time if the socket has no room for a datagram, or the reactor's queue has no room
-/// for a notice.
+/// The timer tries again after this time if the socket has no room for a datagram, or the reactor's
+/// queue has no room for a notice.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(3);
 
 /// What a connection needs from its worker after a cycle.
@@ -89,13 +94,14 @@ pub(super) enum AfterCycle {
     Sleeps,
     /// Applications now use the connection, so it must leave the `nd-idle` thread.
     NeedsThread,
-    /// The peer seems to send requests in a loop. A worker that serves only this connection waits for the next one in
-    /// [`Connection::attend`].
+    /// The peer seems to send requests in a loop. A worker that serves only this connection waits
+    /// for the next one in [`Connection::attend`].
     ExpectsRequests,
     Ended,
 }
 
-/// What a thread that reads the socket does about the inline handlers and callbacks that become due.
+/// What a thread that reads the socket does about the inline handlers and callbacks that become
+/// due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Effects {
     Run,
@@ -111,8 +117,8 @@ impl State {
 }
 
 impl Connection {
-    /// Runs `act`, which takes the connection's lock or already holds it. If `act` panics, logs the panic and ends the
-    /// connection, because the connection's state may be wrong.
+    /// Runs `act`, which takes the connection's lock or already holds it. If `act` panics, logs the
+    /// panic and ends the connection, because the connection's state may be wrong.
     pub(super) fn contain<T>(&self, act: impl FnOnce() -> T) -> Option<T> {
         let why = match catch(|| Role::Locked.play(act)) {
             Ok(value) => return Some(value),
@@ -123,8 +129,9 @@ impl Connection {
         let mut state = self.state.lock();
         state.is_broken = true;
 
-        // When it panicked, this thread may have been delivering data, or may have taken the `Sender` out
-        // of `state`. Without these two resets, no other thread could ever deliver or send again.
+        // When it panicked, this thread may have been delivering data, or may have taken the
+        // `Sender` out of `state`. Without these two resets, no other thread could ever deliver or
+        // send again.
         state.dispatch.is_running = false;
         state.sender.get_or_insert_default();
         drop(state);
@@ -141,8 +148,8 @@ impl Connection {
     /// Sends what the caller has just put into the outbox.
     pub(in crate::transport) fn send_queued(&self, mut state: Guard<'_>) {
         self.note_use();
-        // If the caller is an inline handler of this connection, there is nothing to do. Its thread sends the data
-        // later, together with the results of the other handlers.
+        // If the caller is an inline handler of this connection, there is nothing to do. Its thread
+        // sends the data later, together with the results of the other handlers.
         if Role::current() == Role::Inline(Some(self.serial)) {
             return;
         }
@@ -204,8 +211,9 @@ impl Connection {
         self.contain(move || self.finish_cycle(&mut state, &mut buffers::take().0, now));
     }
 
-    /// Calls `act` with the session, and then sends what `act` has added. Returns `None` if the connection has ended,
-    /// if the cycle panics, or if this thread already holds the lock of a connection ([`State::enter`]).
+    /// Calls `act` with the session, and then sends what `act` has added. Returns `None` if the
+    /// connection has ended, if the cycle panics, or if this thread already holds the lock of a
+    /// connection ([`State::enter`]).
     pub(in crate::transport) fn with_session<T>(
         &self,
         act: impl FnOnce(&mut Session, &mut Cycle<'_>) -> T,
@@ -220,8 +228,8 @@ impl Connection {
         })
     }
 
-    /// Calls `act` with the session, and then sends what `act` has added. If this thread already holds the lock of any
-    /// connection, the worker calls `act` later instead.
+    /// Calls `act` with the session, and then sends what `act` has added. If this thread already
+    /// holds the lock of any connection, the worker calls `act` later instead.
     pub(in crate::transport) fn change(
         &self,
         act: impl FnOnce(&mut Session, Instant) + Send + 'static,
@@ -234,8 +242,9 @@ impl Connection {
         }
     }
 
-    /// Calls `act` with the session. If the session's phase has changed, publishes new statistics. Then wakes the
-    /// threads that wait for the outbox. `buffer` is scratch space, into which the session reads stream data.
+    /// Calls `act` with the session. If the session's phase has changed, publishes new statistics.
+    /// Then wakes the threads that wait for the outbox. `buffer` is scratch space, into which the
+    /// session reads stream data.
     pub(super) fn begin_cycle<T>(
         &self,
         state: &mut State,
@@ -266,7 +275,8 @@ impl Connection {
         value
     }
 
-    /// Sends the waiting data, and plans the next cycle. If another thread is sending, leaves both to that thread.
+    /// Sends the waiting data, and plans the next cycle. If another thread is sending, leaves both
+    /// to that thread.
     pub(in crate::transport) fn finish_cycle(
         &self,
         state: &mut Guard<'_>,
@@ -290,8 +300,9 @@ impl Connection {
             self.wake_waiters(&mut state.session);
             while !state.is_over() && sends_left > 0 && state.session.must_send() {
                 self.send_packets(state, &mut sender, &mut sends_left, buffer, now);
-                // If the peer's certificate was refused, the connection closes only now, after the send. The peer needs
-                // the last packets of the handshake to decrypt the packet that says why the connection closes.
+                // If the peer's certificate was refused, the connection closes only now, after the
+                // send. The peer needs the last packets of the handshake to decrypt the packet that
+                // says why the connection closes.
                 state.session.refuse_certificate();
             }
 
@@ -312,7 +323,8 @@ impl Connection {
         }
     }
 
-    /// Sends the packets that QUIC makes, until it has no more, the socket is full or `sends_left` is 0.
+    /// Sends the packets that QUIC makes, until it has no more, the socket is full or `sends_left`
+    /// is 0.
     fn send_packets(
         &self,
         state: &mut Guard<'_>,
@@ -322,8 +334,9 @@ impl Connection {
         mut now: Instant,
     ) {
         if state.session.is_closing() && state.close_datagram.is_empty() {
-            // The connection is closing, so the unsent datagrams are dropped. Otherwise, they could fill the
-            // socket's send buffer again, and the loop below would never send CONNECTION_CLOSE.
+            // The connection is closing, so the unsent datagrams are dropped. Otherwise, they could
+            // fill the socket's send buffer again, and the loop below would never send
+            // CONNECTION_CLOSE.
             sender.unsent = Vec::new();
         }
 
@@ -342,8 +355,9 @@ impl Connection {
                 was_refused = true;
             }
 
-            // Sends do not count against `sends_left` while the connection closes. Otherwise, this loop could
-            // stop before CONNECTION_CLOSE, and the worker could end the connection without sending that frame.
+            // Sends do not count against `sends_left` while the connection closes. Otherwise, this
+            // loop could stop before CONNECTION_CLOSE, and the worker could end the connection
+            // without sending that frame.
             if !state.session.is_closing() {
                 *sends_left -= 1;
             }
@@ -361,22 +375,23 @@ impl Connection {
         }
     }
 
-    /// Sends pending notices to the reactor, makes sure that some thread reads the socket, and tells
-    /// the timer when the connection needs its next cycle.
+    /// Sends pending notices to the reactor, makes sure that some thread reads the socket, and
+    /// tells the timer when the connection needs its next cycle.
     fn plan_next_cycle(&self, state: &mut State, now: Instant) {
         let has_unsent_notices = self.send_notices(&mut state.session);
         let is_awaited = !state.session.outbox.requests.is_empty();
         state.reading.look(now, is_awaited);
 
-        // The timer retries soon if packets or notices to the reactor are still unsent, or if `watch` has failed. The
-        // retry cannot rely on the worker, which may be busy or may not be watching the socket.
+        // The timer retries soon if packets or notices to the reactor are still unsent, or if
+        // `watch` has failed. The retry cannot rely on the worker, which may be busy or may not be
+        // watching the socket.
         let must_retry =
             !self.watch(state) || has_unsent_notices || state.is_socket_full() || state.has_more;
         let retry = must_retry.then(|| now + RETRY_AFTER);
         let session = &state.session;
 
-        // Wakes the worker to end the connection or to run application code. The current thread may be the timer, which
-        // must not do such work.
+        // Wakes the worker to end the connection or to run application code. The current thread may
+        // be the timer, which must not do such work.
         if session.is_over() || state.dispatch.has_work() {
             self.waker.wake();
         }
@@ -395,8 +410,9 @@ impl Connection {
 
         let latest = urgent.unwrap_or(now + IDLE_CHECK_INTERVAL);
         let due = match state.reading.by {
-            // The timer must soon check who reads the socket, so `latest` is less than a millisecond away. The cycle at
-            // that time also checks the session's deadlines, so the timer can ignore them.
+            // The timer must soon check who reads the socket, so `latest` is less than a
+            // millisecond away. The cycle at that time also checks the session's deadlines, so the
+            // timer can ignore them.
             Reader::Vacant(_) | Reader::Caller { in_loop: true }
                 if precision != Precision::Paced =>
             {
@@ -407,10 +423,12 @@ impl Connection {
         self.context.timer.set(self, due.max(now), precision);
     }
 
-    /// Sets the socket events that wake the worker. The worker waits for such events only while it is
-    /// the thread that reads the socket (`Reader::Worker`). Returns `false` if the kernel refuses.
+    /// Sets the socket events that wake the worker. The worker waits for such events only while it
+    /// is the thread that reads the socket (`Reader::Worker`). Returns `false` if the kernel
+    /// refuses.
     pub(in crate::transport) fn watch(&self, state: &mut State) -> bool {
-        // During a pause of pacing, room in the socket would wake the worker again and again in vain.
+        // During a pause of pacing, room in the socket would wake the worker again and again in
+        // vain.
         let needs_room = state.is_socket_full() && state.session.path.pace.paused_until.is_none();
         let interest = match state.reading.by {
             Reader::Worker if needs_room => Interest::IN | Interest::OUT,
@@ -421,8 +439,8 @@ impl Connection {
         socket.is_none_or(|socket| state.poller.watch(socket.as_fd(), interest))
     }
 
-    /// Moves the connection's notices to the queue of the reactor. Returns `true` if the queue has no room for some of
-    /// them.
+    /// Moves the connection's notices to the queue of the reactor. Returns `true` if the queue has
+    /// no room for some of them.
     fn send_notices(&self, session: &mut Session) -> bool {
         let was_crowded = session.notices.len() > MAX_KEPT_NOTICES;
         let mut is_urgent = false;
@@ -443,8 +461,8 @@ impl Connection {
         }
 
         if was_crowded && session.notices.len() <= MAX_KEPT_NOTICES {
-            // The session had paused reading the control stream and the sync streams, because too many
-            // notices were waiting. The worker can now read them again.
+            // The session had paused reading the control stream and the sync streams, because too
+            // many notices were waiting. The worker can now read them again.
             self.waker.wake();
         }
         !session.notices.is_empty()
@@ -452,12 +470,12 @@ impl Connection {
 
     // ---- receiving
 
-    /// Sends the queued data. Then waits until `slot` is filled or `deadline` is reached. If no other
-    /// thread is waiting, this thread reads the socket meanwhile.
+    /// Sends the queued data. Then waits until `slot` is filled or `deadline` is reached. If no
+    /// other thread is waiting, this thread reads the socket meanwhile.
     ///
-    /// If this thread reads the socket and finds `slot` filled, it calls `then` before its next send.
-    /// Data that `then` queues can thus share a datagram with the ACK. The caller must also handle the
-    /// case that `then` did not run.
+    /// If this thread reads the socket and finds `slot` filled, it calls `then` before its next
+    /// send. Data that `then` queues can thus share a datagram with the ACK. The caller must also
+    /// handle the case that `then` did not run.
     pub(in crate::transport) fn send_and_wait<T>(
         &self,
         state: Guard<'_>,
@@ -478,8 +496,9 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
-    /// Does the same as [`send_and_wait`](Self::send_and_wait) for a request while other threads wait for the peer too.
-    /// Their replies often come together, so that their next requests make a burst.
+    /// Does the same as [`send_and_wait`](Self::send_and_wait) for a request while other threads
+    /// wait for the peer too. Their replies often come together, so that their next requests make a
+    /// burst.
     pub(in crate::transport) fn send_among_others<T>(
         &self,
         state: Guard<'_>,
@@ -492,8 +511,9 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
-    /// Does the same as [`send_and_wait`](Self::send_and_wait), but waits until `look` finds something in the session, as
-    /// in [`await_session`](Self::await_session). It runs no handlers, because the caller may hold a lock that they take.
+    /// Does the same as [`send_and_wait`](Self::send_and_wait), but waits until `look` finds
+    /// something in the session, as in [`await_session`](Self::await_session). It runs no handlers,
+    /// because the caller may hold a lock that they take.
     pub(in crate::transport) fn send_and_await_session<T>(
         &self,
         state: Guard<'_>,
@@ -521,12 +541,14 @@ impl Connection {
         found
     }
 
-    /// Keeps the worker blocked in a receive call while the peer sends one request after another. This
-    /// saves one system call per request, because the worker does not wait for a socket event first.
+    /// Keeps the worker blocked in a receive call while the peer sends one request after another.
+    /// This saves one system call per request, because the worker does not wait for a socket event
+    /// first.
     ///
-    /// No thread can wake the worker from a receive call, so other work may wait for up to [`RECEIVE_TIMEOUT`]. Each
-    /// receive is followed by a cycle, which does that work. For a command or a paused stream, this function returns.
-    /// It also returns if a handler thread wants to read the requests itself, or if applications send bursts.
+    /// No thread can wake the worker from a receive call, so other work may wait for up to
+    /// [`RECEIVE_TIMEOUT`]. Each receive is followed by a cycle, which does that work. For a
+    /// command or a paused stream, this function returns. It also returns if a handler thread wants
+    /// to read the requests itself, or if applications send bursts.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
         let never = deadline_after(clock(), Duration::MAX);
@@ -544,8 +566,9 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
-    /// Sends the replies of a handler thread. If the peer sends one request after another, this thread then reads the
-    /// socket until `has_work` returns true. This saves the switch from the worker to the handler thread.
+    /// Sends the replies of a handler thread. If the peer sends one request after another, this
+    /// thread then reads the socket until `has_work` returns true. This saves the switch from the
+    /// worker to the handler thread.
     pub(in crate::transport) fn attend_as_handler(&self, has_work: &dyn Fn() -> bool) {
         let mut state = self.state.lock();
         let now = clock();
@@ -563,8 +586,8 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
-    /// Sends the queued data. Then reads the socket until `is_done` returns `true`. If a receive times
-    /// out or `may_block` returns `false`, stops early and lets the worker read instead.
+    /// Sends the queued data. Then reads the socket until `is_done` returns `true`. If a receive
+    /// times out or `may_block` returns `false`, stops early and lets the worker read instead.
     ///
     /// `is_alone` is true if no other thread waits for the peer. If it is false, this function only
     /// sends: with several waiting threads, it is faster to let the worker read.
@@ -585,8 +608,9 @@ impl Connection {
             if reads {
                 let is_quiet = !state.dispatch.is_asked(QUIET_AFTER, now);
                 state.reading.take(now, is_quiet);
-                // This thread now reads the socket, so `watch` stops the worker from polling it. Do this before
-                // `finish_cycle` sends anything. Otherwise, the peer's answer would also wake the worker.
+                // This thread now reads the socket, so `watch` stops the worker from polling it. Do
+                // this before `finish_cycle` sends anything. Otherwise, the peer's answer would
+                // also wake the worker.
                 self.watch(&mut state);
             }
 
@@ -598,8 +622,8 @@ impl Connection {
         });
     }
 
-    /// Moves data from the outbox to QUIC if a thread waits for room in the outbox. Without this call, that thread
-    /// could sleep until the peer sends something.
+    /// Moves data from the outbox to QUIC if a thread waits for room in the outbox. Without this
+    /// call, that thread could sleep until the peer sends something.
     fn make_room(&self, session: &mut Session, now: Instant) {
         if session.outbox.blocked_writers > 0 {
             session.write(now);
@@ -607,16 +631,17 @@ impl Connection {
         }
     }
 
-    /// Returns whether a thread may block in a receive until data arrives. Such a receive can last for
-    /// [`RECEIVE_TIMEOUT`], so at least that much time must be left before `deadline`.
+    /// Returns whether a thread may block in a receive until data arrives. Such a receive can last
+    /// for [`RECEIVE_TIMEOUT`], so at least that much time must be left before `deadline`.
     fn may_block(&self, state: &State, now: Instant, deadline: Instant) -> bool {
         let is_possible = self.path.own().is_some() && !state.is_socket_full();
         let is_over = state.is_over() || state.session.is_over();
         is_possible && !is_over && now + RECEIVE_TIMEOUT <= deadline
     }
 
-    /// Blocks in one receive on the socket, and handles the data. Returns `true` if the calling thread
-    /// must keep reading. If the receive times out, this thread hands the reading back to the worker.
+    /// Blocks in one receive on the socket, and handles the data. Returns `true` if the calling
+    /// thread must keep reading. If the receive times out, this thread hands the reading back to
+    /// the worker.
     fn read_once(
         &self,
         socket: &UdpSocket,
@@ -660,8 +685,8 @@ impl Connection {
         }
     }
 
-    /// Reads the socket until it is probably empty or a limit is reached. If the caller has already read once, `first`
-    /// is the result of that read. Returns `true` if data has arrived.
+    /// Reads the socket until it is probably empty or a limit is reached. If the caller has already
+    /// read once, `first` is the result of that read. Returns `true` if data has arrived.
     fn receive(
         &self,
         state: &mut State,
@@ -689,8 +714,8 @@ impl Connection {
                     state
                         .session
                         .receive(datagrams, it.segment, it.from, &mut host, now);
-                    // If only a few bytes have arrived, the socket is probably empty now. Checking this with another
-                    // system call would take as much time as handling the data.
+                    // If only a few bytes have arrived, the socket is probably empty now. Checking
+                    // this with another system call would take as much time as handling the data.
                     let is_empty = bytes <= LITTLE_BYTES && !must_verify;
                     let is_enough = bytes >= MAX_URGENT_BYTES && !state.is_quiet(now);
                     if is_empty || is_enough || bytes >= MAX_RECEIVED_BYTES {
@@ -711,8 +736,8 @@ impl Connection {
             }
         }
 
-        // Most cycles assume that a small read has emptied the socket. A cycle with `must_verify` reads again
-        // to check. If it found more data, the next cycle checks too.
+        // Most cycles assume that a small read has emptied the socket. A cycle with `must_verify`
+        // reads again to check. If it found more data, the next cycle checks too.
         state.reading.trusted_cycles = if !must_verify {
             state.reading.trusted_cycles - 1
         } else if count > 1 {
@@ -723,8 +748,8 @@ impl Connection {
         count > 0
     }
 
-    /// Begins a cycle: the session carries out `commands`, and then handles the received data and the deadlines that
-    /// have passed.
+    /// Begins a cycle: the session carries out `commands`, and then handles the received data and
+    /// the deadlines that have passed.
     fn react(&self, state: &mut State, buffer: &mut [u8], now: Instant, commands: Vec<Command>) {
         if state.is_over() {
             return;
@@ -740,23 +765,24 @@ impl Connection {
 
     // ---- the worker
 
-    /// Runs one cycle on the worker thread. `woken` says what woke the thread. `on_idle_thread` is true on an
-    /// `nd-idle` thread, which must not run application code.
+    /// Runs one cycle on the worker thread. `woken` says what woke the thread. `on_idle_thread` is
+    /// true on an `nd-idle` thread, which must not run application code.
     pub(super) fn serve(&self, woken: Woken, on_idle_thread: bool) -> AfterCycle {
         let next = self
             .contain(|| self.work(woken, on_idle_thread))
             .unwrap_or(AfterCycle::Ended);
         if next == AfterCycle::Ended {
-            // Usually `work` has already ended the connection. But after a panic or the command `Abandon`, the
-            // connection is still open.
+            // Usually `work` has already ended the connection. But after a panic or the command
+            // `Abandon`, the connection is still open.
             self.end(CloseReason::Local(CloseCode::Internal));
         }
         next
     }
 
     fn work(&self, woken: Woken, on_idle_thread: bool) -> AfterCycle {
-        // Without an idle CPU, the kernel lets the worker preempt the threads that make a burst, and it would find only
-        // one call each time. So it lets them finish. With an idle CPU, this returns at once.
+        // Without an idle CPU, the kernel lets the worker preempt the threads that make a burst,
+        // and it would find only one call each time. So it lets them finish. With an idle CPU, this
+        // returns at once.
         if woken.by_waker && self.burst_calls.load(Relaxed) > 0 {
             try_yield(|| self.burst_calls.load(Relaxed));
             self.burst_calls.store(0, Relaxed);
@@ -790,16 +816,17 @@ impl Connection {
         }
 
         self.finish_cycle(&mut state, buffer, now);
-        // `on_idle_thread` is true if a shared `nd-idle` thread runs this cycle. That thread must not run
-        // application code, so a connection that an application has used needs its own thread. Even a
-        // closed connection needs one, because `end` runs the callbacks of unanswered requests.
+        // `on_idle_thread` is true if a shared `nd-idle` thread runs this cycle. That thread must
+        // not run application code, so a connection that an application has used needs its own
+        // thread. Even a closed connection needs one, because `end` runs the callbacks of
+        // unanswered requests.
         let needs_thread = on_idle_thread && (state.dispatch.is_used() || state.session.is_used());
         if needs_thread {
             return AfterCycle::NeedsThread;
         }
 
-        // The connection must not end while another thread is sending (`state.sender` is `None`). That
-        // thread sends the closing datagram, and then wakes this worker for another cycle.
+        // The connection must not end while another thread is sending (`state.sender` is `None`).
+        // That thread sends the closing datagram, and then wakes this worker for another cycle.
         if state.session.is_over() && state.sender.is_some() {
             let reason = state.session.close_reason(&self.context.node);
             drop(state);
@@ -807,18 +834,21 @@ impl Connection {
             return AfterCycle::Ended;
         }
 
-        // A burst is left to the worker, and nobody can wake a worker that blocks in a receive call.
+        // A burst is left to the worker, and nobody can wake a worker that blocks in a receive
+        // call.
         if was_asked && state.dispatch.asked_at == Some(now) && !state.calls.expects_bursts(now) {
             return AfterCycle::ExpectsRequests;
         }
         AfterCycle::Sleeps
     }
 
-    /// Moves the connection's socket and waker to the epoll set `set`, which reports them under the number `key`.
+    /// Moves the connection's socket and waker to the epoll set `set`, which reports them under the
+    /// number `key`.
     pub(super) fn move_to(&self, set: PollSet, key: u64) -> io::Result<()> {
         let mut state = self.state.lock();
         let socket = self.path.own().map(AsFd::as_fd);
-        // Leaves the old set first, because it may be the same as `set`, and epoll refuses to add a descriptor twice.
+        // Leaves the old set first, because it may be the same as `set`, and epoll refuses to add a
+        // descriptor twice.
         state.poller.leave(&self.waker, socket);
         state.poller = Poller::new(set, key, &self.waker)?;
         self.watch(&mut state);
@@ -827,13 +857,13 @@ impl Connection {
 
     // ---- the timer
 
-    /// Runs one cycle of the connection on the timer thread. Returns `false` if the connection has ended
-    /// and no longer needs the timer.
+    /// Runs one cycle of the connection on the timer thread. Returns `false` if the connection has
+    /// ended and no longer needs the timer.
     #[cold]
     pub(in crate::transport) fn look(&self, now: Instant) -> bool {
-        // If another thread holds the lock or is sending (`sender` is `None`), the timer thread does not
-        // wait, but tries again after `RETRY_AFTER`. This is only a fallback: the other thread normally
-        // sets the timer itself when it is done.
+        // If another thread holds the lock or is sending (`sender` is `None`), the timer thread
+        // does not wait, but tries again after `RETRY_AFTER`. This is only a fallback: the other
+        // thread normally sets the timer itself when it is done.
         let state = self.state.try_lock().filter(|state| state.sender.is_some());
         let Some(mut state) = state else {
             self.context

@@ -21,8 +21,9 @@ use super::sync::AtomicU64;
 /// A time in microseconds after the start of the timer.
 pub(super) type Time = u64;
 
-/// The value of `Due::look_at` while the timer is checking the connection. With this value, [`Due::set`] never asks to
-/// wake the timer. That is safe, because the timer reads `Due::at` again after the check.
+/// The value of `Due::look_at` while the timer is checking the connection. With this value,
+/// [`Due::set`] never asks to wake the timer. That is safe, because the timer reads `Due::at` again
+/// after the check.
 const LOOKING: Time = 0;
 
 #[derive(Debug)]
@@ -66,14 +67,14 @@ impl Due {
         self.look_at.store(LOOKING, SeqCst);
     }
 
-    /// Plans the timer's next check for the moment when the connection needs work, and returns that moment. The caller
-    /// must hold the timer's lock.
+    /// Plans the timer's next check for the moment when the connection needs work, and returns that
+    /// moment. The caller must hold the timer's lock.
     pub(super) fn plan(&self) -> Time {
         loop {
             let at = self.at.load(SeqCst);
             self.look_at.store(at, SeqCst);
-            // Plans again if another thread has just set an earlier time. That thread might have read the old
-            // `look_at`, and concluded that it need not wake the timer.
+            // Plans again if another thread has just set an earlier time. That thread might have
+            // read the old `look_at`, and concluded that it need not wake the timer.
             if self.at.load(SeqCst) >= at {
                 return at;
             }

@@ -1,9 +1,10 @@
 //! The end of a connection, in three steps:
 //!
-//! 1. The worker reports the end to the waiting callers, and then to the reactor ([`Notice::Down`]).
+//! 1. The worker reports the end to the waiting callers, and then to the reactor
+//!    ([`Notice::Down`]).
 //! 2. If this node has sent CONNECTION_CLOSE, the timer thread sends it again, in case it was lost.
-//! 3. The timer thread drops its reference to the connection, and the reactor forgets the connection
-//!    ([`Notice::Gone`]).
+//! 3. The timer thread drops its reference to the connection, and the reactor forgets the
+//!    connection ([`Notice::Gone`]).
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -25,12 +26,13 @@ use crate::{
 /// How long the timer thread waits for room in the reactor's queue when it sends `Notice::Gone`.
 const GONE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The datagram with CONNECTION_CLOSE can be lost. This node would not notice, because QUIC does not acknowledge that
-/// frame. So this node sends the datagram again after each of these pauses.
+/// The datagram with CONNECTION_CLOSE can be lost. This node would not notice, because QUIC does
+/// not acknowledge that frame. So this node sends the datagram again after each of these pauses.
 const CLOSE_REPEATS: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(60)];
 
 impl Connection {
-    /// Ends the connection, and tells the waiting callers and the reactor. Does nothing if it has already ended.
+    /// Ends the connection, and tells the waiting callers and the reactor. Does nothing if it has
+    /// already ended.
     #[cold]
     pub(in crate::transport) fn end(&self, reason: CloseReason) {
         self.contain(|| {
@@ -57,7 +59,8 @@ impl Connection {
 
             drop(self.run_effects(state, &mut [], now));
             for notice in notices {
-                // Waiting on a full queue is safe: this thread holds no lock, and the reactor keeps reading the queue.
+                // Waiting on a full queue is safe: this thread holds no lock, and the reactor keeps
+                // reading the queue.
                 let _ = self.context.notices.send(Box::new((self.id, notice)));
             }
 
@@ -100,15 +103,15 @@ impl Connection {
         }
     }
 
-    /// Resends the CONNECTION_CLOSE datagram (`state.close_datagram`), in case it was lost. The first call
-    /// only sets the timer, because the datagram has just been sent. Returns `true` if the timer must
-    /// call this function again.
+    /// Resends the CONNECTION_CLOSE datagram (`state.close_datagram`), in case it was lost. The
+    /// first call only sets the timer, because the datagram has just been sent. Returns `true` if
+    /// the timer must call this function again.
     #[cold]
     pub(super) fn repeat_close(&self, state: &mut State, now: Instant) -> bool {
         let looks = match state.looks_after_end {
             Some(looks) if !self.context.notices.is_full() => looks,
-            // Tries again later. Either another thread is still ending the connection, or the reactor's queue has no
-            // room for this connection's final `Notice::Gone`.
+            // Tries again later. Either another thread is still ending the connection, or the
+            // reactor's queue has no room for this connection's final `Notice::Gone`.
             _ => {
                 self.context
                     .timer

@@ -13,11 +13,11 @@
 //! not, the timer gives the socket to the worker after [`VACANT`]. If this node still waits for the
 //! reply to another request, the worker gets the socket immediately.
 //!
-//! A thread that writes much data to a stream in a loop does the same. It reads the socket at each write, and leaves it
-//! vacant between writes.
+//! A thread that writes much data to a stream in a loop does the same. It reads the socket at each
+//! write, and leaves it vacant between writes.
 //!
-//! A handler thread that answers one request after another also reads the socket, until it has its next request. It
-//! never leaves the socket vacant, because its handler may block.
+//! A handler thread that answers one request after another also reads the socket, until it has its
+//! next request. It never leaves the socket vacant, because its handler may block.
 
 use std::time::{Duration, Instant};
 
@@ -39,13 +39,15 @@ const BULK_WRITES: u32 = 16;
 pub(super) enum Reader {
     #[default]
     Worker,
-    /// A thread that blocks on the socket until data arrives, normally a reply. `in_loop` is true if the thread seems
-    /// to send requests in a loop: it started to wait soon after the previous reply, and the peer was quiet.
+    /// A thread that blocks on the socket until data arrives, normally a reply. `in_loop` is true
+    /// if the thread seems to send requests in a loop: it started to wait soon after the previous
+    /// reply, and the peer was quiet.
     ///
-    /// The worker also has this state while it blocks in a receive call for the peer's next request.
+    /// The worker also has this state while it blocks in a receive call for the peer's next
+    /// request.
     Caller { in_loop: bool },
-    /// No thread reads the socket for now, because an application's thread will probably read it again
-    /// soon. The value is the time of the last read.
+    /// No thread reads the socket for now, because an application's thread will probably read it
+    /// again soon. The value is the time of the last read.
     Vacant(Instant),
 }
 
@@ -55,19 +57,21 @@ pub(super) enum Reader {
 pub(crate) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
-    /// Counts large stream writes in a row. A pause between two writes only halves the count, because
-    /// the pause may be a brief stall of the host and not the end of the transfer.
+    /// Counts large stream writes in a row. A pause between two writes only halves the count,
+    /// because the pause may be a brief stall of the host and not the end of the transfer.
     writes: u32,
     /// The number of remaining cycles that stop reading the socket after a small read, because the
-    /// socket is then probably empty. This saves a system call. At 0, the next cycle does read again.
+    /// socket is then probably empty. This saves a system call. At 0, the next cycle does read
+    /// again.
     pub(super) trusted_cycles: u32,
     /// When a handler thread last offered to read the socket.
     pub(super) offered_at: Option<Instant>,
 }
 
 impl Reading {
-    /// Notes that the calling thread now reads the socket, normally to wait for a reply. No other thread may be waiting
-    /// on the socket. `is_quiet` is true if the peer has sent no message or request lately.
+    /// Notes that the calling thread now reads the socket, normally to wait for a reply. No other
+    /// thread may be waiting on the socket. `is_quiet` is true if the peer has sent no message or
+    /// request lately.
     pub(crate) fn take(&mut self, now: Instant, is_quiet: bool) {
         let in_loop = is_quiet && self.is_in_loop(now);
         self.by = Reader::Caller { in_loop };
@@ -83,8 +87,8 @@ impl Reading {
         };
     }
 
-    /// Records a large write to a stream. Returns `true` if the socket is now *vacant*: no thread waits
-    /// on it. The caller must then read the received datagrams itself.
+    /// Records a large write to a stream. Returns `true` if the socket is now *vacant*: no thread
+    /// waits on it. The caller must then read the received datagrams itself.
     pub(super) fn touch(&mut self, now: Instant) -> bool {
         if !self.is_in_loop(now) {
             self.writes /= 2;
@@ -127,7 +131,8 @@ impl Reading {
     /// Returns when the timer must check whether the socket has been without a reader for too long.
     ///
     /// A caller that sends requests in a loop stops reading when its reply arrives. The check is
-    /// scheduled while that caller is still reading, so that it does not have to wake the timer later.
+    /// scheduled while that caller is still reading, so that it does not have to wake the timer
+    /// later.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),

@@ -1,14 +1,15 @@
-//! Tells whether a call into the library may block the current thread. That depends on the thread's *role*: what the
-//! thread is doing for the library at the moment.
+//! Tells whether a call into the library may block the current thread. That depends on the thread's
+//! *role*: what the thread is doing for the library at the moment.
 
 use std::cell::Cell;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::transport) enum Role {
-    /// The thread may block. It belongs to the application, or it runs a handler that is not inline.
+    /// The thread may block. It belongs to the application, or it runs a handler that is not
+    /// inline.
     Free,
-    /// The thread runs an inline handler, or other code that must not wait. If a connection has called
-    /// the handler, the value is the serial number of that `Connection`.
+    /// The thread runs an inline handler, or other code that must not wait. If a connection has
+    /// called the handler, the value is the serial number of that `Connection`.
     Inline(Option<u64>),
     /// The thread holds the lock of a connection. Only two kinds of application code can run now: a
     /// logger that quiche calls, and the `Drop` of a buffer that the application gave to a stream.
@@ -39,20 +40,21 @@ impl Drop for Earlier {
     }
 }
 
-/// Returns true if this thread runs an inline handler or holds the lock of a connection. Such a thread must not wait
-/// for a peer, because it may be the thread that has to read the peer's answer.
+/// Returns true if this thread runs an inline handler or holds the lock of a connection. Such a
+/// thread must not wait for a peer, because it may be the thread that has to read the peer's
+/// answer.
 pub(crate) fn must_not_wait() -> bool {
     Role::current() != Role::Free
 }
 
-/// Returns true if this thread holds the lock of a connection. Application code can run in this state, for example a
-/// logger that quiche has called.
+/// Returns true if this thread holds the lock of a connection. Application code can run in this
+/// state, for example a logger that quiche has called.
 pub(crate) fn holds_lock() -> bool {
     Role::current() == Role::Locked
 }
 
-/// Runs `act` like an inline handler: `must_not_wait` returns true while `act` runs. So no call inside `act` waits for
-/// a peer.
+/// Runs `act` like an inline handler: `must_not_wait` returns true while `act` runs. So no call
+/// inside `act` waits for a peer.
 pub(crate) fn run_inline(act: impl FnOnce()) {
     match Role::current() {
         Role::Free => Role::Inline(None).play(act),

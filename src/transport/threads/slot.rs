@@ -1,5 +1,5 @@
-//! A place for one result. One thread waits for the result, and another thread stores it. `tests/model` checks this
-//! code under every possible interleaving of the threads.
+//! A place for one result. One thread waits for the result, and another thread stores it.
+//! `tests/model` checks this code under every possible interleaving of the threads.
 
 use std::time::Instant;
 

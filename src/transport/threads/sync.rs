@@ -1,6 +1,6 @@
-//! The locks and atomics with which threads hand over work to each other. The modules `slot` and `due` import these
-//! types only from here. So the test `tests/model` can replace the types with its own, and check many different
-//! interleavings of the threads.
+//! The locks and atomics with which threads hand over work to each other. The modules `slot` and
+//! `due` import these types only from here. So the test `tests/model` can replace the types with
+//! its own, and check many different interleavings of the threads.
 
 pub(super) use std::sync::atomic::AtomicU64;
 

@@ -1,5 +1,5 @@
-//! One thread that handles the deadlines of all connections of the process. Such a deadline is, for example, the time
-//! at which QUIC retransmits lost data.
+//! One thread that handles the deadlines of all connections of the process. Such a deadline is, for
+//! example, the time at which QUIC retransmits lost data.
 //!
 //! A *worker* is a thread that sends and receives for connections. QUIC changes its deadlines with
 //! every packet, and most deadlines move before they are reached. So a worker that woke up for each
@@ -87,14 +87,16 @@ pub(crate) struct Timer {
     began: Instant,
 }
 
-/// How late the timer may check a connection. It checks only at multiples of a *tick*, so that one wake-up serves
-/// several connections.
+/// How late the timer may check a connection. It checks only at multiples of a *tick*, so that one
+/// wake-up serves several connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Precision {
-    /// The connection waits to send paced packets. The path runs empty if the check is later than half a millisecond.
+    /// The connection waits to send paced packets. The path runs empty if the check is later than
+    /// half a millisecond.
     Paced,
     Normal,
-    /// No application is using the connection. It only sends health pings and retransmits control data.
+    /// No application is using the connection. It only sends health pings and retransmits control
+    /// data.
     Idle,
 }
 
@@ -108,7 +110,8 @@ impl Precision {
     }
 }
 
-/// How long the thread sleeps if no check is planned. A longer time could overflow the system's clock.
+/// How long the thread sleeps if no check is planned. A longer time could overflow the system's
+/// clock.
 const MAX_SLEEP: Duration = Duration::from_secs(365 * 86_400);
 
 /// The connections whose deadlines the timer will check, sorted by the time of the check. Several
@@ -186,8 +189,8 @@ impl Timer {
                 state.sleeps_until = None;
             } else if let Some((_, connection)) = state.looks.pop_first() {
                 if connection.due.at() > time {
-                    // Another thread has postponed the connection's deadline since this check was planned. So the
-                    // connection needs no check yet.
+                    // Another thread has postponed the connection's deadline since this check was
+                    // planned. So the connection needs no check yet.
                     state.plan(connection);
                     continue;
                 }

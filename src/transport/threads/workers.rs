@@ -4,13 +4,15 @@
 //! worker. The worker then receives and sends for this connection. One round of this work is called
 //! a *cycle* ([`drive`](super::drive)).
 //!
-//! Each connection begins on a thread that serves many connections. When an application of either node first uses the
-//! connection, the thread stays with that connection, and a new thread takes over the others. So an unused connection
-//! costs no thread, and application code delays no other connection. In a large cluster, most connections are unused.
+//! Each connection begins on a thread that serves many connections. When an application of either
+//! node first uses the connection, the thread stays with that connection, and a new thread takes
+//! over the others. So an unused connection costs no thread, and application code delays no other
+//! connection. In a large cluster, most connections are unused.
 //!
-//! With [`Builder::workers`](crate::Builder::workers), all connections stay on a fixed number of threads. If a node has
-//! dozens of busy peers, this saves context switches. But a worker also runs *inline* handlers, which are functions of
-//! applications. While an inline handler runs, all other connections of its worker must wait.
+//! With [`Builder::workers`](crate::Builder::workers), all connections stay on a fixed number of
+//! threads. If a node has dozens of busy peers, this saves context switches. But a worker also runs
+//! *inline* handlers, which are functions of applications. While an inline handler runs, all other
+//! connections of its worker must wait.
 
 use std::{
     collections::BTreeMap,
@@ -59,8 +61,9 @@ struct Served {
 }
 
 impl Workers {
-    /// Prepares `threads` shared worker threads, but does not start them. If `threads` is 0, each connection that
-    /// applications use gets a thread of its own, and the unused connections share `IDLE_THREADS` threads.
+    /// Prepares `threads` shared worker threads, but does not start them. If `threads` is 0, each
+    /// connection that applications use gets a thread of its own, and the unused connections share
+    /// `IDLE_THREADS` threads.
     pub(in crate::transport) fn new(threads: usize) -> io::Result<Self> {
         let is_for_idle = threads == 0;
         let count = if is_for_idle { IDLE_THREADS } else { threads };
@@ -93,8 +96,8 @@ impl Workers {
 }
 
 impl SharedWorker {
-    /// Gives a connection to this worker. A worker without connections has no thread, so this function
-    /// starts one in that case.
+    /// Gives a connection to this worker. A worker without connections has no thread, so this
+    /// function starts one in that case.
     pub(in crate::transport) fn give(
         self: &Arc<Self>,
         connection: Arc<Connection>,
@@ -117,9 +120,9 @@ impl SharedWorker {
             return threads::spawn(&format!("nd-peers-{number}"), move || drop(worker.run()));
         }
 
-        // This thread starts with idle connections, but may later become the worker of one peer. Rust's thread name,
-        // which appears in panic messages, cannot change. So it is `nd-peer-N` from the start. `show_as` changes only
-        // the kernel's name, which tools such as `top` show.
+        // This thread starts with idle connections, but may later become the worker of one peer.
+        // Rust's thread name, which appears in panic messages, cannot change. So it is `nd-peer-N`
+        // from the start. `show_as` changes only the kernel's name, which tools such as `top` show.
         threads::spawn(&format!("nd-peer-{number}"), move || {
             threads::show_as(format!("nd-idle-{number}"));
             if let Some((connection, set)) = worker.run() {
@@ -131,9 +134,9 @@ impl SharedWorker {
 
     /// Serves this worker's connections until none is left, and then returns `None`.
     ///
-    /// A worker for unused connections (`is_for_idle`) returns early when an application starts to use
-    /// one. It returns that connection and a new poll set. The calling thread must then serve only that
-    /// connection.
+    /// A worker for unused connections (`is_for_idle`) returns early when an application starts to
+    /// use one. It returns that connection and a new poll set. The calling thread must then serve
+    /// only that connection.
     fn run(self: &Arc<Self>) -> Option<(Arc<Connection>, PollSet)> {
         // The connections that need work, and the events that woke them.
         let mut ready = Vec::<(u64, Woken)>::new();
@@ -156,9 +159,10 @@ impl SharedWorker {
                     if let Ok(set) = self.stay_with(&connection) {
                         return Some((connection, set));
                     }
-                    // This thread could not become the dedicated worker of `connection`, for example because no new
-                    // thread could start. So it puts `connection` back into the shared epoll set and serves it here.
-                    // The other connections must wait meanwhile.
+                    // This thread could not become the dedicated worker of `connection`, for
+                    // example because no new thread could start. So it puts `connection` back into
+                    // the shared epoll set and serves it here. The other connections must wait
+                    // meanwhile.
                     if let Err(error) = connection.move_to(self.set.clone(), key) {
                         fail(&connection, &error);
                     }
@@ -175,8 +179,8 @@ impl SharedWorker {
         }
     }
 
-    /// Turns this shared worker thread into the dedicated worker of `connection`, and returns its new
-    /// poll set. If this thread serves other connections too, starts a new thread for them.
+    /// Turns this shared worker thread into the dedicated worker of `connection`, and returns its
+    /// new poll set. If this thread serves other connections too, starts a new thread for them.
     fn stay_with(self: &Arc<Self>, connection: &Connection) -> io::Result<PollSet> {
         let set = PollSet::new()?;
         connection.move_to(set.clone(), 0)?;
@@ -191,15 +195,16 @@ impl SharedWorker {
     }
 }
 
-/// Ends a connection after an error of its worker's poll set. Without the poll set, the worker cannot wait for the
-/// connection's events.
+/// Ends a connection after an error of its worker's poll set. Without the poll set, the worker
+/// cannot wait for the connection's events.
 fn fail(connection: &Connection, error: &io::Error) {
     connection.end(CloseReason::Io(error.to_string()));
 }
 
 /// Runs a worker thread that serves a single connection.
 fn run_alone(connection: &Connection, set: &PollSet) {
-    // Starts as if every event source had fired, because datagrams and commands may already be waiting.
+    // Starts as if every event source had fired, because datagrams and commands may already be
+    // waiting.
     let mut woken = Woken::BY_ALL;
     loop {
         match connection.serve(woken, false) {

@@ -24,7 +24,8 @@ const APPS: [&str; 3] = ["orders", "stock", "backup"];
 /// A call of a flood that finds no room for this long has filled every queue on its way.
 const FULL_AFTER: Duration = Duration::from_millis(500);
 
-/// A flood ends after this many calls of each kind even if no queue is full, because broken connections can empty them.
+/// A flood ends after this many calls of each kind even if no queue is full, because broken
+/// connections can empty them.
 const MAX_FLOOD: usize = 3_000;
 
 /// Each payload begins with its number and its length.
@@ -64,7 +65,8 @@ fn draw_timeout(rng: &mut Rng) -> Duration {
     }
 }
 
-/// Pauses for a time that depends on the number of the item. One item in `rarity` causes a long pause.
+/// Pauses for a time that depends on the number of the item. One item in `rarity` causes a long
+/// pause.
 fn dawdle(number: u64, rarity: u64) {
     let mut rng = Rng::new(number);
     if rng.below(rarity) == 0 {
@@ -101,8 +103,8 @@ impl Member {
         }
     }
 
-    /// Stalls the readers of one application of `to`, and sends to it until every queue is full. The readers go on at `until`,
-    /// or then.
+    /// Stalls the readers of one application of `to`, and sends to it until every queue is full.
+    /// The readers go on at `until`, or then.
     pub(super) fn flood(&self, to: &Self, until: Instant) {
         let last = APPS.len() - 1;
         let _stall = to.programs[last].stall.write();
@@ -116,7 +118,8 @@ impl Member {
         thread::sleep(until.saturating_duration_since(Instant::now()));
     }
 
-    /// Starts one thread each for messages, requests and streams. They begin new calls until `until`.
+    /// Starts one thread each for messages, requests and streams. They begin new calls until
+    /// `until`.
     pub(super) fn begin_round<'scope>(
         &'scope self,
         scope: &'scope Scope<'scope, '_>,

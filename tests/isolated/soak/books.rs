@@ -1,7 +1,8 @@
 //! Records the calls and arrivals of each round, and judges them.
 //!
-//! In a round in which no connection breaks, nothing may be lost, and a call with a long timeout may not fail. In the
-//! other rounds, a lost message must be reported at both ends, and a lost stream to its sender. Order, duplicates and damage are checked in all rounds.
+//! In a round in which no connection breaks, nothing may be lost, and a call with a long timeout
+//! may not fail. In the other rounds, a lost message must be reported at both ends, and a lost
+//! stream to its sender. Order, duplicates and damage are checked in all rounds.
 
 use std::{
     collections::BTreeMap,
@@ -186,7 +187,8 @@ impl Books {
         self.round.lock().written.insert(number, (flow, end));
     }
 
-    /// Returns a value that the reader of a stream keeps until it is done. The round does not close before that.
+    /// Returns a value that the reader of a stream keeps until it is done. The round does not close
+    /// before that.
     pub(super) fn begin_reading(&self) -> Arc<()> {
         Arc::clone(&self.readers)
     }
@@ -195,7 +197,8 @@ impl Books {
         self.round.lock().read.insert(number, end);
     }
 
-    /// Waits until everything that must arrive has arrived, checks the round, and begins the next one.
+    /// Waits until everything that must arrive has arrived, checks the round, and begins the next
+    /// one.
     pub(super) fn close_round(&self, members: &[Member], has_broken: bool) {
         let settled = retry(TIMEOUT, || {
             let is_quiet = self.is_quiet(members);
@@ -230,7 +233,8 @@ impl Books {
 }
 
 impl Round {
-    /// Returns the entries and leaves an empty round, whose messages must continue the order of the old ones.
+    /// Returns the entries and leaves an empty round, whose messages must continue the order of the
+    /// old ones.
     fn take(&mut self) -> Self {
         let mut closed = mem::take(self);
         self.messages = closed.messages;
@@ -307,7 +311,8 @@ impl Round {
         missing
     }
 
-    /// Returns how many streams of each flow were finished without an error, but did not arrive whole.
+    /// Returns how many streams of each flow were finished without an error, but did not arrive
+    /// whole.
     fn unread_streams(&self) -> BTreeMap<&Flow, u64> {
         let mut counts = BTreeMap::new();
         for (number, (flow, end)) in &self.written {

@@ -1,12 +1,14 @@
-//! Mixes everything that can go wrong on real connections, and checks the guarantees of the crate's page.
+//! Mixes everything that can go wrong on real connections, and checks the guarantees of the crate's
+//! page.
 //!
-//! Seven nodes with three connections each talk through paths that delay and lose datagrams, and whose MTU shrinks.
-//! Connections are evicted and replaced all the time. Readers pause, callers give up, and writers abort. In each round, one
-//! of a node's three applications stalls until a peer has filled every queue to it. In some rounds, connections break. After each round, the test compares what the senders were told with what arrived, and measures
-//! the heap.
+//! Seven nodes with three connections each talk through paths that delay and lose datagrams, and
+//! whose MTU shrinks. Connections are evicted and replaced all the time. Readers pause, callers
+//! give up, and writers abort. In each round, one of a node's three applications stalls until a
+//! peer has filled every queue to it. In some rounds, connections break. After each round, the test
+//! compares what the senders were told with what arrived, and measures the heap.
 //!
-//! `NODOSUM_SEED` chooses the faults and the calls, though not the timing of the threads. `NODOSUM_SOAK_SECONDS` sets
-//! the duration; `./run endurance --for` uses it.
+//! `NODOSUM_SEED` chooses the faults and the calls, though not the timing of the threads.
+//! `NODOSUM_SOAK_SECONDS` sets the duration; `./run endurance --for` uses it.
 #![allow(
     clippy::disallowed_methods,
     clippy::print_stderr,
@@ -49,8 +51,8 @@ const ROUND: Duration = Duration::from_secs(2);
 /// Every kind of round occurs twice in this many rounds.
 const MIN_ROUNDS: usize = 6;
 
-/// How much the heap of the idle cluster may grow. It varies by about half of this, because the connections that
-/// remain after a round have carried different loads.
+/// How much the heap of the idle cluster may grow. It varies by about half of this, because the
+/// connections that remain after a round have carried different loads.
 const MAX_GROWTH_BYTES: usize = 3 << 20;
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -160,8 +162,8 @@ fn await_repair(members: &[Member]) {
     let repaired = retry(TIMEOUT, || members.iter().try_for_each(check_connections));
     assert_eq!(repaired, Ok(()));
 
-    // No ping reaches a connection that broke during its handshake or its eviction. It ends only after some seconds of
-    // silence, and the gap that it then reports belongs to this round.
+    // No ping reaches a connection that broke during its handshake or its eviction. It ends only
+    // after some seconds of silence, and the gap that it then reports belongs to this round.
     let changing = [ConnectionState::Handshaking, ConnectionState::Draining];
     eventually("no connection opens or drains", || {
         members
@@ -192,8 +194,9 @@ fn the_guarantees_hold_under_loss_eviction_aborts_timeouts_and_slow_readers() {
             play_round(&members, &paths, breaks, &mut rng);
             await_repair(&members);
 
-            // Loss alone can break a connection too. At 5 %, about one handshake in a thousand misses its deadline, and
-            // the acceptor cannot know whether the dialler has already sent messages.
+            // Loss alone can break a connection too. At 5 %, about one handshake in a thousand
+            // misses its deadline, and the acceptor cannot know whether the dialler has already
+            // sent messages.
             let has_broken = breaks || handshake_timeouts(&members) > timeouts_before;
             books.close_round(&members, has_broken);
             if !has_broken {

@@ -1,7 +1,7 @@
 //! Gives a test a process of its own.
 //!
-//! The tests of one binary share their threads, file descriptors, heap, CPU time and logger. A test that measures or
-//! replaces one of these starts the binary again, and runs there as the only test.
+//! The tests of one binary share their threads, file descriptors, heap, CPU time and logger. A test
+//! that measures or replaces one of these starts the binary again, and runs there as the only test.
 
 use std::{
     any::type_name_of_val,
@@ -16,7 +16,8 @@ use std::{
 /// Tells the child process which test it was started for.
 const TEST_VARIABLE: &str = "NODOSUM_TEST_ALONE";
 
-/// The beginning of libtest's summary. The exit code is not enough: it is also 0 if no test has the given name.
+/// The beginning of libtest's summary. The exit code is not enough: it is also 0 if no test has the
+/// given name.
 const ONE_PASSED: &str = "test result: ok. 1 passed;";
 
 /// Longer than the timeouts within a test, whose messages say more.
@@ -24,8 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs `test` in a child process, with the environment of this one. Panics unless it passes there.
 ///
-/// `test` must be a closure that is written in the `#[test]` function itself. The rest of that function runs in both
-/// processes.
+/// `test` must be a closure that is written in the `#[test]` function itself. The rest of that
+/// function runs in both processes.
 #[track_caller]
 pub fn alone(test: impl FnOnce()) {
     alone_within(TIMEOUT, test);
@@ -65,15 +66,18 @@ pub fn alone_within(timeout: Duration, test: impl FnOnce()) {
     assert!(has_passed, "the process for {name} ran no test");
 }
 
-/// Turns the type of a closure, `binary::module::function::{{closure}}`, into libtest's `module::function`.
+/// Turns the type of a closure, `binary::module::function::{{closure}}`, into libtest's
+/// `module::function`.
 ///
-/// The name of the current thread would not always do, because libtest may run a test on the main thread.
+/// The name of the current thread would not always do, because libtest may run a test on the main
+/// thread.
 fn test_name(closure: &str) -> &str {
     let (_binary, path) = closure.split_once("::").unwrap();
     path.trim_end_matches("::{{closure}}")
 }
 
-/// Starts this binary for one test. Its stdout and stderr share a pipe, so that their lines stay in order.
+/// Starts this binary for one test. Its stdout and stderr share a pipe, so that their lines stay in
+/// order.
 fn spawn(name: &str) -> (Child, PipeReader) {
     let (reader, writer) = io::pipe().unwrap();
     let child = Command::new(env::current_exe().unwrap())

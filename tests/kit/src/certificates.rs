@@ -9,7 +9,8 @@ pub fn p256_key() -> KeyPair {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
 }
 
-/// Returns a certificate for `node` and its key, both in PEM. `change` can make the certificate wrong.
+/// Returns a certificate for `node` and its key, both in PEM. `change` can make the certificate
+/// wrong.
 pub fn issue(
     authority: &CertificateAuthority,
     node: &str,

@@ -1,6 +1,8 @@
-//! Compares what senders were told with what has arrived, and so finds losses, duplicates and a wrong order.
+//! Compares what senders were told with what has arrived, and so finds losses, duplicates and a
+//! wrong order.
 //!
-//! The ledger only states facts. Which of them are violations depends on the faults, so each test judges them itself.
+//! The ledger only states facts. Which of them are violations depends on the faults, so each test
+//! judges them itself.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,8 +41,8 @@ pub struct Missing<Flow> {
     pub since: Instant,
 }
 
-/// The record of numbered items. A `Flow` names a series whose numbers rise, such as all messages from one node to
-/// another. The sender and the receiver may report an item in either order.
+/// The record of numbered items. A `Flow` names a series whose numbers rise, such as all messages
+/// from one node to another. The sender and the receiver may report an item in either order.
 #[derive(Debug)]
 pub struct Ledger<Flow> {
     accounts: BTreeMap<Flow, Account<Flow>>,
@@ -109,7 +111,8 @@ impl<Flow: Ord + Clone> Ledger<Flow> {
         self.accounts.values().flat_map(|it| it.missing.values())
     }
 
-    /// Returns the flows and numbers of the items that have arrived although their senders were told the opposite.
+    /// Returns the flows and numbers of the items that have arrived although their senders were
+    /// told the opposite.
     pub fn refused_but_arrived(&self) -> Vec<(&Flow, u64)> {
         let mut found = Vec::new();
         for (flow, account) in &self.accounts {
@@ -122,8 +125,8 @@ impl<Flow: Ord + Clone> Ledger<Flow> {
         found
     }
 
-    /// Moves all entries into a new ledger. This one still knows the last number of each flow, so an old item that
-    /// arrives again is out of order.
+    /// Moves all entries into a new ledger. This one still knows the last number of each flow, so
+    /// an old item that arrives again is out of order.
     pub fn take_entries(&mut self) -> Self {
         Self {
             accounts: mem::take(&mut self.accounts),
@@ -140,7 +143,8 @@ impl<Flow: Ord + Clone> Ledger<Flow> {
     }
 }
 
-/// A set that needs little more than a bit for each of many consecutive numbers. A run of hours has millions of them.
+/// A set that needs little more than a bit for each of many consecutive numbers. A run of hours has
+/// millions of them.
 #[derive(Debug, Default)]
 struct BitSet {
     words: BTreeMap<u64, u64>,

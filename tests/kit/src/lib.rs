@@ -1,7 +1,7 @@
 //! What the tests and benchmarks of nodosum share. tests/README.md says where a test belongs.
 //!
-//! Only what they use is `pub`, so the compiler finds dead code. Cargo tells the path of the program only to the
-//! package `nodosum`, so its tests pass that path in.
+//! Only what they use is `pub`, so the compiler finds dead code. Cargo tells the path of the
+//! program only to the package `nodosum`, so its tests pass that path in.
 //!
 //! | module | what it is |
 //! |---|---|
@@ -14,8 +14,9 @@
 //! | `raw_quic`, `web`, `certificates`, `fuzz` | clients and inputs that break the rules |
 //! | `report` | tables, medians and plots |
 //!
-//! Two more carriers need root, because they carry IP packets between namespaces: the switch of `chaos` for many hosts
-//! with faults, and the line of `./run bench paths` for two hosts with an exact bottleneck.
+//! Two more carriers need root, because they carry IP packets between namespaces: the switch of
+//! `chaos` for many hosts with faults, and the line of `./run bench paths` for two hosts with an
+//! exact bottleneck.
 
 #![allow(
     missing_docs,

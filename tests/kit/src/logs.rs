@@ -1,4 +1,5 @@
-//! Captures the log of this process. A process has only one logger, so the test must run [`alone`](crate::alone()).
+//! Captures the log of this process. A process has only one logger, so the test must run
+//! [`alone`](crate::alone()).
 
 use std::{collections::BTreeMap, sync::OnceLock, time::Instant};
 
@@ -72,7 +73,8 @@ impl Log for Recorder {
     fn flush(&self) {}
 }
 
-/// Keeps all further lines of `level` and above. Call it before `Lab::new`, which would install another logger.
+/// Keeps all further lines of `level` and above. Call it before `Lab::new`, which would install
+/// another logger.
 pub fn capture(level: LevelFilter) {
     let recorder = RECORDER.get_or_init(|| Recorder {
         level,

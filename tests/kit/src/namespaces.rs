@@ -1,7 +1,7 @@
 //! Creates and removes network namespaces with the program `ip`.
 //!
-//! Each name contains the id of the process that created the namespace. So if a process is killed, the next run can
-//! find and remove its namespaces.
+//! Each name contains the id of the process that created the namespace. So if a process is killed,
+//! the next run can find and remove its namespaces.
 
 use std::{
     fs,
@@ -9,7 +9,8 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-/// Returns `PATH` with the directories of `ip` and similar programs. On Debian, a normal user's `PATH` lacks them.
+/// Returns `PATH` with the directories of `ip` and similar programs. On Debian, a normal user's
+/// `PATH` lacks them.
 fn path() -> String {
     std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin"
 }

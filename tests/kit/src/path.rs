@@ -1,4 +1,5 @@
-//! The network in front of one UDP port. It forwards datagrams, and can delay, lose, record and forge them.
+//! The network in front of one UDP port. It forwards datagrams, and can delay, lose, record and
+//! forge them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,8 +14,8 @@ use nodosum::unversioned::Rng;
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-/// Above this number of sources, the path forgets those that were silent for [`FORGET_AFTER`]. Each connection is a new
-/// source, and needs a socket.
+/// Above this number of sources, the path forgets those that were silent for [`FORGET_AFTER`]. Each
+/// connection is a new source, and needs a socket.
 const MANY_SOURCES: usize = 32;
 const FORGET_AFTER: Duration = Duration::from_secs(5);
 
@@ -24,7 +25,8 @@ const MAX_RECORDED: usize = 2_048;
 /// How soon an idle thread notices that its path was dropped.
 const MAX_WAIT: Duration = Duration::from_millis(50);
 
-/// The path to a node's port, the `target`. The node advertises `addr` instead, so that others reach it through here.
+/// The path to a node's port, the `target`. The node advertises `addr` instead, so that others
+/// reach it through here.
 pub struct Path {
     pub addr: SocketAddr,
     pub target: SocketAddr,
@@ -79,21 +81,22 @@ impl Path {
         self.forwarder.lock().faults.is_cut = is_cut;
     }
 
-    /// Gives every source a new port, like a NAT that has restarted. That breaks all connections on this path. The host
-    /// refuses what the target still sends to the old ports.
+    /// Gives every source a new port, like a NAT that has restarted. That breaks all connections on
+    /// this path. The host refuses what the target still sends to the old ports.
     pub fn rebind(&self) {
         self.forwarder.lock().sources.clear();
     }
 
-    /// Like [`rebind`](Self::rebind), but what the target sends to the old ports vanishes without an ICMP error.
+    /// Like [`rebind`](Self::rebind), but what the target sends to the old ports vanishes without
+    /// an ICMP error.
     pub fn rebind_silently(&self) {
         let mut forwarder = self.forwarder.lock();
         let sources = mem::take(&mut forwarder.sources);
         forwarder.retired.extend(sources.into_values());
     }
 
-    /// Sends a forged datagram in both directions, whatever the faults are. The target gets a copy from each known
-    /// source, and each source gets one from the target.
+    /// Sends a forged datagram in both directions, whatever the faults are. The target gets a copy
+    /// from each known source, and each source gets one from the target.
     pub fn inject(&self, datagram: &[u8]) {
         let forwarder = self.forwarder.lock();
         for &source in forwarder.sources.keys() {
@@ -126,7 +129,8 @@ impl Path {
         [inbound, outbound].concat()
     }
 
-    /// Returns the datagrams that went to the target. The path must be [`recording`](Self::recording).
+    /// Returns the datagrams that went to the target. The path must be
+    /// [`recording`](Self::recording).
     pub fn recorded_inbound(&self) -> Vec<Vec<u8>> {
         self.copy_recording().inbound
     }
@@ -179,7 +183,8 @@ impl Recording {
     }
 }
 
-/// A node that sends to the target. It gets a socket of its own, so that the target can tell it from others.
+/// A node that sends to the target. It gets a socket of its own, so that the target can tell it
+/// from others.
 #[derive(Clone)]
 struct Source {
     socket: Arc<UdpSocket>,
@@ -337,7 +342,8 @@ fn run(shared: &Mutex<Forwarder>) {
     }
 }
 
-/// Waits, without the lock, until a datagram arrives or is due. Returns the sources to which the target has sent one.
+/// Waits, without the lock, until a datagram arrives or is due. Returns the sources to which the
+/// target has sent one.
 fn wait(shared: &Mutex<Forwarder>) -> Vec<SocketAddr> {
     let forwarder = shared.lock();
     let front = Arc::clone(&forwarder.front);

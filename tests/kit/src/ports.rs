@@ -8,14 +8,17 @@ use std::{
     net::{Ipv4Addr, SocketAddr, UdpSocket},
 };
 
-/// These ports lie below the ephemeral range, so the system never gives one away while its node restarts.
+/// These ports lie below the ephemeral range, so the system never gives one away while its node
+/// restarts.
 const FIRST_PORT: u16 = 10_000;
 const PORT_COUNT: u64 = 20_000;
 
-/// The distance between two candidates. It is coprime to [`PORT_COUNT`], so that the search can reach every port.
+/// The distance between two candidates. It is coprime to [`PORT_COUNT`], so that the search can
+/// reach every port.
 const STRIDE: u64 = 7;
 
-/// Returns an address with a free port. The next port is also free, so that the node can use it for gossip.
+/// Returns an address with a free port. The next port is also free, so that the node can use it for
+/// gossip.
 pub fn free_addr() -> SocketAddr {
     loop {
         let port = next_candidate();
@@ -25,8 +28,8 @@ pub fn free_addr() -> SocketAddr {
     }
 }
 
-/// A port still looks free until its node has bound it. So the suites of a build, which run at once, share one counter:
-/// the length of a file, to which each call appends a byte.
+/// A port still looks free until its node has bound it. So the suites of a build, which run at
+/// once, share one counter: the length of a file, to which each call appends a byte.
 fn next_candidate() -> u16 {
     let path = env::current_exe().unwrap().with_file_name("ports-taken");
     let mut counter = File::options()

@@ -14,8 +14,8 @@ use crate::wait::{eventually, retry};
 /// The unit of CPU time in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
 
-/// Returns the names of the threads that begin with `prefix`. A new thread sets its name only when it first runs, and
-/// one that has exited is listed for a moment longer.
+/// Returns the names of the threads that begin with `prefix`. A new thread sets its name only when
+/// it first runs, and one that has exited is listed for a moment longer.
 pub fn threads(prefix: &str) -> Vec<String> {
     read_for_each_thread("comm")
         .iter()
@@ -54,7 +54,8 @@ pub fn resident_bytes() -> usize {
     kib.parse::<usize>().unwrap() << 10
 }
 
-/// Returns how many datagrams the UDP sockets with the port of `addr` have lost because their buffers were full.
+/// Returns how many datagrams the UDP sockets with the port of `addr` have lost because their
+/// buffers were full.
 pub fn dropped_datagrams(addr: SocketAddr) -> u64 {
     let port = format!(":{:04X}", addr.port());
     let mut dropped = 0;
@@ -84,7 +85,8 @@ impl Held {
         }
     }
 
-    /// Counts until two counts in a row agree, because another thread may have a file open for a moment.
+    /// Counts until two counts in a row agree, because another thread may have a file open for a
+    /// moment.
     pub fn settled() -> Self {
         let mut last = None;
         eventually("two counts agree", || {
@@ -130,7 +132,8 @@ impl CpuTime {
         }
     }
 
-    /// Checks that the process has used less than `limit` since this reading. A failure names the busy threads.
+    /// Checks that the process has used less than `limit` since this reading. A failure names the
+    /// busy threads.
     #[track_caller]
     pub fn assert_growth_below(&self, limit: Duration) {
         let now = Self::now();

@@ -1,4 +1,5 @@
-//! Reports what a test has left out. Rust's test harness counts a test that returns early as passed.
+//! Reports what a test has left out. Rust's test harness counts a test that returns early as
+//! passed.
 
 use std::{
     env,
@@ -11,13 +12,15 @@ use std::{
 
 /// Names the file from which `./run` makes its summary. Each line is one skip.
 ///
-/// The nodes of the tests inherit it, and would warn about an unknown name that begins with `NODOSUM_`.
+/// The nodes of the tests inherit it, and would warn about an unknown name that begins with
+/// `NODOSUM_`.
 const FILE_VARIABLE: &str = "KIT_SKIPS_FILE";
 
-/// Reports that the calling test, or a part of it, does not run. The caller then leaves that part out.
+/// Reports that the calling test, or a part of it, does not run. The caller then leaves that part
+/// out.
 ///
-/// The report has the name of the current thread, which the harness names after the test. On any other thread, use
-/// [`skip_case`].
+/// The report has the name of the current thread, which the harness names after the test. On any
+/// other thread, use [`skip_case`].
 #[track_caller]
 pub fn skip(reason: impl Display) {
     match thread::current().name() {
@@ -26,7 +29,8 @@ pub fn skip(reason: impl Display) {
     }
 }
 
-/// Reports that the case `name` does not run. The summary of `./run test` has one line for all that share a reason.
+/// Reports that the case `name` does not run. The summary of `./run test` has one line for all that
+/// share a reason.
 pub fn skip_case(name: impl Display, reason: impl Display) {
     let report = format!("{name}: {reason}");
     // A reason may quote several lines of another program.

@@ -7,7 +7,8 @@ use std::{
 
 /// Returns the path of a program. If it is not installed, reports that the test is skipped.
 ///
-/// `./run test` recognises the words of that report: it says how to get the program, and fails with `--thorough`.
+/// `./run test` recognises the words of that report: it says how to get the program, and fails with
+/// `--thorough`.
 #[track_caller]
 pub fn find(name: &str) -> Option<PathBuf> {
     let unpacked = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools/usr");

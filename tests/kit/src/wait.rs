@@ -12,8 +12,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(10);
 
 /// Repeats `attempt` until it succeeds. After `timeout`, returns its last error.
 ///
-/// Each pause lasts at least as long as the attempt before it. So an attempt that starts a process leaves CPU time to
-/// what it waits for.
+/// Each pause lasts at least as long as the attempt before it. So an attempt that starts a process
+/// leaves CPU time to what it waits for.
 pub fn retry<T, E>(timeout: Duration, mut attempt: impl FnMut() -> Result<T, E>) -> Result<T, E> {
     let deadline = Instant::now() + timeout;
     loop {
@@ -34,8 +34,8 @@ pub fn within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) {
     assert!(waited.is_ok(), "not within {limit:?}: {what}");
 }
 
-/// Like [`eventually`], for a condition that takes many seconds, and starts a process for each look. The long pauses
-/// leave the CPUs to the other tests.
+/// Like [`eventually`], for a condition that takes many seconds, and starts a process for each
+/// look. The long pauses leave the CPUs to the other tests.
 #[track_caller]
 pub fn poll(what: &str, mut holds: impl FnMut() -> bool) {
     within(2 * TIMEOUT, what, || {
@@ -49,7 +49,8 @@ pub fn poll(what: &str, mut holds: impl FnMut() -> bool) {
 
 /// Repeats `attempt` until it takes less than `limit`, and returns its result.
 ///
-/// A busy host can delay any one attempt, but code that waits too long delays all of them. So the limit can stay tight.
+/// A busy host can delay any one attempt, but code that waits too long delays all of them. So the
+/// limit can stay tight.
 #[track_caller]
 pub fn promptly<T>(limit: Duration, mut attempt: impl FnMut() -> T) -> T {
     /// Few enough that the situation of the test still holds at the last one.

@@ -52,7 +52,8 @@ pub fn get_with(to: SocketAddr, path: &str, lines: &str) -> Answer {
 /// Sends these bytes and reads until the server closes the connection.
 pub fn say(to: SocketAddr, bytes: &str) -> Answer {
     let mut stream = connect(to);
-    // Writing fails if the server answers and closes the connection before it has read the whole request.
+    // Writing fails if the server answers and closes the connection before it has read the whole
+    // request.
     let _ = stream.write_all(bytes.as_bytes());
 
     let mut answer = Vec::new();

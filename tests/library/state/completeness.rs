@@ -127,7 +127,8 @@ fn a_member_without_a_quic_port_is_waited_for_only_if_no_relay_has_its_map() {
     let relay = lab.builder("n1").state_capacity(10_000).start().unwrap();
     let seed = relay.quic_addr().to_string();
 
-    // Both advertise a port that answers nothing. So each reaches the relay, and only gossip passes between them.
+    // Both advertise a port that answers nothing. So each reaches the relay, and only gossip passes
+    // between them.
     let silent = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
     let start = |name: &str, port: &UdpSocket| {
         let builder = lab.builder(name).seed(&seed);

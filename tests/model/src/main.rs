@@ -1,17 +1,20 @@
-//! Checks how the threads of a connection hand work to each other. No thread may miss a wake-up or wait for ever,
-//! whatever the order of their steps.
+//! Checks how the threads of a connection hand work to each other. No thread may miss a wake-up or
+//! wait for ever, whatever the order of their steps.
 //!
-//! The code is the library's own, from `src/transport/threads/{slot,reader,due}.rs` and `src/sys/lock/futex.rs`. The module `sync` replaces its
-//! locks and atomics, so that this program decides which thread runs next.
+//! The code is the library's own, from `src/transport/threads/{slot,reader,due}.rs` and
+//! `src/sys/lock/futex.rs`. The module `sync` replaces its locks and atomics, so that this program
+//! decides which thread runs next.
 //!
-//! A model is a small program with a few threads that use this code (`models.rs`). If a model has few steps, it runs in
-//! every possible order of its steps. Larger models have too many orders, so they run in many random orders. Random
-//! orders miss some bugs. So the larger models also run in many orders with few switches between threads.
+//! A model is a small program with a few threads that use this code (`models.rs`). If a model has
+//! few steps, it runs in every possible order of its steps. Larger models have too many orders, so
+//! they run in many random orders. Random orders miss some bugs. So the larger models also run in
+//! many orders with few switches between threads.
 //!
-//! Then the program puts known bugs into the code (`build.rs`) and checks that it finds each of them.
+//! Then the program puts known bugs into the code (`build.rs`) and checks that it finds each of
+//! them.
 //!
-//! All threads see memory accesses in the same order here. This is right for the code, because all its atomics are
-//! sequentially consistent.
+//! All threads see memory accesses in the same order here. This is right for the code, because all
+//! its atomics are sequentially consistent.
 
 #![allow(
     dead_code,
@@ -53,15 +56,16 @@ code!(
     keeps_the_socket
 );
 
-/// The number of random orders in which a large model runs. The model also runs in the same number of orders with few
-/// switches between threads.
+/// The number of random orders in which a large model runs. The model also runs in the same number
+/// of orders with few switches between threads.
 const ORDERS: usize = 30_000;
 
-/// The program fails if a small model has at least this many orders. The small models have far fewer.
+/// The program fails if a small model has at least this many orders. The small models have far
+/// fewer.
 const ALL: usize = 2_000_000;
 
-/// In an order with few switches, the scheduler interrupts threads at `SWITCHES - 1` random steps. Only few bugs need
-/// more interruptions.
+/// In an order with few switches, the scheduler interrupts threads at `SWITCHES - 1` random steps.
+/// Only few bugs need more interruptions.
 const SWITCHES: usize = 4;
 
 fn in_all_orders(name: &str, model: fn()) {

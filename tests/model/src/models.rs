@@ -1,8 +1,10 @@
-// The models: small programs with a few threads that use the code under test. If a thread misses a wake-up, it sleeps
-// for ever, and the model checker reports a deadlock. Assertions at the end check everything else.
+// The models: small programs with a few threads that use the code under test. If a thread misses a
+// wake-up, it sleeps for ever, and the model checker reports a deadlock. Assertions at the end
+// check everything else.
 //
-// `main.rs` includes this file several times: once with the unchanged code, and once with each known bug in the code.
-// `src/bin/stress.rs` also includes this file, and runs the models with real threads.
+// `main.rs` includes this file several times: once with the unchanged code, and once with each
+// known bug in the code. `src/bin/stress.rs` also includes this file, and runs the models with real
+// threads.
 
 use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
@@ -58,8 +60,8 @@ pub(crate) fn each_thread_gets_the_lock_alone() {
     assert!(lock.try_lock());
 }
 
-/// The data that all threads of a model share. The threads are the callers, the connection's own thread, the timer and
-/// the peer.
+/// The data that all threads of a model share. The threads are the callers, the connection's own
+/// thread, the timer and the peer.
 struct Wire {
     socket: Mutex<Socket>,
     changed: Condvar,
@@ -76,7 +78,8 @@ struct Socket {
     replies: Vec<usize>,
     /// Whether the connection's own thread reads the socket.
     is_watched: bool,
-    /// True while no thread reads the socket. The timer must soon give the socket back to the connection's own thread.
+    /// True while no thread reads the socket. The timer must soon give the socket back to the
+    /// connection's own thread.
     is_vacant: bool,
     is_over: bool,
 }
@@ -206,7 +209,8 @@ fn with_wire(slots: usize, callers: impl FnOnce(&Arc<Wire>, Instant)) {
     }
 }
 
-/// Two callers send requests at the same time, and only one of them reads the socket. Both must get their replies.
+/// Two callers send requests at the same time, and only one of them reads the socket. Both must get
+/// their replies.
 pub(crate) fn all_callers_get_their_replies() {
     with_wire(2, |wire, now| {
         let asking = Arc::clone(wire);
@@ -216,7 +220,8 @@ pub(crate) fn all_callers_get_their_replies() {
     });
 }
 
-/// A caller stops reading the socket after its last request. The connection's own thread must then read what arrives.
+/// A caller stops reading the socket after its last request. The connection's own thread must then
+/// read what arrives.
 pub(crate) fn a_vacant_socket_is_read_again() {
     const ASKED: usize = 3;
     with_wire(ASKED + 1, |wire, now| {
@@ -228,7 +233,8 @@ pub(crate) fn a_vacant_socket_is_read_again() {
     });
 }
 
-/// A caller sets an earlier deadline while the timer calculates when to wake up. The timer must not wake up too late.
+/// A caller sets an earlier deadline while the timer calculates when to wake up. The timer must not
+/// wake up too late.
 pub(crate) fn no_time_is_missed() {
     struct Shared {
         due: Due,

@@ -1,5 +1,5 @@
-//! Replaces `src/transport/threads/sync.rs` of the library. These locks let the model checker decide at every step which thread
-//! runs next.
+//! Replaces `src/transport/threads/sync.rs` of the library. These locks let the model checker
+//! decide at every step which thread runs next.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -41,8 +41,8 @@ impl<T> DerefMut for MutexGuard<'_, T> {
 #[derive(Debug, Default)]
 pub(crate) struct Condvar(shuttle::sync::Condvar);
 
-/// The result of [`Condvar::wait_until`]. This wait never times out, because no time passes in a model. If nobody wakes
-/// the thread, it sleeps for ever, and the model checker reports this.
+/// The result of [`Condvar::wait_until`]. This wait never times out, because no time passes in a
+/// model. If nobody wakes the thread, it sleeps for ever, and the model checker reports this.
 pub(crate) struct Waited;
 
 impl Waited {

@@ -1,4 +1,5 @@
-//! The other side of a stop: what becomes of the work that is under way, for each way in which a program takes it.
+//! The other side of a stop: what becomes of the work that is under way, for each way in which a
+//! program takes it.
 
 pub(crate) mod of_library;
 pub(crate) mod of_workers;

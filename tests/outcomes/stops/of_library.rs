@@ -1,7 +1,7 @@
 //! Stops a node of this process while work is on its way to it.
 //!
-//! The program is busy with a first job when the stop begins. For messages, that job fills the inbox, so the others arrive
-//! only during the stop.
+//! The program is busy with a first job when the stop begins. For messages, that job fills the
+//! inbox, so the others arrive only during the stop.
 
 use std::{
     io::{Read as _, Write as _},

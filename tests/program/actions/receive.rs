@@ -181,7 +181,8 @@ fn events_of_other_names_take_no_room_from_a_slow_command() {
     n1.text(&["event", "deploy", "first"]);
     assert_eq!(events.line(), "first");
 
-    // More than the node and the socket can hold together. One sender alone may not send so many at once.
+    // More than the node and the socket can hold together. One sender alone may not send so many at
+    // once.
     for name in ["s1", "s2", "s3"] {
         let sender = program(&site, name, &n1);
         for _ in 0..600 {

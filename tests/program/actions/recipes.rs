@@ -1,6 +1,8 @@
-//! Runs the recipes of `docs/ACTIONS.md` and `docs/LOCK.md` as they are printed. Only directories and addresses are replaced.
+//! Runs the recipes of `docs/ACTIONS.md` and `docs/LOCK.md` as they are printed. Only directories
+//! and addresses are replaced.
 //!
-//! With `NODOSUM_FULL=1`, the load balancer must also keep its bound in time. That needs a machine with nothing else to do.
+//! With `NODOSUM_FULL=1`, the load balancer must also keep its bound in time. That needs a machine
+//! with nothing else to do.
 
 use std::{
     collections::BTreeSet,
@@ -53,7 +55,8 @@ fn blocks_of<const N: usize>(page: &str, site: &Site, heading: &str) -> [String;
     blocks.try_into().unwrap()
 }
 
-/// Returns what stands for `/etc/`, quoted for a shell, because the path of the checkout may have spaces.
+/// Returns what stands for `/etc/`, quoted for a shell, because the path of the checkout may have
+/// spaces.
 fn quoted_etc(site: &Site) -> String {
     format!("'{}'/", site.path("etc").display())
 }
@@ -64,8 +67,8 @@ fn install(block: &str) {
     write_program(Path::new(&path.unwrap().replace('\'', "")), block);
 }
 
-/// A child of this process writes the file. If this process had it open while another test starts a child, running the
-/// file could fail with "Text file busy".
+/// A child of this process writes the file. If this process had it open while another test starts a
+/// child, running the file could fail with "Text file busy".
 fn write_program(path: &Path, text: &str) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     let mut writer = Command::new("sh");
@@ -98,8 +101,8 @@ fn output_of(mut command: Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// A web server that answers with its name. It answers until the test ends, even if its health check fails or its node
-/// is dead. So only nodosum can take it out of the load balancer.
+/// A web server that answers with its name. It answers until the test ends, even if its health
+/// check fails or its node is dead. So only nodosum can take it out of the load balancer.
 struct Backend {
     addr: SocketAddr,
     is_healthy: Arc<AtomicBool>,
@@ -143,7 +146,8 @@ fn serve(mut stream: &TcpStream, name: &str, is_healthy: bool) -> io::Result<()>
     )
 }
 
-/// Starts nginx with the configuration of Debian in small, and puts a `nginx` for that configuration into the path.
+/// Starts nginx with the configuration of Debian in small, and puts a `nginx` for that
+/// configuration into the path.
 fn start_nginx(site: &Site, node: &Node<'_>, nginx: &Path) -> Running {
     let dir = site.path("etc/nginx");
     fs::create_dir_all(dir.join("conf.d")).unwrap();
@@ -171,7 +175,8 @@ fn nginx_log(site: &Site) -> String {
     fs::read_to_string(site.path("etc/nginx/error.log")).unwrap()
 }
 
-/// For 100 ms after a reload, the old worker still accepts some requests, and sends them to the old upstream.
+/// For 100 ms after a reload, the old worker still accepts some requests, and sends them to the old
+/// upstream.
 fn await_exit_of_old_workers(site: &Site) {
     eventually("only the newest worker of nginx is left", || {
         let log = nginx_log(site);
@@ -740,7 +745,8 @@ nodosum_admin.Node().answer("job", handle)
             1
         );
     }
-    // The worker counts a timeout from the arrival of the call, so it gives up a moment after the sender.
+    // The worker counts a timeout from the arrival of the call, so it gives up a moment after the
+    // sender.
     for_a_while(Duration::from_secs(1));
     open_gate(&site);
     n1.text(&[&request[..], &["60s", "last"]].concat());
@@ -754,7 +760,8 @@ fn the_python_client_looks_for_the_socket_where_the_program_does() {
     }
     let site = Site::new(crate::PROGRAM, "recipe-find");
     let [n1] = cluster(&site, ["n1"]);
-    // Root has no directory of its own, so the script poses as the owner of the directories that it makes.
+    // Root has no directory of its own, so the script poses as the owner of the directories that it
+    // makes.
     let script = r#"
 import os, socket, nodosum_admin
 user = os.geteuid() or 1000
@@ -801,7 +808,8 @@ ask()
     );
 }
 
-/// Runs the command line of a template unit, with the instance and the settings that systemd would fill in.
+/// Runs the command line of a template unit, with the instance and the settings that systemd would
+/// fill in.
 fn unit(
     site: &Site,
     node: &Node<'_>,

@@ -1,4 +1,5 @@
-//! The clusters on which the commands act, and the files through which a test talks to their scripts.
+//! The clusters on which the commands act, and the files through which a test talks to their
+//! scripts.
 
 use std::{
     fs,
@@ -18,8 +19,8 @@ use kit::{
 /// The timeout of commands that must succeed.
 pub(crate) const LONG: [&str; 2] = ["--timeout", "60s"];
 
-/// A line of shell that waits until the test calls [`open_gate`]. It gives up after five minutes, so that a failed test
-/// leaves nothing behind.
+/// A line of shell that waits until the test calls [`open_gate`]. It gives up after five minutes,
+/// so that a failed test leaves nothing behind.
 pub(crate) const GATE: &str =
     "n=0; until [ -e gate ] || [ $((n += 1)) -gt 6000 ]; do sleep 0.05; done";
 
@@ -27,7 +28,8 @@ pub(crate) fn open_gate(site: &Site) {
     fs::write(site.path("gate"), "").unwrap();
 }
 
-/// Starts connected nodes. Each keeps its ports when it restarts, and all but the first have the first as their seed.
+/// Starts connected nodes. Each keeps its ports when it restarts, and all but the first have the
+/// first as their seed.
 pub(crate) fn cluster<'site, const N: usize>(
     site: &'site Site,
     names: [&str; N],

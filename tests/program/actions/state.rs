@@ -141,7 +141,8 @@ fn a_held_entry_follows_its_check_and_returns_after_a_restart() {
 fn rise_and_fall_count_checks_in_a_row() {
     let site = Site::new(crate::PROGRAM, "hold-streak");
     let [n1] = cluster(&site, ["n1"]);
-    // Each check waits for its own verdict. So when check N + 1 has begun, the result of check N is known.
+    // Each check waits for its own verdict. So when check N + 1 has begun, the result of check N is
+    // known.
     let script = "echo >> checks; n=$(($(wc -l < checks))); until [ -s verdict$n ]; do sleep 0.02; done; exit $(cat verdict$n)";
     let args = [
         "state",

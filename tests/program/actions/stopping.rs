@@ -110,7 +110,8 @@ fn a_worker_has_a_full_member_until_it_has_answered() {
             "3s",
         ],
     );
-    // The first lock is known by its ancestors. The second has lost them, and is known by its environment.
+    // The first lock is known by its ancestors. The second has lost them, and is known by its
+    // environment.
     let lock = format!("'{PROGRAM}' lock account --");
     let orphan = format!("( (sleep 1; {lock} echo done) & ) | cat");
     let script = format!("echo begun > begun; {GATE}; NODOSUM_WORKER_PID= {lock} true && {orphan}");
@@ -435,7 +436,8 @@ fn a_worker_that_stops_with_its_node_confirms_the_late_message_that_it_handles()
     ];
     let receive = Running::script(&n1, &flags, &script).ready();
 
-    // The last message finds room only when the first ones are handled, and then waits behind the others.
+    // The last message finds room only when the first ones are handled, and then waits behind the
+    // others.
     let sender = program(&site, "sender", &n1);
     let mail = sender.client("mail").unwrap();
     let letter = |number: usize, bytes: usize| format!("{number}\n{}", "x".repeat(bytes));

@@ -1,4 +1,5 @@
-//! The certificates of a company: intermediate CAs at several sites, extended CAs, and cert-manager's files.
+//! The certificates of a company: intermediate CAs at several sites, extended CAs, and
+//! cert-manager's files.
 
 use std::process::Command;
 

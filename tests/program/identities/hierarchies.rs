@@ -1,5 +1,5 @@
-//! Draws hierarchies of CAs with extended, expired and future copies in any order, and compares the verdict on a node's
-//! certificate with a model and with `openssl verify`.
+//! Draws hierarchies of CAs with extended, expired and future copies in any order, and compares the
+//! verdict on a node's certificate with a model and with `openssl verify`.
 
 use std::{collections::BTreeMap, ops::Range, process::Command};
 
@@ -9,7 +9,8 @@ use super::{company::Ca, *};
 
 const SEEDS: u64 = 200;
 
-/// Dates are days since 1970. All certificates of CAs lie within [`DAYS`], and the node starts on [`TODAY`].
+/// Dates are days since 1970. All certificates of CAs lie within [`DAYS`], and the node starts on
+/// [`TODAY`].
 const DAYS: Range<u64> = 20_000..20_030;
 const TODAY: u64 = 20_010;
 

@@ -69,7 +69,8 @@ fn a_host_that_trusts_both_cas_joins_with_a_token_of_the_old_one() {
     assert_eq!(read(&site, "web/ca.pem"), both);
 }
 
-/// Returns the certificate of a company's root CA that expires at `not_after`, and two intermediate CAs below it.
+/// Returns the certificate of a company's root CA that expires at `not_after`, and two intermediate
+/// CAs below it.
 fn company(not_after: SystemTime) -> (String, [CertificateAuthority; 2]) {
     let params = |name: &str| {
         let mut params = CertificateParams::default();
@@ -260,8 +261,8 @@ fn a_token_that_a_stored_identity_beats_is_named() {
     exited(5, &run(&site, "config check n1.toml"));
 }
 
-/// An issuer with a wrong clock refuses what others accept, or signs what nobody can use. Here, its grace period and
-/// its CA have these effects.
+/// An issuer with a wrong clock refuses what others accept, or signs what nobody can use. Here, its
+/// grace period and its CA have these effects.
 #[test]
 fn one_odd_issuer_ends_no_join_and_no_renewal_beside_a_healthy_one() {
     let [old, new] = [new_ca(), new_ca()];

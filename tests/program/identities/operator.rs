@@ -1,4 +1,5 @@
-//! What the operator hears from a reload, a check and the list of problems is what the node really does.
+//! What the operator hears from a reload, a check and the list of problems is what the node really
+//! does.
 
 use std::{
     os::unix::{

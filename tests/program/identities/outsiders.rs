@@ -194,7 +194,8 @@ fn a_closed_token_admits_nobody_and_its_nodes_stay_and_renew() {
 
 #[test]
 fn a_secret_that_the_users_of_the_socket_can_read_gets_a_warning() {
-    // The default directory of root's socket is /run/nodosum, so the check runs with a /run of its own.
+    // The default directory of root's socket is /run/nodosum, so the check runs with a /run of its
+    // own.
     let can_mount = Command::new("unshare").args(["--mount", "true"]).output();
     if !geteuid().is_root() || !can_mount.is_ok_and(|output| output.status.success()) {
         kit::skip("only root with a mount namespace can lay out the package's directories");

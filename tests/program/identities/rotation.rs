@@ -107,7 +107,8 @@ fn renewing_now_names_the_members_that_get_nothing() {
     assert!(exited(4, &round).contains("n1: "));
 }
 
-/// `replace-ca.sh` is the cluster and its operator. The blocks of the manual are files there, which it runs unchanged.
+/// `replace-ca.sh` is the cluster and its operator. The blocks of the manual are files there, which
+/// it runs unchanged.
 #[test]
 fn the_manual_replaces_the_ca_of_two_issuers_under_requests_while_token_nodes_come_and_go() {
     let site = Site::new(crate::PROGRAM, "replacement");

@@ -1,4 +1,5 @@
-//! Tests that what a node announces once reaches a peer whose connection is being replaced, in each step of that.
+//! Tests that what a node announces once reaches a peer whose connection is being replaced, in each
+//! step of that.
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
@@ -101,13 +102,15 @@ impl Member {
         self.node.renew_identity(self.files.identity()).unwrap();
     }
 
-    /// Appends a certificate of the node's CA to its chain. That makes the node replace its connections.
+    /// Appends a certificate of the node's CA to its chain. That makes the node replace its
+    /// connections.
     fn extend_chain(&mut self, root: &Ca) {
         self.files.intermediates += &self.files.ca.signed_by(root);
         self.reload();
     }
 
-    /// Moves below `root`, and returns after the check of the members, but before another handshake could help.
+    /// Moves below `root`, and returns after the check of the members, but before another handshake
+    /// could help.
     fn trust_only(&mut self, root: &Ca) {
         self.files.trusted = root.signed_by(root);
         self.files.intermediates = self.files.ca.signed_by(root);
@@ -151,8 +154,8 @@ fn new_roots() -> Roots {
     }
 }
 
-/// Calls `test` with a member and its peer in the middle of each step of a replacement, whichever of them has dialled,
-/// and whichever has the lower id.
+/// Calls `test` with a member and its peer in the middle of each step of a replacement, whichever
+/// of them has dialled, and whichever has the lower id.
 #[expect(clippy::print_stdout, reason = "a failed test shows the step")]
 fn in_each_step(test: impl Fn(&Roots, &mut Member, &mut Member)) {
     kernel::run(1, || {

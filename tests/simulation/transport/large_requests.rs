@@ -1,4 +1,5 @@
-//! Tests that large requests keep to the budget without a refusal, and never wait for one that waits for the program.
+//! Tests that large requests keep to the budget without a refusal, and never wait for one that
+//! waits for the program.
 
 use std::{sync::Arc, thread, time::Duration};
 
@@ -31,7 +32,8 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// Starts a server with this budget for receiving, and one handler thread that takes `work` for each request.
+    /// Starts a server with this budget for receiving, and one handler thread that takes `work` for
+    /// each request.
     pub(super) fn start(callers: Host, budget_bytes: usize, work: Duration) -> Self {
         let service = Self::without_handler(callers, budget_bytes, &Config::default());
         let handled = Arc::clone(&service.handled);
@@ -89,7 +91,8 @@ impl Service {
             .unwrap()
     }
 
-    /// Waits until all of `uploads` have an outcome. Returns the most bytes that have waited outside of the inbox.
+    /// Waits until all of `uploads` have an outcome. Returns the most bytes that have waited
+    /// outside of the inbox.
     fn peak_bytes_during(&self, uploads: &[PendingReply]) -> usize {
         let deadline = now() + LONG;
         let mut peak = 0;
@@ -101,8 +104,9 @@ impl Service {
         peak
     }
 
-    /// Starts a server with a budget of 4 MiB and one turn. Its first three callers upload at 1 MB/s, and the fourth is
-    /// near. Returns when the first caller has the turn for about seven more seconds, and the other two wait for it.
+    /// Starts a server with a budget of 4 MiB and one turn. Its first three callers upload at
+    /// 1 MB/s, and the fourth is near. Returns when the first caller has the turn for about seven
+    /// more seconds, and the other two wait for it.
     fn with_slow_uploads(work: Duration) -> (Self, [PendingReply; 3]) {
         for slow in 1..=3 {
             network::change_both(0, slow, |link| link.mbit = 8);

@@ -147,7 +147,8 @@ fn packets_leave_in_batches_although_a_router_or_the_own_host_refuses_large_ones
     });
 }
 
-/// Cuts the path while a stream is busy in both directions. Returns both ends, each with 500 kB to read.
+/// Cuts the path while a stream is busy in both directions. Returns both ends, each with 500 kB to
+/// read.
 fn busy_stream_in_an_outage(pair: &Pair, cuts: &[[network::Host; 2]]) -> [Stream; 2] {
     let ends = [
         pair.sender.open_stream(&pair.to, LONG).unwrap(),
@@ -228,7 +229,8 @@ fn has_replaced_connection(node: &Node) -> bool {
         .any(|it| it.state == ConnectionState::Draining)
 }
 
-/// Returns a pair whose connection was taken for a long path, and then replaced while 1,200 messages were unread.
+/// Returns a pair whose connection was taken for a long path, and then replaced while 1,200
+/// messages were unread.
 fn replaced_with_a_backlog(config: &Config) -> Pair {
     network::change_both(0, 1, |link| link.delay = Duration::from_millis(5));
     let pair = Pair::start(config);

@@ -23,7 +23,8 @@ const PART_BYTES: usize = 6 * MIB;
 /// A coordinator that answers a part when all workers have sent it.
 struct Barrier {
     service: Service,
-    /// The first parts of all workers but the late one. They use up the budget for running requests.
+    /// The first parts of all workers but the late one. They use up the budget for running
+    /// requests.
     _early: Vec<PendingReply>,
 }
 
@@ -87,7 +88,8 @@ fn large_requests_of_one_size_start_in_their_order_although_packets_are_lost() {
     });
 }
 
-/// If all large requests had to start in their order, each result would use up its worker's share, and no manifest could follow.
+/// If all large requests had to start in their order, each result would use up its worker's share,
+/// and no manifest could follow.
 #[test]
 fn a_barrier_passes_whose_workers_send_a_result_and_then_a_manifest() {
     kit::alone(|| {
@@ -151,7 +153,8 @@ fn a_large_request_passes_its_callers_backlog_of_small_ones() {
     });
 }
 
-/// Only eight large requests get streams of their own. The ninth shares the stream of the small ones.
+/// Only eight large requests get streams of their own. The ninth shares the stream of the small
+/// ones.
 #[test]
 fn a_small_request_does_not_wait_for_a_whole_burst_of_large_ones() {
     kit::alone(|| {

@@ -59,8 +59,8 @@ fn rate([mut writer, mut reader]: [Stream; 2]) -> f64 {
     f64::from(16 << 20) * 8e-6 / took.as_secs_f64()
 }
 
-/// Now and then, a transfer slows down for a few round trips after it has filled the path. A window that is too small
-/// would slow all three.
+/// Now and then, a transfer slows down for a few round trips after it has filled the path. A window
+/// that is too small would slow all three.
 fn median_rate(mut next: impl FnMut() -> [Stream; 2]) -> f64 {
     let mut rates = [(); 3].map(|()| rate(next()));
     rates.sort_by(f64::total_cmp);

@@ -1,4 +1,5 @@
-//! Tests what linked nodes log over minutes and hours: each problem that lasts, and nothing on an ordinary day.
+//! Tests what linked nodes log over minutes and hours: each problem that lasts, and nothing on an
+//! ordinary day.
 
 use std::{thread::sleep, time::Duration};
 
@@ -22,7 +23,8 @@ fn with_log(test: impl FnOnce()) {
     kernel::run(1, test);
 }
 
-/// Leases read a clock that is not simulated. With the longest lease time, none of their deadlines passes during a test.
+/// Leases read a clock that is not simulated. With the longest lease time, none of their deadlines
+/// passes during a test.
 fn voter(ca: &CertificateAuthority, host: network::Host) -> Node {
     nodes::builder(ca, host, 0, Config::default())
         .voters(["n0", "n1", "n2"])
@@ -139,7 +141,8 @@ fn a_node_that_is_cut_off_does_not_log_all_that_follows_from_it() {
 fn a_certificate_gets_reminders_before_it_expires_unless_it_is_renewed_on_time() {
     kit::alone(|| {
         with_log(|| {
-            // A certificate also covers the five minutes before it was made, so this is due after 35 minutes.
+            // A certificate also covers the five minutes before it was made, so this is due after
+            // 35 minutes.
             let ca = nodes::new_ca();
             let identity = || ca.identity(&id("n0"), 55 * MINUTE).unwrap();
             let node = single(identity());

@@ -1,4 +1,5 @@
-//! Tests what the other side of a stop is told, in situations whose order of events real time cannot force.
+//! Tests what the other side of a stop is told, in situations whose order of events real time
+//! cannot force.
 
 use std::{io::Write as _, thread, time::Duration};
 
@@ -184,7 +185,8 @@ fn a_stop_repeats_a_small_reply_that_a_replaced_connection_has_lost() {
 
             thread::scope(|scope| {
                 scope.spawn(|| pair.stop());
-                // By then, the stop has nothing else to say on that connection, which would reveal the loss.
+                // By then, the stop has nothing else to say on that connection, which would reveal
+                // the loss.
                 thread::sleep(STOP_TIMEOUT * 2 / 3);
                 set_path(outage());
                 responders.recv().unwrap().reply(Ok(Vec::new()));

@@ -1,8 +1,9 @@
 //! Sends the requests of a run, and counts what becomes of them.
 //!
-//! The open loop schedules requests at equal intervals. Timeout and latency count from the scheduled time, so a sender
-//! that falls behind hides no waiting. It skips nothing, and reports its lag. The results cover the requests that are
-//! scheduled in the measured time. The load continues for one more timeout, so that the last of them get no easier time.
+//! The open loop schedules requests at equal intervals. Timeout and latency count from the
+//! scheduled time, so a sender that falls behind hides no waiting. It skips nothing, and reports
+//! its lag. The results cover the requests that are scheduled in the measured time. The load
+//! continues for one more timeout, so that the last of them get no easier time.
 
 use std::{
     ops::Range,
@@ -69,7 +70,8 @@ const CLOSED_LOOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Measures how many requests the service answers in a second when its threads are never idle.
 ///
-/// All requests take the mean handler time. A sample of random times would only add its error to every load.
+/// All requests take the mean handler time. A sample of random times would only add its error to
+/// every load.
 pub(super) fn measure_capacity(
     job: &Job,
     caller: &mut dyn Caller,
@@ -80,7 +82,8 @@ pub(super) fn measure_capacity(
         caller.send(0, &request, CLOSED_LOOP_TIMEOUT)?;
     }
 
-    // The threads finish at about the same time, so the measurement begins and ends after a whole batch.
+    // The threads finish at about the same time, so the measurement begins and ends after a whole
+    // batch.
     let started_at = run_batch(&request, caller, completions)?;
     let mut elapsed = Duration::ZERO;
     let mut answers = 0;
@@ -91,7 +94,8 @@ pub(super) fn measure_capacity(
     Ok(Outcome::default().with(CAPACITY, answers as f64 / elapsed.as_secs_f64()))
 }
 
-/// Waits for [`IN_FLIGHT`] replies, and sends a request after each. Returns the time of the last reply.
+/// Waits for [`IN_FLIGHT`] replies, and sends a request after each. Returns the time of the last
+/// reply.
 fn run_batch(
     request: &[u8],
     caller: &mut dyn Caller,
@@ -110,7 +114,8 @@ fn run_batch(
     Ok(answered_at)
 }
 
-/// A caller may learn only just after the deadline that its request has not run. The run lasts this much longer.
+/// A caller may learn only just after the deadline that its request has not run. The run lasts this
+/// much longer.
 const GRACE: Duration = Duration::from_millis(50);
 
 /// Sends `load * capacity` requests in a second, whatever comes back.

@@ -1,7 +1,9 @@
-//! Offers a service requests at a fixed rate, up to many times what it can answer: `./run bench load`.
+//! Offers a service requests at a fixed rate, up to many times what it can answer:
+//! `./run bench load`.
 //!
-//! In each round, a first run measures each candidate's *capacity*: how many requests it answers in a second. Each
-//! further run offers a multiple of that capacity, the *load*. Every run has new processes, so it inherits no backlog.
+//! In each round, a first run measures each candidate's *capacity*: how many requests it answers in
+//! a second. Each further run offers a multiple of that capacity, the *load*. Every run has new
+//! processes, so it inherits no backlog.
 //!
 //! - `plan` lists the candidates and settings, and `results` shows what they achieve.
 //! - `run` starts a server, which runs the `service`, and a client, which runs the `generator`.

@@ -92,8 +92,8 @@ pub(super) struct Requests {
     pub(super) timeout: Duration,
 }
 
-/// Longer runs are refused. The NATS connections that only publish do not answer the broker's pings, so it may close
-/// them after four minutes.
+/// Longer runs are refused. The NATS connections that only publish do not answer the broker's
+/// pings, so it may close them after four minutes.
 pub(super) const MAX_RUN_TIME: Duration = Duration::from_secs(200);
 
 impl Requests {
@@ -106,8 +106,9 @@ impl Requests {
 
     /// Returns how long the queue may fill before the measurement begins.
     ///
-    /// Under overload, the wait in a FIFO queue grows by `load - 1` seconds in each second. Until it reaches the timeout,
-    /// every service looks healthy. The warm-up lasts twice that long, and at least four timeouts.
+    /// Under overload, the wait in a FIFO queue grows by `load - 1` seconds in each second. Until
+    /// it reaches the timeout, every service looks healthy. The warm-up lasts twice that long, and
+    /// at least four timeouts.
     pub(super) fn warm_up(self, load: f64) -> Duration {
         let shortest = 4 * self.timeout;
         if load <= 1.0 {

@@ -68,7 +68,8 @@ pub(super) struct Point {
     pub(super) runs: Runs,
 }
 
-/// With more late requests than this, the generator's lag would show in the 99th percentile of the latency.
+/// With more late requests than this, the generator's lag would show in the 99th percentile of the
+/// latency.
 const MAX_SENT_LATE_PERCENT: f64 = 1.0;
 
 impl Point {

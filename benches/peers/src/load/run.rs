@@ -1,6 +1,7 @@
 //! One run: how the parent starts a server and a client, and how these two begin.
 //!
-//! The server prints `ready`, and serves until its standard input closes. The client prints an [`Outcome`].
+//! The server prints `ready`, and serves until its standard input closes. The client prints an
+//! [`Outcome`].
 
 use std::{
     env, io,

@@ -1,6 +1,7 @@
 //! The requests and the handler, which are the same for all candidates.
 //!
-//! A request has its number, its handler time in nanoseconds, and padding. The reply is that number.
+//! A request has its number, its handler time in nanoseconds, and padding. The reply is that
+//! number.
 
 use std::{hint::black_box, ops::RangeInclusive, thread, time::Duration};
 
@@ -42,7 +43,8 @@ pub(super) fn handle(handler: Handler, request: &[u8]) -> Result<Vec<u8>, String
 fn compute(cpu_time: Duration) {
     let end = thread_cpu_time() + cpu_time;
     while thread_cpu_time() < end {
-        // Reading that clock is a system call, so the thread computes for some microseconds in between.
+        // Reading that clock is a system call, so the thread computes for some microseconds in
+        // between.
         for step in 0..50_000_u32 {
             black_box(step);
         }

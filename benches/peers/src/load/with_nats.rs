@@ -1,10 +1,12 @@
 //! Core NATS with a queue group, through a broker with its default limits.
 //!
-//! The server is the only member of the group, and its handler threads share one queue. That is the best case for NATS:
-//! with a member for each thread, the broker would choose one at random, even if another is idle.
+//! The server is the only member of the group, and its handler threads share one queue. That is the
+//! best case for NATS: with a member for each thread, the broker would choose one at random, even
+//! if another is idle.
 //!
-//! The server reads like the Go client does. It queues all that arrives, and drops what exceeds the pending limits. The
-//! caller does not learn of that. A request carries no deadline, so it also runs after its caller has given up.
+//! The server reads like the Go client does. It queues all that arrives, and drops what exceeds the
+//! pending limits. The caller does not learn of that. A request carries no deadline, so it also
+//! runs after its caller has given up.
 //!
 //! Each thread has a connection of its own, so no thread that publishes waits for one that reads.
 
@@ -127,7 +129,8 @@ impl Caller for Client {
     }
 }
 
-/// Starts a thread whose error makes the process exit. Otherwise, a closed connection would pass for overload.
+/// Starts a thread whose error makes the process exit. Otherwise, a closed connection would pass
+/// for overload.
 fn spawn(work: impl FnOnce() -> Result<()> + Send + 'static) {
     thread::spawn(move || {
         if let Err(error) = work() {

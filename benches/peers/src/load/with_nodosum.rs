@@ -82,7 +82,8 @@ fn status_of(number: usize, result: Result<Vec<u8>, RequestError>) -> Status {
         Ok(reply) if service::number_of(&reply).ok() == Some(number) => Status::Answered,
         Ok(_) => Status::Failed("the reply belongs to another request".to_owned()),
         Err(error) if !error.may_have_run() => Status::NotRun(error.to_string()),
-        // The handler accepts every request, so `Remote` is the server's report that the deadline has passed.
+        // The handler accepts every request, so `Remote` is the server's report that the deadline
+        // has passed.
         Err(RequestError::Timeout { .. } | RequestError::Remote { .. }) => Status::TimedOut,
         Err(error) => Status::Failed(error.to_string()),
     }

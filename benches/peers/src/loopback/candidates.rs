@@ -77,7 +77,8 @@ impl Candidate {
     }
 }
 
-/// Starts the threads of a server, which run until the process exits. Returns the addresses on which they listen.
+/// Starts the threads of a server, which run until the process exits. Returns the addresses on
+/// which they listen.
 pub(super) fn start_server(job: &Job) -> Result<Vec<SocketAddr>> {
     match job.candidate {
         Candidate::Nodosum | Candidate::NodosumThreads => with_nodosum::start_server(job),

@@ -1,5 +1,6 @@
-//! Requests and replies for the candidates that have none of their own. A frame has four bytes for the length, eight
-//! bytes for an id, and then the payload. A server sends each frame back unchanged.
+//! Requests and replies for the candidates that have none of their own. A frame has four bytes for
+//! the length, eight bytes for an id, and then the payload. A server sends each frame back
+//! unchanged.
 
 use std::{
     io,
@@ -14,8 +15,8 @@ use super::{
 const LENGTH_BYTES: usize = 4;
 const ID_BYTES: usize = 8;
 
-/// Returns a payload for requests and streams. No part of it looks like the id of a request, so [`Requests::check`]
-/// notices a frame that begins at the wrong byte.
+/// Returns a payload for requests and streams. No part of it looks like the id of a request, so
+/// [`Requests::check`] notices a frame that begins at the wrong byte.
 pub(super) fn payload(bytes: usize) -> Vec<u8> {
     (0..bytes).map(|index| (index * 37 + 11) as u8).collect()
 }
@@ -101,8 +102,8 @@ impl FrameBuffer {
         }
     }
 
-    /// Returns the free part of the buffer. It is never empty: callers take all complete frames first, and the buffer
-    /// is much larger than the incomplete frame that is left.
+    /// Returns the free part of the buffer. It is never empty: callers take all complete frames
+    /// first, and the buffer is much larger than the incomplete frame that is left.
     pub(super) fn room(&mut self) -> &mut [u8] {
         if self.start > 0 {
             self.bytes.copy_within(self.start..self.end, 0);
@@ -112,7 +113,8 @@ impl FrameBuffer {
         &mut self.bytes[self.end..]
     }
 
-    /// Notes that `bytes` were read into [`Self::room`], and takes all frames that are now complete.
+    /// Notes that `bytes` were read into [`Self::room`], and takes all frames that are now
+    /// complete.
     pub(super) fn take_frames(&mut self, bytes: usize) -> &[u8] {
         self.end += bytes;
         let first = self.start;
@@ -127,8 +129,8 @@ impl FrameBuffer {
     }
 }
 
-/// The client's end of a byte stream that carries requests. It does no I/O: the caller writes `unsent`, and reads into
-/// [`Self::room`].
+/// The client's end of a byte stream that carries requests. It does no I/O: the caller writes
+/// `unsent`, and reads into [`Self::room`].
 pub(super) struct Pipeline {
     pub(super) unsent: Vec<u8>,
     requests: Requests,
@@ -159,7 +161,8 @@ impl Pipeline {
         self.replies.room()
     }
 
-    /// Counts the replies that `bytes` more have completed. Until the run is over, each is followed by a new request.
+    /// Counts the replies that `bytes` more have completed. Until the run is over, each is followed
+    /// by a new request.
     pub(super) fn refill(
         &mut self,
         bytes: usize,

@@ -1,5 +1,5 @@
-//! Bare quiche for `./run bench scale`: the server and the client of a fan-out in one process, as `nodosum bench` has
-//! both ends of its connections in one.
+//! Bare quiche for `./run bench scale`: the server and the client of a fan-out in one process, as
+//! `nodosum bench` has both ends of its connections in one.
 
 use std::{path::Path, time::Duration};
 
@@ -12,7 +12,8 @@ use super::{
 };
 use crate::{Result, outcome::Outcome};
 
-/// Leaves the server's threads running, so a process can call it only once. `dir` has the certificates.
+/// Leaves the server's threads running, so a process can call it only once. `dir` has the
+/// certificates.
 pub(crate) fn measure_quiche(
     connections: usize,
     duration: Duration,

@@ -1,7 +1,7 @@
 //! One run: how the parent starts a server and a client, and how these two begin.
 //!
-//! The server prints `ready ADDRESS` with the address of its control connection. The client gets that address as its
-//! first argument, and prints an [`Outcome`].
+//! The server prints `ready ADDRESS` with the address of its control connection. The client gets
+//! that address as its first argument, and prints an [`Outcome`].
 
 use std::{
     fmt,
@@ -89,7 +89,8 @@ impl fmt::Display for Side {
     }
 }
 
-/// Returns the command line of a program such as `strace`, which then starts the process of one side.
+/// Returns the command line of a program such as `strace`, which then starts the process of one
+/// side.
 type Observer<'a> = &'a dyn Fn(Side) -> Command;
 
 pub(super) fn run(program: &Path, job: &Job) -> Result<Outcome> {
@@ -198,7 +199,8 @@ struct Cores {
 }
 
 impl Cores {
-    /// Returns `None` if there is only one core. Both processes inherit the same set of cores, so they choose alike.
+    /// Returns `None` if there is only one core. Both processes inherit the same set of cores, so
+    /// they choose alike.
     fn choose() -> Option<Self> {
         let mut cores = cpus::allowed().ok()?.into_iter();
         Some(Self {

@@ -1,8 +1,9 @@
 //! Runs the workloads through a NATS server, with mutual TLS on each connection.
 //!
-//! There are three processes: the client, the broker `nats-server`, and the benchmark's server, which subscribes.
-//! Both ends speak the text protocol of core NATS directly. They read and write on one thread for each connection, and
-//! write everything that is ready together, so no client library adds a hop between threads.
+//! There are three processes: the client, the broker `nats-server`, and the benchmark's server,
+//! which subscribes. Both ends speak the text protocol of core NATS directly. They read and write
+//! on one thread for each connection, and write everything that is ready together, so no client
+//! library adds a hop between threads.
 
 use std::{io, net::SocketAddr, thread};
 

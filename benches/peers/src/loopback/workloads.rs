@@ -12,8 +12,8 @@ pub(super) const DATAGRAM_BYTES: usize = 1_350;
 /// The flow-control window of a stream.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 
-/// The flow-control window of a connection. nodosum gets a larger one, because it refuses a window that is too small
-/// for its maximum number of streams.
+/// The flow-control window of a connection. nodosum gets a larger one, because it refuses a window
+/// that is too small for its maximum number of streams.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 3 << 20;
 
 /// The sender of a stream writes this many bytes at a time.
@@ -35,8 +35,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) enum Work {
     /// Sends one stream as fast as possible.
     Bulk,
-    /// Sends one request at a time. Each process has its own CPU core. With `spin`, a thread polls its socket for this
-    /// long before it sleeps.
+    /// Sends one request at a time. Each process has its own CPU core. With `spin`, a thread polls
+    /// its socket for this long before it sleeps.
     PingPong { spin: Option<Duration> },
     /// Several threads send requests to the same peer. Each waits for its reply.
     Callers { threads: usize },

@@ -1,7 +1,7 @@
 //! Requests, streams and messages for the candidates that offer only byte streams.
 //!
-//! Each purpose has its own byte stream: a TCP connection or a QUIC stream. Its first byte names the purpose. Each
-//! request and each message begins with four bytes for its length.
+//! Each purpose has its own byte stream: a TCP connection or a QUIC stream. Its first byte names
+//! the purpose. Each request and each message begins with four bytes for its length.
 
 use std::io::{BufReader, Read, Write};
 

@@ -21,7 +21,8 @@ pub(super) fn utilization_chart(paths: &[Path], rows: &[Row], conditions: String
     }
 }
 
-/// Returns the rate that fills a bar: that of the bottleneck, or without one, that of the fastest run.
+/// Returns the rate that fills a bar: that of the bottleneck, or without one, that of the fastest
+/// run.
 fn full_mbit(path: Path, row: &Row) -> Option<f64> {
     if let Some(bottleneck) = path.bottleneck() {
         return Some(bottleneck.mbit.into());

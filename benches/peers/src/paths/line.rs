@@ -1,7 +1,8 @@
 //! Emulates a network path in user space, so that the benchmark also runs on kernels without netem.
 //!
-//! Each end is a network namespace whose only device is a TUN device. One thread carries the IP packets between the two
-//! devices. In each direction, a packet passes random loss, a drop-tail queue, the bottleneck and the delay.
+//! Each end is a network namespace whose only device is a TUN device. One thread carries the IP
+//! packets between the two devices. In each direction, a packet passes random loss, a drop-tail
+//! queue, the bottleneck and the delay.
 
 use std::{
     collections::VecDeque,
@@ -22,8 +23,8 @@ use crate::Result;
 
 const MTU: usize = 1_500;
 
-/// How many packets a device holds until the line reads them. Only the emulated queue may drop packets, so this is more
-/// than any path has in flight.
+/// How many packets a device holds until the line reads them. Only the emulated queue may drop
+/// packets, so this is more than any path has in flight.
 const DEVICE_QUEUE_PACKETS: usize = 10_000;
 
 /// How many packets the line reads from one device before it delivers the packets that are due.
@@ -40,7 +41,8 @@ pub(super) fn create_device(ip: Ipv4Addr) -> Result<File> {
     let name = tun.name()?.name().to_string_lossy().into_owned();
     let device = File::from(tun.as_fd().try_clone_to_owned()?);
 
-    // In optimised builds, dropping a `Tun` leaks its file descriptor, which would keep the namespace alive.
+    // In optimised builds, dropping a `Tun` leaks its file descriptor, which would keep the
+    // namespace alive.
     let descriptor = tun.as_raw_fd();
     std::mem::forget(tun);
     nix::unistd::close(descriptor)?;
@@ -62,7 +64,8 @@ struct Direction<'a> {
     path: &'a Line,
     /// When the bottleneck will have sent everything in its queue.
     drained_at: Instant,
-    /// The packets in the queue and on the wire. The queue, the rate and the delay limit their number.
+    /// The packets in the queue and on the wire. The queue, the rate and the delay limit their
+    /// number.
     in_flight: VecDeque<Packet>,
     /// The hash of a counter serves as the random number for each packet.
     random: RandomState,

@@ -1,7 +1,9 @@
-//! Compares nodosum with TLS over TCP, plain TCP and quinn on a switch, and on paths with delay and loss: `./run bench paths`.
+//! Compares nodosum with TLS over TCP, plain TCP and quinn on a switch, and on paths with delay and
+//! loss: `./run bench paths`.
 //!
 //! - `plan` lists the paths, workloads and candidates, and `chart` draws what a stream achieves.
-//! - `run` starts a server and a client, each as a `host` in its own namespace. A `switch` or a `line` joins them.
+//! - `run` starts a server and a client, each as a `host` in its own namespace. A `switch` or a
+//!   `line` joins them.
 //! - `workloads` has what these two do, and each `with_*` does it with one candidate.
 
 mod byte_streams;

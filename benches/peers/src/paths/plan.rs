@@ -11,7 +11,8 @@ pub(super) const LARGE_REQUEST_BYTES: usize = 8 << 20;
 pub(super) const SMALL_REQUEST_BYTES: usize = 64;
 pub(super) const MESSAGE_BYTES: usize = 1_024;
 
-/// The small requests that a connection has carried before a workload begins, as most connections have.
+/// The small requests that a connection has carried before a workload begins, as most connections
+/// have.
 pub(super) const EARLIER_REQUESTS: usize = 30;
 
 /// How long data flows before it counts. Slow start takes most of this time on the longest path.

@@ -1,4 +1,5 @@
-//! Joins hosts by a bridge of the kernel, as a switch does. No thread of this program carries their packets.
+//! Joins hosts by a bridge of the kernel, as a switch does. No thread of this program carries their
+//! packets.
 
 use std::{fs::File, net::Ipv4Addr, os::fd::AsRawFd as _};
 
@@ -33,7 +34,8 @@ impl Switch {
         })
     }
 
-    /// Sets the MTU at both ends of the cables that are plugged in later. The bridge adopts the MTU of its ports.
+    /// Sets the MTU at both ends of the cables that are plugged in later. The bridge adopts the MTU
+    /// of its ports.
     pub(super) fn with_mtu(self, mtu_bytes: u32) -> Self {
         Self { mtu_bytes, ..self }
     }

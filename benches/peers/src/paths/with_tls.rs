@@ -1,7 +1,9 @@
-//! Mutual TLS 1.3 over TCP, with rustls and its default provider, aws-lc. The sockets are those of plain TCP.
+//! Mutual TLS 1.3 over TCP, with rustls and its default provider, aws-lc. The sockets are those of
+//! plain TCP.
 //!
-//! Reads are buffered. Writes are not, so that a request or a message leaves with the call that sends it, as with the
-//! other candidates. rustls passes all records of one write to the kernel in one system call.
+//! Reads are buffered. Writes are not, so that a request or a message leaves with the call that
+//! sends it, as with the other candidates. rustls passes all records of one write to the kernel in
+//! one system call.
 
 use std::{
     io::{self, BufReader, IoSlice, Read, Write},
@@ -41,8 +43,8 @@ pub(super) fn connect(dir: &Path) -> Result<Open> {
     }))
 }
 
-/// rustls reads only 4 KiB at a time. With a buffer of this size below it, one system call gets several batches of the
-/// sender, and the bytes still fit into the CPU's cache.
+/// rustls reads only 4 KiB at a time. With a buffer of this size below it, one system call gets
+/// several batches of the sender, and the bytes still fit into the CPU's cache.
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
 struct BufferedSocket(BufReader<TcpStream>);

@@ -1,4 +1,5 @@
-//! What the two processes of a run do. The client measures. Streams and messages flow from the server to the client.
+//! What the two processes of a run do. The client measures. Streams and messages flow from the
+//! server to the client.
 
 use std::{
     io,

@@ -67,7 +67,8 @@ pub(super) const CPU_TIME: Metric = Metric {
     key: "cpu_us_per_commit",
     title: "CPU time of the four processes for a commit, in µs",
 };
-/// After a dropped message, Raft slows down until the peer answers. So the other results assume that this is zero.
+/// After a dropped message, Raft slows down until the peer answers. So the other results assume
+/// that this is zero.
 pub(super) const DROPPED: Metric = Metric {
     key: "dropped_messages",
     title: "Messages that the replicas could not send, in a run and its warm-up",

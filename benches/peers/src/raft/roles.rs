@@ -1,4 +1,5 @@
-//! What the processes of a run do. The replicas run the event loop of the example, and the client measures.
+//! What the processes of a run do. The replicas run the event loop of the example, and the client
+//! measures.
 
 use std::{
     io,
@@ -126,7 +127,8 @@ fn dropped_total(client: &mut Client<impl Caller>) -> Result<u64> {
         .sum()
 }
 
-/// Writes in a closed loop. Returns the nanoseconds of the writes that were committed between the two instants.
+/// Writes in a closed loop. Returns the nanoseconds of the writes that were committed between the
+/// two instants.
 fn write(
     mut client: Client<impl Caller>,
     key: &str,

@@ -10,8 +10,8 @@ use crate::{
     process::{CLIENT, Process, RUN_TIMEOUT, SERVE},
 };
 
-/// Returns the result of one run, or why the candidate has failed. The outer error means that this machine cannot
-/// build the network, so that further runs are useless.
+/// Returns the result of one run, or why the candidate has failed. The outer error means that this
+/// machine cannot build the network, so that further runs are useless.
 pub(super) fn run(program: &Path, job: &Job) -> Result<Result<Outcome>> {
     let deadline = Instant::now() + RUN_TIMEOUT + job.duration;
     let switch = Switch::new(None)?;

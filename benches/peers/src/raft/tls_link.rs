@@ -1,7 +1,8 @@
-//! A TLS connection on which one thread reads while another writes. Each frame begins with its length.
+//! A TLS connection on which one thread reads while another writes. Each frame begins with its
+//! length.
 //!
-//! Both directions share a connection, so TCP's acknowledgements travel with the data. The lock around rustls is never
-//! held during a system call.
+//! Both directions share a connection, so TCP's acknowledgements travel with the data. The lock
+//! around rustls is never held during a system call.
 
 use std::{
     io::{self, BufReader, ErrorKind, Read, Write as _},
@@ -16,7 +17,8 @@ use crate::Result;
 
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
-/// A longer frame is an error. The largest ones of a run, appends and snapshots, have less than 100 KiB.
+/// A longer frame is an error. The largest ones of a run, appends and snapshots, have less than
+/// 100 KiB.
 const MAX_FRAME_BYTES: usize = 1 << 20;
 
 pub(super) struct Link {

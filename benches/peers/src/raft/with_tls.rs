@@ -1,8 +1,9 @@
 //! The network of the example on mutual TLS over TCP, with blocking threads.
 //!
-//! Each pair of replicas has one connection, and so has each client thread. Every connection has a thread that reads
-//! it. For each peer, a writer thread takes all that waits in its queue, and sends that with one system call. The event
-//! loop writes replies itself: a client has one request in flight, so its socket always has room.
+//! Each pair of replicas has one connection, and so has each client thread. Every connection has a
+//! thread that reads it. For each peer, a writer thread takes all that waits in its queue, and
+//! sends that with one system call. The event loop writes replies itself: a client has one request
+//! in flight, so its socket always has room.
 //!
 //! Nothing fails during a run, so replicas do not dial again.
 
@@ -33,7 +34,8 @@ use crate::{
 /// The first frame of a connection has the number of the replica that has dialled, or this.
 const FROM_CLIENT: ReplicaId = 0;
 
-/// If the queue of a peer is full, messages are dropped. If that of the event loop is full, the readers wait.
+/// If the queue of a peer is full, messages are dropped. If that of the event loop is full, the
+/// readers wait.
 const QUEUE_CAPACITY: usize = 4_096;
 
 pub(super) struct TlsNetwork {
@@ -95,7 +97,8 @@ fn dial(config: &Arc<ClientConfig>, from: ReplicaId, to: ReplicaId) -> Result<(A
     Ok((link, frames))
 }
 
-// Nobody reads the results of the threads of a connection. They fail when it closes, as all do at the end of a run.
+// Nobody reads the results of the threads of a connection. They fail when it closes, as all do at
+// the end of a run.
 impl Ends {
     fn accept(&self, listener: &TcpListener, config: &Arc<ServerConfig>) -> Result<()> {
         loop {
@@ -202,7 +205,8 @@ impl Caller for Connection {
             }
         };
 
-        // An error closes the connection, because a late reply would be taken for that of the next request.
+        // An error closes the connection, because a late reply would be taken for that of the next
+        // request.
         open.link.send([payload])?;
         let reply = open.frames.read()?;
         self.open = Some(open);

@@ -1,11 +1,13 @@
-//! Sets nodosum beside bare quiche on 1, 2, 4, … 1,024 connections, each with threads of its own: `./run bench scale`.
+//! Sets nodosum beside bare quiche on 1, 2, 4, … 1,024 connections, each with threads of its own:
+//! `./run bench scale`.
 //!
-//! Each run is one new process with both ends of all connections. For nodosum that is `nodosum bench`, which `./run`
-//! builds into the directory of this program. For quiche it is this program. Each round has a run of both for every
-//! number of connections, so a change on the machine affects all of them.
+//! Each run is one new process with both ends of all connections. For nodosum that is
+//! `nodosum bench`, which `./run` builds into the directory of this program. For quiche it is this
+//! program. Each round has a run of both for every number of connections, so a change on the
+//! machine affects all of them.
 //!
-//! `nodosum bench` can do more than bare quiche, such as shared threads and large clusters. It gets the whole command
-//! line if `arguments` cannot read it, and so it also reports the mistakes.
+//! `nodosum bench` can do more than bare quiche, such as shared threads and large clusters. It gets
+//! the whole command line if `arguments` cannot read it, and so it also reports the mistakes.
 
 mod arguments;
 mod results;
@@ -132,7 +134,8 @@ fn compare(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// `nodosum bench` allows its cluster two minutes to form, which must not use up the time of the run.
+/// `nodosum bench` allows its cluster two minutes to form, which must not use up the time of the
+/// run.
 fn deadline(duration: Duration) -> Instant {
     Instant::now() + 2 * RUN_TIMEOUT + duration
 }

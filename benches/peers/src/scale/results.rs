@@ -81,8 +81,8 @@ impl Row {
         }
     }
 
-    /// Returns a line as `nodosum bench` prints it, so that `nodosum bench compare` can read it beside those. That is
-    /// why only the lines of quiche name their candidate.
+    /// Returns a line as `nodosum bench` prints it, so that `nodosum bench compare` can read it
+    /// beside those. That is why only the lines of quiche name their candidate.
     fn json(&self, runs: &Runs, metric: &Metric) -> Option<Value> {
         let spread = runs.spread(metric.key)?;
         let mut line = json!({

@@ -13,19 +13,20 @@ use crate::{
     serve::run::CLOCK,
 };
 
-/// The doctor asks the other nodes for their current time, and waits at most this long for the answers. The limit is
-/// necessary, because a node that has just crashed never answers.
+/// The doctor asks the other nodes for their current time, and waits at most this long for the
+/// answers. The limit is necessary, because a node that has just crashed never answers.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The doctor warns if two clocks differ by more than this time. With such a difference, people cannot easily compare
-/// the logs of several nodes.
+/// The doctor warns if two clocks differ by more than this time. With such a difference, people
+/// cannot easily compare the logs of several nodes.
 const CLOCK_WARNING: Duration = Duration::from_secs(1);
 
-/// The doctor reports a failure if two clocks differ by more than this time. With such a difference, a node can
-/// consider a valid certificate expired or not yet valid.
+/// The doctor reports a failure if two clocks differ by more than this time. With such a
+/// difference, a node can consider a valid certificate expired or not yet valid.
 const CLOCK_FAILURE: Duration = Duration::from_secs(60);
 
-/// Compares the clock of this machine with the clocks of the other nodes, and reports the largest difference.
+/// Compares the clock of this machine with the clocks of the other nodes, and reports the largest
+/// difference.
 pub(super) fn check(admin: &Admin, this_node: &NodeId) -> Result<Finding, Failure> {
     let query = Command::Query(Query {
         name: CLOCK.to_owned(),
@@ -48,8 +49,8 @@ pub(super) fn check(admin: &Admin, this_node: &NodeId) -> Result<Finding, Failur
         .iter()
         .max_by_key(|(_, offset)| (offset.at_least(), offset.estimate));
     let Some((name, offset)) = worst else {
-        // An older node sends queries only in gossip datagrams, so something may block the gossip port. All
-        // connections can still work, because they use a different port.
+        // An older node sends queries only in gossip datagrams, so something may block the gossip
+        // port. All connections can still work, because they use a different port.
         let hint = format!(
             "{}; only nodes of 'nodosum run' answer",
             super::node::GOSSIP_PORT
@@ -86,8 +87,8 @@ struct Offset {
 }
 
 impl Offset {
-    /// The other node read `remote` at an unknown moment between `sent_at` and `received_at`. Like NTP, this function
-    /// assumes the midpoint. All three are nanoseconds since 1970.
+    /// The other node read `remote` at an unknown moment between `sent_at` and `received_at`. Like
+    /// NTP, this function assumes the midpoint. All three are nanoseconds since 1970.
     fn estimate(sent_at: i128, received_at: i128, remote: i128) -> Self {
         let half = (received_at - sent_at).max(0) / 2;
         Self {

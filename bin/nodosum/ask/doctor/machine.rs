@@ -3,25 +3,27 @@
 use super::finding::{Finding, ok, warn};
 use crate::{admin::client, args::Admin, print::bytes, serve::limits::Limits, sys};
 
-/// The size of the socket buffers that a node requests from Linux, in bytes. Linux never grants more than
-/// `net.core.rmem_max` and `net.core.wmem_max`.
+/// The size of the socket buffers that a node requests from Linux, in bytes. Linux never grants
+/// more than `net.core.rmem_max` and `net.core.wmem_max`.
 const WANTED_BUFFER_BYTES: u64 = 4 << 20;
 
-/// The doctor warns if Linux allows fewer open files or fewer threads than these numbers. For each peer, a node needs a
-/// few open files and one thread. With `--workers`, a node needs fewer threads.
+/// The doctor warns if Linux allows fewer open files or fewer threads than these numbers. For each
+/// peer, a node needs a few open files and one thread. With `--workers`, a node needs fewer
+/// threads.
 const WANTED_FILES: u64 = 4_096;
 const WANTED_THREADS: u64 = 2_048;
 
-/// The doctor warns if a control group allows less memory than this. A quarter of the limit is for messages that wait
-/// to be sent, and one message can have 16 MiB.
+/// The doctor warns if a control group allows less memory than this. A quarter of the limit is for
+/// messages that wait to be sent, and one message can have 16 MiB.
 const WANTED_MEMORY_BYTES: u64 = 64 << 20;
 
-/// The doctor warns if Linux has throttled the CPU of this process's cgroup in at least this percentage of the
-/// scheduling periods. The threshold is above zero, because even the start of a process causes some throttling.
+/// The doctor warns if Linux has throttled the CPU of this process's cgroup in at least this
+/// percentage of the scheduling periods. The threshold is above zero, because even the start of a
+/// process causes some throttling.
 const THROTTLED_PERCENT: u64 = 10;
 
-/// Checks the limits of the node that answers at `running`. Without a node that reports them, checks the limits of
-/// this command.
+/// Checks the limits of the node that answers at `running`. Without a node that reports them,
+/// checks the limits of this command.
 pub(super) fn check(running: Option<&Admin>) -> Vec<Finding> {
     let reported = running
         .and_then(|admin| client::settings(admin).ok())
@@ -135,8 +137,9 @@ fn memory(limits: &Limits) -> Finding {
     )
 }
 
-/// Returns an `ok` finding if `enough` is true, and otherwise a warning. `message` describes the result. A warning also
-/// contains `consequence`, the consequence of the problem, and `hint`, the way to fix it.
+/// Returns an `ok` finding if `enough` is true, and otherwise a warning. `message` describes the
+/// result. A warning also contains `consequence`, the consequence of the problem, and `hint`, the
+/// way to fix it.
 fn warn_unless(
     enough: bool,
     subject: &str,

@@ -1,10 +1,10 @@
 //! `nodosum doctor` finds problems that would prevent a node from working well on this machine.
 //!
-//! The doctor checks the configuration, the certificate, the limits of the machine and each seed. If a node is running,
-//! the doctor also checks this node and compares the clocks of all nodes.
+//! The doctor checks the configuration, the certificate, the limits of the machine and each seed.
+//! If a node is running, the doctor also checks this node and compares the clocks of all nodes.
 //!
-//! The result of each check has the level `ok`, `warn` or `fail`. For the levels `warn` and `fail`, the doctor also
-//! explains how to fix the problem.
+//! The result of each check has the level `ok`, `warn` or `fail`. For the levels `warn` and `fail`,
+//! the doctor also explains how to fix the problem.
 
 mod clocks;
 mod finding;
@@ -50,7 +50,8 @@ pub(crate) fn run(args: &Doctor) -> Result<Exit, Failure> {
     })
 }
 
-/// Checks this machine and the running node, and returns the results as text. `nodosum debug bundle` uses this text.
+/// Checks this machine and the running node, and returns the results as text.
+/// `nodosum debug bundle` uses this text.
 pub(crate) fn report(admin: &Admin) -> String {
     let status = client::status(admin);
     let mut findings = machine::check(status.is_ok().then_some(admin));
@@ -120,7 +121,8 @@ fn examine(args: &Doctor) -> Vec<Finding> {
 
     let mut of_node = node::check(&admin, status);
     if is_covered {
-        // The running node may still use an older certificate. That is worth a second line only if it has a problem.
+        // The running node may still use an older certificate. That is worth a second line only if
+        // it has a problem.
         of_node.retain(|found| found.subject != CERTIFICATE || found.level != Level::Ok);
     } else if !is_identity_checked && !of_node.iter().any(|found| found.subject == CERTIFICATE) {
         findings.push(warn(
@@ -142,7 +144,8 @@ fn configuration(run: &Run, file: Option<&Path>) -> Option<Finding> {
     }
 }
 
-/// Returns the seeds of the settings and of the seeds file. Adds a finding if that file is unreadable.
+/// Returns the seeds of the settings and of the seeds file. Adds a finding if that file is
+/// unreadable.
 fn configured_seeds(run: &Run, findings: &mut Vec<Finding>) -> Vec<String> {
     let mut seeds = run.seeds.clone();
     if let Some(path) = &run.seeds_file {

@@ -32,7 +32,8 @@ pub(super) fn check(admin: &Admin, status: Result<Status, Failure>) -> Vec<Findi
         Ok(status) => status,
         Err(failure) if client::is_node_hanging(&failure) => return vec![failed("node", &failure)],
         Err(failure) => {
-            // If no node is running, the doctor only warns. Many users run the doctor first and start the node later.
+            // If no node is running, the doctor only warns. Many users run the doctor first and
+            // start the node later.
             let hint = failure.hint.unwrap_or_else(|| "start one".to_owned());
             return vec![warn("node", failure.message, hint)];
         }
@@ -126,8 +127,9 @@ fn own_seed(status: &Status) -> Option<Finding> {
     Some(warn("seeds", message, hint))
 }
 
-/// Warns if the advertised address does not belong to this host and does not answer a test datagram. That is not an
-/// error, because the address may still work from other hosts. For example, a router may lack NAT hairpinning.
+/// Warns if the advertised address does not belong to this host and does not answer a test
+/// datagram. That is not an error, because the address may still work from other hosts. For
+/// example, a router may lack NAT hairpinning.
 fn behind_nat(advertised: SocketAddr) -> Option<Finding> {
     if is_here(advertised.ip()) || seeds::is_reachable(advertised, ADDRESS_TIMEOUT) {
         return None;
@@ -138,7 +140,8 @@ fn behind_nat(advertised: SocketAddr) -> Option<Finding> {
     Some(warn("address", message, hint))
 }
 
-/// Returns a finding for each voter that does not vote, unless the node's `problems` name it already.
+/// Returns a finding for each voter that does not vote, unless the node's `problems` name it
+/// already.
 fn voters(admin: &Admin, problems: &[Problem]) -> Vec<Finding> {
     let leases = match client::leases_if_configured(admin) {
         Ok(Some(leases)) => leases,
@@ -176,7 +179,8 @@ fn voters(admin: &Admin, problems: &[Problem]) -> Vec<Finding> {
         }
     }
 
-    // The node only warns of a missing voter while another one starts, but no lease can be had meanwhile.
+    // The node only warns of a missing voter while another one starts, but no lease can be had
+    // meanwhile.
     if is_any_reported && !leases.has_quorum() && !problems.iter().any(is_lack_of_quorum) {
         let hint = "'nodosum leases' shows each voter";
         findings.push(fail("leases", "the voters have no quorum now", hint));

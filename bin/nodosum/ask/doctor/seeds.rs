@@ -1,13 +1,16 @@
 //! Checks whether a seed answers, and how large a datagram to it can be.
 //!
-//! The doctor needs no certificate to test a seed. The doctor sends a QUIC datagram with a version number that does not
-//! exist. Every QUIC server answers such a datagram with a list of the versions that it supports (RFC 9000 §6).
+//! The doctor needs no certificate to test a seed. The doctor sends a QUIC datagram with a version
+//! number that does not exist. Every QUIC server answers such a datagram with a list of the
+//! versions that it supports (RFC 9000 §6).
 //!
-//! Then the doctor sends larger and larger datagrams with the Don't Fragment flag. The network drops those that exceed
-//! the path MTU. So the answers show how large a datagram to the seed can be.
+//! Then the doctor sends larger and larger datagrams with the Don't Fragment flag. The network
+//! drops those that exceed the path MTU. So the answers show how large a datagram to the seed can
+//! be.
 //!
-//! If even the smallest size that QUIC allows gets no answer, the doctor sends a short packet of a connection that does
-//! not exist. A node answers it with a stateless reset. That tells a narrow path from a closed port.
+//! If even the smallest size that QUIC allows gets no answer, the doctor sends a short packet of a
+//! connection that does not exist. A node answers it with a stateless reset. That tells a narrow
+//! path from a closed port.
 
 use std::{
     io::{self, ErrorKind},
@@ -20,23 +23,25 @@ use nodosum::unversioned::{connected, connected_from, forbid_fragments};
 use super::finding::{Finding, fail, ok, warn};
 use crate::print::{Deadline, clock, duration};
 
-/// The sizes of the UDP payloads that the doctor tries, in bytes. Every QUIC path must support 1,200 bytes. The largest
-/// payload in an Ethernet frame is 1,452 bytes over IPv6 and 1,472 bytes over IPv4. The largest payload in a jumbo
-/// frame over IPv4 is 8,972 bytes.
+/// The sizes of the UDP payloads that the doctor tries, in bytes. Every QUIC path must support
+/// 1,200 bytes. The largest payload in an Ethernet frame is 1,452 bytes over IPv6 and 1,472 bytes
+/// over IPv4. The largest payload in a jumbo frame over IPv4 is 8,972 bytes.
 const SIZES: [usize; 5] = [1_200, 1_350, 1_452, 1_472, 8_972];
 
-/// The size of the short packet, in bytes. A node answers from 43 bytes on, and every IP path carries this much.
+/// The size of the short packet, in bytes. A node answers from 43 bytes on, and every IP path
+/// carries this much.
 const SHORT_BYTES: usize = 48;
 
 /// How many times the doctor sends a datagram if no answer arrives.
 const TRIES: u32 = 3;
 
-/// The maximum number of seeds that the doctor checks, and the maximum number of IP addresses for each seed.
+/// The maximum number of seeds that the doctor checks, and the maximum number of IP addresses for
+/// each seed.
 pub(super) const MAX_SEEDS: usize = 64;
 const MAX_ADDRS: usize = 8;
 
-/// A reserved QUIC version that no server supports (RFC 9000 §15). Every server answers it with a Version Negotiation
-/// packet.
+/// A reserved QUIC version that no server supports (RFC 9000 §15). Every server answers it with a
+/// Version Negotiation packet.
 const NO_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
 
 /// Returns true if a QUIC server answers at `addr`.
@@ -70,7 +75,8 @@ pub(super) fn check(name: &str, own: Option<IpAddr>, timeout: Duration) -> Vec<F
         .collect()
 }
 
-/// Connects from the node's own address if the seed answers that, as the node does, and otherwise from the system's choice.
+/// Connects from the node's own address if the seed answers that, as the node does, and otherwise
+/// from the system's choice.
 fn socket_to(own: Option<IpAddr>, addr: SocketAddr, timeout: Duration) -> io::Result<UdpSocket> {
     let usual = connected(addr);
     let usual_source = usual.as_ref().ok().and_then(|it| it.local_addr().ok());
@@ -108,8 +114,8 @@ fn reach(subject: &str, own: Option<IpAddr>, addr: SocketAddr, timeout: Duration
         return ok(subject, message);
     }
 
-    // Tries the larger sizes with a timeout of a few round trips. A datagram that is too large for the
-    // path gets no answer, and would otherwise cost the whole `timeout`.
+    // Tries the larger sizes with a timeout of a few round trips. A datagram that is too large for
+    // the path gets no answer, and would otherwise cost the whole `timeout`.
     let brief = (rtt * 8).max(Duration::from_millis(100)).min(timeout);
     let too_large = SIZES[1..]
         .iter()
@@ -166,7 +172,8 @@ fn answers_short_packet(addr: SocketAddr, timeout: Duration) -> bool {
     false
 }
 
-/// Sends a datagram with `size` bytes and returns the round-trip time. Returns `None` if no answer arrives.
+/// Sends a datagram with `size` bytes and returns the round-trip time. Returns `None` if no answer
+/// arrives.
 fn ask(socket: &UdpSocket, size: usize, timeout: Duration) -> Option<Duration> {
     let datagram = probe(size);
     for _ in 0..TRIES {
@@ -182,8 +189,8 @@ fn ask(socket: &UdpSocket, size: usize, timeout: Duration) -> Option<Duration> {
                     return Some(clock::now().saturating_duration_since(sent));
                 }
                 Ok(_) => {}
-                // Either nobody listens at the address, or the answer has not arrived in time. The outer loop then
-                // sends another datagram.
+                // Either nobody listens at the address, or the answer has not arrived in time. The
+                // outer loop then sends another datagram.
                 Err(_) => break,
             }
         }
@@ -201,8 +208,9 @@ fn probe(size: usize) -> Vec<u8> {
     datagram
 }
 
-/// Returns true if `bytes` is the answer to the test datagram with `size` bytes. The answer is a Version Negotiation
-/// packet (RFC 8999 §6). This packet has the version 0 and the connection ids of the test datagram.
+/// Returns true if `bytes` is the answer to the test datagram with `size` bytes. The answer is a
+/// Version Negotiation packet (RFC 8999 §6). This packet has the version 0 and the connection ids
+/// of the test datagram.
 fn is_answer(bytes: &[u8], size: usize) -> bool {
     let id = (size as u64).to_be_bytes();
     let expected = [&[0, 0, 0, 0, 8][..], &id, &[8], &id].concat();

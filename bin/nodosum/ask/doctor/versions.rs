@@ -1,4 +1,5 @@
-//! Says what a cluster lacks because some members run an older release. `docs/OLDER-RELEASES.md` has the whole list.
+//! Says what a cluster lacks because some members run an older release. `docs/OLDER-RELEASES.md`
+//! has the whole list.
 
 use std::collections::BTreeMap;
 
@@ -73,8 +74,8 @@ impl OldRelease {
     }
 }
 
-/// Returns a warning for each older release that living members run. Returns nothing if the node is itself too old to
-/// report their protocols.
+/// Returns a warning for each older release that living members run. Returns nothing if the node is
+/// itself too old to report their protocols.
 pub(super) fn check(members: &[Member]) -> Vec<Finding> {
     let mut living = 0_usize;
     let mut old: BTreeMap<OldRelease, Vec<&NodeId>> = BTreeMap::new();

@@ -19,7 +19,8 @@ use crate::{
     values::MAX_TIMEOUT,
 };
 
-/// How long `--skip-if-held` waits for voters that are starting. Hosts that lose power together boot within this time.
+/// How long `--skip-if-held` waits for voters that are starting. Hosts that lose power together
+/// boot within this time.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// The time from meeting a voter to its first answer, which needs a handshake.

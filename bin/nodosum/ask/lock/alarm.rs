@@ -13,8 +13,8 @@ use rustix::time::{
 
 use crate::print::clock::Uptime;
 
-/// A file descriptor that becomes readable at an [`Uptime`]. The timeout of `poll` would not do, because it stands
-/// still while the host is suspended.
+/// A file descriptor that becomes readable at an [`Uptime`]. The timeout of `poll` would not do,
+/// because it stands still while the host is suspended.
 pub(super) struct Alarm(OwnedFd);
 
 impl Alarm {

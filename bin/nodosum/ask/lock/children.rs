@@ -1,7 +1,8 @@
 //! The children of the guard or the keeper, including the orphans that it has adopted.
 //!
-//! Only direct children get signals. Their ids stay reserved until this process reaps them, so a signal never hits a
-//! stranger that has got the same id. That is enough to kill a whole tree: when a child dies, its children become ours.
+//! Only direct children get signals. Their ids stay reserved until this process reaps them, so a
+//! signal never hits a stranger that has got the same id. That is enough to kill a whole tree: when
+//! a child dies, its children become ours.
 
 use std::{
     collections::BTreeSet,
@@ -24,7 +25,8 @@ use crate::{
     print::{Exit, clean, note},
 };
 
-/// How often to look for new orphans while a job is being ended. The kernel does not announce an adoption.
+/// How often to look for new orphans while a job is being ended. The kernel does not announce an
+/// adoption.
 pub(super) const ADOPTION_INTERVAL: Duration = Duration::from_millis(50);
 
 const CHILDREN_FILE: &str = "/proc/thread-self/children";
@@ -47,7 +49,8 @@ pub(super) struct Children {
 }
 
 impl Children {
-    /// Makes this process a subreaper. It must have no children yet, because all of them count as part of the job.
+    /// Makes this process a subreaper. It must have no children yet, because all of them count as
+    /// part of the job.
     pub(super) fn adopt_orphans() -> io::Result<Self> {
         set_child_subreaper(Some(getpid()))?;
         // Without this list the job could not be ended, so it must not start.
@@ -112,7 +115,8 @@ impl Children {
 
     pub(super) fn list(&self) -> Vec<Child> {
         let listed = fs::read_to_string(CHILDREN_FILE).unwrap_or_default();
-        // `/proc` can belong to an outer PID namespace, in which processes have other ids than they have for us.
+        // `/proc` can belong to an outer PID namespace, in which processes have other ids than they
+        // have for us.
         let depth = ids_by_namespace(Path::new("/proc/self")).len();
         listed
             .split_whitespace()
@@ -150,7 +154,8 @@ impl Children {
     }
 }
 
-/// Prints a warning, unless that would block. A full pipe must not keep this process from ending the rest of the job.
+/// Prints a warning, unless that would block. A full pipe must not keep this process from ending
+/// the rest of the job.
 fn warn(text: &str) {
     let stderr = io::stderr();
     let mut fds = [PollFd::new(&stderr, PollFlags::OUT)];
@@ -166,7 +171,8 @@ pub(super) struct Child {
 }
 
 impl Child {
-    /// Returns the child that `/proc` lists as `id`. This process is `depth` PID namespaces deep, as seen from there.
+    /// Returns the child that `/proc` lists as `id`. This process is `depth` PID namespaces deep,
+    /// as seen from there.
     fn find(id: &str, depth: usize) -> Option<Self> {
         let dir = Path::new("/proc").join(id);
         let raw = match depth {
@@ -177,7 +183,8 @@ impl Child {
         Some(Self { pid, dir })
     }
 
-    /// Asks `/proc`, because `getpgid` has no answer for a group whose leader is outside of our PID namespace.
+    /// Asks `/proc`, because `getpgid` has no answer for a group whose leader is outside of our PID
+    /// namespace.
     pub(super) fn is_in_our_group(&self) -> bool {
         stat_field(&self.dir, PROCESS_GROUP) == stat_field(Path::new("/proc/self"), PROCESS_GROUP)
     }
@@ -222,7 +229,8 @@ pub(in crate::ask) fn lineage() -> Lineage {
     lineage
 }
 
-/// The positions of fields in `/proc/PID/stat`, counted from the end of the program's name; see `proc_pid_stat(5)`.
+/// The positions of fields in `/proc/PID/stat`, counted from the end of the program's name; see
+/// `proc_pid_stat(5)`.
 const STATE: usize = 0;
 const PARENT: usize = 1;
 const PROCESS_GROUP: usize = 2;

@@ -1,7 +1,8 @@
 //! Decides when a job must end, so that it is gone before another node can get the lease.
 //!
-//! Each renewal moves the expiry of the lease. If renewals fail, the remaining time shrinks. The job gets SIGTERM when
-//! a third of the usual remaining time is left, and SIGKILL when an eighth is left.
+//! Each renewal moves the expiry of the lease. If renewals fail, the remaining time shrinks. The
+//! job gets SIGTERM when a third of the usual remaining time is left, and SIGKILL when an eighth is
+//! left.
 
 use std::time::Duration;
 
@@ -53,8 +54,8 @@ impl Expiry {
         }
     }
 
-    /// Returns when to ask the node again. The questions come faster as SIGTERM approaches, so that a late renewal
-    /// still saves the job.
+    /// Returns when to ask the node again. The questions come faster as SIGTERM approaches, so that
+    /// a late renewal still saves the job.
     pub(super) fn next_question_at(&self, now: Uptime) -> Uptime {
         let pause = self.terminate_at().since(now) / 2;
         now + pause.max(self.term / 100).max(MIN_PAUSE)
@@ -69,7 +70,8 @@ impl Expiry {
     }
 }
 
-/// The shortest pause between two questions, so that a lease without any time left causes no busy loop.
+/// The shortest pause between two questions, so that a lease without any time left causes no busy
+/// loop.
 const MIN_PAUSE: Duration = Duration::from_millis(5);
 
 #[cfg(test)]

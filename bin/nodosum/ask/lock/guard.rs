@@ -1,4 +1,5 @@
-//! The guard: the process that watches the lease, and has the job ended before the lease expires or the node stops.
+//! The guard: the process that watches the lease, and has the job ended before the lease expires or
+//! the node stops.
 
 use std::{io, os::fd::AsFd as _};
 
@@ -37,7 +38,8 @@ pub(super) fn run() -> Result<Exit, Failure> {
     let mut children = Children::adopt_orphans().map_err(cannot_supervise)?;
     let alarm = Alarm::new().map_err(cannot_supervise)?;
 
-    // The keeper inherits the caller's session and process group. It starts nothing until the guard has left both.
+    // The keeper inherits the caller's session and process group. It starts nothing until the guard
+    // has left both.
     let keeper = Helper::spawn(Role::Keeper, None).map_err(cannot_supervise)?;
     children.set_main(keeper.pid());
     setsid().map_err(cannot_supervise)?;
@@ -75,13 +77,15 @@ impl Guard {
         let mut end = End::Finished;
         let mut has_got_sigterm = false;
         loop {
-            // Signals for the job arrive as orders. Those that reach the guard directly only wake it.
+            // Signals for the job arrive as orders. Those that reach the guard directly only wake
+            // it.
             self.signals.pending();
             self.children.reap();
 
             let phase = self.renewals.phase();
             let must_terminate = match phase {
-                // If the node and `nodosum lock` are stopped together, the job is already on its way out.
+                // If the node and `nodosum lock` are stopped together, the job is already on its
+                // way out.
                 Phase::Safe => self.renewals.is_node_stopping() && !has_got_sigterm,
                 Phase::Terminate => true,
                 Phase::Kill => return Ok(End::LeaseLost),
@@ -100,7 +104,8 @@ impl Guard {
             for order in orders {
                 if order == Order::Deliver(Signal::TERM) && !has_got_sigterm {
                     has_got_sigterm = true;
-                    // The node was stopped first, or the lease is lost. Either way, the job has had its SIGTERM.
+                    // The node was stopped first, or the lease is lost. Either way, the job has had
+                    // its SIGTERM.
                     if end == End::LeaseLost {
                         continue;
                     }

@@ -1,10 +1,12 @@
-//! Starts the guard and the keeper, and carries messages from each process of `nodosum lock` to its child.
+//! Starts the guard and the keeper, and carries messages from each process of `nodosum lock` to its
+//! child.
 //!
-//! A helper is this program again. Its standard input is a socket to its parent. The parent first sends the [`Job`],
-//! and then one byte for each [`Order`]. The end of the socket tells the helper that its parent has died.
+//! A helper is this program again. Its standard input is a socket to its parent. The parent first
+//! sends the [`Job`], and then one byte for each [`Order`]. The end of the socket tells the helper
+//! that its parent has died.
 //!
-//! The command is not on a helper's command line. Otherwise `pkill -f` would signal the helpers too, and the keeper
-//! would take that for a signal to the whole process group.
+//! The command is not on a helper's command line. Otherwise `pkill -f` would signal the helpers
+//! too, and the keeper would take that for a signal to the whole process group.
 
 use std::{
     env,
@@ -52,7 +54,8 @@ impl Role {
             .find(|role| first == role.flag())
     }
 
-    /// Sets the name that `ps` shows. It differs from the program's name, so that `pkill nodosum` spares the helpers.
+    /// Sets the name that `ps` shows. It differs from the program's name, so that `pkill nodosum`
+    /// spares the helpers.
     pub(super) fn name_this_process(self) {
         sys::name_this_process(self.name());
     }
@@ -84,7 +87,8 @@ pub(super) struct Job {
     pub(super) connection: UnixStream,
 }
 
-/// The part of a [`Job`] that travels as JSON. A header with its length and the two file descriptors precedes it.
+/// The part of a [`Job`] that travels as JSON. A header with its length and the two file
+/// descriptors precedes it.
 #[derive(Serialize, Deserialize)]
 struct Description {
     command: Vec<OsString>,
@@ -126,11 +130,12 @@ pub(super) struct Helper {
 }
 
 impl Helper {
-    /// Starts a helper. `admin` is the socket that the user has named; the keeper inherits it from the guard.
+    /// Starts a helper. `admin` is the socket that the user has named; the keeper inherits it from
+    /// the guard.
     pub(super) fn spawn(role: Role, admin: Option<&Path>) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
-        // This path names the running program, even if an upgrade has replaced its file. The job inherits the
-        // environment of the helpers.
+        // This path names the running program, even if an upgrade has replaced its file. The job
+        // inherits the environment of the helpers.
         let mut command = command_without_secrets("/proc/self/exe");
         command
             .arg0(&*role.name().to_string_lossy())
@@ -151,7 +156,8 @@ impl Helper {
         self.pid
     }
 
-    /// Sends the job. A helper that has already exited is no error here, because its exit status tells why.
+    /// Sends the job. A helper that has already exited is no error here, because its exit status
+    /// tells why.
     pub(super) fn hand_over(&self, job: Job) -> io::Result<()> {
         match self.write_job(job) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
@@ -180,8 +186,9 @@ impl Helper {
 
     /// Sends an order, and wakes the helper in case Ctrl-Z has stopped it. Never blocks.
     pub(super) fn send(&self, order: Order) {
-        // This fails if the helper has exited, which SIGCHLD reports. It also fails if hundreds of orders are unread.
-        // Signals of one kind may merge, and a job that misses SIGTERM still gets SIGKILL.
+        // This fails if the helper has exited, which SIGCHLD reports. It also fails if hundreds of
+        // orders are unread. Signals of one kind may merge, and a job that misses SIGTERM still
+        // gets SIGKILL.
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
         let _ = send(&self.socket, &[order.encode()], flags);
         self.resume();

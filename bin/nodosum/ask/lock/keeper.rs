@@ -1,8 +1,10 @@
-//! The keeper: the process that starts the command, delivers signals to the job, and waits until all of it has exited.
+//! The keeper: the process that starts the command, delivers signals to the job, and waits until
+//! all of it has exited.
 //!
-//! A signal for `nodosum lock` must reach the job once. But a terminal or `kill %1` signals the whole process group,
-//! and then the job already has it. The receiver of a signal cannot tell the two cases apart. The keeper can, because
-//! it is in the same group and nobody signals it alone: if it got the signal too, so did the rest of the group.
+//! A signal for `nodosum lock` must reach the job once. But a terminal or `kill %1` signals the
+//! whole process group, and then the job already has it. The receiver of a signal cannot tell the
+//! two cases apart. The keeper can, because it is in the same group and nobody signals it alone: if
+//! it got the signal too, so did the rest of the group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,24 +28,27 @@ use super::{
 };
 use crate::print::{Deadline, Exit, Failure, clean};
 
-/// How long the keeper remembers a signal that it got itself. The order to deliver the same signal follows within
-/// milliseconds. If none does, the signal was for the keeper alone, and must not cancel a later one.
+/// How long the keeper remembers a signal that it got itself. The order to deliver the same signal
+/// follows within milliseconds. If none does, the signal was for the keeper alone, and must not
+/// cancel a later one.
 const SIGNAL_MEMORY: Duration = Duration::from_secs(2);
 
-/// The job inherits the connection to the node under this file descriptor, or the next free one. Scripts use the low
-/// numbers for their own files, and would close the connection or write into it.
+/// The job inherits the connection to the node under this file descriptor, or the next free one.
+/// Scripts use the low numbers for their own files, and would close the connection or write into
+/// it.
 const CONNECTION_FD: i32 = 150;
 
 /// Which processes of the job still need a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Recipients {
     All,
-    /// The signal was sent to the whole process group, so only processes that have left the group lack it.
+    /// The signal was sent to the whole process group, so only processes that have left the group
+    /// lack it.
     OutsideTheGroup,
 }
 
-/// A SIGTERM for the whole job. It also reaches the orphans that the keeper adopts later. Otherwise, a shell would
-/// die of it and leave its command running.
+/// A SIGTERM for the whole job. It also reaches the orphans that the keeper adopts later.
+/// Otherwise, a shell would die of it and leave its command running.
 struct Termination {
     recipients: Recipients,
     signalled: BTreeSet<i32>,
@@ -56,7 +61,8 @@ struct Keeper {
     /// The signals that the keeper got itself, by number, with the time at which it forgets them.
     witnessed: BTreeMap<i32, Deadline>,
     termination: Option<Termination>,
-    /// The signals for the job that came after the command had exited. The command's exit code cannot report them.
+    /// The signals for the job that came after the command had exited. The command's exit code
+    /// cannot report them.
     late_signals: BTreeSet<i32>,
 }
 
@@ -87,11 +93,12 @@ pub(super) fn run() -> Result<Exit, Failure> {
     Ok(keeper.exit_of_job())
 }
 
-/// Returns a copy of the connection that the command inherits. With it, the job keeps its lease even if all
-/// processes of `nodosum lock` are killed at once.
+/// Returns a copy of the connection that the command inherits. With it, the job keeps its lease
+/// even if all processes of `nodosum lock` are killed at once.
 fn inheritable(job: &Job) -> io::Result<OwnedFd> {
     let copy = match fcntl_dupfd_cloexec(&job.connection, CONNECTION_FD) {
-        // The limit of open files is lower. POSIX shells reserve only the numbers up to 9 for scripts.
+        // The limit of open files is lower. POSIX shells reserve only the numbers up to 9 for
+        // scripts.
         Err(Errno::INVAL) => fcntl_dupfd_cloexec(&job.connection, 10)?,
         copy => copy?,
     };
@@ -136,7 +143,8 @@ impl Keeper {
                 return;
             };
 
-            // This comes after reading the orders, because a signal for the group arrives before its order does.
+            // This comes after reading the orders, because a signal for the group arrives before
+            // its order does.
             for signal in self.signals.pending() {
                 self.witnessed
                     .insert(signal, Deadline::after(SIGNAL_MEMORY));
@@ -163,8 +171,8 @@ impl Keeper {
         }
     }
 
-    /// Returns the exit code of the command. But if a signal has cut short what the command left running, such as a
-    /// process that still wrote its output, the job has not succeeded.
+    /// Returns the exit code of the command. But if a signal has cut short what the command left
+    /// running, such as a process that still wrote its output, the job has not succeeded.
     fn exit_of_job(&self) -> Exit {
         let exit = self.children.exit_of_main();
         let mut fatal = self
@@ -196,7 +204,8 @@ impl Keeper {
             return;
         }
 
-        // Other signals are for the command. Once it has exited, they are for what it has left behind.
+        // Other signals are for the command. Once it has exited, they are for what it has left
+        // behind.
         let main = self.children.running_main();
         for child in self.children.list() {
             let is_meant = main.is_none() || main == Some(child.pid);

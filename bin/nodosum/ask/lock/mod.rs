@@ -5,19 +5,22 @@
 //!                 in a session of its own; all others stay in the caller's process group
 //! ```
 //!
-//! - This process [waits for the lease](acquire), passes signals on, and reports the exit code. It may have children
-//!   that it inherited from a shell, such as the `gzip` of `> >(gzip)`. So it adopts and kills nobody.
-//! - The [`guard`] watches the lease, and has the job ended before the lease [expires](expiry). No signal for the
-//!   caller's process group reaches it, so it still works after Ctrl-Z or a SIGKILL for the whole group.
-//! - The [`keeper`] starts the command, and delivers signals. It stays in the process group, so it knows which
-//!   signals the job has already got from there.
+//! - This process [waits for the lease](acquire), passes signals on, and reports the exit code. It
+//!   may have children that it inherited from a shell, such as the `gzip` of `> >(gzip)`. So it
+//!   adopts and kills nobody.
+//! - The [`guard`] watches the lease, and has the job ended before the lease [expires](expiry). No
+//!   signal for the caller's process group reaches it, so it still works after Ctrl-Z or a SIGKILL
+//!   for the whole group.
+//! - The [`keeper`] starts the command, and delivers signals. It stays in the process group, so it
+//!   knows which signals the job has already got from there.
 //!
-//! The *job* is the command with all its descendants. Guard and keeper are subreapers, so no process of the job
-//! escapes them. If one of the three processes is killed, the guard or the keeper kills the job.
+//! The *job* is the command with all its descendants. Guard and keeper are subreapers, so no
+//! process of the job escapes them. If one of the three processes is killed, the guard or the
+//! keeper kills the job.
 //!
-//! The node holds the lease until its connection closes. Guard, keeper and job all have that connection, so the lease
-//! lasts until the last of them has exited. Normally, the guard closes it for all when the job is over, and waits for the
-//! release.
+//! The node holds the lease until its connection closes. Guard, keeper and job all have that
+//! connection, so the lease lasts until the last of them has exited. Normally, the guard closes it
+//! for all when the job is over, and waits for the release.
 
 mod acquire;
 mod alarm;
@@ -51,8 +54,9 @@ use crate::{
     sys,
 };
 
-/// How long this process holds a signal back. A sender such as systemd signals all processes of a service one after
-/// the other. After this delay the keeper has got the signal too, and so knows that the job needs no second one.
+/// How long this process holds a signal back. A sender such as systemd signals all processes of a
+/// service one after the other. After this delay the keeper has got the signal too, and so knows
+/// that the job needs no second one.
 const SIGNAL_DELAY: Duration = Duration::from_millis(20);
 
 pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
@@ -83,7 +87,8 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-/// For the main process of a service, SIGHUP means a reload of the job. A standby has no job yet, and keeps its place.
+/// For the main process of a service, SIGHUP means a reload of the job. A standby has no job yet,
+/// and keeps its place.
 fn outlive_reloads() -> io::Result<()> {
     let is_service = env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == process::id().to_string());
     if is_service && !sys::is_hangup_ignored() {
@@ -132,8 +137,8 @@ fn relay_signals(
     }
 }
 
-/// Dies of SIGINT if Ctrl-C has killed the command. A shell abandons its script or loop only if its child dies in this
-/// way. After a mere exit code of 130, it would go on with the next command.
+/// Dies of SIGINT if Ctrl-C has killed the command. A shell abandons its script or loop only if its
+/// child dies in this way. After a mere exit code of 130, it would go on with the next command.
 fn die_if_interrupted(exit: Exit) {
     let has_terminal = File::open("/dev/tty").is_ok();
     if has_terminal && exit == Exit::by_signal(Signal::INT.as_raw()) {

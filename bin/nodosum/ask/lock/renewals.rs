@@ -1,8 +1,8 @@
 //! Learns from the node how long the lease is still valid.
 //!
-//! The guard asks, and the node answers with the remaining time. The guard counts that time from the moment before it
-//! asked. So a delay can only make the lease seem shorter, and the two processes need no common clock. They have none
-//! if they run in different time namespaces.
+//! The guard asks, and the node answers with the remaining time. The guard counts that time from
+//! the moment before it asked. So a delay can only make the lease seem shorter, and the two
+//! processes need no common clock. They have none if they run in different time namespaces.
 
 use std::{
     os::{
@@ -26,7 +26,8 @@ use crate::{
     },
 };
 
-/// How long the node may take for its first report, before the command starts. It only has to be scheduled.
+/// How long the node may take for its first report, before the command starts. It only has to be
+/// scheduled.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest wait for an answer before the guard acts on what it knew before.
@@ -39,8 +40,8 @@ const MAX_LEASE_TIME: Duration = Duration::from_secs(600);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Reporting {
     OnRequest,
-    /// A node of an earlier version sends the expiry ten times a second, by its own clock. It must not be asked,
-    /// because it releases the lease as soon as it reads anything.
+    /// A node of an earlier version sends the expiry ten times a second, by its own clock. It must
+    /// not be asked, because it releases the lease as soon as it reads anything.
     Periodic,
 }
 
@@ -58,8 +59,8 @@ pub(super) struct Renewals {
 }
 
 impl Renewals {
-    /// Waits for a fresh report that the lease is valid. The grant itself can be old, because somebody may have
-    /// suspended `nodosum lock` since.
+    /// Waits for a fresh report that the lease is valid. The grant itself can be old, because
+    /// somebody may have suspended `nodosum lock` since.
     pub(super) fn start(connection: UnixStream, reporting: Reporting) -> Result<Self, Failure> {
         let mut renewals = Self {
             lines: Lines::new(connection),
@@ -119,8 +120,8 @@ impl Renewals {
         Some(self.lines.as_fd())
     }
 
-    /// Makes the node release the lease, and waits until it has. So the next command of a script finds the lease free,
-    /// also on another host. The job must have exited.
+    /// Makes the node release the lease, and waits until it has. So the next command of a script
+    /// finds the lease free, also on another host. The job must have exited.
     pub(super) fn release(&mut self) {
         self.lines.finish();
 
@@ -162,8 +163,8 @@ impl Renewals {
         let asked_at = uptime();
         self.lines.send(&LockRequest::Remaining { asked_at });
 
-        // If this process was frozen, its expiry is out of date although the lease may be fine. So the answer gets a
-        // moment, unless the node has already missed one.
+        // If this process was frozen, its expiry is out of date although the lease may be fine. So
+        // the answer gets a moment, unless the node has already missed one.
         if self.is_responsive {
             self.is_responsive = false;
             self.lines

@@ -1,4 +1,5 @@
-//! Catches the signals that `nodosum lock` passes on, and lets a process sleep until something happens.
+//! Catches the signals that `nodosum lock` passes on, and lets a process sleep until something
+//! happens.
 
 use std::{
     collections::BTreeSet,
@@ -15,7 +16,8 @@ use signal_hook::{
 
 use crate::sys;
 
-/// The longest sleep. It matters only if the caller has blocked SIGCHLD, so that the exit of a child wakes nobody.
+/// The longest sleep. It matters only if the caller has blocked SIGCHLD, so that the exit of a
+/// child wakes nobody.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 pub(super) struct Signals {
@@ -33,7 +35,8 @@ impl Signals {
         Ok(Self { delivery })
     }
 
-    /// Takes the signals that have arrived, and returns the numbers of those that are meant for the job.
+    /// Takes the signals that have arrived, and returns the numbers of those that are meant for the
+    /// job.
     pub(super) fn pending(&mut self) -> BTreeSet<i32> {
         self.delivery
             .pending()
@@ -41,14 +44,16 @@ impl Signals {
             .collect()
     }
 
-    /// Sleeps until a signal is pending, one of `sources` is readable, or `timeout` has passed. May return earlier.
+    /// Sleeps until a signal is pending, one of `sources` is readable, or `timeout` has passed. May
+    /// return earlier.
     pub(super) fn wait(&self, sources: &[BorrowedFd<'_>], timeout: Option<Duration>) {
         let mut fds = vec![PollFd::new(self.delivery.get_read(), PollFlags::IN)];
         for source in sources {
             fds.push(PollFd::new(source, PollFlags::IN));
         }
         let timeout = Timespec::try_from(timeout.unwrap_or(MAX_SLEEP)).unwrap_or_default();
-        // An error means that a signal has arrived. The caller looks at all its sources in any case.
+        // An error means that a signal has arrived. The caller looks at all its sources in any
+        // case.
         let _ = poll(&mut fds, Some(&timeout));
     }
 }

@@ -1,5 +1,5 @@
-//! Takes the place of `nodosum lock` on other systems than Linux. There, nothing could find and end all processes of a
-//! job before its lease expires.
+//! Takes the place of `nodosum lock` on other systems than Linux. There, nothing could find and end
+//! all processes of a job before its lease expires.
 
 use crate::{
     admin::protocol::Lineage,

@@ -1,15 +1,16 @@
 //! `nodosum top` shows the state of a running node and updates the screen regularly.
 //!
-//! For each update, the command requests the status, the members and the connections from the node. To calculate rates,
-//! the command compares two updates. The first lines of the screen show the state of the node. One row for each peer
-//! follows.
+//! For each update, the command requests the status, the members and the connections from the node.
+//! To calculate rates, the command compares two updates. The first lines of the screen show the
+//! state of the node. One row for each peer follows.
 //!
-//! A row contains the status of the peer and numbers about the connection. If there is no connection, the row contains
-//! no numbers. In their place, the row shows why there is no connection, and when the node tries to connect again.
+//! A row contains the status of the peer and numbers about the connection. If there is no
+//! connection, the row contains no numbers. In their place, the row shows why there is no
+//! connection, and when the node tries to connect again.
 //!
-//! With `--batch`, or if the output is not a terminal, the command prints all updates one after the other. In this
-//! mode, the command ends if an update fails. On a terminal, only the first update must succeed. If a later update
-//! fails, the screen shows the error and the command tries again.
+//! With `--batch`, or if the output is not a terminal, the command prints all updates one after the
+//! other. In this mode, the command ends if an update fails. On a terminal, only the first update
+//! must succeed. If a later update fails, the screen shows the error and the command tries again.
 
 mod sample;
 
@@ -82,7 +83,8 @@ pub(crate) fn run(args: &Top) -> Result<Exit, Failure> {
 }
 
 fn batch(args: &Top, view: &View, mut now: Sample) -> Result<Exit, Failure> {
-    // Rates and CPU usage need two samples. `now` is the first, so this waits before taking the second.
+    // Rates and CPU usage need two samples. `now` is the first, so this waits before taking the
+    // second.
     thread::sleep(view.delay.min(Duration::from_secs(1)));
     for round in 1.. {
         now = Sample::take(&args.admin, false, Some(&now))?;
@@ -152,7 +154,8 @@ impl View {
                 Key::Character(_) => {}
                 Key::Backspace => drop(typing.pop()),
                 Key::Enter => {
-                    // If the regular expression is invalid, the input line stays open, so that the user can correct it.
+                    // If the regular expression is invalid, the input line stays open, so that the
+                    // user can correct it.
                     if let Ok(filter) = Regex::new(typing) {
                         self.filter = (!typing.is_empty()).then_some(filter);
                         self.typing = None;
@@ -327,8 +330,9 @@ fn worst_problem(now: &Sample) -> Option<String> {
     })
 }
 
-/// Returns the line above the table. While the user is typing a filter, this line shows the filter. Otherwise the line
-/// shows the last error. If there is no error, the line shows the settings of the screen.
+/// Returns the line above the table. While the user is typing a filter, this line shows the filter.
+/// Otherwise the line shows the last error. If there is no error, the line shows the settings of
+/// the screen.
 fn last_head_line(view: &View) -> String {
     let paint = Paint::stdout();
     if let Some(typing) = &view.typing {
@@ -360,8 +364,9 @@ fn rate(bytes_per_second: Option<f64>) -> Cell {
 
 type Column = print::Column<Peer>;
 
-/// The columns of the peer table, the most useful first. On a terminal with 80 characters per line, the last two are
-/// not visible. The minimum widths keep the columns in place when the numbers change.
+/// The columns of the peer table, the most useful first. On a terminal with 80 characters per line,
+/// the last two are not visible. The minimum widths keep the columns in place when the numbers
+/// change.
 const COLUMNS: [Column; 10] = [
     Column::text("PEER", "peer", |row| cell(&row.name)),
     Column::state("STATUS", "status", |row| {
@@ -394,11 +399,13 @@ const COLUMNS: [Column; 10] = [
     }),
 ];
 
-/// The number of text columns at the start of `COLUMNS`. The other columns contain numbers about the connection. For a
-/// peer without a connection, a note with the reason can replace these numbers.
+/// The number of text columns at the start of `COLUMNS`. The other columns contain numbers about
+/// the connection. For a peer without a connection, a note with the reason can replace these
+/// numbers.
 const TEXT_COLUMNS: usize = 3;
 
-/// Returns a text that explains why there is no connection to a peer, and when the node will dial it again.
+/// Returns a text that explains why there is no connection to a peer, and when the node will dial
+/// it again.
 fn note(peer: &Peer) -> Option<String> {
     let connection = peer.connection.as_ref()?;
 
@@ -420,8 +427,8 @@ fn note(peer: &Peer) -> Option<String> {
     Some(parts.join("; "))
 }
 
-/// Returns the header line and one line for each peer. `room` is the number of screen lines for peers. If the peers do
-/// not all fit, the last line says how many are hidden.
+/// Returns the header line and one line for each peer. `room` is the number of screen lines for
+/// peers. If the peers do not all fit, the last line says how many are hidden.
 fn peer_lines(rows: &[&Peer], room: usize) -> Vec<String> {
     let notes: Vec<_> = rows.iter().map(|row| note(row)).collect();
     let cells = rows.iter().zip(&notes).map(|(row, note)| {
@@ -585,7 +592,8 @@ mod tests {
             "{text}"
         );
         assert!(!text.contains('\u{1b}'), "{text}");
-        // This line explains why a connection is missing. The line must fit on a terminal with 80 columns.
+        // This line explains why a connection is missing. The line must fit on a terminal with 80
+        // columns.
         assert!(lines[7].chars().count() < 80, "{text}");
         assert!(
             text.contains("members 3 alive   connections 1 down, 1 established\n"),

@@ -137,8 +137,8 @@ impl Peer {
         })
     }
 
-    /// Returns the growth of `counter` per second, from this row to `later`. The node updates its counters only now
-    /// and then. Until it does, `rate` still holds.
+    /// Returns the growth of `counter` per second, from this row to `later`. The node updates its
+    /// counters only now and then. Until it does, `rate` still holds.
     fn rate_until(
         &self,
         later: &Connection,

@@ -1,4 +1,5 @@
-//! The threads that make the load. Each sends a request on its connection, waits for the reply, and begins again.
+//! The threads that make the load. Each sends a request on its connection, waits for the reply, and
+//! begins again.
 
 #![expect(
     clippy::disallowed_methods,
@@ -89,8 +90,8 @@ impl Callers {
     }
 }
 
-/// Returns how many replies make a caller warm. At a low rate, the usual number would take minutes, so only those count
-/// that are due in the shortest warm-up.
+/// Returns how many replies make a caller warm. At a low rate, the usual number would take minutes,
+/// so only those count that are due in the shortest warm-up.
 pub(super) fn warm_replies(load: Load) -> u64 {
     let Some(rate) = load.rate else {
         return WARM_REPLIES;

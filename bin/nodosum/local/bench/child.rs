@@ -1,4 +1,5 @@
-//! A child process with nodes. It reads one order from each line of its input, and answers with one line of JSON.
+//! A child process with nodes. It reads one order from each line of its input, and answers with one
+//! line of JSON.
 
 use std::{
     fs,

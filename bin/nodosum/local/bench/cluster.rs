@@ -1,10 +1,12 @@
 //! Forms the cluster of one run, in one of two shapes.
 //!
-//! A *mesh* of k nodes has k(k-1)/2 connections. It is the smallest one with enough of them: 1,024 connections need 46
-//! nodes. All are in this process, so both ends of each connection are measured.
+//! A *mesh* of k nodes has k(k-1)/2 connections. It is the smallest one with enough of them: 1,024
+//! connections need 46 nodes. All are in this process, so both ends of each connection are
+//! measured.
 //!
-//! A *star* is one node, the [hub](super::hub), with a connection to each of its peers. Only the hub is measured. The
-//! peers are in this process, and have the same settings whatever those of the hub are.
+//! A *star* is one node, the [hub](super::hub), with a connection to each of its peers. Only the
+//! hub is measured. The peers are in this process, and have the same settings whatever those of the
+//! hub are.
 
 use std::time::Duration;
 
@@ -22,11 +24,12 @@ use crate::args::BenchShape as Shape;
 /// How long one step of forming may take. A small machine needs time for a thousand handshakes.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Leaves a peer of a star two persistent connections, and room for the hub. A full mesh of 256 peers would have
-/// 32,640 connections.
+/// Leaves a peer of a star two persistent connections, and room for the hub. A full mesh of 256
+/// peers would have 32,640 connections.
 const PEER_MAX_CONNECTIONS: usize = 5;
 
-/// How many of the members the peers of a star must know. The last few cost little, and may come only with the next sync.
+/// How many of the members the peers of a star must know. The last few cost little, and may come
+/// only with the next sync.
 const MIN_KNOWN_PERCENT: usize = 98;
 
 #[derive(Default)]
@@ -43,7 +46,8 @@ pub(super) struct Route {
 }
 
 impl Cluster {
-    /// Starts and connects the nodes. Returns what the measured process had used before it had connections.
+    /// Starts and connects the nodes. Returns what the measured process had used before it had
+    /// connections.
     pub(super) fn form(&mut self, load: Load) -> Result<Usage, String> {
         let name = "bench".parse().map_err(text)?;
         let ca = CertificateAuthority::new(&name, VALID_FOR).map_err(text)?;
@@ -81,7 +85,8 @@ impl Cluster {
         let seed = self.hub.insert(Hub::start(load, ca)?).addr.to_string();
         let unconnected = self.usage()?;
 
-        // A node that started without a seed would make a gossip key of its own, and merging so many is slow.
+        // A node that started without a seed would make a gossip key of its own, and merging so
+        // many is slow.
         for _ in 0..load.peers {
             self.start(
                 self.builder(ca)?
@@ -96,7 +101,8 @@ impl Cluster {
         Ok(unconnected)
     }
 
-    /// Fails while the peers of a star are still busy learning of each other, which would disturb the run.
+    /// Fails while the peers of a star are still busy learning of each other, which would disturb
+    /// the run.
     fn check_acquaintance(&self) -> Result<(), String> {
         let peers = self.nodes.len();
         let known: usize = self
@@ -168,8 +174,8 @@ impl Cluster {
         self.hub.as_mut().map_or_else(Threads::now, Hub::threads)
     }
 
-    /// Kills the hub, and leaves the other nodes to the exit of this process. A graceful leave of so many would take
-    /// longer than the run.
+    /// Kills the hub, and leaves the other nodes to the exit of this process. A graceful leave of
+    /// so many would take longer than the run.
     pub(super) fn abandon(mut self) {
         self.hub = None;
         std::mem::forget(self);

@@ -1,4 +1,5 @@
-//! `nodosum bench compare` sets two files of results side by side, and says which changes the runs can prove.
+//! `nodosum bench compare` sets two files of results side by side, and says which changes the runs
+//! can prove.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -156,8 +157,9 @@ fn figure_digits(value: f64) -> String {
 /// Fewer runs say too little about how much a figure varies.
 const MIN_RUNS: usize = 3;
 
-/// Two sets of five runs of the same program have separate ranges once in 126 times, but two sets of three once in
-/// ten. So with fewer runs than this, the gap between the ranges must also be wider than each of them.
+/// Two sets of five runs of the same program have separate ranges once in 126 times, but two sets
+/// of three once in ten. So with fewer runs than this, the gap between the ranges must also be
+/// wider than each of them.
 const MANY_RUNS: usize = 5;
 
 const NO_VERDICT: &str = "?";

@@ -90,17 +90,18 @@ pub(crate) const SERVED_CALLERS: &str = "served_callers";
 /// The share of a fixed rate that was answered.
 pub(crate) const RATE_SHARE: &str = "rate_share";
 
-/// Each caller loses about one request to the ends of the window. So an even load reaches this share if the window
-/// lasts for four requests.
+/// Each caller loses about one request to the ends of the window. So an even load reaches this
+/// share if the window lasts for four requests.
 const MIN_IN_FLIGHT_SHARE: f64 = 0.75;
-/// A short stall at the end of the window leaves a few requests unanswered, even far below the capacity.
+/// A short stall at the end of the window leaves a few requests unanswered, even far below the
+/// capacity.
 const MIN_RATE_SHARE: f64 = 0.9;
 
 /// Stands after a row that has a [`flaw`], and before the explanation.
 pub(crate) const MARK: &str = "!";
 
-/// Returns why a row does not describe a steady load on all its connections. `least` returns the lowest value of a
-/// figure among the row's runs.
+/// Returns why a row does not describe a steady load on all its connections. `least` returns the
+/// lowest value of a figure among the row's runs.
 pub(crate) fn flaw(callers: usize, least: impl Fn(&str) -> Option<f64>) -> Option<String> {
     let callers = callers as f64;
     if let Some(in_flight) = least(IN_FLIGHT)

@@ -1,5 +1,5 @@
-//! One process of [`nodosum bench --members`](super::members). It reads one [`Order`] from each line of standard
-//! input, and answers each with one line of JSON.
+//! One process of [`nodosum bench --members`](super::members). It reads one [`Order`] from each
+//! line of standard input, and answers each with one line of JSON.
 
 #![expect(
     clippy::disallowed_methods,
@@ -110,7 +110,8 @@ pub(crate) fn run(crowd: &Crowd, out: &mut dyn Write) -> Result<(), String> {
         out.flush().map_err(text)?;
     }
 
-    // The measurement is over. A graceful leave of hundreds of members would only disturb the next one.
+    // The measurement is over. A graceful leave of hundreds of members would only disturb the next
+    // one.
     std::process::exit(0)
 }
 
@@ -230,7 +231,8 @@ impl Member {
         })
     }
 
-    /// Reads the new events. They have their own times, so no thread has to wait for them and disturb the nodes.
+    /// Reads the new events. They have their own times, so no thread has to wait for them and
+    /// disturb the nodes.
     fn catch_up(&mut self) -> Result<(), String> {
         let Some(events) = &self.events else {
             return Ok(());
@@ -272,8 +274,8 @@ fn first_requests(members: &[Member], count: usize, among: usize) -> Result<Vec<
     Ok(times)
 }
 
-/// Sends a request from a member to the node with an index, for each of these pairs, and waits for no reply between
-/// them. A request without an outcome is an error.
+/// Sends a request from a member to the node with an index, for each of these pairs, and waits for
+/// no reply between them. A request without an outcome is an error.
 fn load<'a>(
     pairs: impl Iterator<Item = (&'a Member, usize)>,
     pause: Duration,

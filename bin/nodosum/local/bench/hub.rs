@@ -1,5 +1,5 @@
-//! The *hub* is the node that answers all peers of a star. It has a process of its own, so that its threads, memory,
-//! context switches and CPU time are measured alone.
+//! The *hub* is the node that answers all peers of a star. It has a process of its own, so that its
+//! threads, memory, context switches and CPU time are measured alone.
 
 use std::{
     io::{self, Write},
@@ -71,7 +71,8 @@ struct Settings {
     handler_threads: usize,
 }
 
-/// Executes the orders on standard input. That closes when the parent exits, so the hub does not outlive it.
+/// Executes the orders on standard input. That closes when the parent exits, so the hub does not
+/// outlive it.
 pub(super) fn run(out: &mut dyn Write) -> Result<(), String> {
     for line in io::stdin().lines() {
         let answer = match serde_json::from_str(&line.map_err(text)?).map_err(text)? {

@@ -1,8 +1,9 @@
 //! Finds out whether a run has reached the system's limit on file descriptors or on threads.
 //!
-//! A node reports neither as an error: it dials again later, or leaves a connection on a shared thread. So whenever a
-//! run has to wait or has failed, this module tries to get a few of each. Unlike an estimate, that also sees the limits
-//! of a container, and what other processes use of them.
+//! A node reports neither as an error: it dials again later, or leaves a connection on a shared
+//! thread. So whenever a run has to wait or has failed, this module tries to get a few of each.
+//! Unlike an estimate, that also sees the limits of a container, and what other processes use of
+//! them.
 
 #![expect(
     clippy::disallowed_methods,
@@ -31,11 +32,13 @@ pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-// A node or a connection that fails to start returns what it had got until then. So a few are free even at the limit.
+// A node or a connection that fails to start returns what it had got until then. So a few are free
+// even at the limit.
 const SPARE_DESCRIPTORS: usize = 16;
 const SPARE_THREADS: usize = 4;
 
-/// Repeats `attempt` until it succeeds. Returns its error at the timeout, or as soon as a limit is reached.
+/// Repeats `attempt` until it succeeds. Returns its error at the timeout, or as soon as a limit is
+/// reached.
 pub(super) fn retry<T, E: Display>(
     timeout: Duration,
     mut attempt: impl FnMut() -> Result<T, E>,
@@ -83,7 +86,8 @@ enum Limit {
     Threads,
 }
 
-/// Remembers what it finds, because failing connections can free enough to hide the limit a moment later.
+/// Remembers what it finds, because failing connections can free enough to hide the limit a moment
+/// later.
 fn reached() -> Option<Limit> {
     static REACHED: OnceLock<Limit> = OnceLock::new();
 

@@ -1,5 +1,5 @@
-//! Makes one run: it forms a [cluster](super::cluster), gives the connections their threads, lets the
-//! [callers](super::caller) warm up, and computes the figures of the [window](super::window).
+//! Makes one run: it forms a [cluster](super::cluster), gives the connections their threads, lets
+//! the [callers](super::caller) warm up, and computes the figures of the [window](super::window).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,10 +16,11 @@ use crate::{args::BenchShape as Shape, print::plural, serve::run::raise_descript
 pub(crate) struct Load {
     pub(crate) shape: Shape,
     pub(crate) peers: usize,
-    /// The number of threads in each measured node that share its connections. 0 means that each connection
-    /// has its own.
+    /// The number of threads in each measured node that share its connections. 0 means that each
+    /// connection has its own.
     pub(crate) workers: usize,
-    /// The number of threads in each measured node that run the handler. 0 means that it runs inline.
+    /// The number of threads in each measured node that run the handler. 0 means that it runs
+    /// inline.
     pub(crate) handler_threads: usize,
     pub(crate) measured: Duration,
     /// The number of requests that all threads together should send per second. `None`: each thread
@@ -64,7 +65,8 @@ impl Load {
 /// The figures of one run, by their names.
 pub(crate) type Results = BTreeMap<String, f64>;
 
-/// Makes one run in a new `cluster`. `announce` is called with the name of each phase when it begins.
+/// Makes one run in a new `cluster`. `announce` is called with the name of each phase when it
+/// begins.
 pub(super) fn measure(
     cluster: &mut Cluster,
     load: Load,
@@ -131,8 +133,8 @@ pub(super) fn measure(
 
 /// Sends a first request on each route, and fails unless the connections then have their threads.
 ///
-/// A connection gets its thread when a worker finds it in use. A blocking call would read its reply without the worker,
-/// so these requests have a callback.
+/// A connection gets its thread when a worker finds it in use. A blocking call would read its reply
+/// without the worker, so these requests have a callback.
 fn give_threads(cluster: &mut Cluster, routes: &[Route], load: Load) -> Result<(), String> {
     for Route { from, to } in routes {
         let (sender, replies) = crossbeam_channel::bounded(1);

@@ -2,10 +2,12 @@
 
 use rustix::system::uname;
 
-/// The value of a field that could not be found out. Only `./run bench` knows the compiler and the commit.
+/// The value of a field that could not be found out. Only `./run bench` knows the compiler and the
+/// commit.
 const UNKNOWN: &str = "unknown";
 
-/// The compiler does not reveal its level of optimisation, but only the profiles for development check assertions.
+/// The compiler does not reveal its level of optimisation, but only the profiles for development
+/// check assertions.
 pub(crate) const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 //! The nodes are spread over several processes. Each of them has few connections, like a node of a
 //! large cluster on a host of its own. The module [`host`](super::host) is one such process.
 //!
-//! 1. All nodes start at the same time, with the first one as their seed. They have *converged* when each
-//!    sees all others alive.
+//! 1. All nodes start at the same time, with the first one as their seed. They have *converged*
+//!    when each sees all others alive.
 //! 2. Then the cluster is idle, which shows what membership costs.
 //! 3. Nodes send requests to members to which they have no connection.
 //! 4. One node sends a request to every member at once.
@@ -160,7 +160,8 @@ impl Run<'_> {
             among: self.survivors,
         };
 
-        // One process after the other, because two CPUs cannot open hundreds of connections at the same time.
+        // One process after the other, because two CPUs cannot open hundreds of connections at the
+        // same time.
         let mut times = Vec::new();
         for host in &mut self.hosts {
             times.extend(host.ask::<Vec<Duration>>(&order)?);
@@ -311,8 +312,9 @@ fn spawn_host(crowd: &Crowd) -> Result<Child, String> {
         .args(["--members", &crowd.members.to_string()])
         .args(["--max-connections", &crowd.max_connections.to_string()])
         .arg("--crowd")
-        // Nodes on hosts of their own share no lock of the allocator. Here, a thread that waits for a CPU with
-        // such a lock would stop other nodes. The default of glibc is eight locks for each CPU.
+        // Nodes on hosts of their own share no lock of the allocator. Here, a thread that waits for
+        // a CPU with such a lock would stop other nodes. The default of glibc is eight locks for
+        // each CPU.
         .env("MALLOC_ARENA_MAX", (4 * crowd.per_process).to_string());
     Child::spawn(&mut command)
 }

@@ -1,8 +1,9 @@
-//! Measures how nodosum scales: small requests on more and more connections, which have a thread each or share a few.
+//! Measures how nodosum scales: small requests on more and more connections, which have a thread
+//! each or share a few.
 //!
-//! This is `nodosum bench`, which `./run bench scale` runs too. [`sweep`] starts a new process for each run, so that the
-//! memory and the threads of earlier runs do not affect it. There, [`load`] measures a [`cluster`]. [`report`]
-//! summarises the runs, and [`plot`] draws them.
+//! This is `nodosum bench`, which `./run bench scale` runs too. [`sweep`] starts a new process for
+//! each run, so that the memory and the threads of earlier runs do not affect it. There, [`load`]
+//! measures a [`cluster`]. [`report`] summarises the runs, and [`plot`] draws them.
 
 mod caller;
 mod child;

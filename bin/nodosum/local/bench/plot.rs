@@ -1,7 +1,7 @@
 //! Draws four diagrams: the rate, the latency, the CPU time and the memory.
 //!
-//! The horizontal axis shows the connections, and each number of workers has a line. If all rows have the same
-//! connections, the axis shows the workers instead.
+//! The horizontal axis shows the connections, and each number of workers has a line. If all rows
+//! have the same connections, the axis shows the workers instead.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +29,8 @@ const COLOURS: [&str; 8] = [
 /// The patterns for the first, second and third figure of a diagram.
 const DASHES: [&str; 3] = ["none", "6 4", "2 3"];
 
-/// Draws the diagrams, and `notes` below them. Each of the points has a run, and there is at least one.
+/// Draws the diagrams, and `notes` below them. Each of the points has a run, and there is at least
+/// one.
 pub(crate) fn svg(points: &[Point], notes: &[String]) -> String {
     let chart = Chart::new(points);
     let mut body = String::new();

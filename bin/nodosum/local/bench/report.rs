@@ -66,7 +66,8 @@ impl Point {
         flaw(self.load.peers, |key| Some(self.spread(key)?.min))
     }
 
-    /// Returns the name by which `compare` pairs rows. Defaults add nothing to it, so that older files match.
+    /// Returns the name by which `compare` pairs rows. Defaults add nothing to it, so that older
+    /// files match.
     fn workload(&self) -> String {
         let load = &self.load;
         let mut name = format!("requests_{}", load.payload_bytes);

@@ -1,4 +1,5 @@
-//! Formats one result of `nodosum bench --members`. Its JSON has the keys that `nodosum bench compare` reads.
+//! Formats one result of `nodosum bench --members`. Its JSON has the keys that
+//! `nodosum bench compare` reads.
 
 use std::time::Duration;
 

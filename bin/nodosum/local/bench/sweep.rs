@@ -1,6 +1,8 @@
-//! Makes the runs of all rows, each in a new process, and keeps what is finished when a run fails or a signal arrives.
+//! Makes the runs of all rows, each in a new process, and keeps what is finished when a run fails
+//! or a signal arrives.
 //!
-//! Each round has one run of every row. So if the machine becomes slower, that affects all rows, and not only the last.
+//! Each round has one run of every row. So if the machine becomes slower, that affects all rows,
+//! and not only the last.
 
 use std::{
     process::Command,
@@ -54,7 +56,8 @@ impl Sweep {
         })
     }
 
-    /// Returns the rows that have at least one run. A row that has failed gets no further runs, but the others do.
+    /// Returns the rows that have at least one run. A row that has failed gets no further runs, but
+    /// the others do.
     pub(super) fn measure(&mut self, loads: &[Load], rounds: u32) -> Vec<Point> {
         let mut points: Vec<Point> = loads
             .iter()
@@ -90,7 +93,8 @@ impl Sweep {
         points
     }
 
-    /// Fails if a run is missing. After a signal, the process dies of it, because only that stops a loop of the shell.
+    /// Fails if a run is missing. After a signal, the process dies of it, because only that stops a
+    /// loop of the shell.
     pub(super) fn finish(self) -> Result<(), Failure> {
         if let Some(signal) = self.signal() {
             note("error: interrupted; only the finished runs are reported");

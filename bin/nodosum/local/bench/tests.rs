@@ -1,5 +1,6 @@
-//! Tests the calculations of `nodosum bench`. A measurement counts the threads and the CPU time of its whole process,
-//! which the unit tests share. So `tests/program/bench.rs` checks the measured values.
+//! Tests the calculations of `nodosum bench`. A measurement counts the threads and the CPU time of
+//! its whole process, which the unit tests share. So `tests/program/bench.rs` checks the measured
+//! values.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -19,7 +19,8 @@ pub(super) fn count_handled_request() {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Usage {
     pub(super) cpu_seconds: f64,
-    /// Read together with the CPU time. So their ratio holds even if a busy process reads them late.
+    /// Read together with the CPU time. So their ratio holds even if a busy process reads them
+    /// late.
     pub(super) handled_requests: f64,
     pub(super) rss_bytes: f64,
     /// The heap and the stacks. The rest of `rss_bytes` is the program's code, which the system
@@ -43,8 +44,8 @@ impl Usage {
     }
 }
 
-/// What takes a file for each thread to find out. That can last a minute while a thousand threads compete for the CPU,
-/// so read it only while there is no load.
+/// What takes a file for each thread to find out. That can last a minute while a thousand threads
+/// compete for the CPU, so read it only while there is no load.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Threads {
     pub(super) context_switches: f64,

@@ -1,13 +1,14 @@
 //! Decides when a run has warmed up, and which of its requests count.
 //!
-//! A *caller* is a thread that sends one request after the other. When hundreds start together, some get no reply for
-//! seconds, and the others look fast meanwhile. So the *window*, the part of a run that counts, opens only after every
-//! caller has been served.
+//! A *caller* is a thread that sends one request after the other. When hundreds start together,
+//! some get no reply for seconds, and the others look fast meanwhile. So the *window*, the part of
+//! a run that counts, opens only after every caller has been served.
 //!
-//! The rate is that of the replies inside the window. The latencies also include the requests that are in flight when
-//! it closes, because the slowest ones are among them.
+//! The rate is that of the replies inside the window. The latencies also include the requests that
+//! are in flight when it closes, because the slowest ones are among them.
 //!
-//! `./run bench scale` compiles this file too, for bare quiche. So it uses only the standard library.
+//! `./run bench scale` compiles this file too, for bare quiche. So it uses only the standard
+//! library.
 
 #![allow(
     clippy::disallowed_methods,
@@ -23,12 +24,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The replies that each caller needs before the window opens. One is not enough, because the buffers of a connection
-/// still grow during its first requests.
+/// The replies that each caller needs before the window opens. One is not enough, because the
+/// buffers of a connection still grow during its first requests.
 pub(crate) const WARM_REPLIES: u64 = 64;
 
-/// After this time, the window opens anyway. Its figures then show whether callers are left out. It is below
-/// the idle timeout of 15 s, at which a connection that starves would close and fail the run.
+/// After this time, the window opens anyway. Its figures then show whether callers are left out. It
+/// is below the idle timeout of 15 s, at which a connection that starves would close and fail the
+/// run.
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -141,8 +143,9 @@ impl Replies {
         self.time_in_flight += other.time_in_flight;
     }
 
-    /// Returns the rate times the mean latency, which by Little's law is the number of requests in flight. It leaves
-    /// out the requests that cross an end of the window. With those, even a caller that starves would count in full.
+    /// Returns the rate times the mean latency, which by Little's law is the number of requests in
+    /// flight. It leaves out the requests that cross an end of the window. With those, even a
+    /// caller that starves would count in full.
     pub(crate) fn in_flight(&self, length: Duration) -> f64 {
         self.time_in_flight.div_duration_f64(length)
     }

@@ -10,10 +10,12 @@
 //! - Start this node again on the same ports.
 //! - Send the requests again.
 //!
-//! The demo waits for its nodes only for a limited time. If a step fails, the demo prints FAIL and the reason.
+//! The demo waits for its nodes only for a limited time. If a step fails, the demo prints FAIL and
+//! the reason.
 //!
-//! After the last step, the nodes continue to send requests. They stop when the time of `--for` is over or when the
-//! user presses Ctrl-C. Without `--for`, the nodes continue only if the output is a terminal.
+//! After the last step, the nodes continue to send requests. They stop when the time of `--for` is
+//! over or when the user presses Ctrl-C. Without `--for`, the nodes continue only if the output is
+//! a terminal.
 //!
 //! The nodes communicate through loopback sockets, as if each node had its own process.
 
@@ -47,29 +49,29 @@ use crate::{
     serve::{logging, run, signals::Signals},
 };
 
-/// The default log filter of the demo. With this filter, the log contains only warnings and errors, because the demo
-/// prints its progress itself.
+/// The default log filter of the demo. With this filter, the log contains only warnings and errors,
+/// because the demo prints its progress itself.
 const LOG_FILTER: &str = "warn,quiche=error";
 
 /// The certificates are valid for one week, which is longer than any demo.
 const VALID_FOR: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// The time limit for all nodes to connect to each other. Even on a small machine, it is enough for the 1,225
-/// handshakes of 50 nodes.
+/// The time limit for all nodes to connect to each other. Even on a small machine, it is enough for
+/// the 1,225 handshakes of 50 nodes.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The time limit for all other nodes to declare a node dead after the demo has simulated its crash. With 50 nodes on
-/// one machine, the crashed node stays a suspect for at most 31 seconds.
+/// The time limit for all other nodes to declare a node dead after the demo has simulated its
+/// crash. With 50 nodes on one machine, the crashed node stays a suspect for at most 31 seconds.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The time limit for one request. A request over loopback normally takes about a millisecond. A request can take much
-/// longer while many nodes are starting.
+/// The time limit for one request. A request over loopback normally takes about a millisecond. A
+/// request can take much longer while many nodes are starting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The demo divides long waits into parts of this length. After each part, the demo checks whether the user has pressed
-/// Ctrl-C.
+/// The demo divides long waits into parts of this length. After each part, the demo checks whether
+/// the user has pressed Ctrl-C.
 const SLICE: Duration = Duration::from_millis(200);
 
 /// After its last step, the demo keeps sending rounds of requests. This is the pause between two
@@ -90,8 +92,8 @@ pub(crate) fn run(args: &args::Demo) -> Result<Exit, Failure> {
     run::raise_descriptor_limit();
 
     let dir = env::temp_dir().join(format!("nodosum-demo-{}", process::id()));
-    // `create` returns an error if the directory already exists. The demo must not use such a directory, because it
-    // could belong to another user.
+    // `create` returns an error if the directory already exists. The demo must not use such a
+    // directory, because it could belong to another user.
     fs::DirBuilder::new()
         .mode(0o700)
         .create(&dir)
@@ -120,7 +122,8 @@ pub(crate) fn run(args: &args::Demo) -> Result<Exit, Failure> {
     demo.finish(outcome.and(ended))
 }
 
-/// The directory with the keys of the nodes. Dropping this value deletes the directory, even after a panic.
+/// The directory with the keys of the nodes. Dropping this value deletes the directory, even after
+/// a panic.
 struct KeyDir(PathBuf);
 
 impl Drop for KeyDir {
@@ -146,8 +149,8 @@ struct Member {
 }
 
 impl Demo {
-    /// Runs all steps in order. Then continues to send requests if the user has set `--for` or if the output is a
-    /// terminal.
+    /// Runs all steps in order. Then continues to send requests if the user has set `--for` or if
+    /// the output is a terminal.
     fn run_steps(&mut self, dir: &Path, budget: Option<Deadline>) -> Result<(), Failure> {
         self.report.open(self.total)?;
         self.make_certificates(dir)?;
@@ -204,7 +207,8 @@ impl Demo {
         Ok(started)
     }
 
-    /// Starts the node whose certificate is in `dir`. The first node of the demo is the seed of all later nodes.
+    /// Starts the node whose certificate is in `dir`. The first node of the demo is the seed of all
+    /// later nodes.
     fn start(&mut self, dir: &Path, quic: SocketAddr, gossip: SocketAddr) -> Result<(), Failure> {
         let builder = Node::builder(Identity::from_dir(dir).map_err(Failure::failed)?)
             .bind(quic)
@@ -212,7 +216,8 @@ impl Demo {
             .profile(Profile::Local);
         let builder = match self.members.first() {
             Some(first) => builder.seeds([first.node.quic_addr().to_string()]),
-            // Only the first node serves the HTTP page, because that node runs during the whole demo.
+            // Only the first node serves the HTTP page, because that node runs during the whole
+            // demo.
             None => builder.http(ANY_PORT),
         };
         let refused = |error| Failure::failed(format!("{} did not start: {error}", dir.display()));
@@ -221,13 +226,13 @@ impl Demo {
         Ok(())
     }
 
-    /// Creates the admin socket of the first node. During the demo, commands such as `nodosum members` can connect to
-    /// this socket.
+    /// Creates the admin socket of the first node. During the demo, commands such as
+    /// `nodosum members` can connect to this socket.
     fn open_admin(&mut self, path: &Path) {
         let node = self.members[0].node.clone();
         let server = bind(path).and_then(|socket| Server::start(node, socket));
-        // An error is possible here, for example because the path is too long for a socket. This code only logs the
-        // error, because the cluster works without an admin socket.
+        // An error is possible here, for example because the path is too long for a socket. This
+        // code only logs the error, because the cluster works without an admin socket.
         let server = server.inspect_err(|failure| {
             log::warn!(target: "admin", "no admin socket: {}", failure.message);
         });
@@ -275,7 +280,8 @@ impl Demo {
         )
     }
 
-    /// Sends one request from every running node to every other running node. Returns the number of requests.
+    /// Sends one request from every running node to every other running node. Returns the number of
+    /// requests.
     fn request_all(&mut self) -> Result<usize, Failure> {
         let others = self.members.len() - 1;
         for round in 0..others {
@@ -285,8 +291,8 @@ impl Demo {
         Ok(self.members.len() * others)
     }
 
-    /// Sends one request from every running node to one other node. Waits for each answer and then sends the next
-    /// request. Returns the first error.
+    /// Sends one request from every running node to one other node. Waits for each answer and then
+    /// sends the next request. Returns the first error.
     fn request_round(&mut self, round: usize) -> Result<(), Failure> {
         let mut outcome = Ok(());
         for (from, to) in pairing(self.members.len(), round) {
@@ -300,7 +306,8 @@ impl Demo {
         outcome
     }
 
-    /// Stops `victim` suddenly, as in a crash. Then waits until all other nodes consider `victim` dead.
+    /// Stops `victim` suddenly, as in a crash. Then waits until all other nodes consider `victim`
+    /// dead.
     fn kill(&mut self, victim: Member) -> Result<Node, Failure> {
         let id = victim.node.id().clone();
         let heading = format!("killing {id} without a leave");
@@ -369,7 +376,8 @@ impl Demo {
         Ok(clock::now() - killed)
     }
 
-    /// Starts the stopped node again, with the same certificate, and on the same ports if they are still free.
+    /// Starts the stopped node again, with the same certificate, and on the same ports if they are
+    /// still free.
     fn restart(&mut self, stopped: &Node, dir: &Path) -> Result<(), Failure> {
         let id = stopped.id();
         let heading = format!("starting {id} again, on the same ports");
@@ -378,7 +386,8 @@ impl Demo {
         let dir = dir.join(id.as_str());
         let text = match self.start(&dir, stopped.quic_addr(), stopped.gossip_addr()) {
             Ok(()) => format!("{id} runs"),
-            // The ports are ephemeral, so the system may have given one to another process meanwhile.
+            // The ports are ephemeral, so the system may have given one to another process
+            // meanwhile.
             Err(failure) => {
                 self.start(&dir, ANY_PORT, ANY_PORT)?;
                 format!("{}\n{id} runs on other ports", failure.message)
@@ -398,7 +407,8 @@ impl Demo {
         )
     }
 
-    /// Sends requests until the time `until`, or until the user presses Ctrl-C. `None` means no time limit.
+    /// Sends requests until the time `until`, or until the user presses Ctrl-C. `None` means no
+    /// time limit.
     fn serve(&mut self, socket: &Path, until: Option<Deadline>) -> Result<(), Failure> {
         if self.server.is_some() {
             self.report.look_around(socket, &self.members[0].node)?;
@@ -463,8 +473,8 @@ impl Demo {
     fn finish(self, outcome: Result<(), Failure>) -> Result<Exit, Failure> {
         let (outcome, exit) = match &outcome {
             Ok(()) => (Outcome::Pass, Exit::Done),
-            // An empty message means that nobody reads the output any more, for example after `nodosum demo | head`. So
-            // this function prints no result.
+            // An empty message means that nobody reads the output any more, for example after
+            // `nodosum demo | head`. So this function prints no result.
             Err(failure) if failure.message.is_empty() => return Err(failure.clone()),
             Err(failure) => (
                 Outcome::Fail {
@@ -521,8 +531,9 @@ fn request(from: &App, to: &NodeId) -> Result<(), Failure> {
     Err(Failure::failed(format!("request to {to}: {why}")))
 }
 
-/// Returns who sends a request to whom in one round, as pairs of node indexes. Each node sends one request to one other
-/// node. After `total - 1` rounds, each node has sent a request to every other node.
+/// Returns who sends a request to whom in one round, as pairs of node indexes. Each node sends one
+/// request to one other node. After `total - 1` rounds, each node has sent a request to every other
+/// node.
 fn pairing(total: usize, round: usize) -> impl Iterator<Item = (usize, usize)> {
     let distance = 1 + round % (total - 1);
     (0..total).map(move |from| (from, (from + distance) % total))

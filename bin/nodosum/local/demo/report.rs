@@ -137,8 +137,8 @@ impl Report {
         self.text(&format!("{what}, on loopback\n"))
     }
 
-    /// Prints the heading of the next step. Call this function at the start of the step, so that the user knows what
-    /// the demo is doing.
+    /// Prints the heading of the next step. Call this function at the start of the step, so that
+    /// the user knows what the demo is doing.
     pub(super) fn heading(&mut self, what: &str) -> Result<(), Failure> {
         self.step += 1;
         let paint = Paint::stdout();
@@ -213,7 +213,8 @@ impl Report {
         self.show(&format!("\nkept {dir}\n"), &line)
     }
 
-    /// Prints the last line, which contains the outcome and the durations that the steps have measured.
+    /// Prints the last line, which contains the outcome and the durations that the steps have
+    /// measured.
     pub(super) fn close(
         &self,
         nodes: usize,
@@ -238,7 +239,8 @@ impl Report {
         .map(drop)
     }
 
-    /// Prints `text` if the user has chosen the text format. With the JSON format, this function prints nothing.
+    /// Prints `text` if the user has chosen the text format. With the JSON format, this function
+    /// prints nothing.
     fn text(&self, text: &str) -> Result<(), Failure> {
         match self.format {
             TextOrJson::Json => Ok(()),

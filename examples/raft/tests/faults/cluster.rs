@@ -99,7 +99,8 @@ impl Cluster {
         after(self.leader())
     }
 
-    /// Makes `id` the only running replica with the latest entry, so that no other can win the election.
+    /// Makes `id` the only running replica with the latest entry, so that no other can win the
+    /// election.
     pub(crate) fn make_leader(&mut self, id: ReplicaId) {
         let behind = after(id);
         let ahead = after(behind);
@@ -156,8 +157,9 @@ fn after(id: ReplicaId) -> ReplicaId {
     id % IDS.len() as u64 + 1
 }
 
-/// Returns an address for each replica, whose next port is free too, for gossip. The ports are below those that the
-/// system hands out, so that no socket gets one by chance while its replica is down.
+/// Returns an address for each replica, whose next port is free too, for gossip. The ports are
+/// below those that the system hands out, so that no socket gets one by chance while its replica is
+/// down.
 fn free_addrs() -> Vec<String> {
     let first = 20_000 + (process::id() % 1_000) as u16 * 10;
     (first..32_000)

@@ -1,4 +1,5 @@
-//! Clients that write all the time, and remember what was acknowledged. Each write has a key of its own.
+//! Clients that write all the time, and remember what was acknowledged. Each write has a key of its
+//! own.
 
 use std::{
     sync::{

@@ -1,15 +1,17 @@
-//! Limits the bytes that quiche holds for sending: those in flight, and those that it has not sent yet.
+//! Limits the bytes that quiche holds for sending: those in flight, and those that it has not sent
+//! yet.
 //!
-//! quiche would take a whole congestion window after every acknowledgement, however much it holds already. Only the
-//! peer's flow-control windows would limit that. So the outbox keeps quiche's buffer at about twice the congestion
-//! window, as TCP does. The second half is for the time after a loss, in which quiche cannot free anything.
+//! quiche would take a whole congestion window after every acknowledgement, however much it holds
+//! already. Only the peer's flow-control windows would limit that. So the outbox keeps quiche's
+//! buffer at about twice the congestion window, as TCP does. The second half is for the time after
+//! a loss, in which quiche cannot free anything.
 //!
-//! On a LAN, Reno fills the queue of the switch, and a small request on the same connection waits behind all of it. A
-//! small buffer keeps that queue short, but it halves the connection's share beside TCP. So the buffer is small only
-//! while small requests or replies use the connection.
+//! On a LAN, Reno fills the queue of the switch, and a small request on the same connection waits
+//! behind all of it. A small buffer keeps that queue short, but it halves the connection's share
+//! beside TCP. So the buffer is small only while small requests or replies use the connection.
 //!
-//! quiche does not tell how much it holds. But it drops each piece when the peer has acknowledged it, so the pieces
-//! count themselves.
+//! quiche does not tell how much it holds. But it drops each piece when the peer has acknowledged
+//! it, so the pieces count themselves.
 
 use std::{
     sync::Arc,
@@ -26,24 +28,26 @@ use crate::{
 /// Every connection may have this much, even while the budget of the process is used up.
 const MIN_BYTES: usize = 512 << 10;
 
-/// Twice the largest default window of a stream. The peer's connection window has room for this much to arrive after
-/// the peer has asked for smaller windows.
+/// Twice the largest default window of a stream. The peer's connection window has room for this
+/// much to arrive after the peer has asked for smaller windows.
 const MAX_BYTES: usize = 32 << 20;
 
-/// The least that the small buffer holds: three of the largest batches, so that one is sent while the others are
-/// received and acknowledged.
+/// The least that the small buffer holds: three of the largest batches, so that one is sent while
+/// the others are received and acknowledged.
 const MIN_SMALL_BYTES: usize = 192 << 10;
 
 /// How long the buffer stays small after a small request or reply.
 const SMALL_FOR: Duration = Duration::from_secs(1);
 
-/// The small buffer has room for two round trips and for this time, which the two ends need to handle a batch.
+/// The small buffer has room for two round trips and for this time, which the two ends need to
+/// handle a batch.
 const HOST_DELAY: Duration = Duration::from_micros(500);
 
 #[derive(Debug)]
 pub(crate) struct SendBuffer {
     held: Arc<Charge>,
-    /// The last limit that followed from the congestion window. Asking quiche for each piece would be slow.
+    /// The last limit that followed from the congestion window. Asking quiche for each piece would
+    /// be slow.
     limit: usize,
     /// True if a small request or reply was queued since the last call of `follow_calls`.
     has_small_call: bool,
@@ -70,7 +74,8 @@ impl SendBuffer {
         self.has_small_call = true;
     }
 
-    /// Makes the buffer small or large, as the recent traffic requires. Only a connection on a LAN calls this.
+    /// Makes the buffer small or large, as the recent traffic requires. Only a connection on a LAN
+    /// calls this.
     pub(crate) fn follow_calls(&mut self, now: Instant) {
         if std::mem::take(&mut self.has_small_call) {
             self.small_until = Some(now + SMALL_FOR);
@@ -116,8 +121,8 @@ impl SendBuffer {
         self.held.bytes() == 0
     }
 
-    /// Stops counting, because the connection has ended. An application can keep it in memory by keeping a stream, and
-    /// that must not slow the other connections down.
+    /// Stops counting, because the connection has ended. An application can keep it in memory by
+    /// keeping a stream, and that must not slow the other connections down.
     pub(crate) fn close(&self) {
         self.held.release_all();
     }

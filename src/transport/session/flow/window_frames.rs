@@ -1,10 +1,11 @@
 //! Translates between [windows](super::windows) and the frames `Throttle` and `Narrow`.
 //!
-//! A *first window* is how far a sender may go on a stream before it has a `Window` frame for it. `Throttle` sets it for all
-//! streams, to QUIC's initial window. `Narrow` lowers it for the raw streams of one application. Without a first window, the
-//! sender ignores `Window` frames.
+//! A *first window* is how far a sender may go on a stream before it has a `Window` frame for it.
+//! `Throttle` sets it for all streams, to QUIC's initial window. `Narrow` lowers it for the raw
+//! streams of one application. Without a first window, the sender ignores `Window` frames.
 //!
-//! A peer before protocol version 5 ignores `Narrow`, and one before version 3 ignores all three frames.
+//! A peer before protocol version 5 ignores `Narrow`, and one before version 3 ignores all three
+//! frames.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use crate::{
     },
 };
 
-/// The most applications with a first window of their own. An honest peer names only those that it has, or has just had.
+/// The most applications with a first window of their own. An honest peer names only those that it
+/// has, or has just had.
 const MAX_APPS: usize = 1_024;
 
 /// The first windows of one direction of a connection. Both ends keep a copy.

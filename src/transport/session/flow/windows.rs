@@ -1,14 +1,16 @@
 //! Gives each incoming stream its window, by [the rule for receiving](crate::schedule::buffers).
 //!
-//! While little is unread, QUIC's own windows are enough. quiche doubles the window of a stream whose reader keeps up, until
-//! it fills the path. But QUIC cannot take a window back, and cannot give a new stream a smaller one.
+//! While little is unread, QUIC's own windows are enough. quiche doubles the window of a stream
+//! whose reader keeps up, until it fills the path. But QUIC cannot take a window back, and cannot
+//! give a new stream a smaller one.
 //!
-//! So this node measures the unread bytes. They count against the budget of the process, and against a part of the
-//! connection's window, which must never fill. Once either has a share to hand out, [frames](super::window_frames) give the
-//! peer windows that apply besides QUIC's. What the peer has given to QUIC by then still arrives.
+//! So this node measures the unread bytes. They count against the budget of the process, and
+//! against a part of the connection's window, which must never fill. Once either has a share to
+//! hand out, [frames](super::window_frames) give the peer windows that apply besides QUIC's. What
+//! the peer has given to QUIC by then still arrives.
 //!
-//! None of this limits a hostile peer, or what tiny pieces cost. quiche allocates each STREAM frame separately, and
-//! reports neither the number of pieces nor the bytes that wait behind a gap.
+//! None of this limits a hostile peer, or what tiny pieces cost. quiche allocates each STREAM frame
+//! separately, and reports neither the number of pieces nor the bytes that wait behind a gap.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +25,8 @@ use crate::{
     },
 };
 
-/// A measurement walks through all unread bytes. So the next one waits until they could have grown by this part.
+/// A measurement walks through all unread bytes. So the next one waits until they could have grown
+/// by this part.
 const MEASURE_AFTER_PART: usize = 16;
 
 #[derive(Debug)]
@@ -33,7 +36,8 @@ pub(crate) struct Windows {
     measured_at_bytes: u64,
     /// `None` while only QUIC's windows apply.
     share: Option<usize>,
-    /// The share of the streams whose readers keep up. It is set together with `share`, and never smaller.
+    /// The share of the streams whose readers keep up. It is set together with `share`, and never
+    /// smaller.
     share_of_moving: usize,
     /// The unread bytes on the raw streams of each application.
     apps: BTreeMap<String, Unread>,
@@ -41,8 +45,8 @@ pub(crate) struct Windows {
     first: FirstWindows,
 }
 
-/// Each of the two amounts has initial windows until it is a [backlog](buffers::has_backlog). So the stream at the head of a
-/// backlog moves at that rate even if the budget is used up.
+/// Each of the two amounts has initial windows until it is a [backlog](buffers::has_backlog). So
+/// the stream at the head of a backlog moves at that rate even if the budget is used up.
 #[derive(Debug, Default)]
 struct Unread {
     bytes: usize,
@@ -72,12 +76,14 @@ impl Windows {
 /// How far this node has read a stream.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// The bytes that were taken from quiche, and their number when the reader last wanted more than was there.
+    /// The bytes that were taken from quiche, and their number when the reader last wanted more
+    /// than was there.
     taken_bytes: u64,
     kept_up_bytes: u64,
     /// True if the reader has read or waited since the last measurement.
     is_active: bool,
-    /// True if it has left bytes unread from one measurement to the next, and has not caught up since.
+    /// True if it has left bytes unread from one measurement to the next, and has not caught up
+    /// since.
     has_paused: bool,
     /// The end that the last `Window` frame has named.
     window_end: Option<u64>,
@@ -109,7 +115,8 @@ impl Progress {
 }
 
 impl Session {
-    /// Measures the unread bytes whenever another window has arrived. `received_bytes` is the connection's total.
+    /// Measures the unread bytes whenever another window has arrived. `received_bytes` is the
+    /// connection's total.
     pub(crate) fn watch_unread(&mut self, received_bytes: u64) {
         let new_bytes = received_bytes - self.windows.measured_at_bytes;
         if new_bytes >= self.config.stream_window
@@ -120,7 +127,8 @@ impl Session {
         }
     }
 
-    /// Notices what applications have read since the last bytes arrived, here and on other connections.
+    /// Notices what applications have read since the last bytes arrived, here and on other
+    /// connections.
     pub(crate) fn refresh_unread(&mut self) {
         if self.windows.unread.bytes() > 0 || self.windows.share.is_some() {
             self.measure_unread();
@@ -242,11 +250,13 @@ impl Session {
         buffers::window(share, progress.kept_up_bytes)
     }
 
-    /// Returns up to which offset the peer may send on a stream, if that differs enough from what it knows.
+    /// Returns up to which offset the peer may send on a stream, if that differs enough from what
+    /// it knows.
     fn next_window_end(&self, id: u64, incoming: &Incoming) -> Option<u64> {
         let share = self.windows.share?;
         let progress = &incoming.progress;
-        // Until its first bytes have come, the peer may not know the stream, and would drop a frame about it.
+        // Until its first bytes have come, the peer may not know the stream, and would drop a frame
+        // about it.
         if id == CONTROL || incoming.fin || progress.taken_bytes == 0 {
             return None;
         }
@@ -254,7 +264,8 @@ impl Session {
         let first = self.windows.first.of(incoming.kind()?, incoming.app())?;
         let window = first.max(self.window_of(incoming, share) as u64);
 
-        // What was taken but not read still fills the window, unless a reader has peeked at it and waits for more.
+        // What was taken but not read still fills the window, unless a reader has peeked at it and
+        // waits for more.
         let read_bytes = progress.taken_bytes - incoming.leftover.len() as u64;
         let end = read_bytes.max(progress.kept_up_bytes) + window;
         let known_end = progress.window_end.unwrap_or(first);

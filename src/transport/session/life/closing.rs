@@ -10,11 +10,12 @@ use crate::{
     },
 };
 
-/// The maximum number of datagrams that QUIC retransmits after each timeout of an unanswered handshake.
+/// The maximum number of datagrams that QUIC retransmits after each timeout of an unanswered
+/// handshake.
 const HANDSHAKE_PROBES: usize = 2;
 
-/// Why this node closes a connection: the error code for the peer, and a more exact reason for this node's
-/// own reports.
+/// Why this node closes a connection: the error code for the peer, and a more exact reason for this
+/// node's own reports.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) code: CloseCode,
@@ -27,7 +28,8 @@ impl Session {
         self.close_for(code, CloseReason::Local(code));
     }
 
-    /// Notes that this node closes the connection. The next call of [`fill`](Self::fill) tells QUIC to close.
+    /// Notes that this node closes the connection. The next call of [`fill`](Self::fill) tells QUIC
+    /// to close.
     #[cold]
     pub(crate) fn close_for(&mut self, code: CloseCode, reason: CloseReason) {
         self.life.closing.get_or_insert(Refusal { code, reason });
@@ -36,9 +38,9 @@ impl Session {
 
     #[cold]
     pub(crate) fn close_quic(&mut self, code: CloseCode) {
-        // Drops the handshake packets that wait for retransmission. Otherwise, quiche 0.30 would produce them endlessly
-        // after `close`, and this thread would hang. The loop may also drop one other packet. That is harmless, because
-        // QUIC sends no data after `close` anyway.
+        // Drops the handshake packets that wait for retransmission. Otherwise, quiche 0.30 would
+        // produce them endlessly after `close`, and this thread would hang. The loop may also drop
+        // one other packet. That is harmless, because QUIC sends no data after `close` anyway.
         let mut dropped = vec![0; self.quic.max_send_udp_payload_size()];
         for _ in 0..HANDSHAKE_PROBES {
             let is_handshake = self.quic.send(&mut dropped).is_ok() && dropped[0] & 0x80 != 0;
@@ -56,7 +58,8 @@ impl Session {
             phrase = UNACKNOWLEDGED;
         }
 
-        // `close` returns an error if the connection has already ended. Then there is nothing to do.
+        // `close` returns an error if the connection has already ended. Then there is nothing to
+        // do.
         let _ = self.quic.close(true, code.to_wire(), phrase);
     }
 
@@ -74,7 +77,8 @@ impl Session {
         self.enter(Phase::Ended(reason.clone()));
         self.end_raws(host, reason);
 
-        // `NotConnected` sends the caller to another node. A peer that lives on will soon be connected again.
+        // `NotConnected` sends the caller to another node. A peer that lives on will soon be
+        // connected again.
         let is_peer_gone = matches!(
             reason,
             CloseReason::Local(CloseCode::Shutdown)
@@ -121,13 +125,14 @@ impl Session {
         } else if quic.is_timed_out() {
             CloseReason::Idle
         } else {
-            // There was no error and no timeout. So the peer has sent a *stateless reset*, which means that
-            // the peer does not know the connection.
+            // There was no error and no timeout. So the peer has sent a *stateless reset*, which
+            // means that the peer does not know the connection.
             CloseReason::Reset
         };
 
         match reason {
-            // The peer has refused this node's certificate because it wanted to reach a node with another name.
+            // The peer has refused this node's certificate because it wanted to reach a node with
+            // another name.
             CloseReason::Tls { by_peer: true, .. } if self.is_mistaken(own) => {
                 CloseReason::Peer(CloseCode::Identity)
             }
@@ -139,24 +144,27 @@ impl Session {
         }
     }
 
-    /// Returns true if messages from the peer may have been in flight when the connection ended for `reason`. `own` is
-    /// the name of this node.
+    /// Returns true if messages from the peer may have been in flight when the connection ended for
+    /// `reason`. `own` is the name of this node.
     #[cold]
     pub(crate) fn may_have_missed_messages(&self, own: &NodeId, reason: &CloseReason) -> bool {
-        // The node with the lower name allows the use of a connection. So it knows if the peer cannot have used it.
+        // The node with the lower name allows the use of a connection. So it knows if the peer
+        // cannot have used it.
         let is_lower = Some(own) < self.peer.as_ref();
         if is_lower && !self.life.was_in_use {
             return false;
         }
-        // A dialler needs only this node's HELLO. Its first messages can be lost together with its READY.
+        // A dialler needs only this node's HELLO. Its first messages can be lost together with its
+        // READY.
         if self.life.up_at.is_none() && !matches!(self.phase, Phase::Ready { .. }) {
             return false;
         }
         if *reason == CloseReason::Local(CloseCode::Shutdown) || self.has_peer_finished() {
             return false;
         }
-        // The peer had nothing in flight when the eviction was agreed, and has begun nothing since. So it does not matter
-        // that the connection may end before the peer's `Drained`, which needs the reactors of both nodes.
+        // The peer had nothing in flight when the eviction was agreed, and has begun nothing since.
+        // So it does not matter that the connection may end before the peer's `Drained`, which
+        // needs the reactors of both nodes.
         if self.life.eviction.is_agreed && self.life.eviction.is_negotiated {
             return false;
         }
@@ -166,7 +174,8 @@ impl Session {
                 let error = self.quic.peer_error();
                 error.is_some_and(|error| error.reason == UNACKNOWLEDGED)
             }
-            // An older peer does not say what it leaves behind, so this node judges by what it has received.
+            // An older peer does not say what it leaves behind, so this node judges by what it has
+            // received.
             CloseReason::Peer(CloseCode::Shutdown | CloseCode::Duplicate | CloseCode::EVICTED) => {
                 self.incoming()
                     .any(|(_, it)| it.is(StreamKind::Messages) && it.is_unfinished())
@@ -189,8 +198,8 @@ pub(crate) fn protocol(_: FramingError) -> Refusal {
     refusal(CloseCode::Protocol)
 }
 
-/// Converts an error code of QUIC into the reason why a connection ended. The codes 0x100 to 0x1ff are TLS
-/// alerts (RFC 9001 §4.8).
+/// Converts an error code of QUIC into the reason why a connection ended. The codes 0x100 to 0x1ff
+/// are TLS alerts (RFC 9001 §4.8).
 #[cold]
 pub(crate) fn classify(is_app: bool, code: u64, by_peer: bool) -> CloseReason {
     match (is_app, by_peer) {

@@ -1,16 +1,19 @@
 //! Ends a connection that is replaced or evicted, after its work is done.
 //!
-//! A draining connection gets no new work. Each end says `Drained` when it has finished its own. An end closes the
-//! connection when the peer says `Drained` after that.
+//! A draining connection gets no new work. Each end says `Drained` when it has finished its own. An
+//! end closes the connection when the peer says `Drained` after that.
 //!
-//! No deadline ends work while the peer answers. The only deadline is for a connection without any work, whose peer
-//! does not say `Drained`, for example because it has not learned that the connection is replaced.
+//! No deadline ends work while the peer answers. The only deadline is for a connection without any
+//! work, whose peer does not say `Drained`, for example because it has not learned that the
+//! connection is replaced.
 //!
-//! The peer's `Drained` can overtake the successor, so it does not start the drain here at once. But the successor can also
-//! fail before this node has seen it. After a while, the session therefore reports that the peer has *abandoned* it.
+//! The peer's `Drained` can overtake the successor, so it does not start the drain here at once.
+//! But the successor can also fail before this node has seen it. After a while, the session
+//! therefore reports that the peer has *abandoned* it.
 //!
-//! Messages must stay in order, so an application cannot use the next connection while some of its messages wait here. If the
-//! peer answers a ping and they still wait, its inbox is full, and that can last. Further messages then join this *backlog*.
+//! Messages must stay in order, so an application cannot use the next connection while some of its
+//! messages wait here. If the peer answers a ping and they still wait, its inbox is full, and that
+//! can last. Further messages then join this *backlog*.
 
 use std::time::{Duration, Instant};
 
@@ -33,8 +36,8 @@ const UNUSED_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PeerDrained {
     NotYet,
-    /// Before this node had sent its own. The peer may not have seen this node's newest streams, so it must be the one
-    /// that closes.
+    /// Before this node had sent its own. The peer may not have seen this node's newest streams, so
+    /// it must be the one that closes.
     First {
         /// When the connection counts as abandoned, unless it drains by then.
         abandoned_at: Option<Instant>,
@@ -60,7 +63,8 @@ pub(crate) struct Drain {
 
 impl Session {
     pub(crate) fn on_peer_drained(&mut self, now: Instant) {
-        // A successor's handshake ends within the first limit. The second one keeps the peer from closing while this node sends.
+        // A successor's handshake ends within the first limit. The second one keeps the peer from
+        // closing while this node sends.
         let timeout = self.config.dial_timeout.min(self.config.drain_timeout / 2);
         self.life.peer_drained = match &self.phase {
             Phase::Draining(drain) if drain.is_drained => PeerDrained::Last,
@@ -90,7 +94,8 @@ impl Session {
 
     #[cold]
     pub(crate) fn begin_drain(&mut self, cycle: &Cycle<'_>) {
-        // Only the node with the lower name can be sure that the connection is unused, because it sends USE.
+        // Only the node with the lower name can be sure that the connection is unused, because it
+        // sends USE.
         let is_lower = Some(&cycle.host.hello().node) < self.peer.as_ref();
         let timeout = if matches!(self.phase, Phase::Up) && is_lower {
             self.config.drain_timeout.min(UNUSED_TIMEOUT)
@@ -105,8 +110,9 @@ impl Session {
         // A stop must know whether the replies on this connection have arrived.
         self.outbox.counts_small_replies = true;
 
-        // Restarts the health pings, which are more frequent while draining. New messages to the peer are
-        // held back until this connection is drained or closed, so a dead peer must be detected quickly.
+        // Restarts the health pings, which are more frequent while draining. New messages to the
+        // peer are held back until this connection is drained or closed, so a dead peer must be
+        // detected quickly.
         self.life.health.begin_anew(cycle.now);
         if self.outbox.unacknowledged() > 0 {
             self.ping_now(cycle.now);
@@ -120,13 +126,15 @@ impl Session {
         }
     }
 
-    /// Returns true if messages may join their backlog. They must not follow it onto a connection that seems broken.
+    /// Returns true if messages may join their backlog. They must not follow it onto a connection
+    /// that seems broken.
     pub(crate) fn extends_backlogs(&self) -> bool {
         let is_answered = matches!(&self.phase, Phase::Draining(drain) if drain.is_answered);
         is_answered && !self.life.health.has_missed() && !self.is_over()
     }
 
-    /// Returns true if applications would lose something if the connection ended now, as far as this node can see.
+    /// Returns true if applications would lose something if the connection ended now, as far as
+    /// this node can see.
     pub(crate) fn has_work_in_flight(&self) -> bool {
         !self.has_finished_own_work()
             || self
@@ -146,7 +154,8 @@ impl Session {
         // The reactor no longer answers the syncs of a parked connection.
         let is_finished =
             self.has_finished_own_work() && (self.phase.is_parked() || self.syncs() == 0);
-        // This node cannot see whether the peer's application still reads a raw stream, or has opened one during an outage.
+        // This node cannot see whether the peer's application still reads a raw stream, or has
+        // opened one during an outage.
         let may_have_work =
             self.has_work_in_flight() || self.outbox.had_raws || self.phase.is_parked();
         let units = self.incoming().map(|(_, it)| it.units_of_apps()).sum();

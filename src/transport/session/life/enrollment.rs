@@ -1,8 +1,9 @@
 //! Serves a connection on which somebody asks for a certificate.
 //!
-//! The client chooses this kind of connection by its ALPN. TLS then also accepts a join token or an expired
-//! certificate, so the client must never become a peer. The session stays in the phase `Enrolling`, where it reads only the
-//! control stream, and takes one request there. It counts as an unfinished handshake, and ends at that deadline.
+//! The client chooses this kind of connection by its ALPN. TLS then also accepts a join token or an
+//! expired certificate, so the client must never become a peer. The session stays in the phase
+//! `Enrolling`, where it reads only the control stream, and takes one request there. It counts as
+//! an unfinished handshake, and ends at that deadline.
 
 use crate::{
     observe::rows::Side,
@@ -15,8 +16,9 @@ use crate::{
     wire::close::CloseCode,
 };
 
-/// The maximum number of bytes that the client may send. A handshake and a request with retransmissions need far fewer.
-/// QUIC's flow control is made for members, and would let a client fill much memory.
+/// The maximum number of bytes that the client may send. A handshake and a request with
+/// retransmissions need far fewer. QUIC's flow control is made for members, and would let a client
+/// fill much memory.
 const MAX_RECEIVED_BYTES: u64 = 64 * 1_024;
 
 impl Session {

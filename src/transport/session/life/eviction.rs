@@ -1,15 +1,18 @@
-//! Agrees with the peer that a connection is idle, so that a node with too many connections can evict it.
+//! Agrees with the peer that a connection is idle, so that a node with too many connections can
+//! evict it.
 //!
-//! A connection with work in flight is never evicted. But a node cannot see work that the peer has only just begun. So
-//! both ends must agree:
+//! A connection with work in flight is never evicted. But a node cannot see work that the peer has
+//! only just begun. So both ends must agree:
 //!
-//! 1. The node that needs room checks that it has no work in flight. It pauses new work, and sends `Evict`.
-//! 2. The peer checks the same. If it is idle too, it pauses new work and agrees. Otherwise, it declines.
-//! 3. After an agreement, the first node sends `GivesWay`, and both ends [drain](super::drain) the connection. The
-//!    paused calls move to a new one. After a refusal, they continue on this one.
+//! 1. The node that needs room checks that it has no work in flight. It pauses new work, and sends
+//!    `Evict`.
+//! 2. The peer checks the same. If it is idle too, it pauses new work and agrees. Otherwise, it
+//!    declines.
+//! 3. After an agreement, the first node sends `GivesWay`, and both ends [drain](super::drain) the
+//!    connection. The paused calls move to a new one. After a refusal, they continue on this one.
 //!
-//! A peer that is older than protocol version 3 cannot be asked. What it has begun in the last round trip finishes
-//! while the connection drains.
+//! A peer that is older than protocol version 3 cannot be asked. What it has begun in the last
+//! round trip finishes while the connection drains.
 
 use std::time::{Duration, Instant};
 
@@ -18,8 +21,8 @@ use crate::{
     wire::control::Control,
 };
 
-/// A connection that was dialled for a waiting call counts as busy until its first use, but at most for this long.
-/// Otherwise, it could be evicted before the caller has woken up, again and again.
+/// A connection that was dialled for a waiting call counts as busy until its first use, but at most
+/// for this long. Otherwise, it could be evicted before the caller has woken up, again and again.
 const RESERVED_FOR: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -34,7 +37,8 @@ pub(crate) struct Eviction {
 }
 
 impl Session {
-    /// Returns true if applications must not begin new work now, because the connection may be evicted.
+    /// Returns true if applications must not begin new work now, because the connection may be
+    /// evicted.
     pub(crate) fn is_paused(&self) -> bool {
         self.life.eviction.is_proposed || self.life.eviction.is_agreed
     }
@@ -44,7 +48,8 @@ impl Session {
         self.life.eviction.reserved_until = Some(now + RESERVED_FOR);
     }
 
-    /// Begins to evict the connection, if it is idle. The reactor gets the outcome as [`Notice::Eviction`].
+    /// Begins to evict the connection, if it is idle. The reactor gets the outcome as
+    /// [`Notice::Eviction`].
     #[cold]
     pub(crate) fn propose_eviction(&mut self, now: Instant) {
         // The peer would decline while its messages are unconfirmed.

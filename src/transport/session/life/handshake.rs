@@ -1,10 +1,12 @@
 //! Checks who the peer is, after the TLS handshake has ended.
 //!
 //! 1. Each node checks the cluster and the node name in the other node's certificate.
-//! 2. The *dialler*, the node that opened the connection, sends the frame HELLO, which contains its name.
+//! 2. The *dialler*, the node that opened the connection, sends the frame HELLO, which contains its
+//!    name.
 //! 3. The *acceptor*, the other node, answers with its own HELLO.
 //! 4. The dialler reports the peer to the reactor, which accepts the peer or closes the connection.
-//! 5. If the reactor accepts the peer, the dialler sends the frame READY. Now the connection is *up*.
+//! 5. If the reactor accepts the peer, the dialler sends the frame READY. Now the connection is
+//!    *up*.
 
 use std::time::Instant;
 
@@ -28,8 +30,8 @@ use crate::{
 };
 
 impl Session {
-    /// Checks the peer's certificate as soon as the TLS handshake has ended. If this node opened the
-    /// connection, it then sends its own name in the frame HELLO.
+    /// Checks the peer's certificate as soon as the TLS handshake has ended. If this node opened
+    /// the connection, it then sends its own name in the frame HELLO.
     #[cold]
     pub(crate) fn advance(&mut self, cycle: &Cycle<'_>, deadline: Instant) {
         if self.life.closing.is_some() || !self.quic.is_established() {
@@ -66,8 +68,8 @@ impl Session {
 
     /// Closes the connection if this node has refused the peer's certificate.
     ///
-    /// The caller must first send the last packets of the TLS handshake. The peer needs them to decrypt the
-    /// packet that closes the connection.
+    /// The caller must first send the last packets of the TLS handshake. The peer needs them to
+    /// decrypt the packet that closes the connection.
     pub(crate) fn refuse_certificate(&mut self) {
         if let Phase::Handshaking { refusal, .. } = &mut self.phase
             && let Some(Refusal { code, reason }) = refusal.take()
@@ -76,9 +78,9 @@ impl Session {
         }
     }
 
-    /// Returns the node name from the peer's certificate. TLS has already checked the issuer. This function
-    /// also refuses a certificate for another cluster or for an unexpected node, and a certificate on the
-    /// deny-list.
+    /// Returns the node name from the peer's certificate. TLS has already checked the issuer. This
+    /// function also refuses a certificate for another cluster or for an unexpected node, and a
+    /// certificate on the deny-list.
     #[cold]
     fn check_certificate(&self, host: &dyn Host) -> Result<NodeId, Refusal> {
         let Some(leaf) = self.quic.peer_cert() else {
@@ -101,8 +103,9 @@ impl Session {
         }
 
         match &self.life.expected {
-            // Refuses a peer that is not the expected node. One exception is a peer with this node's own name.
-            // `check_hello` refuses that peer later, because it can tell whether this node has dialled itself.
+            // Refuses a peer that is not the expected node. One exception is a peer with this
+            // node's own name. `check_hello` refuses that peer later, because it can tell whether
+            // this node has dialled itself.
             Some(expected) if *expected != node && node != own.node => Err(wrong_identity(
                 format!("certificate is for {node}, expected {expected}"),
             )),
@@ -110,7 +113,8 @@ impl Session {
         }
     }
 
-    /// Handles a control frame that arrives before the connection is up. Each phase allows only one kind.
+    /// Handles a control frame that arrives before the connection is up. Each phase allows only one
+    /// kind.
     #[cold]
     pub(crate) fn take_handshake_frame(
         &mut self,
@@ -140,8 +144,8 @@ impl Session {
         Ok(())
     }
 
-    /// Checks the peer's HELLO frame, which contains the peer's name. The dialling node then reports
-    /// the connection to its reactor. The accepting node answers with its own HELLO.
+    /// Checks the peer's HELLO frame, which contains the peer's name. The dialling node then
+    /// reports the connection to its reactor. The accepting node answers with its own HELLO.
     #[cold]
     fn take_hello(
         &mut self,
@@ -180,8 +184,8 @@ impl Session {
         Ok(())
     }
 
-    /// Checks the frame HELLO, in which the peer sends its name. The name must match the peer's certificate.
-    /// The peer must also be another node, with a compatible version.
+    /// Checks the frame HELLO, in which the peer sends its name. The name must match the peer's
+    /// certificate. The peer must also be another node, with a compatible version.
     #[cold]
     fn check_hello(&self, own: &Hello, hello: &Hello) -> Result<(), Refusal> {
         if self.peer.as_ref() != Some(&hello.node) || hello.cluster != own.cluster {
@@ -191,8 +195,8 @@ impl Session {
             )));
         }
 
-        // The same name and boot id mean that this node has dialled itself. Another node cannot fake this,
-        // because the name must match the certificate.
+        // The same name and boot id mean that this node has dialled itself. Another node cannot
+        // fake this, because the name must match the certificate.
         match (hello.node == own.node, hello.boot == own.boot) {
             (true, true) => Err(refusal(CloseCode::SelfDial)),
             (true, false) => Err(wrong_identity(
@@ -206,8 +210,8 @@ impl Session {
         }
     }
 
-    /// Sends READY, with which the dialling node tells its peer that it wants to keep the connection. Does nothing on a
-    /// second call, or if the peer has dialled.
+    /// Sends READY, with which the dialling node tells its peer that it wants to keep the
+    /// connection. Does nothing on a second call, or if the peer has dialled.
     #[cold]
     pub(crate) fn accept(&mut self, now: Instant) {
         if matches!(self.phase, Phase::Approving { .. }) {
@@ -275,8 +279,8 @@ fn wrong_identity(why: String) -> Refusal {
     }
 }
 
-/// Refuses a new peer at the hard limit of connections. This must happen before the peer gets this node's HELLO, because
-/// the peer may send data right after that.
+/// Refuses a new peer at the hard limit of connections. This must happen before the peer gets this
+/// node's HELLO, because the peer may send data right after that.
 fn check_room(host: &dyn Host, hello: &Hello) -> Result<(), Refusal> {
     // A peer that cannot be evicted counts towards no limit.
     if !hello.gives_way() || host.admits(&hello.node) {

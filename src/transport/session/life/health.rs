@@ -2,12 +2,13 @@
 //!
 //! - The peer does not answer health pings.
 //! - Nothing arrives from the peer.
-//! - An ICMP message says that the peer's port is closed, or a stateless reset says that the peer does not know the
-//!   connection.
+//! - An ICMP message says that the peer's port is closed, or a stateless reset says that the peer
+//!   does not know the connection.
 //!
-//! The two nodes take turns to ping, because one ping and its answer tell each node that the other is alive. So each
-//! node pings about once in two intervals ([`Config::ping_interval`](crate::transport::Config::ping_interval)). A node
-//! pings sooner if the peer has been silent for about one interval.
+//! The two nodes take turns to ping, because one ping and its answer tell each node that the other
+//! is alive. So each node pings about once in two intervals
+//! ([`Config::ping_interval`](crate::transport::Config::ping_interval)). A node pings sooner if the
+//! peer has been silent for about one interval.
 
 use std::{
     collections::BTreeMap,
@@ -37,11 +38,12 @@ const REFUSED_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this number of unanswered health pings in a row, the peer may be gone.
 const PINGS_MISSED: u64 = 3;
 
-/// The maximum number of unanswered pings that this node remembers. Answers to older pings are ignored.
+/// The maximum number of unanswered pings that this node remembers. Answers to older pings are
+/// ignored.
 const MAX_PINGS: usize = 64;
 
-/// After this number of QUIC probe timeouts (PTO) without any packet from the peer, the peer may be gone. One timeout
-/// proves little, because a single lost packet can cause it.
+/// After this number of QUIC probe timeouts (PTO) without any packet from the peer, the peer may be
+/// gone. One timeout proves little, because a single lost packet can cause it.
 const PROBE_TIMEOUTS: usize = 3;
 
 /// A peer's health ping tests whether this node's reactor still runs. The session answers the ping
@@ -59,8 +61,9 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Health {
     pub(super) heard_at: Instant,
-    /// When and how this node learned that the peer may have lost this connection. For example, an ICMP "port
-    /// unreachable" has arrived; see `note_refused`. The next datagram from the peer clears this value.
+    /// When and how this node learned that the peer may have lost this connection. For example, an
+    /// ICMP "port unreachable" has arrived; see `note_refused`. The next datagram from the peer
+    /// clears this value.
     refused: Option<(Instant, CloseReason)>,
     /// The unanswered pings by id.
     pub(crate) pings: BTreeMap<u64, SentPing>,
@@ -69,13 +72,14 @@ pub(crate) struct Health {
     asked_at: Instant,
     /// When the next regular ping is due. It can be too early while applications send.
     pub(crate) ping_at: Option<Instant>,
-    /// The ping interval that the peer has asked for, but at least `Config::ping_interval`. This node's
-    /// own interval grows with the cluster. The connection uses the shorter of the two.
+    /// The ping interval that the peer has asked for, but at least `Config::ping_interval`. This
+    /// node's own interval grows with the cluster. The connection uses the shorter of the two.
     peer_interval: Duration,
     last_ping: Option<Duration>,
     missed: u64,
     missed_total: u64,
-    /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
+    /// True if the cluster considers the peer dead. The connection then closes sooner if the peer
+    /// is silent.
     pub(crate) is_doubtful: bool,
     silence: Silence,
     pub(crate) last_probe: LastProbe,
@@ -120,8 +124,8 @@ impl Health {
         self.refused = None;
     }
 
-    /// Forgets the unanswered pings, and restarts the interval until this node's next regular ping. Keeps a
-    /// ping if a caller waits for the answer.
+    /// Forgets the unanswered pings, and restarts the interval until this node's next regular ping.
+    /// Keeps a ping if a caller waits for the answer.
     #[cold]
     pub(super) fn begin_anew(&mut self, now: Instant) {
         self.missed = 0;
@@ -150,8 +154,8 @@ impl Health {
         self.is_doubtful || self.refused.is_some()
     }
 
-    /// Returns true if the peer answers no pings and sends nothing else. Unanswered pings alone prove little,
-    /// because a ping may wait behind other data.
+    /// Returns true if the peer answers no pings and sends nothing else. Unanswered pings alone
+    /// prove little, because a ping may wait behind other data.
     pub(crate) fn is_silent(&self, now: Instant, interval: Duration) -> bool {
         self.missed >= PINGS_MISSED && self.is_unheard(now, interval)
     }
@@ -175,10 +179,12 @@ impl Session {
         self.life.health.heard_at
     }
 
-    /// Returns true if this node must find out quickly whether the peer is gone. There are two cases:
+    /// Returns true if this node must find out quickly whether the peer is gone. There are two
+    /// cases:
     ///
     /// - The cluster considers the peer dead.
-    /// - A new connection replaces this one, and callers may be waiting for this one to deliver its remaining data.
+    /// - A new connection replaces this one, and callers may be waiting for this one to deliver its
+    ///   remaining data.
     pub(crate) fn is_watched(&self) -> bool {
         self.phase.is_draining() || self.life.health.is_doubtful
     }
@@ -193,9 +199,10 @@ impl Session {
         if stretched * 4 / 5 <= self.config.ping_interval {
             return stretched;
         }
-        // Scales the interval by a random factor from 0.8 to 1.2. Otherwise, peers that connected together would always
-        // ping together, and a crash right after their pings would go unnoticed for a whole interval. The factor comes
-        // from the connection ids, so both ends get the same one.
+        // Scales the interval by a random factor from 0.8 to 1.2. Otherwise, peers that connected
+        // together would always ping together, and a crash right after their pings would go
+        // unnoticed for a whole interval. The factor comes from the connection ids, so both ends
+        // get the same one.
         let ids = [self.quic.source_id(), self.quic.destination_id()];
         let [a, b] = ids.map(|id| id.last().copied().unwrap_or(0));
         stretched * (512 + u32::from(a.wrapping_add(b))) / 640
@@ -208,8 +215,9 @@ impl Session {
         refused.map(|(at, _)| *at + REFUSED_TIMEOUT)
     }
 
-    /// Returns when this node must send its next health ping, or `None` before the connection is up.
-    /// `stretched` is the configured ping interval, made longer to suit the size of the cluster.
+    /// Returns when this node must send its next health ping, or `None` before the connection is
+    /// up. `stretched` is the configured ping interval, made longer to suit the size of the
+    /// cluster.
     pub(crate) fn next_ping_at(&self, stretched: Duration) -> Option<Instant> {
         self.life.up_at?;
         let interval = self.ping_interval(stretched);
@@ -228,11 +236,12 @@ impl Session {
         Some(silent_at.min(self.life.health.asked_at + own))
     }
 
-    /// Closes the connection if the peer has lost it. Otherwise, sends a health ping if it is time for one.
+    /// Closes the connection if the peer has lost it. Otherwise, sends a health ping if it is time
+    /// for one.
     pub(crate) fn look_after_peer(&mut self, stretched: Duration, now: Instant) {
-        // `health.refused` holds a sign that the peer is gone, such as an ICMP "port unreachable". Anybody
-        // can forge it. So the connection closes only after `REFUSED_TIMEOUT`, or at once if the cluster
-        // also considers the peer dead.
+        // `health.refused` holds a sign that the peer is gone, such as an ICMP "port unreachable".
+        // Anybody can forge it. So the connection closes only after `REFUSED_TIMEOUT`, or at once
+        // if the cluster also considers the peer dead.
         let is_over = self.refused_until().is_some_and(|at| now >= at);
         if (is_over || self.life.health.is_doubtful)
             && let Some((_, reason)) = self.life.health.refused.clone()
@@ -240,7 +249,8 @@ impl Session {
             self.close_for(CloseCode::AddressChanged, reason);
         }
 
-        // Traffic only postpones the ping, so a busy connection need not plan it again for each request.
+        // Traffic only postpones the ping, so a busy connection need not plan it again for each
+        // request.
         let is_busy = self.path.pace.app_sent_at > Some(self.life.health.asked_at);
         if is_busy && !self.is_watched() && self.life.health.ping_at.is_some_and(|at| now < at) {
             return;
@@ -284,8 +294,9 @@ impl Session {
         self.ping(now, None);
     }
 
-    /// Asks for the peer's clock, because a request has arrived after its deadline. The peer's host may have been
-    /// suspended, and all its requests would seem expired until the next regular ping.
+    /// Asks for the peer's clock, because a request has arrived after its deadline. The peer's host
+    /// may have been suspended, and all its requests would seem expired until the next regular
+    /// ping.
     #[cold]
     pub(crate) fn check_peer_clock(&mut self, now: Instant) {
         if now >= self.life.health.asked_at + CLOCK_CHECK_INTERVAL {
@@ -304,8 +315,8 @@ impl Session {
     /// time.
     #[cold]
     pub(crate) fn ping(&mut self, now: Instant, waiter: Option<Sender<Duration>>) -> u64 {
-        // Sends READY, the last frame of the handshake, if it is still due. The peer would close the
-        // connection if the ping came first.
+        // Sends READY, the last frame of the handshake, if it is still due. The peer would close
+        // the connection if the ping came first.
         self.accept(now);
         if waiter.is_some() {
             // The caller for whom the connection was dialled has used it.
@@ -378,16 +389,17 @@ impl Session {
             self.life.health.peer_interval = interval.max(self.config.ping_interval);
         }
 
-        // Forgets the pings before the answered one, unless a caller waits for them. A busy peer may never
-        // answer them, and `send_health_ping` would then count a miss every time.
+        // Forgets the pings before the answered one, unless a caller waits for them. A busy peer
+        // may never answer them, and `send_health_ping` would then count a miss every time.
         self.life
             .health
             .pings
             .retain(|id, ping| *id > pong.id || ping.waiter.is_some());
         self.counters.pings.lock().add(took);
 
-        // The peer's reactor ran `reactor_age_ms` before the pong, and the pong came after the ping. So the ping's time
-        // minus that age is a safe lower bound for when the reactor last ran.
+        // The peer's reactor ran `reactor_age_ms` before the pong, and the pong came after the
+        // ping. So the ping's time minus that age is a safe lower bound for when the reactor last
+        // ran.
         if let Some(at) = sent_at.checked_sub(Duration::from_millis(pong.reactor_age_ms)) {
             self.notices.push_back(Notice::Answered { at });
         }
@@ -399,12 +411,14 @@ impl Session {
     /// Handles a sign that the peer no longer has this connection. There are two signs:
     ///
     /// - An ICMP "port unreachable".
-    /// - A stateless reset with a wrong token. QUIC ignores such a reset, but it can come from the real peer. A node
-    ///   derives its tokens from its private key, so its tokens change if it restarts with a new key.
+    /// - A stateless reset with a wrong token. QUIC ignores such a reset, but it can come from the
+    ///   real peer. A node derives its tokens from its private key, so its tokens change if it
+    ///   restarts with a new key.
     ///
-    /// Anybody can forge both signs. So this node sends an ack-eliciting packet, and closes the connection for `reason`
-    /// only if nothing arrives within [`REFUSED_TIMEOUT`]. In two cases, the connection closes at once: this node is
-    /// still dialling the peer, or the cluster considers the peer dead.
+    /// Anybody can forge both signs. So this node sends an ack-eliciting packet, and closes the
+    /// connection for `reason` only if nothing arrives within [`REFUSED_TIMEOUT`]. In two cases,
+    /// the connection closes at once: this node is still dialling the peer, or the cluster
+    /// considers the peer dead.
     #[cold]
     pub(crate) fn note_refused(&mut self, now: Instant, reason: CloseReason) {
         if self.life.health.refused.is_some() {
@@ -412,8 +426,9 @@ impl Session {
         }
         let is_dial = self.life.up_at.is_none() && self.side == Side::Dialed;
         if is_dial || self.life.health.is_doubtful {
-            // Closes at once, although the ICMP error or reset may be forged. A mistake costs little here: a
-            // failed dial is repeated, and `is_doubtful` means that the peer is already considered dead.
+            // Closes at once, although the ICMP error or reset may be forged. A mistake costs
+            // little here: a failed dial is repeated, and `is_doubtful` means that the peer is
+            // already considered dead.
             self.close_for(CloseCode::AddressChanged, reason);
             return;
         }

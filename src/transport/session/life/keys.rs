@@ -17,8 +17,8 @@ impl Session {
         }
     }
 
-    /// Keeps the connection's keys from encrypting too much data. `usage` is the number of packets that
-    /// the send key or the receive key has encrypted, whichever is more.
+    /// Keeps the connection's keys from encrypting too much data. `usage` is the number of packets
+    /// that the send key or the receive key has encrypted, whichever is more.
     ///
     /// Below `max_packets`, asks the reactor for a new connection, which has new keys. At
     /// `max_packets`, closes this connection.
@@ -31,7 +31,8 @@ impl Session {
         if usage >= max {
             self.life.check_key_at = None;
             self.path.pace.must_send = true;
-            // `close` returns an error if the connection has already ended. Then there is nothing to do.
+            // `close` returns an error if the connection has already ended. Then there is nothing
+            // to do.
             let _ = self.quic.close(false, AEAD_LIMIT_REACHED, b"");
             return;
         }
@@ -49,8 +50,8 @@ impl Session {
 /// A key may encrypt only a limited amount, and only a new connection brings new keys. Received
 /// data counts too, because the peer may be unable to dial that new connection itself.
 fn key_usage(stats: &quiche::Stats) -> u64 {
-    // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so this adds 16 bytes to the length of
-    // each packet.
+    // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so this adds 16
+    // bytes to the length of each packet.
     let sealed = |packets: usize, bytes: u64| (16 * packets as u64 + bytes) / FULL_PACKET_BYTES;
     sealed(stats.sent, stats.sent_bytes).max(sealed(stats.recv, stats.recv_bytes))
 }

@@ -1,16 +1,18 @@
 //! Lets streams go on soon after a long outage.
 //!
-//! If the congestion window is full, quiche sends only when its probe timeout expires, and it doubles that timeout without a
-//! limit. After a minute of outage, it can be silent for another minute. Nothing makes it probe earlier. So the session keeps
-//! the last probe, and sends the same datagram again. The peer acknowledges the first copy that arrives, and drops the others.
+//! If the congestion window is full, quiche sends only when its probe timeout expires, and it
+//! doubles that timeout without a limit. After a minute of outage, it can be silent for another
+//! minute. Nothing makes it probe earlier. So the session keeps the last probe, and sends the same
+//! datagram again. The peer acknowledges the first copy that arrives, and drops the others.
 //!
-//! quiche takes that acknowledgement for a very long round trip, and needs some dozen more to forget it. So only a node
-//! with [`keep_streams_for`](crate::transport::Config::keep_streams_for) does this.
+//! quiche takes that acknowledgement for a very long round trip, and needs some dozen more to
+//! forget it. So only a node with [`keep_streams_for`](crate::transport::Config::keep_streams_for)
+//! does this.
 
 use std::time::{Duration, Instant};
 
-/// The copies are this many ping intervals apart. An older peer takes each for a sign of life, and needs two intervals of
-/// silence to give up a node that does not hear it.
+/// The copies are this many ping intervals apart. An older peer takes each for a sign of life, and
+/// needs two intervals of silence to give up a node that does not hear it.
 const INTERVALS_BETWEEN_COPIES: u32 = 3;
 
 #[derive(Debug, Default)]

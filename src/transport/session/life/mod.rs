@@ -28,7 +28,8 @@ pub(super) struct Life {
     /// The process of the peer. `None` until its HELLO.
     peer_boot: Option<BootId>,
     pub(super) up_at: Option<Instant>,
-    /// When this node's clock of the connection has started. `None` if the peer knows no deadlines; see [`peer_clock`].
+    /// When this node's clock of the connection has started. `None` if the peer knows no deadlines;
+    /// see [`peer_clock`].
     clock_started_at: Option<Instant>,
     pub(super) peer_clock: PeerClock,
     pub(super) health: Health,
@@ -42,9 +43,9 @@ pub(super) struct Life {
     was_in_use: bool,
     pub(super) eviction: Eviction,
     peer_drained: PeerDrained,
-    /// When the usage of the [`keys`] reaches this number of packets, this node checks whether it needs a new
-    /// connection with fresh keys. A key may encrypt only a limited amount of data (the AEAD
-    /// confidentiality limit). `None` if the key has no such limit.
+    /// When the usage of the [`keys`] reaches this number of packets, this node checks whether it
+    /// needs a new connection with fresh keys. A key may encrypt only a limited amount of data (the
+    /// AEAD confidentiality limit). `None` if the key has no such limit.
     check_key_at: Option<u64>,
     /// The close code and the reason, set when this node decides to close the connection. The QUIC
     /// library gets only the code, so the reason is kept here.
@@ -83,8 +84,9 @@ impl Session {
         self.life.clock_started_at
     }
 
-    /// Sends the list of this node's applications if it is new to the peer. The list must wait until the handshake
-    /// is complete, because the peer would treat an earlier list as a protocol error.
+    /// Sends the list of this node's applications if it is new to the peer. The list must wait
+    /// until the handshake is complete, because the peer would treat an earlier list as a protocol
+    /// error.
     pub(super) fn advertise_apps(&mut self, host: &dyn Host) {
         if self.phase.is_established()
             && let Some((version, names)) = host.new_apps(self.life.advertised_apps)

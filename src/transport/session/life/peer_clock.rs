@@ -1,18 +1,19 @@
 //! Translates the deadlines of the peer's requests into this node's time.
 //!
-//! A timeout says nothing about how long a request has waited at its caller, in the network or in a stream. So each end
-//! has a clock for the connection, and a request carries its deadline on the clock of its caller. No wall clock is
-//! involved.
+//! A timeout says nothing about how long a request has waited at its caller, in the network or in a
+//! stream. So each end has a clock for the connection, and a request carries its deadline on the
+//! clock of its caller. No wall clock is involved.
 //!
-//! The receiver estimates when that clock has started. A reading arrives after it was taken, so the estimate is a little
-//! late, and so are the deadlines: no request is refused whose caller still waits. Each pong has a reading, which corrects
-//! for drift, and for a clock that has stood still.
+//! The receiver estimates when that clock has started. A reading arrives after it was taken, so the
+//! estimate is a little late, and so are the deadlines: no request is refused whose caller still
+//! waits. Each pong has a reading, which corrects for drift, and for a clock that has stood still.
 
 use std::time::{Duration, Instant};
 
 use crate::{schedule::Timing, wire::framing::RequestHead};
 
-/// A deadline can be this late, because it and the reading of the clock are rounded to milliseconds.
+/// A deadline can be this late, because it and the reading of the clock are rounded to
+/// milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! The phases of a connection, each with what only it needs to know.
 //!
-//! Closing is no phase. This node can decide to close in each of them, and until the end it goes on as before: it delivers
-//! what has arrived, and later judges by the phase what may be lost.
+//! Closing is no phase. This node can decide to close in each of them, and until the end it goes on
+//! as before: it delivers what has arrived, and later judges by the phase what may be lost.
 
 use std::time::Instant;
 
@@ -17,27 +17,30 @@ pub(crate) enum Phase {
     /// The TLS handshake is in progress.
     Handshaking {
         deadline: Instant,
-        /// Why this node refuses the peer's certificate. It closes only after it has sent its last handshake packets, which
-        /// the peer needs to decrypt CONNECTION_CLOSE.
+        /// Why this node refuses the peer's certificate. It closes only after it has sent its last
+        /// handshake packets, which the peer needs to decrypt CONNECTION_CLOSE.
         refusal: Option<Refusal>,
     },
     /// The other end is no peer, and only [asks for a certificate](super::enrollment).
     Enrolling { deadline: Instant, has_asked: bool },
-    /// The TLS handshake is complete. This node waits for HELLO, the frame in which the peer sends its name.
+    /// The TLS handshake is complete. This node waits for HELLO, the frame in which the peer sends
+    /// its name.
     Hello { deadline: Instant },
-    /// This node has dialled, and has the peer's HELLO. It sends the frame READY once its reactor has approved the peer.
+    /// This node has dialled, and has the peer's HELLO. It sends the frame READY once its reactor
+    /// has approved the peer.
     Approving { deadline: Instant },
     /// The peer has dialled, and has got the answer to its `hello`. This node waits for READY.
     Ready {
         deadline: Instant,
         hello: Box<Hello>,
     },
-    /// The whole handshake (TLS, HELLO and READY) is complete. Applications must still wait until the node with the
-    /// lower id chooses this connection and sends the frame USE.
+    /// The whole handshake (TLS, HELLO and READY) is complete. Applications must still wait until
+    /// the node with the lower id chooses this connection and sends the frame USE.
     Up,
     /// Applications use the connection.
     InUse,
-    /// The connection is replaced, evicted or parked. Both nodes only finish the work that they have already started here.
+    /// The connection is replaced, evicted or parked. Both nodes only finish the work that they
+    /// have already started here.
     Draining(Drain),
     /// The connection has ended. Applications can still read what has arrived on their streams.
     Ended(CloseReason),
@@ -57,7 +60,8 @@ impl Phase {
         matches!(self, Self::Draining(_))
     }
 
-    /// Returns true if only the raw streams of the connection are left; see [`silence`](super::silence).
+    /// Returns true if only the raw streams of the connection are left; see
+    /// [`silence`](super::silence).
     pub(crate) fn is_parked(&self) -> bool {
         matches!(self, Self::Draining(drain) if drain.parked_for.is_some())
     }

@@ -1,10 +1,13 @@
-//! Gives up a peer that is silent, and lets its raw streams wait for it if [`Config::keep_streams_for`] says so.
+//! Gives up a peer that is silent, and lets its raw streams wait for it if
+//! [`Config::keep_streams_for`] says so.
 //!
-//! A connection whose streams wait is *parked*. For everything else, it has ended: requests fail, messages are reported
-//! as lost, and the reactor dials the peer again. So calls, leases and the failure detector behave the same with and without
-//! the setting. If the path comes back, the streams go on, and the connection [drains](super::drain).
+//! A connection whose streams wait is *parked*. For everything else, it has ended: requests fail,
+//! messages are reported as lost, and the reactor dials the peer again. So calls, leases and the
+//! failure detector behave the same with and without the setting. If the path comes back, the
+//! streams go on, and the connection [drains](super::drain).
 //!
-//! The frame `Parked` makes the peer do the same, as CONNECTION_CLOSE would have made it end the connection.
+//! The frame `Parked` makes the peer do the same, as CONNECTION_CLOSE would have made it end the
+//! connection.
 //!
 //! [`Config::keep_streams_for`]: crate::transport::Config::keep_streams_for
 
@@ -53,13 +56,14 @@ impl Session {
             return self.life.health.is_doubtful;
         }
 
-        // Applications cannot send on the new connection while their earlier messages are stuck on this one. Streams hold
-        // up nobody, so they get the whole idle timeout.
+        // Applications cannot send on the new connection while their earlier messages are stuck on
+        // this one. Streams hold up nobody, so they get the whole idle timeout.
         let is_settled = self.outbox.is_written_out() && self.outbox.has_answered();
         self.phase.is_parked() || !is_settled || !self.outbox.had_raws
     }
 
-    /// Returns true if the connection must stay, even if it seems to have no streams. The peer may have opened one meanwhile.
+    /// Returns true if the connection must stay, even if it seems to have no streams. The peer may
+    /// have opened one meanwhile.
     fn keeps_streams(&self, now: Instant) -> bool {
         let keep_for = self.config.keep_streams_for;
         let has_time = keep_for.is_some_and(|it| now < self.life.health.heard_at + it);
@@ -94,7 +98,8 @@ impl Session {
 
         let unacknowledged = cycle.host.lose_messages(&self.outbox);
         for id in self.outbox.drop_messages() {
-            // QUIC must not repeat them, or the peer could take them for newer than those of the next connection.
+            // QUIC must not repeat them, or the peer could take them for newer than those of the
+            // next connection.
             let _ = self.quic.stream_shutdown(id, quiche::Shutdown::Write, 0);
         }
         self.inbound.drop_messages();

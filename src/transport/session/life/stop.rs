@@ -1,10 +1,12 @@
 //! Tells the peer that this node is stopping, and counts the work that is left on the connection.
 //!
-//! Messages end in two steps, as the requests of HTTP/2 do (RFC 9113, section 6.8). `Stopping(true)` makes the peer queue no
-//! further one. This node still takes those that are on their way, until the peer says `Flushed`.
+//! Messages end in two steps, as the requests of HTTP/2 do (RFC 9113, section 6.8).
+//! `Stopping(true)` makes the peer queue no further one. This node still takes those that are on
+//! their way, until the peer says `Flushed`.
 //!
-//! It confirms them [late](crate::transport::session::streams::late). A caller of `send_confirmed` need not wait for that,
-//! because it can go to another node. So the peer says `Recall` as soon as only such messages are left.
+//! It confirms them [late](crate::transport::session::streams::late). A caller of `send_confirmed`
+//! need not wait for that, because it can go to another node. So the peer says `Recall` as soon as
+//! only such messages are left.
 
 use std::{sync::Arc, time::Instant};
 
@@ -38,7 +40,8 @@ pub(super) enum Flush {
 }
 
 impl Session {
-    /// Sends `Stopping` whenever this node refuses more, so that the peer's calls fail before they have sent anything.
+    /// Sends `Stopping` whenever this node refuses more, so that the peer's calls fail before they
+    /// have sent anything.
     pub(crate) fn announce_stop_if_due(&mut self, host: &dyn Host) {
         let admission = host.admission();
         if admission == Admission::All || !self.phase.is_established() {
@@ -115,7 +118,8 @@ impl Session {
         self.life.peer_flush = Flush::Done;
     }
 
-    /// Adds the peer if it may have messages on their way to the applications for which `counts` is true.
+    /// Adds the peer if it may have messages on their way to the applications for which `counts` is
+    /// true.
     pub(crate) fn survey_arrivals(
         &self,
         id: ConnectionId,
@@ -187,7 +191,8 @@ impl Session {
         }
     }
 
-    /// Returns true if the program still reads a stream that it has opened during the stop. An older one may be a feed.
+    /// Returns true if the program still reads a stream that it has opened during the stop. An
+    /// older one may be a feed.
     pub(crate) fn awaits_new_stream(&self) -> bool {
         if self.life.announced_stop.is_none() {
             return false;
@@ -198,7 +203,8 @@ impl Session {
         })
     }
 
-    /// Returns the streams with messages or bytes that wait for the peer, of the applications for which `counts` is true.
+    /// Returns the streams with messages or bytes that wait for the peer, of the applications for
+    /// which `counts` is true.
     pub(crate) fn pending_output(&self, counts: impl Fn(&str) -> bool) -> Vec<OutputPosition> {
         let mut positions = Vec::new();
         for stream in &self.outbox.streams {
@@ -225,8 +231,9 @@ impl Session {
         positions
     }
 
-    /// Returns true if replies may be on their way over a draining connection. The peer learns of the leave on another one, and
-    /// so does not count them. A peer that has fallen silent will not get them.
+    /// Returns true if replies may be on their way over a draining connection. The peer learns of
+    /// the leave on another one, and so does not count them. A peer that has fallen silent will not
+    /// get them.
     pub(crate) fn has_unacknowledged_replies(&self, now: Instant) -> bool {
         let is_unheard = self.life.health.is_unheard(now, self.config.ping_interval);
         if !self.phase.is_draining() || self.has_peer_finished() || is_unheard {
@@ -238,7 +245,8 @@ impl Session {
             || !self.outbox.send_buffer.is_empty()
     }
 
-    /// Returns true if bytes are there or may come. Only a peek can tell them from an end that the program has not read.
+    /// Returns true if bytes are there or may come. Only a peek can tell them from an end that the
+    /// program has not read.
     fn may_read(&mut self, id: u64) -> bool {
         matches!(
             self.peek_raw(id, &mut [0]),
@@ -246,7 +254,8 @@ impl Session {
         )
     }
 
-    /// Returns true if a thread has written to this raw stream since the stop began, or waits to do so.
+    /// Returns true if a thread has written to this raw stream since the stop began, or waits to do
+    /// so.
     fn is_still_written(&self, stream: &SendStream) -> bool {
         // A thread that still waits holds a second `Arc` of its slot.
         let has_writer = stream.writers.iter().any(|it| Arc::strong_count(it) > 1);

@@ -1,11 +1,12 @@
 //! Aborts this node's direction of a stream before all its data is sent.
 //!
-//! QUIC has the frame RESET_STREAM for that, but quiche 0.30 may send an empty FIN after it. If the FIN overtakes a
-//! lost reset, the peer takes the stream for complete. Or the peer's quiche never frees the stream, which then counts
-//! towards the limit for open streams forever.
+//! QUIC has the frame RESET_STREAM for that, but quiche 0.30 may send an empty FIN after it. If the
+//! FIN overtakes a lost reset, the peer takes the stream for complete. Or the peer's quiche never
+//! frees the stream, which then counts towards the limit for open streams forever.
 //!
-//! So this node resets streams only if the peer is older than protocol version 3. Otherwise, it drops the unsent data
-//! and ends the stream with one last byte and a FIN. The reader can always tell this from a complete stream:
+//! So this node resets streams only if the peer is older than protocol version 3. Otherwise, it
+//! drops the unsent data and ends the stream with one last byte and a FIN. The reader can always
+//! tell this from a complete stream:
 //!
 //! - A raw stream ends with the byte [`END_ABORTED`] instead of `END_FINISHED`. The control
 //!   frame `Aborted` brings the error code, and lets the reader drop what it has not read yet.
@@ -25,9 +26,11 @@ use crate::{
 pub(super) struct Abort {
     pub(crate) id: u64,
     code: u64,
-    /// The bytes that go with the FIN. There is at least one, because quiche can lose a FIN that travels alone.
+    /// The bytes that go with the FIN. There is at least one, because quiche can lose a FIN that
+    /// travels alone.
     last: Vec<u8>,
-    /// True until the frame `Aborted` is queued. False from the start if the reader does not need that frame.
+    /// True until the frame `Aborted` is queued. False from the start if the reader does not need
+    /// that frame.
     must_announce: bool,
 }
 
@@ -52,8 +55,8 @@ impl Abort {
         if is_raw {
             last.push(END_ABORTED);
         } else {
-            // This is the request's own next byte. Any other byte could complete a request that lacks just one, and the
-            // peer would then carry out a damaged request.
+            // This is the request's own next byte. Any other byte could complete a request that
+            // lacks just one, and the peer would then carry out a damaged request.
             last.extend(unsent.next());
         }
 
@@ -77,10 +80,12 @@ impl Outbox {
         }
     }
 
-    /// Returns false if the abort must wait, because the peer's flow control allows no more streams or bytes.
+    /// Returns false if the abort must wait, because the peer's flow control allows no more streams
+    /// or bytes.
     fn write_abort(&mut self, quic: &mut Quic, abort: &mut Abort, written: &mut Written) -> bool {
-        // A stream must end even if this node has sent nothing on it. The peer may consider it open, because using a
-        // higher stream id opens all lower ones (RFC 9000 §3.2). This call makes quiche create the stream.
+        // A stream must end even if this node has sent nothing on it. The peer may consider it
+        // open, because using a higher stream id opens all lower ones (RFC 9000 §3.2). This call
+        // makes quiche create the stream.
         if quic.stream_priority(abort.id, PRIORITY, true) == Err(quiche::Error::StreamLimit) {
             return false;
         }

@@ -7,13 +7,14 @@ use crate::transport::calls::requests::Awaited;
 /// The largest capacity that the list of an application keeps when it becomes empty.
 const MAX_SPARE_REQUESTS: usize = 64;
 
-/// Each application has a list of its own, so that the backlog of one takes neither places nor time from the others.
+/// Each application has a list of its own, so that the backlog of one takes neither places nor time
+/// from the others.
 #[derive(Default)]
 pub(crate) struct Awaiting {
     apps: Vec<AppRequests>,
     len: usize,
-    /// No request expires before this time. Blocking requests are left out, because their callers handle the timeout
-    /// themselves.
+    /// No request expires before this time. Blocking requests are left out, because their callers
+    /// handle the timeout themselves.
     pub(crate) next_expiry: Option<Instant>,
 }
 

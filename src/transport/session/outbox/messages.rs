@@ -8,11 +8,12 @@ use super::{
 };
 use crate::{delivery::inbox::MAX_APPS, transport::threads::slot::Slot, wire::framing::StreamKind};
 
-/// The maximum number of *refusals* that this node remembers for a connection. A refusal means that the peer has
-/// rejected an application's stream of messages, because the peer does not have that application.
+/// The maximum number of *refusals* that this node remembers for a connection. A refusal means that
+/// the peer has rejected an application's stream of messages, because the peer does not have that
+/// application.
 ///
-/// Beyond this limit, this node forgets the oldest refusal. The limit is far above [`MAX_APPS`], so the oldest refusal
-/// is probably for an application that this node has removed.
+/// Beyond this limit, this node forgets the oldest refusal. The limit is far above [`MAX_APPS`], so
+/// the oldest refusal is probably for an application that this node has removed.
 pub(crate) const MAX_REFUSALS: usize = 16 * MAX_APPS;
 
 /// Messages of one application that have not reached the peer's inbox.
@@ -24,8 +25,9 @@ pub(crate) struct Undelivered {
 }
 
 impl Outbox {
-    /// Opens the application's stream of messages, but only if the message fits. The next connection would not wait for
-    /// an empty stream, so the peer could see that stream last, and take it for [the newer one](crate::delivery::order).
+    /// Opens the application's stream of messages, but only if the message fits. The next
+    /// connection would not wait for an empty stream, so the peer could see that stream last, and
+    /// take it for [the newer one](crate::delivery::order).
     #[cold]
     pub(super) fn offer_first_message(&mut self, app: &Arc<str>, unit: &Unit<'_>) -> bool {
         let trial = SendStream::open(self.next_uni, StreamKind::Messages, app, &self.budgets);
@@ -37,10 +39,11 @@ impl Outbox {
         true
     }
 
-    /// Queues a message behind those that wait on this replaced connection. Returns false if there is no room.
+    /// Queues a message behind those that wait on this replaced connection. Returns false if there
+    /// is no room.
     ///
-    /// The backlog must end, however busy its senders are. So it takes one more full queue at most, and nothing after the
-    /// first message that it has turned away.
+    /// The backlog must end, however busy its senders are. So it takes one more full queue at most,
+    /// and nothing after the first message that it has turned away.
     #[cold]
     pub(crate) fn extend_backlog(&mut self, app: &Arc<str>, unit: &Unit<'_>) -> bool {
         let Some(stream) = self.existing(StreamKind::Messages, app) else {
@@ -60,16 +63,16 @@ impl Outbox {
         true
     }
 
-    /// Returns the stream of the application's messages, but only if the peer has refused that stream. The peer does so
-    /// if it has no such application.
+    /// Returns the stream of the application's messages, but only if the peer has refused that
+    /// stream. The peer does so if it has no such application.
     fn refused(&mut self, app: &Arc<str>) -> Option<&mut SendStream> {
         self.existing(StreamKind::Messages, app)
             .filter(|stream| stream.stopped.is_some())
     }
 
-    /// Forgets that the peer has refused the message stream of the local application `app`. The next
-    /// message then opens a new stream. Returns how many refused messages `app` has not been told about
-    /// yet, or `None` if the peer has not refused the stream.
+    /// Forgets that the peer has refused the message stream of the local application `app`. The
+    /// next message then opens a new stream. Returns how many refused messages `app` has not been
+    /// told about yet, or `None` if the peer has not refused the stream.
     pub(crate) fn take_refusal(&mut self, app: &Arc<str>) -> Option<u64> {
         let id = self.refused(app)?.id;
         let unreported = self.remove(id)?.unacknowledged();
@@ -77,9 +80,9 @@ impl Outbox {
         Some(unreported)
     }
 
-    /// Returns how many messages of the local application `app` the peer has refused. The caller must
-    /// report them to `app`, because the next call does not count them again. Returns `None` if the
-    /// peer has not refused the message stream of `app`.
+    /// Returns how many messages of the local application `app` the peer has refused. The caller
+    /// must report them to `app`, because the next call does not count them again. Returns `None`
+    /// if the peer has not refused the message stream of `app`.
     #[cold]
     pub(crate) fn report_refused(&mut self, app: &Arc<str>) -> Option<u64> {
         let stream = self.refused(app)?;
@@ -89,8 +92,9 @@ impl Outbox {
         Some(messages)
     }
 
-    /// Marks one message of `app` that the peer has refused as reported to `app`. If it was the last
-    /// unreported one, removes the refused stream, so that the next message opens a new stream.
+    /// Marks one message of `app` that the peer has refused as reported to `app`. If it was the
+    /// last unreported one, removes the refused stream, so that the next message opens a new
+    /// stream.
     #[cold]
     pub(crate) fn report_one_refused(&mut self, app: &Arc<str>) {
         let Some(stream) = self.refused(app) else {
@@ -106,13 +110,15 @@ impl Outbox {
         }
     }
 
-    /// Returns the application and the number of the messages that are lost if the peer refuses the stream `id` now.
+    /// Returns the application and the number of the messages that are lost if the peer refuses the
+    /// stream `id` now.
     pub(crate) fn messages_in_flight(&self, id: u64) -> Option<(&str, u64)> {
         let stream = self.get(id).filter(|it| it.stopped.is_none())?;
         Some((&stream.app, stream.unacknowledged()))
     }
 
-    /// If the peer has refused more than [`MAX_REFUSALS`] message streams, forgets the oldest of them.
+    /// If the peer has refused more than [`MAX_REFUSALS`] message streams, forgets the oldest of
+    /// them.
     #[cold]
     pub(super) fn forget_refused(&mut self) {
         let refused: Vec<&SendStream> = self
@@ -126,14 +132,15 @@ impl Outbox {
         }
     }
 
-    /// Returns how many messages of the application the peer has acknowledged, and how many this node has sent.
+    /// Returns how many messages of the application the peer has acknowledged, and how many this
+    /// node has sent.
     pub(crate) fn messages_of(&mut self, app: &Arc<str>) -> (u64, u64) {
         self.existing(StreamKind::Messages, app)
             .map_or((0, 0), |stream| (stream.acknowledged, stream.sent))
     }
 
-    /// Registers `slot` to receive the outcome of the application's last queued message, for example that the peer has
-    /// received or refused it.
+    /// Registers `slot` to receive the outcome of the application's last queued message, for
+    /// example that the peer has received or refused it.
     #[cold]
     pub(crate) fn confirm(&mut self, app: &Arc<str>, slot: &Arc<Slot<Confirmation>>) {
         if let Some(stream) = self.existing(StreamKind::Messages, app) {
@@ -142,7 +149,8 @@ impl Outbox {
         }
     }
 
-    /// Returns true if an application for which `counts` is true has unacknowledged messages of a plain `send`.
+    /// Returns true if an application for which `counts` is true has unacknowledged messages of a
+    /// plain `send`.
     #[cold]
     pub(crate) fn has_plain_messages(&self, counts: impl Fn(&str) -> bool) -> bool {
         self.streams.iter().any(|stream| {
@@ -152,17 +160,20 @@ impl Outbox {
         })
     }
 
-    /// Notes that the first `count` messages of a stream have reached the application's inbox at the peer.
+    /// Notes that the first `count` messages of a stream have reached the application's inbox at
+    /// the peer.
     pub(crate) fn acknowledge(&mut self, id: u64, count: u64) {
         if let Some(stream) = find(&mut self.streams, id) {
-            // A faulty peer can acknowledge more messages than this node has sent. The excess does not count.
+            // A faulty peer can acknowledge more messages than this node has sent. The excess does
+            // not count.
             stream.acknowledged = stream.acknowledged.max(count.min(stream.sent));
             stream.confirm(stream.acknowledged, Confirmation::Received);
             self.has_changed = true;
         }
     }
 
-    /// Removes all streams of messages, whose losses the caller has counted. Returns the ids of those that QUIC knows.
+    /// Removes all streams of messages, whose losses the caller has counted. Returns the ids of
+    /// those that QUIC knows.
     #[cold]
     pub(crate) fn drop_messages(&mut self) -> Vec<u64> {
         self.refused = 0;
@@ -182,7 +193,8 @@ impl Outbox {
     /// Returns the unacknowledged messages of each application that has some.
     #[cold]
     pub(crate) fn unacknowledged_by_app(&self) -> impl Iterator<Item = Undelivered> + '_ {
-        // The filter need not check the kind of stream, because only streams of messages have a count above 0.
+        // The filter need not check the kind of stream, because only streams of messages have a
+        // count above 0.
         self.streams
             .iter()
             .filter(|it| it.unacknowledged() > 0)

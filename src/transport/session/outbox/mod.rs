@@ -1,18 +1,21 @@
-//! Stores the data that waits to be sent on one connection, and this node's requests that wait for a reply.
+//! Stores the data that waits to be sent on one connection, and this node's requests that wait for
+//! a reply.
 //!
-//! Any thread can add data. The thread that sends next gives all waiting data to QUIC, so one packet can contain the
-//! data of many threads.
+//! Any thread can add data. The thread that sends next gives all waiting data to QUIC, so one
+//! packet can contain the data of many threads.
 //!
-//! A *unit* is one message, request or reply of an application. Control frames and sync frames are units too. A
-//! connection has these outgoing streams:
+//! A *unit* is one message, request or reply of an application. Control frames and sync frames are
+//! units too. A connection has these outgoing streams:
 //!
 //! - one control stream for the protocol between the nodes, for example for health pings
-//! - up to three streams for each application: one for messages, one for requests and one for replies
+//! - up to three streams for each application: one for messages, one for requests and one for
+//!   replies
 //! - one stream for each sync
 //! - the *raw* streams, on which applications send plain bytes
 //! - separate streams for some large requests and replies, so that small ones do not wait for them
 //!
-//! A large message has no stream of its own, because the messages of an application must stay in order.
+//! A large message has no stream of its own, because the messages of an application must stay in
+//! order.
 
 pub(super) mod abort;
 mod awaiting;
@@ -55,17 +58,19 @@ use crate::{
     },
 };
 
-/// The maximum number of bytes that may wait on the control stream, which carries for example health pings.
-/// If more bytes wait, this node closes the connection, because the peer probably does not read them.
+/// The maximum number of bytes that may wait on the control stream, which carries for example
+/// health pings. If more bytes wait, this node closes the connection, because the peer probably
+/// does not read them.
 pub(crate) const MAX_CONTROL_QUEUED_BYTES: usize = 256 << 10;
 
-/// All raw streams can end or get a new window at the same moment. So for each of them, this many more bytes may wait on the
-/// control stream.
+/// All raw streams can end or get a new window at the same moment. So for each of them, this many
+/// more bytes may wait on the control stream.
 const CONTROL_BYTES_PER_RAW: usize = 128;
 
-/// The maximum number of streams that one node may use for applications on a connection. Each application has one
-/// stream for messages, one for requests and one for replies. The library's three internal applications need five more
-/// streams: two of these applications use requests and replies, and one uses only messages.
+/// The maximum number of streams that one node may use for applications on a connection. Each
+/// application has one stream for messages, one for requests and one for replies. The library's
+/// three internal applications need five more streams: two of these applications use requests and
+/// replies, and one uses only messages.
 pub(crate) const MAX_APP_STREAMS: usize = 3 * MAX_APPS + 5;
 
 /// A request or reply with more bytes than this is *large*: it does not fit into one frame. It can
@@ -79,12 +84,13 @@ const MAX_IN_LINE_BYTES: usize = framing::MAX_FRAME_BYTES;
 /// the peer's memory for incomplete requests. The same two limits apply to large replies.
 pub(crate) const MAX_LARGE_STREAMS: usize = 8;
 
-/// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. These frames are
-/// optional: they only save the peer some work, by telling it that a caller no longer waits for a reply.
+/// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. These
+/// frames are optional: they only save the peer some work, by telling it that a caller no longer
+/// waits for a reply.
 pub(super) const MAX_BYTES_FOR_OPTIONAL: usize = MAX_CONTROL_QUEUED_BYTES / 4;
 
-/// The id of the control stream, which carries the protocol between the nodes. This is always the first stream of the
-/// node that has opened the connection (RFC 9000 §2.1).
+/// The id of the control stream, which carries the protocol between the nodes. This is always the
+/// first stream of the node that has opened the connection (RFC 9000 §2.1).
 pub(crate) const CONTROL: u64 = 0;
 
 /// The QUIC priority of all streams. The outbox itself serves urgent streams first; see [`Shares`].
@@ -109,7 +115,8 @@ pub(crate) struct Outbox {
     is_dialer: bool,
     next_uni: u64,
     next_bidi: u64,
-    /// The streams on which this node sends, sorted by [`order`]. They are usually few, so a list is faster than a map.
+    /// The streams on which this node sends, sorted by [`order`]. They are usually few, so a list
+    /// is faster than a map.
     pub(super) streams: Vec<SendStream>,
     turns: Turns,
     /// The unanswered large requests that have their own streams. The key is the id of the request.
@@ -122,12 +129,12 @@ pub(crate) struct Outbox {
     pub(crate) datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
-    /// The number of messages that the peer has refused, and that no `SendStream` counts any more. A
-    /// message moves here when its refusal is reported to the application, or its stream is removed.
-    /// `Outbox::unacknowledged` includes this number.
+    /// The number of messages that the peer has refused, and that no `SendStream` counts any more.
+    /// A message moves here when its refusal is reported to the application, or its stream is
+    /// removed. `Outbox::unacknowledged` includes this number.
     refused: u64,
-    /// True if each direction of a raw stream ends with an extra byte that the application does not see; see
-    /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
+    /// True if each direction of a raw stream ends with an extra byte that the application does not
+    /// see; see [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
     pub(super) marks_ends: bool,
     /// See [`Hello::aborts_in_band`](crate::wire::control::Hello::aborts_in_band).
     pub(super) aborts_in_band: bool,
@@ -135,7 +142,8 @@ pub(crate) struct Outbox {
     pub(super) aborts_replies: bool,
     pub(super) raws: RawTable,
     pub(super) send_buffer: SendBuffer,
-    /// True if even a lone small reply counts towards `send_buffer`, which then shows whether all replies are acknowledged.
+    /// True if even a lone small reply counts towards `send_buffer`, which then shows whether all
+    /// replies are acknowledged.
     pub(crate) counts_small_replies: bool,
     /// What the peer allows besides QUIC's windows.
     pub(super) first_windows: FirstWindows,
@@ -144,14 +152,15 @@ pub(crate) struct Outbox {
     shares: Shares,
     /// The calls that wait for room for a message or a request of an application.
     wait_list: WaitList<(StreamKind, Arc<str>)>,
-    /// A scratch buffer in which [`write`](Self::write) sorts the streams. Reusing it saves an allocation per call.
+    /// A scratch buffer in which [`write`](Self::write) sorts the streams. Reusing it saves an
+    /// allocation per call.
     claims: Vec<Claim>,
     /// True if the connection has ever had a raw stream.
     pub(crate) had_raws: bool,
     /// This node's requests that wait for a reply.
     pub(crate) requests: Awaiting,
-    /// Counts the peer's requests that an *inline* handler has yet to answer. An inline handler runs on the thread that
-    /// has read the request.
+    /// Counts the peer's requests that an *inline* handler has yet to answer. An inline handler
+    /// runs on the thread that has read the request.
     pub(crate) answering: usize,
     /// The ids of the peer's requests that this node has not answered yet. Requests for inline
     /// handlers are not in this set; `answering` counts those.
@@ -159,14 +168,15 @@ pub(crate) struct Outbox {
     /// How many replies this node still expects from the peer, as last reported to the peer. `Some`
     /// only if the peer is leaving the cluster. This node then sends it no new requests.
     pub(crate) reported_unanswered: Option<usize>,
-    /// The number of replies that the peer still expects from this node. The peer reports this number while this node
-    /// is leaving the cluster. `None` if the peer has not reported it.
+    /// The number of replies that the peer still expects from this node. The peer reports this
+    /// number while this node is leaving the cluster. `None` if the peer has not reported it.
     pub(crate) peer_awaits: Option<u64>,
     /// True if the peer has said that it is stopping, and takes no more messages.
     pub(crate) peer_refuses_messages: bool,
     /// The number of threads that wait for room on a raw stream.
     pub(crate) blocked_writers: usize,
-    /// True if the outbox or the session's phase has changed. Threads that wait for such a change must then be woken.
+    /// True if the outbox or the session's phase has changed. Threads that wait for such a change
+    /// must then be woken.
     pub(crate) has_changed: bool,
 }
 
@@ -174,9 +184,9 @@ impl Outbox {
     pub(crate) fn new(is_dialer: bool, config: &Config) -> Self {
         Self {
             is_dialer,
-            // The dialling node (the QUIC client) opens streams with even ids, and the other node with odd ids.
-            // Unidirectional ids have bit 1 set (RFC 9000 §2.1). The dialling node's bidirectional ids start at 4 here,
-            // because the control stream has the id 0.
+            // The dialling node (the QUIC client) opens streams with even ids, and the other node
+            // with odd ids. Unidirectional ids have bit 1 set (RFC 9000 §2.1). The dialling node's
+            // bidirectional ids start at 4 here, because the control stream has the id 0.
             next_uni: if is_dialer { 2 } else { 3 },
             next_bidi: if is_dialer { 4 } else { 1 },
             max_message_bytes: config.max_message_bytes,
@@ -236,15 +246,16 @@ impl Outbox {
         self.get(CONTROL).map_or(0, |control| control.queued_bytes)
     }
 
-    /// Returns whether the connection must close, because the peer does not read its control frames.
+    /// Returns whether the connection must close, because the peer does not read its control
+    /// frames.
     pub(crate) fn is_flooded(&self) -> bool {
         self.control_bytes()
             > MAX_CONTROL_QUEUED_BYTES + CONTROL_BYTES_PER_RAW * self.raws.most_streams
     }
 
-    /// If the peer is leaving the cluster, tells it how many replies this node still expects. The peer
-    /// delays its leave until it has sent them, up to a time limit. Sends nothing if the number has not
-    /// changed.
+    /// If the peer is leaving the cluster, tells it how many replies this node still expects. The
+    /// peer delays its leave until it has sent them, up to a time limit. Sends nothing if the
+    /// number has not changed.
     pub(crate) fn report_unanswered(&mut self) {
         let count = self.requests.len();
         if self
@@ -264,13 +275,13 @@ impl Outbox {
             .find(|it| it.is_of(kind, app))
     }
 
-    /// Returns the stream on which the application sends data of this kind. Creates the stream if there is
-    /// none.
+    /// Returns the stream on which the application sends data of this kind. Creates the stream if
+    /// there is none.
     fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
         let known = self.streams.iter().position(|it| it.is_of(kind, app));
         let at = known.unwrap_or_else(|| {
-            // Opens the stream even if that exceeds `MAX_APP_STREAMS`. `make_place` can fail to make
-            // room while a closed application still has busy streams.
+            // Opens the stream even if that exceeds `MAX_APP_STREAMS`. `make_place` can fail to
+            // make room while a closed application still has busy streams.
             self.make_place();
             let id = take_id(&mut self.next_uni);
             self.add(SendStream::open(id, kind, app, &self.budgets))
@@ -278,8 +289,8 @@ impl Outbox {
         &mut self.streams[at]
     }
 
-    /// Makes room for one more application stream. If there are already `MAX_APP_STREAMS`, ends the oldest idle one.
-    /// Returns `false` if there is no room and no stream is idle.
+    /// Makes room for one more application stream. If there are already `MAX_APP_STREAMS`, ends the
+    /// oldest idle one. Returns `false` if there is no room and no stream is idle.
     #[cold]
     fn make_place(&mut self) -> bool {
         use StreamKind::{Messages, Replies, Requests};
@@ -311,9 +322,9 @@ impl Outbox {
         }
     }
 
-    /// Stops sending on a message stream or a raw stream, because the peer wants no more data on it.
-    /// Drops the unsent bytes. Also aborts the stream, so that it no longer counts towards the peer's
-    /// limit for open streams. Does nothing for other kinds of streams.
+    /// Stops sending on a message stream or a raw stream, because the peer wants no more data on
+    /// it. Drops the unsent bytes. Also aborts the stream, so that it no longer counts towards the
+    /// peer's limit for open streams. Does nothing for other kinds of streams.
     #[cold]
     pub(crate) fn refuse(&mut self, id: u64, code: u64) {
         let Some(stream) = self.get(id) else {
@@ -326,8 +337,8 @@ impl Outbox {
         }
     }
 
-    /// Notes that the peer wants no more data on a stream. If this node has finished writing, removes the stream. If
-    /// not, keeps the stream, so that the next write returns an error.
+    /// Notes that the peer wants no more data on a stream. If this node has finished writing,
+    /// removes the stream. If not, keeps the stream, so that the next write returns an error.
     #[cold]
     fn stop(&mut self, id: u64, code: u64) {
         let Some(stream) = find(&mut self.streams, id) else {
@@ -345,8 +356,8 @@ impl Outbox {
         }
     }
 
-    /// Does the same as [`offer`](Self::offer), but leaves room for the calls that have waited longer. If this call finds no
-    /// room, `reservation` keeps its place for the next try.
+    /// Does the same as [`offer`](Self::offer), but leaves room for the calls that have waited
+    /// longer. If this call finds no room, `reservation` keeps its place for the next try.
     pub(crate) fn offer_in_turn(
         &mut self,
         kind: StreamKind,
@@ -389,11 +400,13 @@ impl Outbox {
         false
     }
 
-    /// Queues a message, request or reply of an application. `request` is the id by which it can be withdrawn.
+    /// Queues a message, request or reply of an application. `request` is the id by which it can be
+    /// withdrawn.
     ///
-    /// Returns `false` if the stream's queue is full, or if the process has reached its memory limit for all send
-    /// queues. The caller must then try again. It is woken when this stream has room again, but not when another
-    /// connection frees memory. So the caller must also retry periodically.
+    /// Returns `false` if the stream's queue is full, or if the process has reached its memory
+    /// limit for all send queues. The caller must then try again. It is woken when this stream has
+    /// room again, but not when another connection frees memory. So the caller must also retry
+    /// periodically.
     pub(crate) fn offer(
         &mut self,
         kind: StreamKind,
@@ -427,8 +440,8 @@ impl Outbox {
         has_room
     }
 
-    /// Returns whether a request or reply of this size gets its own stream. Only a large one does, and
-    /// only while the number and the total size of such streams stay within their limits.
+    /// Returns whether a request or reply of this size gets its own stream. Only a large one does,
+    /// and only while the number and the total size of such streams stay within their limits.
     fn goes_alone(&self, kind: StreamKind, unit_bytes: usize) -> bool {
         if unit_bytes <= MAX_IN_LINE_BYTES {
             return false;
@@ -490,7 +503,8 @@ impl Outbox {
         self.requests.remove(request)
     }
 
-    /// Starts a sync. Queues this node's `frames` on a new stream, and returns the id of the stream.
+    /// Starts a sync. Queues this node's `frames` on a new stream, and returns the id of the
+    /// stream.
     #[cold]
     pub(crate) fn start_sync(&mut self, frames: &[Vec<u8>]) -> u64 {
         let id = take_id(&mut self.next_bidi);
@@ -498,7 +512,8 @@ impl Outbox {
         id
     }
 
-    /// Queues `frames` on the sync stream `id`, and ends this node's direction of the stream after them.
+    /// Queues `frames` on the sync stream `id`, and ends this node's direction of the stream after
+    /// them.
     #[cold]
     pub(crate) fn finish_sync(&mut self, id: u64, frames: &[Vec<u8>]) {
         let stream = self.find_or_add(id, StreamKind::Sync);
@@ -517,7 +532,8 @@ impl Outbox {
             .map(|stream| stream.id)
     }
 
-    /// Aborts this node's direction of a raw stream, or of a large request or reply. Drops the bytes that wait.
+    /// Aborts this node's direction of a raw stream, or of a large request or reply. Drops the
+    /// bytes that wait.
     pub(crate) fn abort(&mut self, id: u64, code: u64) {
         // If the peer has refused the stream, `refuse` has already aborted it.
         if let Some(stream) = self.remove(id)
@@ -555,8 +571,8 @@ impl Outbox {
         has_room
     }
 
-    /// Returns true if no data waits to be sent and the peer has acknowledged all messages. Ignores raw
-    /// streams, and the node's own streams: control and syncs.
+    /// Returns true if no data waits to be sent and the peer has acknowledged all messages. Ignores
+    /// raw streams, and the node's own streams: control and syncs.
     pub(crate) fn is_written_out(&self) -> bool {
         use StreamKind::{Control, Raw, Sync};
         self.streams
@@ -565,8 +581,8 @@ impl Outbox {
             .all(SendStream::is_settled)
     }
 
-    /// Returns true if the outbox holds no data of this `kind` for `app`. For messages, the peer must also have
-    /// acknowledged them all.
+    /// Returns true if the outbox holds no data of this `kind` for `app`. For messages, the peer
+    /// must also have acknowledged them all.
     pub(crate) fn has_written_out(&mut self, kind: StreamKind, app: &Arc<str>) -> bool {
         self.existing(kind, app)
             .is_none_or(|stream| stream.is_settled())
@@ -607,7 +623,8 @@ fn index(streams: &[SendStream], id: u64) -> Result<usize, usize> {
     streams.binary_search_by_key(&order(id), |it| order(it.id))
 }
 
-/// Returns true for a raw or sync stream, which sends only when [`Turns`] says so. Bit 1 of its id is 0 (RFC 9000 §2.1).
+/// Returns true for a raw or sync stream, which sends only when [`Turns`] says so. Bit 1 of its id
+/// is 0 (RFC 9000 §2.1).
 fn takes_turns(id: u64) -> bool {
     id & 2 == 0 && id != CONTROL
 }
@@ -617,7 +634,8 @@ fn order(id: u64) -> (bool, u64) {
     (takes_turns(id), id)
 }
 
-/// Returns the id for a new stream, and advances `next`. The ids of one type differ by 4 (RFC 9000 §2.1).
+/// Returns the id for a new stream, and advances `next`. The ids of one type differ by 4 (RFC 9000
+/// §2.1).
 fn take_id(next: &mut u64) -> u64 {
     let id = *next;
     *next += 4;

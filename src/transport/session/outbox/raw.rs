@@ -31,8 +31,9 @@ impl Outbox {
         self.raws.max_places()
     }
 
-    /// Opens a stream on which an application sends plain bytes, and returns its id. If the application has no place for it
-    /// now, `reservation` keeps the call's turn, and the error is a slot that is filled when another try is worth it.
+    /// Opens a stream on which an application sends plain bytes, and returns its id. If the
+    /// application has no place for it now, `reservation` keeps the call's turn, and the error is a
+    /// slot that is filled when another try is worth it.
     pub(crate) fn open_raw(
         &mut self,
         app: &Arc<str>,
@@ -50,7 +51,8 @@ impl Outbox {
     }
 
     fn usable_places(&self) -> usize {
-        // With an older peer, a dropped stream frees its place while it still waits for QUIC. Such streams must not pile up.
+        // With an older peer, a dropped stream frees its place while it still waits for QUIC. Such
+        // streams must not pile up.
         if !self.raws.peer_sends_done && self.waiting_raws() >= MAX_STREAMS_OF_OLD_PEER {
             return 0;
         }
@@ -83,7 +85,8 @@ impl Outbox {
         self.add(stream);
     }
 
-    /// Aborts this node's direction of a stream that the peer has opened, and that no application gets.
+    /// Aborts this node's direction of a stream that the peer has opened, and that no application
+    /// gets.
     pub(crate) fn abort_unadopted(&mut self, id: u64) {
         self.raws.take_early(id);
         self.find_or_add(id, StreamKind::Raw);
@@ -91,7 +94,8 @@ impl Outbox {
         self.abort(id, NOBODY_TAKES_IT);
     }
 
-    /// Returns how many of this node's raw streams, or aborts of its streams, QUIC has not taken yet.
+    /// Returns how many of this node's raw streams, or aborts of its streams, QUIC has not taken
+    /// yet.
     fn waiting_raws(&self) -> usize {
         let unopened = self
             .streams
@@ -119,8 +123,9 @@ impl Outbox {
         self.wake_openers();
     }
 
-    /// Returns true if this node can still send on a raw stream. Also returns true if a finished raw stream still has
-    /// unacknowledged data, or would be reported as lost if the connection ended now.
+    /// Returns true if this node can still send on a raw stream. Also returns true if a finished
+    /// raw stream still has unacknowledged data, or would be reported as lost if the connection
+    /// ended now.
     pub(crate) fn has_raws(&self) -> bool {
         self.is_ending()
             || self.raws.awaits_done()
@@ -132,8 +137,8 @@ impl Outbox {
         self.raws.get(id).and_then(RawStream::refusal)
     }
 
-    /// Queues the first part of `bytes`: as many bytes as there is room for, but at most 64 KiB. Returns the length of
-    /// that part, or `None` if there is no room now.
+    /// Queues the first part of `bytes`: as many bytes as there is room for, but at most 64 KiB.
+    /// Returns the length of that part, or `None` if there is no room now.
     pub(crate) fn write_raw(&mut self, id: u64, bytes: Given<'_>) -> io::Result<Option<usize>> {
         let stream = find(&mut self.streams, id).filter(|it| !it.fin);
         let (Some(stream), Some(raw)) = (stream, self.raws.get_mut(id)) else {
@@ -169,8 +174,8 @@ impl Outbox {
         }
     }
 
-    /// Returns a slot that is filled when a write to the stream is worth another try. Each stream wakes only its own
-    /// writers, because a thousand others may wait too.
+    /// Returns a slot that is filled when a write to the stream is worth another try. Each stream
+    /// wakes only its own writers, because a thousand others may wait too.
     pub(crate) fn await_raw_room(&mut self, id: u64) -> Arc<Slot<()>> {
         let slot = Arc::new(Slot::default());
         match find(&mut self.streams, id) {
@@ -185,7 +190,8 @@ impl Outbox {
         slot
     }
 
-    /// Ends this node's direction of a raw stream. The bytes that are already queued are still sent.
+    /// Ends this node's direction of a raw stream. The bytes that are already queued are still
+    /// sent.
     pub(crate) fn finish_raw(&mut self, id: u64) {
         let Some(raw) = self.raws.get_mut(id) else {
             return;
@@ -227,7 +233,8 @@ impl Outbox {
         self.abort(id, code);
     }
 
-    /// Tells whether the peer has read all of a finished stream. Returns `None` while that is not known yet.
+    /// Tells whether the peer has read all of a finished stream. Returns `None` while that is not
+    /// known yet.
     pub(crate) fn confirmation_of(&self, id: u64) -> Option<io::Result<()>> {
         let raw = self.raws.get(id)?;
         if matches!(raw.writing, Writing::Aborted) {
@@ -258,8 +265,8 @@ impl Outbox {
     /// Returns true if this node has finished writing to some raw stream, and the peer has not yet
     /// acknowledged all of its data.
     ///
-    /// In protocol version 1, the last buffer of a stream is empty, so there is nothing to acknowledge. Any bulk data
-    /// that quiche still holds counts instead.
+    /// In protocol version 1, the last buffer of a stream is empty, so there is nothing to
+    /// acknowledge. Any bulk data that quiche still holds counts instead.
     pub(crate) fn is_ending(&self) -> bool {
         if !self.marks_ends && self.had_raws && !self.send_buffer.is_empty() {
             return true;

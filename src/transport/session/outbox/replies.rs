@@ -1,7 +1,8 @@
 //! Limits the replies that wait for a peer that reads slowly.
 //!
-//! Above [`MAX_QUEUED_BYTES`] of an application's replies, this node neither reads nor starts further requests of the
-//! peer for that application. The send queue has extra room for the replies to those that are running.
+//! Above [`MAX_QUEUED_BYTES`] of an application's replies, this node neither reads nor starts
+//! further requests of the peer for that application. The send queue has extra room for the replies
+//! to those that are running.
 
 use std::{
     sync::Arc,
@@ -14,19 +15,20 @@ use super::{
 };
 use crate::{delivery::request_queue::Pause, wire::framing::StreamKind};
 
-/// If the replies to running requests alone fill the send queue, a handler thread waits for room. But if the peer has
-/// accepted no replies for this long, the thread sends an error instead. The thread can then handle the requests of other peers.
+/// If the replies to running requests alone fill the send queue, a handler thread waits for room.
+/// But if the peer has accepted no replies for this long, the thread sends an error instead. The
+/// thread can then handle the requests of other peers.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 
 impl Outbox {
-    /// Queues a short reply that the node itself has written, for example an error. Ignores the limit for
-    /// waiting bytes.
+    /// Queues a short reply that the node itself has written, for example an error. Ignores the
+    /// limit for waiting bytes.
     pub(crate) fn push_reply(&mut self, app: &Arc<str>, unit: &Unit<'_>) {
         self.app(StreamKind::Replies, app).push_unit(unit, None);
     }
 
-    /// Returns true if the send queue has room for more replies of `app`. While it has none, this node
-    /// must not read more requests for `app`.
+    /// Returns true if the send queue has room for more replies of `app`. While it has none, this
+    /// node must not read more requests for `app`.
     pub(crate) fn takes_replies(&mut self, app: &Arc<str>) -> bool {
         let Some(stream) = self.existing(StreamKind::Replies, app) else {
             return true;
@@ -52,22 +54,22 @@ impl Outbox {
         }
     }
 
-    /// Returns whether a handler thread may keep waiting to queue its reply. The thread must give up if the peer has
-    /// accepted no replies for [`STUCK_AFTER`].
+    /// Returns whether a handler thread may keep waiting to queue its reply. The thread must give
+    /// up if the peer has accepted no replies for [`STUCK_AFTER`].
     #[cold]
     pub(crate) fn may_wait_for_room(&mut self, app: &Arc<str>, now: Instant) -> bool {
         let stream = self.app(StreamKind::Replies, app);
-        // `STUCK_AFTER` applies only if this stream's own queue is full. If the reply waits only because the process is
-        // at its memory limit, the peer is not to blame.
+        // `STUCK_AFTER` applies only if this stream's own queue is full. If the reply waits only
+        // because the process is at its memory limit, the peer is not to blame.
         stream.queued_bytes <= MAX_QUEUED_BYTES
             || now < *stream.stuck_since.get_or_insert(now) + STUCK_AFTER
     }
 
-    /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that this
-    /// node has no handler for `app`.
+    /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that
+    /// this node has no handler for `app`.
     ///
-    /// Even if the process is at its memory limit, the queue may hold 1/16 of `MAX_QUEUED_BYTES`. So
-    /// this peer still gets an answer when other peers have used up the memory.
+    /// Even if the process is at its memory limit, the queue may hold 1/16 of `MAX_QUEUED_BYTES`.
+    /// So this peer still gets an answer when other peers have used up the memory.
     #[cold]
     pub(crate) fn has_room_for_no_handler(&mut self, app: &Arc<str>, bytes: usize) -> bool {
         match self.existing(StreamKind::Replies, app) {

@@ -22,36 +22,41 @@ use crate::{
     wire::framing::{self, Preamble, StreamKind},
 };
 
-/// The maximum number of bytes that may wait on one stream. At this limit, senders must wait. An empty stream also
-/// accepts a message that is larger than the limit. Otherwise, such a message could never be sent.
+/// The maximum number of bytes that may wait on one stream. At this limit, senders must wait. An
+/// empty stream also accepts a message that is larger than the limit. Otherwise, such a message
+/// could never be sent.
 pub(crate) const MAX_QUEUED_BYTES: usize = 1 << 20;
 
 /// The hard limit for the bytes of replies that wait on one stream.
 ///
-/// This node already stops starting the peer's requests at the lower limit [`MAX_QUEUED_BYTES`]. The room between the two
-/// limits is for the replies to requests that are running: four of the largest, or a quarter of the limit of the process.
+/// This node already stops starting the peer's requests at the lower limit [`MAX_QUEUED_BYTES`].
+/// The room between the two limits is for the replies to requests that are running: four of the
+/// largest, or a quarter of the limit of the process.
 const MAX_AT_ONCE_BYTES: usize = 64 << 20;
 
-/// Pieces of data with up to `MAX_SMALL_BYTES` are copied into a common buffer of about `MAX_TAIL_BYTES`.
-/// This is faster than giving QUIC many small pieces.
+/// Pieces of data with up to `MAX_SMALL_BYTES` are copied into a common buffer of about
+/// `MAX_TAIL_BYTES`. This is faster than giving QUIC many small pieces.
 pub(super) const MAX_SMALL_BYTES: usize = 4 * 1_024;
 const MAX_TAIL_BYTES: usize = 16 * 1_024;
 
-/// quiche keeps each unread piece of a stream by itself, at a cost of about 150 bytes. So once the peer is this many
-/// messages behind, small ones leave only in pieces of [`GATHERED_BYTES`]. Such a piece has far fewer messages than this,
-/// so an acknowledgement of earlier ones is still to come, and ends the wait.
+/// quiche keeps each unread piece of a stream by itself, at a cost of about 150 bytes. So once the
+/// peer is this many messages behind, small ones leave only in pieces of [`GATHERED_BYTES`]. Such a
+/// piece has far fewer messages than this, so an acknowledgement of earlier ones is still to come,
+/// and ends the wait.
 const GATHER_AFTER_MESSAGES: u64 = 2_048;
 const GATHERED_BYTES: usize = 1_024;
 
-/// What became of a message. A thread that has sent the message and wants a confirmation waits for this result.
+/// What became of a message. A thread that has sent the message and wants a confirmation waits for
+/// this result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Confirmation {
     /// The message is in the inbox of its application.
     Received,
     /// The peer has no such application.
     Refused,
-    /// The peer dropped the message, because it had already refused an earlier one on the same stream.
-    /// The application was missing then. It may be registered by now, so a retry can succeed.
+    /// The peer dropped the message, because it had already refused an earlier one on the same
+    /// stream. The application was missing then. It may be registered by now, so a retry can
+    /// succeed.
     Dropped,
     /// The connection ended before the peer acknowledged the message.
     Lost,
@@ -61,12 +66,13 @@ pub(crate) enum Confirmation {
 pub(crate) struct SendStream {
     pub(crate) id: u64,
     pub(crate) kind: StreamKind,
-    /// The name of the application that sends on the stream. It is empty for control streams and sync streams.
+    /// The name of the application that sends on the stream. It is empty for control streams and
+    /// sync streams.
     pub(crate) app: Arc<str>,
     pub(super) flow: Flow,
     pub(super) queue: VecDeque<Bytes>,
-    /// Small writes that follow the bytes in `queue`. They are collected in one buffer, because passing
-    /// each of them to QUIC separately would cost more CPU time.
+    /// Small writes that follow the bytes in `queue`. They are collected in one buffer, because
+    /// passing each of them to QUIC separately would cost more CPU time.
     tail: Vec<u8>,
     /// The length of `tail` when it was last moved to `queue`. The next `tail` reserves this many
     /// bytes, so that it rarely has to grow.
@@ -92,33 +98,36 @@ pub(crate) struct SendStream {
     pub(super) is_awaited: bool,
     /// The threads that wait for room on this raw stream. Filling a slot wakes its thread.
     pub(crate) writers: Vec<Arc<Slot<()>>>,
-    /// The time at which a handler thread first found no room for its reply, because the peer does not read the earlier
-    /// replies. Becomes `None` as soon as QUIC takes bytes of this stream.
+    /// The time at which a handler thread first found no room for its reply, because the peer does
+    /// not read the earlier replies. Becomes `None` as soon as QUIC takes bytes of this stream.
     pub(super) stuck_since: Option<Instant>,
-    /// Holds back the peer's requests while more than [`MAX_QUEUED_BYTES`] of replies wait on this stream.
+    /// Holds back the peer's requests while more than [`MAX_QUEUED_BYTES`] of replies wait on this
+    /// stream.
     pub(super) pause: Option<Pause>,
-    /// The requests or replies that wait on this stream. `None` if the stream is for neither, or for a single one.
+    /// The requests or replies that wait on this stream. `None` if the stream is for neither, or
+    /// for a single one.
     pub(super) line: Option<Line>,
     /// The size of the request or reply, if this stream carries only a single large one.
     pub(crate) unit_bytes: usize,
     /// The id of that request or reply.
     pub(super) unit_id: Option<u64>,
-    /// `sent` is the number of messages that this node has put on the stream. `acknowledged` is the number of
-    /// messages that the peer has acknowledged.
+    /// `sent` is the number of messages that this node has put on the stream. `acknowledged` is the
+    /// number of messages that the peer has acknowledged.
     pub(crate) sent: u64,
     pub(super) acknowledged: u64,
     /// How many more bytes of messages the stream takes after its connection is replaced.
     pub(super) backlog_room: usize,
-    /// The threads that wait for the outcome of a message. Each entry has the number of the message on this stream,
-    /// counted from 1, and the slot in which the thread gets the outcome.
+    /// The threads that wait for the outcome of a message. Each entry has the number of the message
+    /// on this stream, counted from 1, and the slot in which the thread gets the outcome.
     pub(crate) confirmations: Vec<(u64, Arc<Slot<Confirmation>>)>,
     /// Set if the peer wants no more data on this stream. The value is the peer's error code.
     pub(super) stopped: Option<u64>,
 }
 
 impl SendStream {
-    /// Prepares this node's direction of a stream that the peer has opened. This direction needs no preamble (the
-    /// header that names the kind of the stream), because the peer has already sent one.
+    /// Prepares this node's direction of a stream that the peer has opened. This direction needs no
+    /// preamble (the header that names the kind of the stream), because the peer has already sent
+    /// one.
     pub(crate) fn answer(id: u64, kind: StreamKind, app: &Arc<str>, budgets: &Budgets) -> Self {
         Self {
             id,
@@ -153,20 +162,23 @@ impl SendStream {
         }
     }
 
-    /// Opens a stream and queues its preamble, which names the kind of the stream and the application.
+    /// Opens a stream and queues its preamble, which names the kind of the stream and the
+    /// application.
     pub(crate) fn open(id: u64, kind: StreamKind, app: &Arc<str>, budgets: &Budgets) -> Self {
         let mut stream = Self::answer(id, kind, app, budgets);
         let app = app.to_string();
         stream.push(Preamble { kind, app }.encode());
         stream.preamble_left = stream.queued_bytes;
         if let Some(line) = &mut stream.line {
-            // `line` tracks the byte position of each request in `queue`, so it must count the preamble too.
+            // `line` tracks the byte position of each request in `queue`, so it must count the
+            // preamble too.
             line.push(None, stream.queued_bytes);
         }
         stream
     }
 
-    /// Returns true if this stream belongs to `app`, carries data of this `kind`, and is not finished.
+    /// Returns true if this stream belongs to `app`, carries data of this `kind`, and is not
+    /// finished.
     pub(super) fn is_of(&self, kind: StreamKind, app: &Arc<str>) -> bool {
         self.kind == kind && !self.fin && (Arc::ptr_eq(&self.app, app) || self.app == *app)
     }
@@ -239,8 +251,8 @@ impl SendStream {
         }
     }
 
-    /// Returns how many bytes may wait on this stream now. It is never 0, so a sender can always go on once its own stream has
-    /// moved.
+    /// Returns how many bytes may wait on this stream now. It is never 0, so a sender can always go
+    /// on once its own stream has moved.
     pub(crate) fn limit(&self) -> usize {
         if self.flow == Flow::Urgent {
             return MAX_QUEUED_BYTES;
@@ -265,8 +277,8 @@ impl SendStream {
 
     /// Returns whether the stream has room for a message, request or reply of this size.
     ///
-    /// An empty stream may exceed its limit, because a unit cannot be split. So may a stream of replies, because their
-    /// requests have run already.
+    /// An empty stream may exceed its limit, because a unit cannot be split. So may a stream of
+    /// replies, because their requests have run already.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         let needed = self.queued_bytes + bytes;
         if needed <= MAX_SMALL_BYTES || needed <= self.limit() {
@@ -340,7 +352,8 @@ impl SendStream {
         }
     }
 
-    /// Returns how many more bytes QUIC may get while the peer allows only `window` unread bytes on each stream.
+    /// Returns how many more bytes QUIC may get while the peer allows only `window` unread bytes on
+    /// each stream.
     pub(super) fn room_in(&self, window: u64) -> usize {
         let end = self.window_end.unwrap_or(window);
         usize::try_from(end.saturating_sub(self.offset)).unwrap_or(usize::MAX)
@@ -360,8 +373,8 @@ impl SendStream {
         }
     }
 
-    /// Removes a request or reply from the queue. Returns `false` if it is not in the queue, or if QUIC has already
-    /// taken a part of it.
+    /// Removes a request or reply from the queue. Returns `false` if it is not in the queue, or if
+    /// QUIC has already taken a part of it.
     #[cold]
     pub(crate) fn withdraw(&mut self, request: u64) -> bool {
         let Some(range) = self.line.as_mut().and_then(|line| line.withdraw(request)) else {
@@ -426,8 +439,9 @@ fn flow_of(kind: StreamKind, app: &str) -> Flow {
     Flow::Shared(BuildHasherDefault::<DefaultHasher>::new().hash_one((kind, app)))
 }
 
-/// A message, request or reply that waits to be sent. Small ones are copied into the stream's buffer when they are
-/// queued. Larger ones are split into frames before the caller locks the connection, so that other threads wait less.
+/// A message, request or reply that waits to be sent. Small ones are copied into the stream's
+/// buffer when they are queued. Larger ones are split into frames before the caller locks the
+/// connection, so that other threads wait less.
 pub(crate) enum Unit<'a> {
     Small { head: &'a [u8], payload: &'a [u8] },
     Frames(Vec<Bytes>),
@@ -443,7 +457,8 @@ impl<'a> Unit<'a> {
         Self::Frames(frames)
     }
 
-    /// Returns the size of the unit in bytes. A `Small` unit has no frame header yet, so its size includes none.
+    /// Returns the size of the unit in bytes. A `Small` unit has no frame header yet, so its size
+    /// includes none.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Small { head, payload } => head.len() + payload.len(),
@@ -452,8 +467,9 @@ impl<'a> Unit<'a> {
     }
 }
 
-/// Returns whether a queue may grow by `bytes` beyond its share. It must leave an eighth of what the other queues have left.
-/// If next to nothing waits in the process, any size is allowed, so that no unit is too large for ever.
+/// Returns whether a queue may grow by `bytes` beyond its share. It must leave an eighth of what
+/// the other queues have left. If next to nothing waits in the process, any size is allowed, so
+/// that no unit is too large for ever.
 pub(super) fn may_exceed_share(budget: &Budget, queued_bytes: usize, bytes: usize) -> bool {
     let available = budget.free() + queued_bytes;
     budget.used() < MAX_QUEUED_BYTES || queued_bytes + bytes <= available / 8 * 7

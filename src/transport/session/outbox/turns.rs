@@ -1,13 +1,16 @@
-//! Keeps track of the raw and sync streams that have something to send, so that a cycle need not look at the others.
+//! Keeps track of the raw and sync streams that have something to send, so that a cycle need not
+//! look at the others.
 //!
-//! A connection can have thousands of these *bidirectional* streams, most of them idle or stalled. The streams of one flow
-//! take turns. One that has just got a few bytes goes before those that send much.
+//! A connection can have thousands of these *bidirectional* streams, most of them idle or stalled.
+//! The streams of one flow take turns. One that has just got a few bytes goes before those that
+//! send much.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::schedule::{Claim, Flow};
 
-/// With more flows than this, the idle ones are forgotten. Keeping a few saves an allocation for each write.
+/// With more flows than this, the idle ones are forgotten. Keeping a few saves an allocation for
+/// each write.
 const MAX_IDLE_FLOWS: usize = 8;
 
 #[derive(Debug, Default)]

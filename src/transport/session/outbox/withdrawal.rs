@@ -2,11 +2,13 @@
 //!
 //! - If no part of the request was sent yet, this node removes the request and never sends it.
 //! - If a large request with its own stream was sent only partly, this node aborts the stream.
-//! - In all other cases, this node tells the peer with the frame `Withdrawn`. If the peer has not started to
-//!   handle the request, the peer drops the request. Otherwise, the peer drops the reply, as far as it is unsent.
+//! - In all other cases, this node tells the peer with the frame `Withdrawn`. If the peer has not
+//!   started to handle the request, the peer drops the request. Otherwise, the peer drops the
+//!   reply, as far as it is unsent.
 //!
-//! The frame `Withdrawn` only saves the peer some work. So this node does not send the frame while many other
-//! control frames wait. If a reply to a withdrawn request arrives, this node drops and counts the reply.
+//! The frame `Withdrawn` only saves the peer some work. So this node does not send the frame while
+//! many other control frames wait. If a reply to a withdrawn request arrives, this node drops and
+//! counts the reply.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -40,8 +42,8 @@ pub(crate) enum Withdrawal {
 }
 
 impl Outbox {
-    /// Withdraws a request, because the caller no longer waits for the reply. Returns `None` if the reply has
-    /// already arrived.
+    /// Withdraws a request, because the caller no longer waits for the reply. Returns `None` if the
+    /// reply has already arrived.
     pub(crate) fn withdraw(&mut self, request: u64, now: Instant) -> Option<(Awaited, Withdrawal)> {
         let large = self.large.get(&request).map(|large| large.stream);
         let awaited = self.answered(request)?;
@@ -69,7 +71,8 @@ impl Outbox {
         Some((awaited, Withdrawal::InFlight))
     }
 
-    /// Drops what is unsent of a large request that has got its answer, which can only be a refusal.
+    /// Drops what is unsent of a large request that has got its answer, which can only be a
+    /// refusal.
     #[cold]
     pub(crate) fn abort_refused_request(&mut self, request: u64) {
         if let Some(large) = self.large.get(&request)
@@ -79,8 +82,8 @@ impl Outbox {
         }
     }
 
-    /// Withdraws the requests that have expired. Ignores a request if a thread blocks on its reply, because that thread
-    /// handles the timeout itself.
+    /// Withdraws the requests that have expired. Ignores a request if a thread blocks on its reply,
+    /// because that thread handles the timeout itself.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<(Awaited, Withdrawal)> {
         let ids = self.requests.expire(now);
         ids.into_iter()
@@ -88,7 +91,8 @@ impl Outbox {
             .collect()
     }
 
-    /// Drops the reply to a request that the peer has withdrawn. Returns false if it is too late for that.
+    /// Drops the reply to a request that the peer has withdrawn. Returns false if it is too late
+    /// for that.
     #[cold]
     pub(crate) fn withdraw_reply(&mut self, request: u64) -> bool {
         let large = self
@@ -154,7 +158,8 @@ impl Outbox {
             .filter_map(|unit| self.requests.get(unit.request?))
     }
 
-    /// Removes an unsent request or reply from the stream of its application. Returns the id of that stream.
+    /// Removes an unsent request or reply from the stream of its application. Returns the id of
+    /// that stream.
     fn take_out(&mut self, kind: StreamKind, request: u64) -> Option<u64> {
         for stream in &mut self.streams {
             if stream.kind == kind && stream.withdraw(request) {
@@ -174,8 +179,8 @@ fn timing_of(awaited: &Awaited) -> Timing {
     }
 }
 
-/// The requests or replies that wait to be sent on one stream, oldest first. When a caller withdraws a request, this list tells
-/// where that request lies among the stream's unsent bytes.
+/// The requests or replies that wait to be sent on one stream, oldest first. When a caller
+/// withdraws a request, this list tells where that request lies among the stream's unsent bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Line {
     units: VecDeque<Queued>,
@@ -208,11 +213,11 @@ impl Line {
         }
     }
 
-    /// Removes a request from the list. Returns the position of its bytes among the waiting bytes of the
-    /// stream.
+    /// Removes a request from the list. Returns the position of its bytes among the waiting bytes
+    /// of the stream.
     ///
-    /// Returns `None` if QUIC has already taken a part of the request, or if the list does not contain the
-    /// request.
+    /// Returns `None` if QUIC has already taken a part of the request, or if the list does not
+    /// contain the request.
     pub(crate) fn withdraw(&mut self, id: u64) -> Option<Range<usize>> {
         let at = self
             .units
@@ -228,8 +233,8 @@ impl Line {
     }
 }
 
-/// The ids of withdrawn requests that this node could not find when the peer withdrew them. Either such a
-/// request has not arrived yet, or this node has already answered it.
+/// The ids of withdrawn requests that this node could not find when the peer withdrew them. Either
+/// such a request has not arrived yet, or this node has already answered it.
 #[derive(Debug, Default)]
 pub(crate) struct Early(BTreeSet<u64>);
 
@@ -242,8 +247,8 @@ impl Early {
         }
     }
 
-    /// Returns whether the peer has withdrawn this request. Also forgets the withdrawal, because each request
-    /// arrives only once.
+    /// Returns whether the peer has withdrawn this request. Also forgets the withdrawal, because
+    /// each request arrives only once.
     pub(crate) fn take(&mut self, id: u64) -> bool {
         !self.0.is_empty() && self.0.remove(&id)
     }

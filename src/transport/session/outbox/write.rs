@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{schedule::Claim, transport::endpoint::quic::Quic, wire::framing::StreamKind};
 
-/// If a stream's send queue is full, a sending thread waits. The thread is woken when this many bytes of the queue are
-/// free. Waking it for less room would waste time.
+/// If a stream's send queue is full, a sending thread waits. The thread is woken when this many
+/// bytes of the queue are free. Waking it for less room would waste time.
 const ROOM_WORTH_WAKING_FOR: usize = MAX_QUEUED_BYTES / 4;
 
 /// What follows after a stream has had the chance to give QUIC a piece.
@@ -148,7 +148,8 @@ impl Outbox {
         }
     }
 
-    /// Gives QUIC at most one piece for a claim. Returns the claim that takes its place, if QUIC might take more.
+    /// Gives QUIC at most one piece for a claim. Returns the claim that takes its place, if QUIC
+    /// might take more.
     fn serve(&mut self, quic: &mut Quic, claim: Claim, written: &mut Written) -> Option<Claim> {
         let step = self.write_frame(quic, claim.stream, written);
         if !takes_turns(claim.stream) {
@@ -178,8 +179,8 @@ impl Outbox {
             return Step::Done;
         };
         if !stream.opened {
-            // This call opens the stream. It fails if the peer does not allow another stream now. Then the
-            // stream must wait.
+            // This call opens the stream. It fails if the peer does not allow another stream now.
+            // Then the stream must wait.
             if quic.stream_priority(id, PRIORITY, true).is_err() {
                 if takes_turns(id) {
                     self.turns.needs_more_streams = true;
@@ -189,24 +190,27 @@ impl Outbox {
 
             stream.opened = true;
         }
-        // `stream_send_zc` below consumes the data even if it returns an error. So this code first checks how many
-        // bytes QUIC accepts.
+        // `stream_send_zc` below consumes the data even if it returns an error. So this code first
+        // checks how many bytes QUIC accepts.
         let mut capacity = match quic.stream_capacity(id) {
             Ok(capacity) => capacity,
             Err(quiche::Error::StreamStopped(code)) => {
                 self.stop(id, code);
                 return Step::Done;
             }
-            // The peer has refused the stream and ended its own direction. So the stream no longer exists.
+            // The peer has refused the stream and ended its own direction. So the stream no longer
+            // exists.
             Err(quiche::Error::InvalidStreamState(_)) => {
                 self.stop(id, 0);
                 return Step::Done;
             }
-            // Any other error means that the connection has ended. The QUIC library remembers the reason.
+            // Any other error means that the connection has ended. The QUIC library remembers the
+            // reason.
             Err(_) => return Step::Full,
         };
 
-        // Small amounts and urgent streams skip the limit of the send buffer, so that they do not wait for a bulk transfer.
+        // Small amounts and urgent streams skip the limit of the send buffer, so that they do not
+        // wait for a bulk transfer.
         let is_bulk = stream.is_bulk();
         if is_bulk && self.send_buffer.is_full() {
             return Step::Full;
@@ -223,7 +227,8 @@ impl Outbox {
             stream.queue.push_front(piece.split_off(capacity));
         }
         if piece.is_empty() && !stream.is_empty() {
-            // The capacity of a stream is also 0 if that of the connection is. Another stream tells which it is.
+            // The capacity of a stream is also 0 if that of the connection is. Another stream tells
+            // which it is.
             if quic.stream_capacity(CONTROL) == Ok(0) {
                 return Step::Full;
             }
@@ -232,7 +237,8 @@ impl Outbox {
 
         let bytes = piece.len();
         let fin = stream.fin && stream.is_empty();
-        // Many small pieces together can exceed the congestion window too, and the session must know that.
+        // Many small pieces together can exceed the congestion window too, and the session must
+        // know that.
         if is_bulk
             || written.bytes > MAX_SMALL_BYTES
             || (self.counts_small_replies && stream.carries_replies())
@@ -242,7 +248,8 @@ impl Outbox {
 
         match quic.stream_send_zc(id, piece, fin) {
             Ok((taken, _)) => debug_assert_eq!(taken, bytes, "QUIC has room for the piece"),
-            // The piece fits into the stream's `capacity`, so an error means that the connection has ended.
+            // The piece fits into the stream's `capacity`, so an error means that the connection
+            // has ended.
             Err(_) => {
                 stream.taken(bytes);
                 return Step::Full;
@@ -256,8 +263,8 @@ impl Outbox {
             written.has_app_data = true;
         }
 
-        // Waiting threads must be woken in two cases: the stream's queue is now empty, or a thread waits to write and
-        // the queue has enough room again.
+        // Waiting threads must be woken in two cases: the stream's queue is now empty, or a thread
+        // waits to write and the queue has enough room again.
         let is_done = fin || stream.is_empty();
         let has_room = stream.queued_bytes + ROOM_WORTH_WAKING_FOR <= MAX_QUEUED_BYTES;
         if is_done || (stream.is_awaited && has_room) {

@@ -2,8 +2,8 @@
 
 use crate::sys::udp::{MAX_BATCH_BYTES, MAX_SEGMENTS};
 
-/// The datagrams that one system call sends. Each datagram has `segment` bytes, but the last one may be
-/// shorter.
+/// The datagrams that one system call sends. Each datagram has `segment` bytes, but the last one
+/// may be shorter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Batch {
     pub(crate) bytes: usize,
@@ -38,9 +38,9 @@ impl Sizes {
     }
 }
 
-/// Fills `buffer` with a batch of datagrams. Each call of `make` writes one datagram into a slice. The kernel later
-/// splits the buffer into pieces of one size (GSO), so a datagram that is not full ends the batch. Only the first one has
-/// room for a probe, which then is a batch by itself.
+/// Fills `buffer` with a batch of datagrams. Each call of `make` writes one datagram into a slice.
+/// The kernel later splits the buffer into pieces of one size (GSO), so a datagram that is not full
+/// ends the batch. Only the first one has room for a probe, which then is a batch by itself.
 ///
 /// The batch is empty if `make` has nothing to write. If `together` is false, the batch has at most
 /// one datagram.

@@ -1,28 +1,33 @@
 //! Works around two faults of BBR in quiche 0.30, which show only on a connection with a past.
 //!
-//! **Small requests look like a narrow path.** BBR must know when the application has nothing more to send. quiche notes
-//! that only while it builds a packet without data. This node piggybacks its acknowledgements, and so builds no such
-//! packet. BBR would then end its startup at the rate of the requests. So the session lets quiche try one in vain.
+//! **Small requests look like a narrow path.** BBR must know when the application has nothing more
+//! to send. quiche notes that only while it builds a packet without data. This node piggybacks its
+//! acknowledgements, and so builds no such packet. BBR would then end its startup at the rate of
+//! the requests. So the session lets quiche try one in vain.
 //!
-//! **A narrow path stays narrow.** Every 10 s, BBR holds its rate until half of the path's capacity is in flight
-//! (PROBE_RTT). But its window never falls below the initial one, so on a narrow path that never happens (quiche issue
-//! 2698). So a session that sends at this floor without a break rests for a round trip now and then.
+//! **A narrow path stays narrow.** Every 10 s, BBR holds its rate until half of the path's capacity
+//! is in flight (PROBE_RTT). But its window never falls below the initial one, so on a narrow path
+//! that never happens (quiche issue 2698). So a session that sends at this floor without a break
+//! rests for a round trip now and then.
 
 use std::time::{Duration, Instant};
 
 use crate::transport::endpoint::quic::{INITIAL_WINDOW_PACKETS, Quic};
 
-/// Room for the header of a packet and a few bytes, but not for an application datagram of this size.
+/// Room for the header of a packet and a few bytes, but not for an application datagram of this
+/// size.
 const TOO_SMALL_BYTES: usize = 64;
 
-/// The time between two rests. BBR itself probes for more room this often. A rest costs one round trip of this time.
+/// The time between two rests. BBR itself probes for more room this often. A rest costs one round
+/// trip of this time.
 const REST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Tells quiche that the application has nothing more to send. quiche must have no packet left.
 ///
 /// Returns the length of a packet in `buffer`, if quiche has built one all the same.
 pub(super) fn note_app_limited(quic: &mut Quic, buffer: &mut [u8]) -> Option<usize> {
-    // A waiting datagram makes quiche begin a packet. It does not fit, so the packet stays empty and is dropped.
+    // A waiting datagram makes quiche begin a packet. It does not fit, so the packet stays empty
+    // and is dropped.
     if quic.dgram_send_queue_len() > 0 || quic.dgram_send(&[0; TOO_SMALL_BYTES]).is_err() {
         return None;
     }
@@ -45,7 +50,8 @@ impl Rests {
         self.due_at = None;
     }
 
-    /// Notes that the session has sent packets of at most `packet_bytes`. Returns the end of its rest, if it has one.
+    /// Notes that the session has sent packets of at most `packet_bytes`. Returns the end of its
+    /// rest, if it has one.
     pub(crate) fn note_sent(
         &mut self,
         quic: &Quic,

@@ -1,17 +1,20 @@
-//! Detects that the path MTU has shrunk, so that large packets vanish in a *black hole* (RFC 8899 §4.3).
+//! Detects that the path MTU has shrunk, so that large packets vanish in a *black hole* (RFC 8899
+//! §4.3).
 //!
-//! If all packets vanish, QUIC's timeout fires, and the session probes the MTU again. But as long as small packets get
-//! through, QUIC sees the losses in their acknowledgements and never times out. It would then retransmit the data
-//! forever, in packets that are too large.
+//! If all packets vanish, QUIC's timeout fires, and the session probes the MTU again. But as long
+//! as small packets get through, QUIC sees the losses in their acknowledgements and never times
+//! out. It would then retransmit the data forever, in packets that are too large.
 //!
-//! quiche tells only how many packets and bytes were lost in total. So this module compares those totals with the
-//! number of large packets that were sent meanwhile. Congestion and noise take a small share of them, a black hole
-//! takes all. A packet counts as large if it has about the size of those that were lost last. Smaller ones may well
-//! get through, for example where jumbo frames have ended and ordinary ones still pass.
+//! quiche tells only how many packets and bytes were lost in total. So this module compares those
+//! totals with the number of large packets that were sent meanwhile. Congestion and noise take a
+//! small share of them, a black hole takes all. A packet counts as large if it has about the size
+//! of those that were lost last. Smaller ones may well get through, for example where jumbo frames
+//! have ended and ordinary ones still pass.
 
 use crate::transport::MIN_DATAGRAM_BYTES;
 
-/// The number of retransmissions whose fate is judged together. One lost retransmission proves little.
+/// The number of retransmissions whose fate is judged together. One lost retransmission proves
+/// little.
 const ROUNDS: u32 = 2;
 
 /// The totals of a connection.
@@ -42,7 +45,8 @@ impl BlackHole {
         }
     }
 
-    /// Takes quiche's totals of lost packets and bytes. Returns true if the path seems to drop large packets.
+    /// Takes quiche's totals of lost packets and bytes. Returns true if the path seems to drop
+    /// large packets.
     pub(crate) fn note_losses(&mut self, lost: usize, lost_bytes: u64) -> bool {
         let newly_lost_bytes = lost_bytes.saturating_sub(self.now.lost_bytes);
         let newly_lost = lost.saturating_sub(self.now.lost);
@@ -78,8 +82,8 @@ mod tests {
 
     const LARGE: usize = 1_452;
 
-    /// Sends `sent` large packets and loses one of `lost_bytes`, ten times. Returns after which losses the path was
-    /// taken for a black hole.
+    /// Sends `sent` large packets and loses one of `lost_bytes`, ten times. Returns after which
+    /// losses the path was taken for a black hole.
     fn alarms(sent: usize, lost_bytes: usize) -> Vec<usize> {
         let mut detector = BlackHole::default();
         detector.note_sent(1_000 * LARGE, LARGE);

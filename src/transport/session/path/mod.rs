@@ -43,7 +43,8 @@ impl Path {
 }
 
 impl Session {
-    /// Notes at the end of the handshake whether the peer is on the LAN. Between two hosts, only such a connection does without BBR.
+    /// Notes at the end of the handshake whether the peer is on the LAN. Between two hosts, only
+    /// such a connection does without BBR.
     pub(super) fn note_distance(&mut self) {
         self.path.is_on_lan = Distance::known(self.path.local, self.path.addr).is_none()
             && self.quic.gcongestion_enabled() != Some(true);

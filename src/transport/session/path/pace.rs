@@ -3,9 +3,9 @@
 //! The session asks QUIC for packets if it has new data, if QUIC may still hold some back, or if an
 //! [acknowledgement](super::acks) must leave.
 //!
-//! **Pacing.** BBR names a time for each packet, so that bursts do not overflow the queue of a router. No timer is
-//! precise enough for single packets. So the session sends what is due within [`SEND_AHEAD`], and then pauses until a
-//! quarter of that lead is used up.
+//! **Pacing.** BBR names a time for each packet, so that bursts do not overflow the queue of a
+//! router. No timer is precise enough for single packets. So the session sends what is due within
+//! [`SEND_AHEAD`], and then pauses until a quarter of that lead is used up.
 
 use std::time::{Duration, Instant};
 
@@ -15,26 +15,28 @@ use crate::transport::{
     session::{Phase, Session},
 };
 
-/// How early a paced packet may leave. The lead absorbs a late wake-up, because quiche never makes up for lost time. It
-/// is also the longest burst, which the queue of the bottleneck must hold.
+/// How early a paced packet may leave. The lead absorbs a late wake-up, because quiche never makes
+/// up for lost time. It is also the longest burst, which the queue of the bottleneck must hold.
 pub(crate) const SEND_AHEAD: Duration = Duration::from_millis(1);
 
-/// After a loss, QUIC may hold its retransmissions back until acknowledgements arrive. So for this long, every cycle
-/// asks QUIC for packets to send.
+/// After a loss, QUIC may hold its retransmissions back until acknowledgements arrive. So for this
+/// long, every cycle asks QUIC for packets to send.
 const REPAIR_TIME: Duration = Duration::from_millis(100);
 
-/// How many streams with nothing to send a cycle skips when there was no loss lately. To try once for each of a thousand
-/// open streams would cost more than the rest of the cycle. If more are left, the next cycle goes on.
+/// How many streams with nothing to send a cycle skips when there was no loss lately. To try once
+/// for each of a thousand open streams would cost more than the rest of the cycle. If more are
+/// left, the next cycle goes on.
 const LATE_IDLE_STREAMS: usize = 32;
 
 /// An upper bound for the size of an ACK frame, unless many packets were lost.
 const ACK_BYTES: usize = 40;
 
-/// How long this node must go without sending application data before a connection can count as idle.
+/// How long this node must go without sending application data before a connection can count as
+/// idle.
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 
-/// Decides when the session asks QUIC for outgoing packets. For this purpose, it tracks recent writes and packet
-/// losses.
+/// Decides when the session asks QUIC for outgoing packets. For this purpose, it tracks recent
+/// writes and packet losses.
 #[derive(Default)]
 pub(crate) struct Pace {
     /// True if QUIC may have packets to send, even if there is no new data.
@@ -47,22 +49,25 @@ pub(crate) struct Pace {
     repairing_since: Option<Instant>,
     /// When this node last sent application data.
     pub(crate) app_sent_at: Option<Instant>,
-    /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
+    /// The number of packets that QUIC has declared lost, plus the number that it has
+    /// retransmitted.
     repairs: usize,
-    /// How many times `fill` calls quiche's `send` again if it returns no packet. After a packet loss,
-    /// `send` can stop at a stream that has no data, although other streams have data. This happens at
-    /// most once per stream, and once per repair. So this is 0 before the first loss.
+    /// How many times `fill` calls quiche's `send` again if it returns no packet. After a packet
+    /// loss, `send` can stop at a stream that has no data, although other streams have data. This
+    /// happens at most once per stream, and once per repair. So this is 0 before the first loss.
     pub(super) idle_streams: usize,
     /// The repairs since the last pause of [`REPAIR_TIME`] without any.
     recent_repairs: usize,
-    /// The size of QUIC's unsent data, if that data is a single datagram or stream chunk. If the next
-    /// packet is long enough to hold this data, `fill` can skip a last, useless call of `quic.send`.
+    /// The size of QUIC's unsent data, if that data is a single datagram or stream chunk. If the
+    /// next packet is long enough to hold this data, `fill` can skip a last, useless call of
+    /// `quic.send`.
     pub(super) lone_bytes: Option<usize>,
-    /// True if QUIC has ever declared a packet lost. After a loss, even a packet with only an ACK can
-    /// be long. So `fill` can no longer tell from a packet's length whether it carries data.
+    /// True if QUIC has ever declared a packet lost. After a loss, even a packet with only an ACK
+    /// can be long. So `fill` can no longer tell from a packet's length whether it carries data.
     has_lost: bool,
-    /// The number of stream bytes that applications have read since this node last built packets to send. Reading makes
-    /// room in the flow-control window, and the peer learns of that room only from a packet.
+    /// The number of stream bytes that applications have read since this node last built packets to
+    /// send. Reading makes room in the flow-control window, and the peer learns of that room only
+    /// from a packet.
     read_bytes: u64,
     pub(super) rests: Rests,
 }
@@ -73,7 +78,8 @@ impl Pace {
         self.repairing_since = Some(now);
     }
 
-    /// Notes that an application has read from a stream. The peer learns of the room once it is a quarter of `window`.
+    /// Notes that an application has read from a stream. The peer learns of the room once it is a
+    /// quarter of `window`.
     pub(crate) fn note_read(&mut self, bytes: usize, window: u64) {
         self.read_bytes += bytes as u64;
         if self.read_bytes >= window / 4 {
@@ -81,7 +87,8 @@ impl Pace {
         }
     }
 
-    /// Notes that an application has read all that has arrived. The peer may be waiting for that room.
+    /// Notes that an application has read all that has arrived. The peer may be waiting for that
+    /// room.
     pub(crate) fn note_read_all(&mut self) {
         if self.read_bytes > 0 {
             self.must_send = true;
@@ -93,9 +100,9 @@ impl Pace {
             .is_some_and(|at| now < at + REPAIR_TIME)
     }
 
-    /// Notes QUIC's counts of lost and retransmitted packets. `streams` is the number of incoming and
-    /// outgoing streams. After a loss, quiche's `send` can fail once per stream although data is
-    /// waiting, so `fill` must retry.
+    /// Notes QUIC's counts of lost and retransmitted packets. `streams` is the number of incoming
+    /// and outgoing streams. After a loss, quiche's `send` can fail once per stream although data
+    /// is waiting, so `fill` must retry.
     pub(crate) fn note_repairs(&mut self, stats: &quiche::Stats, streams: usize, now: Instant) {
         let repairs = stats.lost + stats.retrans;
         if !self.is_repairing(now) {
@@ -121,11 +128,13 @@ impl Session {
             || self.quic.dgram_send_queue_len() > 0
     }
 
-    /// Returns true if the connection is idle. The timers of an idle connection may fire a little late, so that the
-    /// timer thread can handle several connections in one wake-up. An idle connection meets these conditions:
+    /// Returns true if the connection is idle. The timers of an idle connection may fire a little
+    /// late, so that the timer thread can handle several connections in one wake-up. An idle
+    /// connection meets these conditions:
     ///
     /// - It is in the phase `InUse`, and this node has sent no application data for [`IDLE_AFTER`].
-    /// - Nothing suggests that packets were lost, that the peer is gone, or that the connection ends.
+    /// - Nothing suggests that packets were lost, that the peer is gone, or that the connection
+    ///   ends.
     /// - The configured ping interval is at least five times as long as [`IDLE_AFTER`].
     pub(crate) fn is_idle(&self, now: Instant) -> bool {
         let is_slow = self.config.ping_interval >= 5 * IDLE_AFTER;
@@ -148,7 +157,8 @@ impl Session {
         expects_data || (self.owes_confirmations() && self.path.acks.is_tiny())
     }
 
-    /// Gives QUIC the data that waits to be sent, and notes whether QUIC may now have packets to send.
+    /// Gives QUIC the data that waits to be sent, and notes whether QUIC may now have packets to
+    /// send.
     pub(crate) fn write(&mut self, now: Instant) {
         let arrival = std::mem::take(&mut self.path.acks.arrival);
         if self.path.acks.is_urgent() {
@@ -209,7 +219,8 @@ impl Session {
 
     /// Ends the pause of pacing if its time is over. Returns false if the pause goes on.
     ///
-    /// At a low rate, a pause can be longer than an acknowledgement may wait. It then ends early, for one packet.
+    /// At a low rate, a pause can be longer than an acknowledgement may wait. It then ends early,
+    /// for one packet.
     fn end_pause(&mut self, arrival: Arrival, now: Instant) -> bool {
         if arrival != Arrival::Nothing {
             self.path.acks.delay(now);
@@ -228,8 +239,8 @@ impl Session {
         true
     }
 
-    /// Returns the flag `Pace::must_send` and clears it. If the result is `true`, the caller must now send QUIC's
-    /// packets, which also carry any delayed acknowledgement.
+    /// Returns the flag `Pace::must_send` and clears it. If the result is `true`, the caller must
+    /// now send QUIC's packets, which also carry any delayed acknowledgement.
     pub(crate) fn must_send(&mut self) -> bool {
         if !self.path.pace.must_send
             || (self.path.pace.paused_until.is_some() && !self.is_closing())

@@ -1,4 +1,5 @@
-//! Lets QUIC build the outgoing packets of a connection, and chooses their size. [`pace`](super::pace) decides when.
+//! Lets QUIC build the outgoing packets of a connection, and chooses their size.
+//! [`pace`](super::pace) decides when.
 
 use std::time::Instant;
 
@@ -18,20 +19,21 @@ use crate::transport::{
 /// has more unused room than this, no such frame is waiting, because QUIC would have added it.
 const ROOM_FOR_A_FRAME: usize = 64;
 
-/// The minimum number of bytes that a packet adds to the data of a stream: the first byte, the connection id, the
-/// packet number, the AEAD tag and the header of the frame.
+/// The minimum number of bytes that a packet adds to the data of a stream: the first byte, the
+/// connection id, the packet number, the AEAD tag and the header of the frame.
 const MIN_OVERHEAD: usize = 1 + ID_BYTES + 1 + 16 + 4;
 
-/// The number of bytes that a packet adds to an application datagram: the first byte, the peer's connection id, the
-/// longest packet number, the AEAD tag (RFC 9000 §17.3), and the type and the length of the frame (RFC 9221 §4).
+/// The number of bytes that a packet adds to an application datagram: the first byte, the peer's
+/// connection id, the longest packet number, the AEAD tag (RFC 9000 §17.3), and the type and the
+/// length of the frame (RFC 9221 §4).
 const DATAGRAM_OVERHEAD: usize = 1 + ID_BYTES + 4 + 16 + 3;
 
 /// The size of the largest application datagram that fits into one packet on every network path.
 pub(crate) const MIN_ROOM_BYTES: usize = MIN_DATAGRAM_BYTES - DATAGRAM_OVERHEAD;
 
 impl Session {
-    /// Fills `buffer` with datagrams for one system call. `together` is true if the kernel can split the buffer into
-    /// several datagrams (UDP segmentation offload, GSO).
+    /// Fills `buffer` with datagrams for one system call. `together` is true if the kernel can
+    /// split the buffer into several datagrams (UDP segmentation offload, GSO).
     pub(crate) fn fill(&mut self, buffer: &mut [u8], together: bool, now: Instant) -> Batch {
         if self.path.probe.is_some()
             && let Some(bytes) = self.fill_probe(buffer, now)
@@ -61,8 +63,8 @@ impl Session {
 
         let sizes = self.packet_sizes();
         let is_searching = sizes.probe > sizes.full;
-        // QUIC probes only in a packet without an acknowledgement, and a probe must begin its batch. So the first packet
-        // of a cycle leaves alone.
+        // QUIC probes only in a packet without an acknowledgement, and a probe must begin its
+        // batch. So the first packet of a cycle leaves alone.
         let is_first = std::mem::take(&mut self.path.pace.is_first_batch);
         let together = together && !(is_searching && is_first);
         let is_paced = self.quic.gcongestion_enabled() == Some(true)
@@ -72,8 +74,8 @@ impl Session {
         let quic = &mut self.quic;
         let idle_streams = self.path.pace.idle_streams;
 
-        // `quic.send` can return no packet although data is waiting. This happens at most once for each
-        // stream in quiche's send queue that has nothing to send, so the closure retries up to
+        // `quic.send` can return no packet although data is waiting. This happens at most once for
+        // each stream in quiche's send queue that has nothing to send, so the closure retries up to
         // `idle_streams` times. Errors need no handling: either there is nothing to send, or the
         // connection has failed and quiche stores the reason.
         let make = |room: &mut [u8]| {
@@ -106,8 +108,8 @@ impl Session {
         }
 
         // Sets `is_last` early, to save a `quic.send` that would return nothing. If `lone_bytes` is
-        // set, QUIC had just one chunk of that size to send. So QUIC has nothing left if the packet is
-        // long enough to contain the chunk, but is not full. BBR needs the last call.
+        // set, QUIC had just one chunk of that size to send. So QUIC has nothing left if the packet
+        // is long enough to contain the chunk, but is not full. BBR needs the last call.
         if let Some(lone) = self.path.pace.lone_bytes.take()
             && !is_paced
             && !is_searching
@@ -132,7 +134,8 @@ impl Session {
         if let Some(bytes) = self.quic.pmtu() {
             return Sizes::without_probe(bytes);
         }
-        // A connection that no application uses needs no large packets, so it does not search for the path MTU.
+        // A connection that no application uses needs no large packets, so it does not search for
+        // the path MTU.
         if self.path.pace.app_sent_at.is_none() {
             return Sizes::without_probe(MIN_DATAGRAM_BYTES);
         }
@@ -141,8 +144,8 @@ impl Session {
             return Sizes::without_probe(MIN_DATAGRAM_BYTES);
         };
 
-        // Until its search ends, quiche trusts a size that has passed once. If the path has shrunk since, only a smaller
-        // packet gets the acknowledgement that lets the search go on.
+        // Until its search ends, quiche trusts a size that has passed once. If the path has shrunk
+        // since, only a smaller packet gets the acknowledgement that lets the search go on.
         if path.pmtu > MIN_DATAGRAM_BYTES && self.life.health.is_timeout_unanswered(&path) {
             return Sizes::without_probe(MIN_DATAGRAM_BYTES);
         }
@@ -176,8 +179,8 @@ impl Session {
         }
 
         self.outbox.max_datagram = max;
-        // Removes the application datagrams that no longer fit into a packet. QUIC would never send them, and
-        // they would block all later ones.
+        // Removes the application datagrams that no longer fit into a packet. QUIC would never send
+        // them, and they would block all later ones.
         let before = self.quic.dgram_send_queue_len();
         self.quic
             .dgram_purge_outgoing(|datagram| datagram.len() > max);

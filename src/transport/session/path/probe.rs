@@ -1,5 +1,5 @@
-//! Holds back the handshake of a dial until the [distance](crate::transport::endpoint::distance) of the peer is known, and notices
-//! later if that measurement was wrong.
+//! Holds back the handshake of a dial until the [distance](crate::transport::endpoint::distance) of
+//! the peer is known, and notices later if that measurement was wrong.
 
 use std::time::{Duration, Instant};
 
@@ -12,11 +12,12 @@ use crate::transport::{
     session::Session,
 };
 
-/// A connection is not replaced before this age. Within the mesh's grace of 3 s, the new one would count as a crossed
-/// dial, and lose.
+/// A connection is not replaced before this age. Within the mesh's grace of 3 s, the new one would
+/// count as a crossed dial, and lose.
 const REPLACE_AFTER: Duration = Duration::from_secs(4);
 
-/// The measurement at the start of a dial. Until it ends, the session has the QUIC connection for a far peer.
+/// The measurement at the start of a dial. Until it ends, the session has the QUIC connection for a
+/// far peer.
 pub(in crate::transport) struct Probe {
     /// The QUIC connection for a LAN. Neither of the two has sent anything yet.
     lan: Quic,
@@ -34,8 +35,8 @@ impl Probe {
 }
 
 impl Session {
-    /// Writes what this session sends during its probe into `buffer`, and returns the length. Returns `None` if the
-    /// probe is over.
+    /// Writes what this session sends during its probe into `buffer`, and returns the length.
+    /// Returns `None` if the probe is over.
     #[cold]
     pub(super) fn fill_probe(&mut self, buffer: &mut [u8], now: Instant) -> Option<usize> {
         let probe = self.path.probe.as_mut()?;
@@ -54,7 +55,8 @@ impl Session {
         Some(datagram.len())
     }
 
-    /// Handles a datagram of the peer during the probe. quiche itself ignores an answer that comes later.
+    /// Handles a datagram of the peer during the probe. quiche itself ignores an answer that comes
+    /// later.
     #[cold]
     pub(super) fn take_probe_answer(&mut self, datagram: &[u8], now: Instant) {
         let answered = self.path.probe.take_if(|probe| {
@@ -66,7 +68,8 @@ impl Session {
         }
     }
 
-    /// Tells the reactor once if the probe got no answer in time, although the peer is clearly on the LAN.
+    /// Tells the reactor once if the probe got no answer in time, although the peer is clearly on
+    /// the LAN.
     #[cold]
     pub(crate) fn check_distance(&mut self, now: Instant) {
         let is_old_enough = self.life.up_at.is_some_and(|at| now >= at + REPLACE_AFTER);

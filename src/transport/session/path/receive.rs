@@ -13,8 +13,8 @@ use crate::{
 };
 
 impl Session {
-    /// Handles the datagrams that one system call has read from the connection's own socket. `bytes` contains
-    /// datagrams of `segment` bytes each. Only the last one may be shorter.
+    /// Handles the datagrams that one system call has read from the connection's own socket.
+    /// `bytes` contains datagrams of `segment` bytes each. Only the last one may be shorter.
     pub(crate) fn receive(
         &mut self,
         bytes: &mut [u8],
@@ -39,15 +39,16 @@ impl Session {
             if is_from_peer && (is_ours || self.side == Side::Dialed) {
                 self.take_in(datagram, is_ours, now);
                 if self.quic.dgram_recv_queue_len() >= DATAGRAM_QUEUE / 2 {
-                    // Delivers the application datagrams now. QUIC drops datagrams when its queue is full.
+                    // Delivers the application datagrams now. QUIC drops datagrams when its queue
+                    // is full.
                     self.read_datagrams(host);
                 }
                 continue;
             }
 
-            // The datagram belongs to another connection, so the reactor must route it. This happens in two
-            // cases: the datagram arrived between this socket's `bind` and `connect`, or the peer is opening a
-            // new connection from the same address.
+            // The datagram belongs to another connection, so the reactor must route it. This
+            // happens in two cases: the datagram arrived between this socket's `bind` and
+            // `connect`, or the peer is opening a new connection from the same address.
             self.count(|counts| counts.strays += 1);
             if self.notices.len() <= MAX_KEPT_NOTICES {
                 let bytes = datagram.to_vec();
@@ -65,31 +66,32 @@ impl Session {
             to: self.path.local,
         };
 
-        // The copy of a probe is no sign that the connection works. Asking quiche for each datagram would be slow.
+        // The copy of a probe is no sign that the connection works. Asking quiche for each datagram
+        // would be slow.
         let received = self
             .life
             .health
             .has_missed()
             .then(|| self.quic.stats().recv);
 
-        // The result can be ignored. If an error ends the connection, the QUIC library stores that error itself. All
-        // other errors do not matter.
+        // The result can be ignored. If an error ends the connection, the QUIC library stores that
+        // error itself. All other errors do not matter.
         let _ = self.quic.recv(datagram, info);
         if !is_reset {
             if received.is_none_or(|before| self.quic.stats().recv > before) {
                 self.life.health.heard(now);
             }
         } else if !self.quic.is_closed() {
-            // The datagram looks like a stateless reset, but its token is wrong. Either it is forged, or the
-            // peer has restarted with a new private key, which changes its tokens. So this node treats it only
-            // as a hint that the connection is gone.
+            // The datagram looks like a stateless reset, but its token is wrong. Either it is
+            // forged, or the peer has restarted with a new private key, which changes its tokens.
+            // So this node treats it only as a hint that the connection is gone.
             self.note_refused(now, CloseReason::Reset);
         }
     }
 
-    /// Returns false if the datagram belongs to another connection. This can happen after a restart of the peer,
-    /// because its new process may open a connection from the same address. Always returns true during the TLS
-    /// handshake.
+    /// Returns false if the datagram belongs to another connection. This can happen after a restart
+    /// of the peer, because its new process may open a connection from the same address. Always
+    /// returns true during the TLS handshake.
     pub(crate) fn is_ours(&self, datagram: &[u8]) -> bool {
         if !self.quic.is_established() {
             return true;
@@ -97,8 +99,8 @@ impl Session {
         let Some(&first) = datagram.first() else {
             return true;
         };
-        // Finds the packet's destination connection id. In a short header, the id follows the first byte. In a long
-        // header, the version and the length of the id come first (RFC 9000 §17).
+        // Finds the packet's destination connection id. In a short header, the id follows the first
+        // byte. In a long header, the version and the length of the id come first (RFC 9000 §17).
         let id = if first & 0x80 == 0 {
             datagram.get(1..=ID_BYTES)
         } else {

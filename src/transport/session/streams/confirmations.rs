@@ -1,11 +1,12 @@
 //! Decides when this node tells the peer how many of its messages have reached their inboxes.
 //!
-//! quiche puts only one stream into a packet, so a *confirmation* cannot ride on a message or a reply. If each message
-//! had its own, the packets would double. But mostly nobody waits for it.
+//! quiche puts only one stream into a packet, so a *confirmation* cannot ride on a message or a
+//! reply. If each message had its own, the packets would double. But mostly nobody waits for it.
 //!
-//! So the sender decides. It allows a delay while none of its threads has waited in `flush` or `send_confirmed` lately,
-//! and withdraws that as soon as one does. The receiver then confirms when the timer of its
-//! [acknowledgements](crate::transport::session::path::acks) expires, or earlier if that takes no further packet.
+//! So the sender decides. It allows a delay while none of its threads has waited in `flush` or
+//! `send_confirmed` lately, and withdraws that as soon as one does. The receiver then confirms when
+//! the timer of its [acknowledgements](crate::transport::session::path::acks) expires, or earlier
+//! if that takes no further packet.
 //!
 //! A peer before protocol version 5 never allows a delay, and ignores the offer.
 
@@ -19,16 +20,18 @@ use crate::{
     wire::control::{Control, MessageAck},
 };
 
-/// After a thread has waited for a confirmation, this node wants them at once for this long. So a program that waits
-/// regularly never has to ask first.
+/// After a thread has waited for a confirmation, this node wants them at once for this long. So a
+/// program that waits regularly never has to ask first.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
 
-/// This many messages are confirmed at once. The sender holds small messages back if four times as many are unconfirmed.
+/// This many messages are confirmed at once. The sender holds small messages back if four times as
+/// many are unconfirmed.
 const MAX_UNCONFIRMED: usize = 512;
 
 #[derive(Debug, Default)]
 pub(crate) struct Confirmations {
-    /// The streams with messages that this node has not confirmed yet, and the number of those messages.
+    /// The streams with messages that this node has not confirmed yet, and the number of those
+    /// messages.
     streams: Vec<u64>,
     messages: usize,
     /// True while the peer allows this node to delay.
@@ -59,7 +62,8 @@ impl Session {
         self.inbound.confirmations.messages > 0
     }
 
-    /// Notes that a thread waits for confirmations until it drops the result. It must first send what the outbox holds.
+    /// Notes that a thread waits for confirmations until it drops the result. It must first send
+    /// what the outbox holds.
     pub(crate) fn await_confirmations(&mut self, now: Instant) -> Arc<()> {
         self.inbound.confirmations.awaited_at = Some(now);
         if self.inbound.confirmations.peer_may_delay && !self.phase.has_ended() {
@@ -115,8 +119,9 @@ impl Session {
         }
     }
 
-    /// Writes a packet with the delayed confirmations into `buffer`, and returns its length. It must precede the close of
-    /// the connection, or the peer would report messages as lost that have arrived.
+    /// Writes a packet with the delayed confirmations into `buffer`, and returns its length. It
+    /// must precede the close of the connection, or the peer would report messages as lost that
+    /// have arrived.
     #[cold]
     pub(crate) fn fill_last_confirmations(&mut self, buffer: &mut [u8]) -> Option<usize> {
         if !self.owes_confirmations() {

@@ -1,12 +1,12 @@
 //! Reads the streams on which the peer sends data.
 //!
-//! This module decodes the received bytes into *units*. A unit is one message, request or reply of an
-//! application. The frames that nodes exchange for their own work are units too. If an application's inbox is
-//! full, the unit waits in this module. Meanwhile, this node does not read more from the stream. So QUIC's
-//! flow control slows the peer down.
+//! This module decodes the received bytes into *units*. A unit is one message, request or reply of
+//! an application. The frames that nodes exchange for their own work are units too. If an
+//! application's inbox is full, the unit waits in this module. Meanwhile, this node does not read
+//! more from the stream. So QUIC's flow control slows the peer down.
 //!
-//! On a *raw* stream, applications exchange plain bytes instead of units. Applications read these bytes
-//! themselves; see [`raw_read`](super::raw_read).
+//! On a *raw* stream, applications exchange plain bytes instead of units. Applications read these
+//! bytes themselves; see [`raw_read`](super::raw_read).
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
@@ -33,18 +33,20 @@ use crate::{
     },
 };
 
-/// The maximum number of frames that the peer may send in one sync. A sync needs at most one frame for each member,
-/// plus the frames that carry the gossip keys and say what the peer knows already.
+/// The maximum number of frames that the peer may send in one sync. A sync needs at most one frame
+/// for each member, plus the frames that carry the gossip keys and say what the peer knows already.
 const MAX_SYNC_FRAMES: usize = 20_000;
 
-/// The maximum memory for the unfinished units of one application on one connection, as a multiple of the maximum
-/// message size. A unit is unfinished if it has arrived only partly, or if its inbox has no room for it. Above this
-/// limit, this node closes the connection. An honest peer stays below: it can have a message, a request and a reply
-/// unfinished, and as much again on the streams for large requests and for large replies.
+/// The maximum memory for the unfinished units of one application on one connection, as a multiple
+/// of the maximum message size. A unit is unfinished if it has arrived only partly, or if its inbox
+/// has no room for it. Above this limit, this node closes the connection. An honest peer stays
+/// below: it can have a message, a request and a reply unfinished, and as much again on the streams
+/// for large requests and for large replies.
 const MAX_PARTIAL_UNITS: usize = 6;
 
-/// quiche lists a raw stream as readable for as long as its application leaves bytes unread. If it lists more streams than
-/// this, the session clears the list, so that each cycle need not visit them all again.
+/// quiche lists a raw stream as readable for as long as its application leaves bytes unread. If it
+/// lists more streams than this, the session clears the list, so that each cycle need not visit
+/// them all again.
 const MAX_UNREAD_LISTED: usize = 16;
 
 /// One stream on which the peer sends data.
@@ -52,10 +54,12 @@ const MAX_UNREAD_LISTED: usize = 16;
 pub(crate) struct Incoming {
     pub(super) decoder: Decoder,
     preamble: Option<Preamble>,
-    /// Bytes that this node has taken from quiche, but cannot process yet. On a raw stream, these are the bytes that
-    /// came together with the preamble, and the application's next read returns them.
+    /// Bytes that this node has taken from quiche, but cannot process yet. On a raw stream, these
+    /// are the bytes that came together with the preamble, and the application's next read returns
+    /// them.
     pub(crate) leftover: Vec<u8>,
-    /// A complete message or request that waits for room in the application's inbox, or for an older request.
+    /// A complete message or request that waits for room in the application's inbox, or for an
+    /// older request.
     pub(crate) blocked: Option<Vec<u8>>,
     /// Set while the partial or blocked unit is large.
     pub(super) assembly: Option<Assembly>,
@@ -67,10 +71,11 @@ pub(crate) struct Incoming {
     pub(super) unconfirmed: Option<Box<Unconfirmed>>,
     /// Set for a stream of messages that an application takes.
     order: Option<StreamOrder>,
-    /// True if no application on this node wants the data of this stream. This node then drops everything
-    /// that arrives.
+    /// True if no application on this node wants the data of this stream. This node then drops
+    /// everything that arrives.
     pub(crate) refused: bool,
-    /// The number of messages, requests, replies or control frames that have arrived completely, or were skipped.
+    /// The number of messages, requests, replies or control frames that have arrived completely, or
+    /// were skipped.
     frames: usize,
     pub(crate) progress: Progress,
     pub(crate) fin: bool,
@@ -78,9 +83,12 @@ pub(crate) struct Incoming {
     pub(super) reset: Option<Reset>,
     /// True while the stream's data cannot be delivered yet, for one of these reasons:
     ///
-    /// - Only a part of the preamble (the first bytes, which name the kind of the stream) has arrived.
-    /// - [`Session::open`] holds the stream back until applications are allowed to use the connection.
-    /// - [`Session::open`] holds the stream back because too many large requests or replies are open.
+    /// - Only a part of the preamble (the first bytes, which name the kind of the stream) has
+    ///   arrived.
+    /// - [`Session::open`] holds the stream back until applications are allowed to use the
+    ///   connection.
+    /// - [`Session::open`] holds the stream back because too many large requests or replies are
+    ///   open.
     is_waiting: bool,
     /// The threads that wait for new bytes of this stream.
     pub(super) readers: Vec<Arc<Slot<()>>>,
@@ -144,7 +152,8 @@ impl Incoming {
         self.decoder.buffered() + self.leftover.len() + blocked
     }
 
-    /// Returns true if this node holds a message, request or reply, or a part of one, that it has not delivered.
+    /// Returns true if this node holds a message, request or reply, or a part of one, that it has
+    /// not delivered.
     pub(crate) fn is_unfinished(&self) -> bool {
         self.carries_units_of_apps() && !self.refused && self.partial_bytes() > 0
     }
@@ -171,7 +180,8 @@ impl Incoming {
             return Ok(Reading::Finished);
         }
 
-        // The peer has aborted the stream before it was opened, or a large request or reply was withdrawn.
+        // The peer has aborted the stream before it was opened, or a large request or reply was
+        // withdrawn.
         let is_unopened = self.preamble.is_none() && id != CONTROL;
         if is_unopened || self.is(StreamKind::LargeRequest) || self.is(StreamKind::LargeReply) {
             return Ok(Reading::Reset);
@@ -190,9 +200,9 @@ impl Incoming {
 
     /// Tells the peer that no application on this node wants the stream.
     ///
-    /// Sends the control frame `Refused` instead of QUIC's frame STOP_SENDING. After a STOP_SENDING, the QUIC
-    /// library (quiche) never forgets the stream. The stream would then count towards the peer's limit for open
-    /// streams forever.
+    /// Sends the control frame `Refused` instead of QUIC's frame STOP_SENDING. After a
+    /// STOP_SENDING, the QUIC library (quiche) never forgets the stream. The stream would then
+    /// count towards the peer's limit for open streams forever.
     #[cold]
     pub(super) fn refuse(&mut self, id: u64, outbox: &mut outbox::Outbox) {
         self.refused = true;
@@ -230,8 +240,8 @@ fn is_bidirectional(stream: u64) -> bool {
 }
 
 impl Session {
-    /// Returns the streams on which the peer sends data. The result lacks the stream that `visit` is
-    /// reading right now, because `visit` temporarily takes it out of `self.inbound.streams`.
+    /// Returns the streams on which the peer sends data. The result lacks the stream that `visit`
+    /// is reading right now, because `visit` temporarily takes it out of `self.inbound.streams`.
     pub(crate) fn incoming(&self) -> impl Iterator<Item = (u64, &Incoming)> {
         self.inbound
             .streams
@@ -243,14 +253,15 @@ impl Session {
         self.inbound.streams.get(&id)?.as_deref()
     }
 
-    /// Returns true if the peer has opened the stream and both nodes may send on it. Bit 0 of the id shows
-    /// which node has opened the stream (RFC 9000 §2.1).
+    /// Returns true if the peer has opened the stream and both nodes may send on it. Bit 0 of the
+    /// id shows which node has opened the stream (RFC 9000 §2.1).
     pub(super) fn is_theirs(&self, stream: u64) -> bool {
         is_bidirectional(stream) && (stream & 1 == 0) != (self.side == Side::Dialed)
     }
 
-    /// Prepares to receive data on a stream that this node opens. On such a stream, the peer's data does not
-    /// begin with a [`Preamble`]. So the caller must name the kind of the stream and the application.
+    /// Prepares to receive data on a stream that this node opens. On such a stream, the peer's data
+    /// does not begin with a [`Preamble`]. So the caller must name the kind of the stream and the
+    /// application.
     #[cold]
     pub(crate) fn expect(&mut self, id: u64, kind: StreamKind, app: &str, max_unit_bytes: usize) {
         let app = app.to_owned();
@@ -279,7 +290,8 @@ impl Session {
         }
 
         let news = readable.filter(|id| !stalled.contains(id));
-        // Takes the buffer out of `cycle`, because decoded units borrow the buffer while other functions change `cycle`.
+        // Takes the buffer out of `cycle`, because decoded units borrow the buffer while other
+        // functions change `cycle`.
         let piece = std::mem::take(&mut cycle.piece);
         for id in news.chain(stalled.iter().copied()) {
             if let Err(Refusal { code, reason }) = self.visit(cycle, piece, id) {
@@ -293,11 +305,12 @@ impl Session {
         }
     }
 
-    /// Returns the streams whose reading was paused. The oldest request comes first, so that a series of small ones
-    /// cannot keep a large one out of the inbox.
+    /// Returns the streams whose reading was paused. The oldest request comes first, so that a
+    /// series of small ones cannot keep a large one out of the inbox.
     #[cold]
     fn take_stalled(&mut self) -> Vec<u64> {
-        // Reading them opens their flow-control windows. QUIC must tell the peer so, even if no packet has arrived.
+        // Reading them opens their flow-control windows. QUIC must tell the peer so, even if no
+        // packet has arrived.
         self.path.pace.must_send = true;
 
         let mut stalled = Vec::from_iter(std::mem::take(&mut self.inbound.stalled));
@@ -305,15 +318,16 @@ impl Session {
         stalled
     }
 
-    /// Returns true if this node must pause reading the stream, because too many notices wait for the
-    /// reactor. The control stream and the sync streams cause such notices. They are bidirectional, so
-    /// only bidirectional streams pause.
+    /// Returns true if this node must pause reading the stream, because too many notices wait for
+    /// the reactor. The control stream and the sync streams cause such notices. They are
+    /// bidirectional, so only bidirectional streams pause.
     fn is_crowded(&self, id: u64) -> bool {
         self.notices.len() > MAX_KEPT_NOTICES && is_bidirectional(id)
     }
 
-    /// Returns true if applications may get what the peer sends. After the peer's USE, it waits for the reactor's
-    /// decision, because an answer that cannot wait, such as a datagram, would find no connection to travel on.
+    /// Returns true if applications may get what the peer sends. After the peer's USE, it waits for
+    /// the reactor's decision, because an answer that cannot wait, such as a datagram, would find
+    /// no connection to travel on.
     fn may_deliver(&self, host: &dyn Host) -> bool {
         match self.phase {
             // Once the peer has closed, whatever still waits would be lost.
@@ -323,12 +337,13 @@ impl Session {
         }
     }
 
-    /// Reads a stream. Does nothing if it is too early to read this stream, for example during the handshake.
+    /// Reads a stream. Does nothing if it is too early to read this stream, for example during the
+    /// handshake.
     fn visit(&mut self, cycle: &mut Cycle<'_>, piece: &mut [u8], id: u64) -> Result<(), Refusal> {
         let may_read = match self.phase {
             Phase::Handshaking { .. } | Phase::Ended(_) => false,
-            // Until this node knows the peer, it reads only the control stream, on which the peer sends its
-            // name.
+            // Until this node knows the peer, it reads only the control stream, on which the peer
+            // sends its name.
             Phase::Enrolling { .. }
             | Phase::Hello { .. }
             | Phase::Approving { .. }
@@ -363,8 +378,8 @@ impl Session {
         }
         let incoming = place.take();
         if incoming.is_none() && !self.quic.stream_readable(id) {
-            // The stream was readable when `read_streams` began, but the application has since read it to its
-            // end.
+            // The stream was readable when `read_streams` began, but the application has since read
+            // it to its end.
             self.inbound.streams.remove(&id);
             return Ok(());
         }
@@ -386,7 +401,8 @@ impl Session {
         }
     }
 
-    /// Keeps a stream that has not ended. Fails if the peer has made this node hold too many incomplete units.
+    /// Keeps a stream that has not ended. Fails if the peer has made this node hold too many
+    /// incomplete units.
     fn put_back(
         &mut self,
         host: &dyn Host,
@@ -409,8 +425,8 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the bytes in unfinished units of the application that has the most. All names that are not registered count
-    /// as one application, so that a peer gains nothing by inventing them.
+    /// Returns the bytes in unfinished units of the application that has the most. All names that
+    /// are not registered count as one application, so that a peer gains nothing by inventing them.
     #[cold]
     fn most_partial_bytes(&self, host: &dyn Host) -> usize {
         let mut by_app: BTreeMap<&str, usize> = BTreeMap::new();
@@ -433,8 +449,9 @@ impl Session {
             return Err(protocol(FramingError::Short));
         }
         if incoming.preamble.is_none() && self.is_theirs(id) {
-            // The peer has ended the stream before its preamble (the header that names the kind of stream) was
-            // complete. This node must end its own direction too, or the stream would stay open.
+            // The peer has ended the stream before its preamble (the header that names the kind of
+            // stream) was complete. This node must end its own direction too, or the stream would
+            // stay open.
             self.outbox.abort_unadopted(id);
         }
 
@@ -501,15 +518,16 @@ impl Session {
                 return Ok(Reading::Stalled);
             }
 
-            // A short read means that quiche has no more bytes of this stream, so another call is unnecessary.
+            // A short read means that quiche has no more bytes of this stream, so another call is
+            // unnecessary.
             if length < piece.len() && !incoming.fin && !incoming.refused {
                 return Ok(Reading::Waiting);
             }
         }
     }
 
-    /// Decodes the bytes into messages, requests and replies, and delivers them. Returns `true` if this node
-    /// must stop reading the stream for now.
+    /// Decodes the bytes into messages, requests and replies, and delivers them. Returns `true` if
+    /// this node must stop reading the stream for now.
     fn decode(
         &mut self,
         cycle: &mut Cycle<'_>,
@@ -561,8 +579,8 @@ impl Session {
         Ok(false)
     }
 
-    /// Gives applications the raw streams that wait for the choice of this connection, because it is about to end. QUIC has
-    /// acknowledged their bytes, so the peer may take them for delivered.
+    /// Gives applications the raw streams that wait for the choice of this connection, because it
+    /// is about to end. QUIC has acknowledged their bytes, so the peer may take them for delivered.
     #[cold]
     pub(crate) fn open_waiting_raws(&mut self, cycle: &mut Cycle<'_>) {
         let waiting: Vec<u64> = self
@@ -588,9 +606,9 @@ impl Session {
         }
     }
 
-    /// Delivers a unit: a message, a request, a reply, a control frame or a sync frame. Returns `true`
-    /// if the application has no room for it now, so that the stream must wait. Refuses the stream if
-    /// no application wants it.
+    /// Delivers a unit: a message, a request, a reply, a control frame or a sync frame. Returns
+    /// `true` if the application has no room for it now, so that the stream must wait. Refuses the
+    /// stream if no application wants it.
     fn deliver(
         &mut self,
         cycle: &mut Cycle<'_>,
@@ -621,7 +639,8 @@ impl Session {
                     return Reading::Finished;
                 }
                 Ok((0, false)) | Err(quiche::Error::Done) => return Reading::Waiting,
-                // quiche does not know the stream yet, because neither node has sent anything on it.
+                // quiche does not know the stream yet, because neither node has sent anything on
+                // it.
                 Err(quiche::Error::InvalidStreamState(_)) if !self.quic.stream_closed(id) => {
                     return Reading::Waiting;
                 }
@@ -631,9 +650,9 @@ impl Session {
         }
     }
 
-    /// Finds streams whose end has arrived but was not reported by quiche. That happens to some FINs (see
-    /// [`read_quic`]), and to a reset that follows a FIN. Adds the streams to `stalled`, so that the next call of
-    /// `read_streams` reads them.
+    /// Finds streams whose end has arrived but was not reported by quiche. That happens to some
+    /// FINs (see [`read_quic`]), and to a reset that follows a FIN. Adds the streams to `stalled`,
+    /// so that the next call of `read_streams` reads them.
     #[cold]
     pub(crate) fn find_missed_ends(&mut self) {
         let open: Vec<u64> = self
@@ -657,8 +676,9 @@ impl Session {
         }
     }
 
-    /// Handles the preamble of an incoming stream: the first bytes, which name the stream's kind and
-    /// application. Returns `false` if the stream cannot be opened yet, so the caller must retry later.
+    /// Handles the preamble of an incoming stream: the first bytes, which name the stream's kind
+    /// and application. Returns `false` if the stream cannot be opened yet, so the caller must
+    /// retry later.
     #[cold]
     fn open(
         &mut self,
@@ -677,7 +697,8 @@ impl Session {
             StreamKind::Sync => (id != CONTROL && is_bidirectional(id), MAX_CONTROL_BYTES),
             StreamKind::Raw => (id != CONTROL && self.is_theirs(id), 0),
             StreamKind::Messages => (!is_bidirectional(id), max_message),
-            // Requests and replies. The limit allows for a request header, which is longer than a reply header.
+            // Requests and replies. The limit allows for a request header, which is longer than a
+            // reply header.
             _ => (
                 !is_bidirectional(id),
                 max_message + framing::MAX_REQUEST_HEAD_BYTES,
@@ -695,9 +716,9 @@ impl Session {
             }
             self.open_raw_of_peer(cycle, id, incoming, &preamble.app);
         } else if kind.is_single() {
-            // If the peer already has too many streams for large requests or replies, the new stream waits.
-            // This is no protocol error: the peer may have ended an older stream, whose last packet is still
-            // in flight.
+            // If the peer already has too many streams for large requests or replies, the new
+            // stream waits. This is no protocol error: the peer may have ended an older stream,
+            // whose last packet is still in flight.
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));
@@ -712,11 +733,12 @@ impl Session {
         Ok(true)
     }
 
-    /// Returns true if the peer may open another stream of this kind. Refused streams do not count, because
-    /// they need no memory.
+    /// Returns true if the peer may open another stream of this kind. Refused streams do not count,
+    /// because they need no memory.
     ///
-    /// The peer limits itself to `MAX_APP_STREAMS` streams for messages, requests and replies together. This node
-    /// accepts twice as many, because the start of a new stream can arrive before the end of an old one.
+    /// The peer limits itself to `MAX_APP_STREAMS` streams for messages, requests and replies
+    /// together. This node accepts twice as many, because the start of a new stream can arrive
+    /// before the end of an old one.
     fn may_open(&self, kind: StreamKind) -> bool {
         use StreamKind::{LargeReply, LargeRequest, Messages, Raw, Replies, Requests};
         let (same, max): (&[StreamKind], _) = match kind {
@@ -745,8 +767,8 @@ impl Session {
         }
 
         self.inbound.datagrams_seen += count;
-        // Counts the datagrams that quiche has dropped. quiche drops datagrams only if its receive queue is
-        // full. `quic.stats()` is slow, so this code calls it only in that case.
+        // Counts the datagrams that quiche has dropped. quiche drops datagrams only if its receive
+        // queue is full. `quic.stats()` is slow, so this code calls it only in that case.
         if count >= DATAGRAM_QUEUE {
             let received = self.quic.stats().dgram_recv;
             let dropped = received.saturating_sub(self.inbound.datagrams_seen);
@@ -872,8 +894,8 @@ impl Session {
         }
     }
 
-    /// Drops a request that waits for room in the application's inbox. Returns `false` if there is no such
-    /// request.
+    /// Drops a request that waits for room in the application's inbox. Returns `false` if there is
+    /// no such request.
     #[cold]
     fn withdraw_blocked(&mut self, request: u64) -> bool {
         for stream in self.inbound.streams.values_mut().flatten() {
@@ -889,8 +911,9 @@ impl Session {
 
 /// Reads a stream. Returns the number of bytes, and whether the stream has ended.
 ///
-/// `stream_recv` of quiche 0.30 misses a FIN that comes with a retransmission of bytes that have already arrived. A
-/// peer that speaks version 1 of nodosum's protocol can send such a FIN. So this function also asks `stream_finished`.
+/// `stream_recv` of quiche 0.30 misses a FIN that comes with a retransmission of bytes that have
+/// already arrived. A peer that speaks version 1 of nodosum's protocol can send such a FIN. So this
+/// function also asks `stream_finished`.
 pub(super) fn read_quic(
     quic: &mut Quic,
     id: u64,

@@ -1,8 +1,9 @@
-//! Charges large messages, requests and replies to the budget, and decides which of them are read while
-//! [memory is short](crate::delivery::assembly).
+//! Charges large messages, requests and replies to the budget, and decides which of them are read
+//! while [memory is short](crate::delivery::assembly).
 //!
-//! A request then grows beyond its first window only if it is its caller's oldest, and the inbox would admit that caller now.
-//! So only the inbox decides among callers, as it does for small requests, and no turn goes to a request without room.
+//! A request then grows beyond its first window only if it is its caller's oldest, and the inbox
+//! would admit that caller now. So only the inbox decides among callers, as it does for small
+//! requests, and no turn goes to a request without room.
 
 use super::incoming::Incoming;
 use crate::{
@@ -48,7 +49,8 @@ impl Incoming {
         let is_blocked_request = self.blocked_request().is_some();
         if let Some(assembly) = &mut self.assembly {
             assembly.set_bytes(bytes);
-            // It may now wait for the program, for example to send earlier replies. A turn must not wait with it.
+            // It may now wait for the program, for example to send earlier replies. A turn must not
+            // wait with it.
             if is_blocked_request {
                 assembly.leave_queue();
             }
@@ -119,7 +121,8 @@ impl Session {
         }
     }
 
-    /// Tells whether a request could enter its inbox if it were whole. One that is withdrawn counts as refused.
+    /// Tells whether a request could enter its inbox if it were whole. One that is withdrawn counts
+    /// as refused.
     #[cold]
     fn judge_partial_request(
         &mut self,
@@ -145,7 +148,8 @@ impl Session {
             .admit_partial_request(incoming.app(), head, &timing, &mut self.outbox)
     }
 
-    /// Returns the streams of this connection on which a request of `app` with a lower id is partial or blocked.
+    /// Returns the streams of this connection on which a request of `app` with a lower id is
+    /// partial or blocked.
     fn older_requests(&self, app: &str, id: u64) -> impl Iterator<Item = &Incoming> {
         self.incoming().map(|(_, it)| it).filter(move |other| {
             other.next_request().is_some_and(|it| it.id < id) && other.app() == app
@@ -156,10 +160,12 @@ impl Session {
         self.older_requests(app, id).next().is_some()
     }
 
-    /// Returns true if a whole request of `bytes` must wait for an older large one that may be no larger than itself.
+    /// Returns true if a whole request of `bytes` must wait for an older large one that may be no
+    /// larger than itself.
     ///
-    /// It could otherwise use up its caller's share of the running requests, and wait there for the older one, as the parts at
-    /// a barrier do. It passes one that has proved to be larger: that could take long, and use up the share by itself.
+    /// It could otherwise use up its caller's share of the running requests, and wait there for the
+    /// older one, as the parts at a barrier do. It passes one that has proved to be larger: that
+    /// could take long, and use up the share by itself.
     pub(super) fn would_overtake(&self, app: &str, id: u64, bytes: usize) -> bool {
         bytes > MAX_FRAME_BYTES
             && self
@@ -177,7 +183,8 @@ impl Session {
         }
     }
 
-    /// Asks for another cycle if a request has ceased to wait for older ones since its stream was visited.
+    /// Asks for another cycle if a request has ceased to wait for older ones since its stream was
+    /// visited.
     #[cold]
     pub(super) fn wake_for_oldest_request(&self) {
         for id in &self.inbound.stalled {

@@ -1,8 +1,9 @@
-//! Confirms the [late](crate::delivery::late) messages of a stopping node when its program has taken them, and does with the
-//! others what [the rule](crate::delivery::stop_rule) decides.
+//! Confirms the [late](crate::delivery::late) messages of a stopping node when its program has
+//! taken them, and does with the others what [the rule](crate::delivery::stop_rule) decides.
 //!
-//! A stream has one count of confirmed messages, and its refusal covers all the others. So it can be refused only when each
-//! of its late messages is taken or withdrawn. Until then, it drops what still comes.
+//! A stream has one count of confirmed messages, and its refusal covers all the others. So it can
+//! be refused only when each of its late messages is taken or withdrawn. Until then, it drops what
+//! still comes.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -19,8 +19,8 @@ use crate::wire::framing::StreamKind;
 
 #[derive(Default)]
 pub(super) struct Inbound {
-    /// The streams on which the peer sends data, by id. A value is `None` only while `visit` has taken it out to read
-    /// the stream.
+    /// The streams on which the peer sends data, by id. A value is `None` only while `visit` has
+    /// taken it out to read the stream.
     pub(super) streams: BTreeMap<u64, Option<Box<Incoming>>>,
     /// The streams that this node has paused reading, for example because an application's inbox is
     /// full.
@@ -29,7 +29,8 @@ pub(super) struct Inbound {
     /// When the reactor was last told of streams that the peer has refused.
     refusals_reported_at: Option<Instant>,
     early_withdrawals: Early,
-    /// The number of datagrams that this node has delivered to applications or has counted as dropped.
+    /// The number of datagrams that this node has delivered to applications or has counted as
+    /// dropped.
     datagrams_seen: usize,
     /// The number of streams that the peer has reset, when this node last looked for their ends.
     resets_seen: u64,
@@ -46,7 +47,8 @@ impl Inbound {
         }
     }
 
-    /// Keeps only the raw streams, which stay readable after the end of the connection, and wakes their readers.
+    /// Keeps only the raw streams, which stay readable after the end of the connection, and wakes
+    /// their readers.
     pub(super) fn close(&mut self) {
         self.streams
             .retain(|_, stream| stream.as_ref().is_some_and(|it| it.is(StreamKind::Raw)));
@@ -58,7 +60,8 @@ impl Inbound {
 }
 
 impl Session {
-    /// Returns whether this node has paused reading a stream, for example because an application's inbox is full.
+    /// Returns whether this node has paused reading a stream, for example because an application's
+    /// inbox is full.
     pub(crate) fn is_stalled(&self) -> bool {
         !self.inbound.stalled.is_empty()
     }

@@ -1,5 +1,5 @@
-//! Handles the beginning and the end of raw streams: it accepts or refuses those of the peer, takes the peer's control
-//! frames about them, and reports those that are lost.
+//! Handles the beginning and the end of raw streams: it accepts or refuses those of the peer, takes
+//! the peer's control frames about them, and reports those that are lost.
 
 use std::{
     mem,
@@ -25,8 +25,8 @@ use crate::{
 /// Refused streams are reported at most this often, so that their events do not crowd out others.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// About the memory that an ended connection keeps for as long as one of its streams is left, and what each stream adds
-/// to its bytes.
+/// About the memory that an ended connection keeps for as long as one of its streams is left, and
+/// what each stream adds to its bytes.
 const ENDED_CONNECTION_BYTES: usize = 128 << 10;
 const STREAM_BYTES: usize = 1 << 10;
 
@@ -75,14 +75,16 @@ impl Session {
             return self.outbox.raws.peer_may_open(app);
         }
 
-        // An older peer knows no smaller windows, so more of its streams could fill the window of the connection.
+        // An older peer knows no smaller windows, so more of its streams could fill the window of
+        // the connection.
         let open = self
             .incoming()
             .filter(|(id, it)| self.is_theirs(*id) && it.is_open_raw() && !it.refused);
         open.count() < MAX_STREAMS_OF_OLD_PEER
     }
 
-    /// Ends both directions of a stream that the application has dropped. With a code, the sending one is aborted.
+    /// Ends both directions of a stream that the application has dropped. With a code, the sending
+    /// one is aborted.
     pub(crate) fn drop_raw(&mut self, id: u64, abort: Option<u64>) {
         if let Some(raw) = self.outbox.raws.get_mut(id) {
             raw.is_held = false;
@@ -99,7 +101,8 @@ impl Session {
         self.outbox.release_raw(id);
     }
 
-    /// Handles the frame `Refused`: the peer wants no more messages on a stream. An older peer also ends raw streams so.
+    /// Handles the frame `Refused`: the peer wants no more messages on a stream. An older peer also
+    /// ends raw streams so.
     #[cold]
     pub(crate) fn on_refused(&mut self, host: &dyn Host, stream: u64) {
         if let Some((app, messages @ 1..)) = self.outbox.messages_in_flight(stream) {
@@ -126,8 +129,8 @@ impl Session {
     pub(crate) fn on_aborted(&mut self, aborted: &Aborted) -> Result<(), Refusal> {
         let id = aborted.stream;
         if self.is_yet_to_open(id) {
-            // The peer announces an abort only after QUIC has allowed the stream. So an honest peer stays within
-            // QUIC's limit.
+            // The peer announces an abort only after QUIC has allowed the stream. So an honest peer
+            // stays within QUIC's limit.
             let unopened = self
                 .incoming()
                 .filter(|(_, it)| !it.is(StreamKind::Raw) && it.reset.is_some())
@@ -148,8 +151,8 @@ impl Session {
         Ok(())
     }
 
-    /// Returns true if the peer has opened the stream, but its preamble has not been handled yet. A control frame about
-    /// a stream can overtake the stream's first bytes.
+    /// Returns true if the peer has opened the stream, but its preamble has not been handled yet. A
+    /// control frame about a stream can overtake the stream's first bytes.
     fn is_yet_to_open(&mut self, id: u64) -> bool {
         if !self.is_theirs(id) {
             return false;
@@ -191,7 +194,8 @@ impl Session {
         }
     }
 
-    /// Reports the streams that the end of the connection cuts off, and charges the inboxes for those that stay readable.
+    /// Reports the streams that the end of the connection cuts off, and charges the inboxes for
+    /// those that stay readable.
     #[cold]
     pub(crate) fn end_raws(&mut self, host: &mut dyn Host, reason: &CloseReason) {
         self.report_refusals();

@@ -1,8 +1,9 @@
 //! Reads *raw* streams, on which applications exchange plain bytes.
 //!
-//! The bytes stay in quiche until the application reads them. An end counts only if the writer has finished: the last
-//! byte of the stream says so, and the application does not see that byte. Any other end is an
-//! [abort](crate::transport::session::outbox::abort), and every later read of the stream fails.
+//! The bytes stay in quiche until the application reads them. An end counts only if the writer has
+//! finished: the last byte of the stream says so, and the application does not see that byte. Any
+//! other end is an [abort](crate::transport::session::outbox::abort), and every later read of the
+//! stream fails.
 
 use std::{io, sync::Arc};
 
@@ -23,16 +24,17 @@ use crate::{
     },
 };
 
-/// The maximum number of threads that may read one stream at the same time. An application that uses more than one or
-/// two threads probably has a bug.
+/// The maximum number of threads that may read one stream at the same time. An application that
+/// uses more than one or two threads probably has a bug.
 const MAX_READERS: usize = 16;
 
 /// The result of reading a raw stream.
 pub(crate) enum RawRead {
-    /// The read has finished, with the number of bytes read or an error. 0 means the end of the stream.
+    /// The read has finished, with the number of bytes read or an error. 0 means the end of the
+    /// stream.
     Done(io::Result<usize>),
-    /// The stream has no bytes now. The caller can block on this `Slot`, which wakes it when new bytes arrive or the
-    /// stream ends.
+    /// The stream has no bytes now. The caller can block on this `Slot`, which wakes it when new
+    /// bytes arrive or the stream ends.
     Wait(Arc<Slot<()>>),
 }
 
@@ -58,8 +60,8 @@ impl Incoming {
         self.readers.drain(..).for_each(|reader| reader.fill(()));
     }
 
-    /// Returns true for a raw stream that can still bring data. An aborted stream that has ended stays in the session
-    /// only to repeat its error.
+    /// Returns true for a raw stream that can still bring data. An aborted stream that has ended
+    /// stays in the session only to repeat its error.
     pub(crate) fn is_open_raw(&self) -> bool {
         let is_over = self.fin && self.reset.is_some();
         self.is(StreamKind::Raw) && !is_over
@@ -75,7 +77,8 @@ impl Incoming {
     /// Registers the calling thread as waiting for new bytes, and returns the slot on which it must
     /// wait. Does not block. Returns an error if too many threads already wait.
     fn wait(&mut self) -> RawRead {
-        // Removes the readers that have stopped waiting. A waiting thread holds a second `Arc` of its slot.
+        // Removes the readers that have stopped waiting. A waiting thread holds a second `Arc` of
+        // its slot.
         self.readers.retain(|other| Arc::strong_count(other) > 1);
         if self.readers.len() >= MAX_READERS {
             let why = "too many threads read this stream";
@@ -89,7 +92,8 @@ impl Incoming {
 }
 
 impl Session {
-    /// Drops the bytes that have arrived on an aborted raw stream, so that the writer gets room for the stream's end.
+    /// Drops the bytes that have arrived on an aborted raw stream, so that the writer gets room for
+    /// the stream's end.
     #[cold]
     pub(super) fn discard_aborted(&mut self, id: u64) {
         let Some(Some(incoming)) = self.inbound.streams.get(&id) else {
@@ -143,7 +147,8 @@ impl Session {
         read
     }
 
-    /// Fills `buffer` as far as bytes have arrived. Those of an earlier peek come by themselves, so this may take two steps.
+    /// Fills `buffer` as far as bytes have arrived. Those of an earlier peek come by themselves, so
+    /// this may take two steps.
     fn take_arrived(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
         let has_leftover = self
             .incoming_at(id)
@@ -226,8 +231,8 @@ impl Session {
                 incoming.progress.note_caught_up();
                 return incoming.wait();
             }
-            // This node has opened the stream, but has not sent anything on it yet. So QUIC does not
-            // know the stream yet, and the peer cannot have sent data.
+            // This node has opened the stream, but has not sent anything on it yet. So QUIC does
+            // not know the stream yet, and the peer cannot have sent data.
             Err(quiche::Error::InvalidStreamState(_)) if !self.quic.stream_closed(id) => {
                 return incoming.wait();
             }
@@ -274,7 +279,8 @@ impl Session {
         }
     }
 
-    /// Ends both directions of a raw stream that has waited in an inbox, and that no application has taken.
+    /// Ends both directions of a raw stream that has waited in an inbox, and that no application
+    /// has taken.
     pub(crate) fn refuse_raw(&mut self, id: u64, refusal: StreamRefusal) {
         self.stop_raw(id, Some(refusal));
         self.outbox.abort_raw(id, NOBODY_TAKES_IT);
@@ -299,8 +305,9 @@ impl Session {
         }
     }
 
-    /// Drops the state of a raw stream that the application no longer reads. Until this call, the session keeps that
-    /// state even after the connection has ended, so that the application can read the remaining bytes.
+    /// Drops the state of a raw stream that the application no longer reads. Until this call, the
+    /// session keeps that state even after the connection has ended, so that the application can
+    /// read the remaining bytes.
     pub(crate) fn forget_raw(&mut self, id: u64) {
         self.inbound.streams.remove(&id);
         if let Some(raw) = self.outbox.raws.get_mut(id) {

@@ -1,10 +1,11 @@
 //! Follows each raw stream until both ends are done with it.
 //!
-//! QUIC forgets a stream as soon as its bytes have arrived, whether or not an application has read them. So each end sends
-//! the frame [`Done`] when its application reads no more. That frame does three things:
+//! QUIC forgets a stream as soon as its bytes have arrived, whether or not an application has read
+//! them. So each end sends the frame [`Done`] when its application reads no more. That frame does
+//! three things:
 //!
-//! - It frees the stream's place. An application has [`MAX_STREAMS`] places on a connection, so it cannot get further
-//!   ahead of its reader than that, and takes nothing from other applications.
+//! - It frees the stream's place. An application has [`MAX_STREAMS`] places on a connection, so it
+//!   cannot get further ahead of its reader than that, and takes nothing from other applications.
 //! - It tells the writer whether everything was read.
 //! - It brings the reason for a refusal.
 //!
@@ -25,10 +26,12 @@ use crate::{
     wire::control::{Done, StreamRefusal},
 };
 
-/// The number of raw streams that a peer before protocol version 5 opens or accepts on a connection.
+/// The number of raw streams that a peer before protocol version 5 opens or accepts on a
+/// connection.
 pub(crate) const MAX_STREAMS_OF_OLD_PEER: usize = 64;
 
-/// The most `Done` frames that are kept because they have overtaken their streams. An honest peer has fewer streams.
+/// The most `Done` frames that are kept because they have overtaken their streams. An honest peer
+/// has fewer streams.
 const MAX_EARLY: usize = MAX_APPS * MAX_STREAMS;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,19 +74,22 @@ pub(crate) struct RawStream {
 }
 
 impl RawStream {
-    /// Returns true if the application has finished writing, and the peer still needs some of the bytes.
+    /// Returns true if the application has finished writing, and the peer still needs some of the
+    /// bytes.
     fn is_ending(&self) -> bool {
         let is_unacknowledged =
             matches!(&self.writing, Writing::Finished(last) if Arc::strong_count(last) > 1);
         is_unacknowledged && self.peer_done.is_none()
     }
 
-    /// Returns true if the application has dropped the stream, and had neither written nor finished.
+    /// Returns true if the application has dropped the stream, and had neither written nor
+    /// finished.
     pub(super) fn is_abandoned(&self) -> bool {
         !self.is_held && self.written_bytes == 0 && matches!(self.writing, Writing::Open)
     }
 
-    /// Returns true if the peer has abandoned the stream before it had read all that this node has written.
+    /// Returns true if the peer has abandoned the stream before it had read all that this node has
+    /// written.
     pub(super) fn is_ignored_by_peer(&self) -> bool {
         self.peer_done
             .is_some_and(|done| done.is_abandoned && done.read_bytes < self.written_bytes)
@@ -115,7 +121,8 @@ pub(crate) struct RawTable {
     pub(crate) peer_sends_done: bool,
     streams: BTreeMap<u64, RawStream>,
     apps: BTreeMap<Arc<str>, AppStreams>,
-    /// The places of the streams that this node opens. Each call that waits has its own slot, because they can be very many.
+    /// The places of the streams that this node opens. Each call that waits has its own slot,
+    /// because they can be very many.
     pub(crate) places: Places<Arc<str>, Arc<Slot<()>>>,
     /// The frames that have overtaken the first bytes of their streams.
     early: BTreeMap<u64, Done>,
@@ -166,8 +173,8 @@ impl RawTable {
         }
     }
 
-    /// Returns false if the peer has more streams to `app` than an honest one would. That is twice its places, because a
-    /// new stream can overtake the peer's `Done` for an old one.
+    /// Returns false if the peer has more streams to `app` than an honest one would. That is twice
+    /// its places, because a new stream can overtake the peer's `Done` for an old one.
     pub(super) fn peer_may_open(&self, app: &str) -> bool {
         let max = 2 * MAX_STREAMS;
         if self.apps.get(app).is_none_or(|it| it.theirs < max) {
@@ -291,10 +298,12 @@ impl RawTable {
         })
     }
 
-    /// Returns the number of streams of each application whose written bytes may never be read if the connection ends now.
+    /// Returns the number of streams of each application whose written bytes may never be read if
+    /// the connection ends now.
     ///
-    /// A node that shuts down knows of the streams that it has left unfinished, and has no reason to doubt that its peer
-    /// will read what has arrived. Otherwise, the peer may have gone with the streams in its inbox.
+    /// A node that shuts down knows of the streams that it has left unfinished, and has no reason
+    /// to doubt that its peer will read what has arrived. Otherwise, the peer may have gone with
+    /// the streams in its inbox.
     pub(crate) fn incomplete(&self, is_own_shutdown: bool) -> BTreeMap<Arc<str>, u64> {
         let mut counts = BTreeMap::new();
         for stream in self.streams.values() {

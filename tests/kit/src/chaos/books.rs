@@ -1,8 +1,9 @@
 //! Records what the members report about their traffic, and judges it.
 //!
-//! A reply acknowledges a request, and a successful `flush` acknowledges messages. Everything acknowledged must arrive,
-//! and nothing may arrive twice. An acknowledged message is in the receiver's inbox, but the receiver may not have read
-//! it yet. If the receiver is then killed, the message does not count as lost.
+//! A reply acknowledges a request, and a successful `flush` acknowledges messages. Everything
+//! acknowledged must arrive, and nothing may arrive twice. An acknowledged message is in the
+//! receiver's inbox, but the receiver may not have read it yet. If the receiver is then killed, the
+//! message does not count as lost.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +13,8 @@ use std::{
 use super::{cluster::PROGRAM_HOST, tenures::Tenures};
 use crate::ledger::{Arrival, Ledger, Missing, Sent};
 
-/// After the acknowledgement of a message, the receiver needs at most this time to read it and to report its arrival.
+/// After the acknowledgement of a message, the receiver needs at most this time to read it and to
+/// report its arrival.
 const READ_WITHIN: Duration = Duration::from_secs(1);
 
 /// One of the processes that a host runs, one after the other.
@@ -101,7 +103,8 @@ impl Books {
         self.exits.push(Exit { host, at });
     }
 
-    /// Returns how long the requests since the last call took. The first call returns nothing and starts the recording.
+    /// Returns how long the requests since the last call took. The first call returns nothing and
+    /// starts the recording.
     pub(super) fn take_latencies(&mut self) -> Vec<Duration> {
         self.latencies.replace(Vec::new()).unwrap_or_default()
     }
@@ -130,7 +133,8 @@ impl Books {
         }
     }
 
-    /// Returns whether this is a message whose receiver exited at about the time of the acknowledgement.
+    /// Returns whether this is a message whose receiver exited at about the time of the
+    /// acknowledgement.
     fn was_left_unread(&self, missing: &Missing<Flow>) -> bool {
         if missing.flow.kind != Kind::Message {
             return false;

@@ -11,16 +11,16 @@ use super::{
 
 pub(super) const MIB: f64 = 1_048_576.0;
 
-/// The time limit for a cluster to converge after a node starts or the network works again. After a long fault, the
-/// limit is longer by [`DEAD_RETRY`].
+/// The time limit for a cluster to converge after a node starts or the network works again. After a
+/// long fault, the limit is longer by [`DEAD_RETRY`].
 pub(super) const HEAL: Duration = Duration::from_secs(10);
 
-/// The maximum time until nodes dial a dead member again after the network is repaired. A dial that is already in
-/// progress can take 5 s to fail. The pause before the next dial is at most 37.5 s.
+/// The maximum time until nodes dial a dead member again after the network is repaired. A dial that
+/// is already in progress can take 5 s to fail. The pause before the next dial is at most 37.5 s.
 pub(super) const DEAD_RETRY: Duration = Duration::from_millis(37_500 + 5_000);
 
-/// How long members still send gossip to a member that they consider dead. If that member is alive, the gossip tells it
-/// about the mistake. The member can then immediately refute its death.
+/// How long members still send gossip to a member that they consider dead. If that member is alive,
+/// the gossip tells it about the mistake. The member can then immediately refute its death.
 const GOSSIP_TO_DEAD: Duration = Duration::from_secs(15);
 
 const MAX_GROWTH_MIB: f64 = 5.0;
@@ -82,7 +82,8 @@ pub(super) fn serves(
     })
 }
 
-/// Waits until a process has no more threads or file descriptors than before. Returns what it then uses.
+/// Waits until a process has no more threads or file descriptors than before. Returns what it then
+/// uses.
 pub(super) fn releases_resources(cluster: &Cluster, host: usize, before: Usage) -> Outcome<Usage> {
     retry(2 * HEAL, || {
         let now = cluster.usage(host);
@@ -96,8 +97,8 @@ pub(super) fn releases_resources(cluster: &Cluster, host: usize, before: Usage) 
     })
 }
 
-/// Like [`releases_resources`] for several hosts, whose memory may not have grown much either. Returns the largest
-/// growth.
+/// Like [`releases_resources`] for several hosts, whose memory may not have grown much either.
+/// Returns the largest growth.
 pub(super) fn nothing_leaked(cluster: &Cluster, hosts: &[usize], before: &[Usage]) -> Outcome {
     let mut most = f64::MIN;
     for (&host, &before) in hosts.iter().zip(before) {

@@ -1,15 +1,17 @@
-//! Runs clusters of real processes in separate network namespaces, causes faults, and checks from outside that all is
-//! well.
+//! Runs clusters of real processes in separate network namespaces, causes faults, and checks from
+//! outside that all is well.
 //!
 //! - `network` creates the simulated hosts, and `switch` carries and disturbs their datagrams.
-//! - `member` is the application on the hosts, and `cluster` starts, stops and watches the processes.
+//! - `member` is the application on the hosts, and `cluster` starts, stops and watches the
+//!   processes.
 //! - `books` and `tenures` record what the members report about their traffic and their leases.
 //! - `limits` takes resources away from processes, and `strangers` floods them.
-//! - `matrix` has a row for each kind of fault, and `nemesis` causes random faults for as long as the user wants.
+//! - `matrix` has a row for each kind of fault, and `nemesis` causes random faults for as long as
+//!   the user wants.
 //! - `trial` plays a row, `checks` has what several rows require, and `report` prints the results.
 //!
-//! `./run bench chaos` causes random faults, and `./run bench chaos --matrix` plays each row. A few rows also run in a
-//! shorter version with `cargo test --test chaos`.
+//! `./run bench chaos` causes random faults, and `./run bench chaos --matrix` plays each row. A few
+//! rows also run in a shorter version with `cargo test --test chaos`.
 
 mod books;
 mod checks;

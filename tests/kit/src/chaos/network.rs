@@ -1,8 +1,8 @@
-//! Creates the simulated hosts. Each host is a network namespace with one network card. The [`Switch`] connects the
-//! network cards.
+//! Creates the simulated hosts. Each host is a network namespace with one network card. The
+//! [`Switch`] connects the network cards.
 //!
-//! The hosts cannot reach any other network. If this process is killed, its network cards disappear, and the next run
-//! removes its namespaces.
+//! The hosts cannot reach any other network. If this process is killed, its network cards
+//! disappear, and the next run removes its namespaces.
 
 use std::{
     io,
@@ -15,11 +15,13 @@ use tappers::Tun;
 use super::{Outcome, switch::Switch};
 use crate::namespaces::{has, ip, name_of, remove_stale, system};
 
-/// The number of packets that a network card stores while the switch is busy. With the default of 500, cards would drop
-/// packets during large transfers to several hosts. But packets may only be lost if a test wants this.
+/// The number of packets that a network card stores while the switch is busy. With the default of
+/// 500, cards would drop packets during large transfers to several hosts. But packets may only be
+/// lost if a test wants this.
 const CARD_QUEUE: &str = "5000";
 
-/// Checks whether this system can create network namespaces. If not, returns what is missing and how to get it.
+/// Checks whether this system can create network namespaces. If not, returns what is missing and
+/// how to get it.
 pub fn check_namespaces() -> Outcome<()> {
     if !rustix::process::geteuid().is_root() {
         return Err("network namespaces need root".to_owned());
@@ -116,7 +118,8 @@ impl Network {
         );
     }
 
-    /// Lets a host refuse every packet for a closed port. By default, Linux sends each peer one refusal a second.
+    /// Lets a host refuse every packet for a closed port. By default, Linux sends each peer one
+    /// refusal a second.
     pub(super) fn disable_icmp_rate_limit(&self, host: usize) {
         let script = "echo 0 > /proc/sys/net/ipv4/icmp_ratemask";
         ip(&["netns", "exec", &self.namespace(host), "sh", "-c", script]);
@@ -130,8 +133,8 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // Deleting a namespace also removes its network card. Dropping the card is not enough: in optimised builds, the
-        // crate `tappers` does not close the card's file descriptor.
+        // Deleting a namespace also removes its network card. Dropping the card is not enough: in
+        // optimised builds, the crate `tappers` does not close the card's file descriptor.
         for host in 0..self.hosts {
             system("ip", &["netns", "delete", &self.namespace(host)]);
         }

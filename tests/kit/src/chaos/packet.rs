@@ -12,7 +12,8 @@ const UDP_HEADER_BYTES: usize = 8;
 const ICMP: u8 = 1;
 const UDP: u8 = 17;
 
-/// Returns `None` if this is no IPv4 packet. The other functions take only packets that have a destination.
+/// Returns `None` if this is no IPv4 packet. The other functions take only packets that have a
+/// destination.
 pub(super) fn destination(packet: &[u8]) -> Option<Ipv4Addr> {
     if packet.len() < IP_HEADER_BYTES || packet[0] >> 4 != 4 {
         return None;
@@ -58,7 +59,8 @@ pub(super) fn corrupt(packet: &mut [u8], rng: &mut Rng) -> bool {
     let at = payload + rng.index(length);
     packet[at] ^= 1 << rng.below(8);
 
-    // IPv4 allows a datagram without a checksum. With one, the receiver's system would drop the damaged datagram.
+    // IPv4 allows a datagram without a checksum. With one, the receiver's system would drop the
+    // damaged datagram.
     packet[payload - 2..payload].fill(0);
     true
 }

@@ -1,4 +1,5 @@
-//! Floods a node with handshakes that are never finished. They come from invented addresses of the simulated network.
+//! Floods a node with handshakes that are never finished. They come from invented addresses of the
+//! simulated network.
 
 use std::{
     collections::BTreeMap,
@@ -20,8 +21,8 @@ const PER_SECOND: f64 = 5_000.0;
 /// The pause between two bursts of packets.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// The number of different datagrams in the flood. Each begins another handshake. After four seconds, all have been
-/// sent. The flood then sends them again from other addresses.
+/// The number of different datagrams in the flood. Each begins another handshake. After four
+/// seconds, all have been sent. The flood then sends them again from other addresses.
 const INITIALS: usize = 20_000;
 const INITIAL_BYTES: usize = 1_200;
 

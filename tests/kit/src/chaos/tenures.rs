@@ -1,10 +1,12 @@
-//! Records who held which lease. No two processes may hold a lease at the same time, and fencing tokens must rise.
+//! Records who held which lease. No two processes may hold a lease at the same time, and fencing
+//! tokens must rise.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::books::ProcessId;
 
-/// A process was seen to hold a lease from `first` to `last`. These are times since the boot, which all hosts share.
+/// A process was seen to hold a lease from `first` to `last`. These are times since the boot, which
+/// all hosts share.
 #[derive(Debug)]
 struct Tenure {
     holder: ProcessId,

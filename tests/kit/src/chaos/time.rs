@@ -12,7 +12,8 @@ use std::{
 use super::Outcome;
 use crate::wait;
 
-/// Set when the user presses Ctrl-C. Every wait then ends with an error, so that the test can clean up.
+/// Set when the user presses Ctrl-C. Every wait then ends with an error, so that the test can clean
+/// up.
 pub static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// How soon [`let_pass`] notices Ctrl-C.

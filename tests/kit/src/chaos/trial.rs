@@ -1,7 +1,8 @@
-//! Plays one row: starts its cluster, lets the row cause its fault, and checks what every row requires.
+//! Plays one row: starts its cluster, lets the row cause its fault, and checks what every row
+//! requires.
 //!
-//! At the end of every row, no acknowledged message or request may be lost, and none may have arrived twice. No thread
-//! may have panicked.
+//! At the end of every row, no acknowledged message or request may be lost, and none may have
+//! arrived twice. No thread may have panicked.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

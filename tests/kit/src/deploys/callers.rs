@@ -160,7 +160,8 @@ fn ask_any(orders: &App, order: &[u8]) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Stands in for the method that 0.1.3 lacks. Later libraries use their own, which takes precedence.
+/// Stands in for the method that 0.1.3 lacks. Later libraries use their own, which takes
+/// precedence.
 pub trait MayHaveArrived {
     fn may_have_arrived(&self) -> bool;
 }

@@ -1,6 +1,8 @@
-//! Follows the manual's section on deploys: a client keeps calling while its replicas are replaced in turn.
+//! Follows the manual's section on deploys: a client keeps calling while its replicas are replaced
+//! in turn.
 //!
-//! `./run released` also builds this module with earlier libraries, so it uses only the interface of 0.1.3.
+//! `./run released` also builds this module with earlier libraries, so it uses only the interface
+//! of 0.1.3.
 
 mod callers;
 mod replica;
@@ -107,7 +109,8 @@ impl Shop {
 
     /// Runs `command`, which must call [`serve_if_replica`].
     pub fn add_replica(&mut self, mut command: Command) {
-        // Callers prefer the first name. Each new replica has a later one, so the next to stop always has the traffic.
+        // Callers prefer the first name. Each new replica has a later one, so the next to stop
+        // always has the traffic.
         let name = format!("r{:02}", self.started);
         self.started += 1;
 
@@ -180,8 +183,8 @@ impl Shop {
         report
     }
 
-    /// Keeps the replica stopping until each caller has gone on. If one waits for the replica instead, that gives its
-    /// stream up in the end, and reports it as unfinished.
+    /// Keeps the replica stopping until each caller has gone on. If one waits for the replica
+    /// instead, that gives its stream up in the end, and reports it as unfinished.
     fn stop_slowly(&self, replica: &Replica, progress: &[AtomicUsize]) {
         let sessions = self.client.register_sender("session").unwrap();
         let mut session = sessions.open_stream(&replica.name, TIMEOUT).unwrap();

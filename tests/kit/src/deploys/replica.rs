@@ -17,7 +17,8 @@ use crate::wait::{TIMEOUT, for_a_while};
 /// The time that a replica needs for one piece of work, so that each stop finds some.
 const WORK: Duration = Duration::from_millis(10);
 
-/// Serves until SIGTERM if a [`Shop`](super::Shop) has started this process. Otherwise, returns `None` at once.
+/// Serves until SIGTERM if a [`Shop`](super::Shop) has started this process. Otherwise, returns
+/// `None` at once.
 pub fn serve_if_replica() -> Option<ShutdownReport> {
     let name = env::var("REPLICA_NAME").ok()?;
     let mut signals = Signals::new([SIGTERM]).unwrap();

@@ -134,7 +134,8 @@ struct Outcome {
     verdicts_on_faulty: usize,
     /// How often the status of any member changed in the view of a healthy one.
     transitions: usize,
-    /// A curve over seconds: the percentage of faulty members that an average healthy member does not see alive.
+    /// A curve over seconds: the percentage of faulty members that an average healthy member does
+    /// not see alive.
     not_alive: Vec<(f64, f64)>,
 }
 

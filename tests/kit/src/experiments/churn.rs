@@ -1,5 +1,5 @@
-//! Short-lived nodes with new names join three nodes that stay, and go again. Does the cluster pay for those that are long
-//! gone?
+//! Short-lived nodes with new names join three nodes that stay, and go again. Does the cluster pay
+//! for those that are long gone?
 
 use std::{ops::Range, time::Duration};
 
@@ -62,7 +62,8 @@ fn run(context: &Context) -> Findings {
     findings
 }
 
-/// Lets one node a second come and go. Returns what the first node holds then, and how long the last joins have taken.
+/// Lets one node a second come and go. Returns what the first node holds then, and how long the
+/// last joins have taken.
 fn come_and_go(arena: &mut Arena, nodes: Range<usize>) -> Vec<Figure> {
     let mut joins = Vec::new();
     for node in nodes {

@@ -1,5 +1,6 @@
-//! Nodes join a cluster that is larger than `max_connections`, alone and in groups, each through a random member. How
-//! long after its start is a joiner known to all, including those that have joined with it?
+//! Nodes join a cluster that is larger than `max_connections`, alone and in groups, each through a
+//! random member. How long after its start is a joiner known to all, including those that have
+//! joined with it?
 
 use std::time::Duration;
 

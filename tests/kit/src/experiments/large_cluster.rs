@@ -1,7 +1,7 @@
 //! Thousands of members have few connections each.
 //!
-//! They join through one seed, ten of them crash, the network is partitioned into halves for a minute, and one member
-//! changes its tags. How long does it take each time until all agree again?
+//! They join through one seed, ten of them crash, the network is partitioned into halves for a
+//! minute, and one member changes its tags. How long does it take each time until all agree again?
 
 use std::time::Duration;
 

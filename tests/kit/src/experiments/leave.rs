@@ -1,4 +1,5 @@
-//! A member leaves while all nodes have more updates queued than they can send. How soon do the others know?
+//! A member leaves while all nodes have more updates queued than they can send. How soon do the
+//! others know?
 
 use std::time::Duration;
 

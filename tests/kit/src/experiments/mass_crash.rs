@@ -1,4 +1,5 @@
-//! Ten of a thousand members crash at once. E4 asks how the others learn of it, and E6 how many bytes that takes.
+//! Ten of a thousand members crash at once. E4 asks how the others learn of it, and E6 how many
+//! bytes that takes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -32,8 +33,8 @@ const WATCH_TIME: Duration = Duration::from_secs(60);
 /// Spreads the victims over the cluster.
 const VICTIM_STRIDE: usize = 97;
 
-// The bytes a second that memberlist sends when ten members crash. These and the other published figures below are
-// from the paper on Rapid (USENIX ATC 2018).
+// The bytes a second that memberlist sends when ten members crash. These and the other published
+// figures below are from the paper on Rapid (USENIX ATC 2018).
 const MEMBERLIST_SENT_P99: f64 = 6_400.0;
 const MEMBERLIST_SENT_MAX: f64 = 8_040.0;
 

@@ -1,7 +1,7 @@
 //! The experiments of docs/internals/GOSSIP-BENCHMARKS.md that run in simulated time.
 //!
-//! The figures of that page come from the seeds in these files. A change to the order in which an experiment or the
-//! arena draws random numbers changes them.
+//! The figures of that page come from the seeds in these files. A change to the order in which an
+//! experiment or the arena draws random numbers changes them.
 
 mod asymmetric;
 mod bootstrap;

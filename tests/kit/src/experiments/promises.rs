@@ -36,8 +36,8 @@ const fn promise(
     }
 }
 
-// The steps from a crash until 1,000 members know of it, in seconds; the page derives them. They are not read from the
-// settings, so that slower timers cannot raise their own limit.
+// The steps from a crash until 1,000 members know of it, in seconds; the page derives them. They
+// are not read from the settings, so that slower timers cannot raise their own limit.
 const PING_INTERVAL: f64 = 3.2;
 const MEDIAN_FIRST_PING: f64 = 0.27;
 const EXPEDITED_PROBE: f64 = 0.5;

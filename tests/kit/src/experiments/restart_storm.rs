@@ -1,5 +1,5 @@
-//! Three in ten members crash together and start again. When do the views converge, and how much memory does a node
-//! need meanwhile?
+//! Three in ten members crash together and start again. When do the views converge, and how much
+//! memory does a node need meanwhile?
 
 use std::{fs, time::Duration};
 
@@ -45,12 +45,14 @@ struct Outcome {
     /// The memory of a node before the crashes.
     formed_bytes: f64,
     peak_bytes: f64,
-    /// The memory of one record. It is not part of the other figures, because all nodes here share one copy.
+    /// The memory of one record. It is not part of the other figures, because all nodes here share
+    /// one copy.
     record_bytes: f64,
     most_queued_updates: usize,
     most_members: usize,
     most_pending_events: u64,
-    /// A curve over seconds: the percentage of the restarted members whose new record an average node has.
+    /// A curve over seconds: the percentage of the restarted members whose new record an average
+    /// node has.
     new_records: Vec<(f64, f64)>,
     /// A curve over seconds: the kilobytes of a node.
     memory: Vec<(f64, f64)>,
@@ -243,7 +245,8 @@ fn resident_bytes() -> f64 {
         .map_or(f64::NAN, |pages| pages * PAGE_BYTES)
 }
 
-/// Includes the reference counts of the record and of its two names, but not what the allocator adds.
+/// Includes the reference counts of the record and of its two names, but not what the allocator
+/// adds.
 fn record_bytes(verified: &VerifiedRecord) -> usize {
     let VerifiedRecord { record, signed, .. } = verified;
     let reference_counts = 3 * 2 * size_of::<usize>();

@@ -1,4 +1,5 @@
-//! Repeats the performance tests of chitchat, another membership library, and compares with their limits.
+//! Repeats the performance tests of chitchat, another membership library, and compares with their
+//! limits.
 
 use std::time::Duration;
 

@@ -10,7 +10,8 @@ pub(super) fn seconds(time: Duration) -> f64 {
     time.as_nanos() as f64 / 1e9
 }
 
-/// What never happened has taken infinitely long, so it is the worst in a percentile, and misses every limit.
+/// What never happened has taken infinitely long, so it is the worst in a percentile, and misses
+/// every limit.
 pub(super) fn seconds_or_infinity(time: Option<Duration>) -> f64 {
     time.map_or(f64::INFINITY, seconds)
 }

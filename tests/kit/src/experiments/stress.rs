@@ -1,4 +1,5 @@
-//! Some members are deaf most of the time, and a healthy one crashes. Who is declared dead, and how soon?
+//! Some members are deaf most of the time, and a healthy one crashes. Who is declared dead, and how
+//! soon?
 
 use std::time::Duration;
 

@@ -108,7 +108,8 @@ impl Member {
         let Self { node, app } = self;
         let peer = other.node.id();
 
-        // One byte gives the length of the text, its repetitions in the payload, and any number that the call needs.
+        // One byte gives the length of the text, its repetitions in the payload, and any number
+        // that the call needs.
         let number = input.byte();
         let text = String::from_utf8_lossy(input.bytes(usize::from(number % 16))).into_owned();
         let payload = text.as_bytes().repeat(1 + usize::from(number));

@@ -36,7 +36,8 @@ pub(super) fn frames(data: &[u8]) {
     }
 }
 
-/// Decodes a stream as a whole and in pieces, whose size is the first byte. Both must give the same result.
+/// Decodes a stream as a whole and in pieces, whose size is the first byte. Both must give the same
+/// result.
 pub(super) fn stream(data: &[u8]) {
     let Some((&piece_bytes, stream)) = data.split_first() else {
         return;
@@ -91,7 +92,8 @@ pub(super) fn retry_token(data: &[u8]) {
     let id = [7; token::ID_BYTES];
     let client = addr(1);
 
-    // This check needs another address: the fuzzer can find the tokens of `client` in memory and use them as inputs.
+    // This check needs another address: the fuzzer can find the tokens of `client` in memory and
+    // use them as inputs.
     assert_eq!(TOKENS.open(addr(2), &id, data, age), None);
 
     let original_id = &data[..data.len().min(MAX_ID_BYTES)];

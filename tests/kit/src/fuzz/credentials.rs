@@ -1,4 +1,5 @@
-//! The fuzz targets for secrets, join tokens, and the messages with which a node gets its certificate.
+//! The fuzz targets for secrets, join tokens, and the messages with which a node gets its
+//! certificate.
 
 use std::{
     sync::LazyLock,
@@ -61,7 +62,8 @@ fn read_token(text: &[u8]) {
     let _ = decide(&inputs, SystemTime::now());
 }
 
-/// Returns the text of a secret or a token: a prefix, and then `body` and a checksum in URL-safe Base64.
+/// Returns the text of a secret or a token: a prefix, and then `body` and a checksum in URL-safe
+/// Base64.
 fn armored(kind: &str, body: &[u8]) -> Vec<u8> {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let mut text = format!("nodosum_{kind}_fuzz_").into_bytes();
@@ -78,8 +80,8 @@ fn armored(kind: &str, body: &[u8]) -> Vec<u8> {
     text
 }
 
-/// Lets an issuer judge the input, and a valid request that the input has changed. Also takes the input as a reply,
-/// and as a member's report of what it trusts.
+/// Lets an issuer judge the input, and a valid request that the input has changed. Also takes the
+/// input as a reply, and as a member's report of what it trusts.
 pub(super) fn certificate_request(data: &[u8]) {
     static RENEWAL: LazyLock<Renewal> = LazyLock::new(Renewal::new);
 
@@ -127,7 +129,8 @@ impl Renewal {
         assert!(accepted.is_err(), "a forgery was accepted");
     }
 
-    /// Each change has three bytes: two for a position in the request, and one with the bits to flip there.
+    /// Each change has three bytes: two for a position in the request, and one with the bits to
+    /// flip there.
     fn check_changed_request(&self, changes: &[u8]) {
         let mut changed = self.request.clone();
         for &[high, low, flipped] in changes.as_chunks().0.iter().take(MAX_CHANGES) {

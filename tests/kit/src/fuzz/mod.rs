@@ -1,10 +1,12 @@
-//! The fuzz targets. Each is a function that gets arbitrary bytes and panics if nodosum handles them wrongly.
+//! The fuzz targets. Each is a function that gets arbitrary bytes and panics if nodosum handles
+//! them wrongly.
 //!
-//! `./run fuzz` searches for inputs that cause a panic. It saves each input that reaches new code, and changes the
-//! saved inputs to create further ones. Every `cargo test` also runs saved inputs, with `tests/simulation/fuzz.rs`.
+//! `./run fuzz` searches for inputs that cause a panic. It saves each input that reaches new code,
+//! and changes the saved inputs to create further ones. Every `cargo test` also runs saved inputs,
+//! with `tests/simulation/fuzz.rs`.
 //!
-//! The inputs in `tests/fuzz/corpus` reach their code only as long as each byte keeps its meaning. So a target must
-//! keep the order in which it reads its input, and the numbers of its choices.
+//! The inputs in `tests/fuzz/corpus` reach their code only as long as each byte keeps its meaning.
+//! So a target must keep the order in which it reads its input, and the numbers of its choices.
 
 mod api;
 mod connection;

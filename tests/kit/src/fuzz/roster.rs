@@ -3,7 +3,8 @@
 use nodosum::unversioned::roster::Image;
 use ring::digest;
 
-/// Decodes the input as it is, and with a correct checksum. Without one, the decoder rejects almost every input.
+/// Decodes the input as it is, and with a correct checksum. Without one, the decoder rejects almost
+/// every input.
 pub(super) fn decode(data: &[u8]) {
     let with_checksum = [data, digest::digest(&digest::SHA256, data).as_ref()].concat();
     for bytes in [data, &with_checksum] {

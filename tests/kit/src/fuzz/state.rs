@@ -103,7 +103,8 @@ fn sample() -> Map {
     map
 }
 
-/// Returns an offer, the whole input as its answer, and then the frames in the input. Each has a length of one byte.
+/// Returns an offer, the whole input as its answer, and then the frames in the input. Each has a
+/// length of one byte.
 fn frames(owner: &NodeId, data: &[u8]) -> Vec<StateFrame> {
     let offer = Offer {
         node: owner.to_string(),

@@ -1,6 +1,6 @@
-//! Puts the nodes of a test into a cluster that is larger than their `max_connections`, so that they connect to each
-//! other only on demand. The other members are the bystanders. `./run test --thorough` runs the tests of applications a second
-//! time in this way.
+//! Puts the nodes of a test into a cluster that is larger than their `max_connections`, so that
+//! they connect to each other only on demand. The other members are the bystanders.
+//! `./run test --thorough` runs the tests of applications a second time in this way.
 
 use std::{cell::RefCell, env, time::Instant};
 
@@ -24,12 +24,14 @@ pub(super) fn are_wanted() -> bool {
     env::var_os("NODOSUM_TEST_LARGE").is_some()
 }
 
-/// Returns the members that [`Lab::start`] has added for this test. There are none without `NODOSUM_TEST_LARGE`.
+/// Returns the members that [`Lab::start`] has added for this test. There are none without
+/// `NODOSUM_TEST_LARGE`.
 pub fn bystanders() -> Vec<Node> {
     BYSTANDERS.with_borrow(Vec::clone)
 }
 
-/// Returns the names of members that keep the nodes `names` from being each other's persistent peers.
+/// Returns the names of members that keep the nodes `names` from being each other's persistent
+/// peers.
 pub fn bystanders_between(names: &[String]) -> Vec<String> {
     let mut bystanders = Vec::new();
     let mut connections = 0;

@@ -51,7 +51,8 @@ impl Chatter {
         }
     }
 
-    /// Checks that every message was handled, every request was answered, and no connection between these nodes closed.
+    /// Checks that every message was handled, every request was answered, and no connection between
+    /// these nodes closed.
     pub fn end(self) {
         self.stop.store(true, Relaxed);
         let sent: usize = self

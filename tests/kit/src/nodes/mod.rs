@@ -47,14 +47,16 @@ impl Lab {
             .unwrap()
     }
 
-    /// Prepares a node with short timers. It has fixed ports, so it can start again at the same address.
+    /// Prepares a node with short timers. It has fixed ports, so it can start again at the same
+    /// address.
     pub fn builder(&self, node: &str) -> Builder {
         Node::builder(self.identity(node))
             .bind(free_addr())
             .profile(Profile::Local)
     }
 
-    /// Starts `count` nodes with `n1` as their seed, and waits until all are connected. But see [`bystanders()`].
+    /// Starts `count` nodes with `n1` as their seed, and waits until all are connected. But see
+    /// [`bystanders()`].
     pub fn start(&self, count: usize) -> Vec<Node> {
         let names: Vec<String> = (1..=count).map(|i| format!("n{i}")).collect();
         if bystanders::are_wanted() {
@@ -63,7 +65,8 @@ impl Lab {
         self.start_as(&names)
     }
 
-    /// Starts nodes with these names, the first as the seed of the others, and waits until all are connected.
+    /// Starts nodes with these names, the first as the seed of the others, and waits until all are
+    /// connected.
     pub fn start_as(&self, names: &[impl AsRef<str>]) -> Vec<Node> {
         let mut nodes: Vec<Node> = Vec::new();
         for name in names {
@@ -77,7 +80,8 @@ impl Lab {
     }
 }
 
-/// Returns whether this process may open thousands of file descriptors. If not, reports that the test is skipped.
+/// Returns whether this process may open thousands of file descriptors. If not, reports that the
+/// test is skipped.
 #[track_caller]
 pub fn has_many_descriptors() -> bool {
     const MANY: u64 = 8_192;

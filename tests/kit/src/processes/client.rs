@@ -16,7 +16,8 @@ impl Node<'_> {
         self.command_within(&[], args)
     }
 
-    /// Prepares a command that talks to this node, with words such as `nohup` before the program's name.
+    /// Prepares a command that talks to this node, with words such as `nohup` before the program's
+    /// name.
     pub fn command_within(&self, within: &[&str], args: &[&str]) -> Command {
         let mut command = self.site.command(within, &self.program, args);
         command.env("NODOSUM_ADMIN", self.file("sock"));
@@ -28,7 +29,8 @@ impl Node<'_> {
         self.command(args).output().unwrap()
     }
 
-    /// Starts a command that runs until it is stopped, such as `events -f`. Its output can be read meanwhile.
+    /// Starts a command that runs until it is stopped, such as `events -f`. Its output can be read
+    /// meanwhile.
     pub fn follow(&self, args: &[&str]) -> Child {
         self.command(args).stdout(Stdio::piped()).spawn().unwrap()
     }
@@ -84,7 +86,8 @@ impl Node<'_> {
         events
     }
 
-    /// Waits until this node has reported `count` events of this kind about `node`. Returns the last one.
+    /// Waits until this node has reported `count` events of this kind about `node`. Returns the
+    /// last one.
     pub fn await_event(&self, event: &str, node: &str, count: usize) -> Value {
         let mut found = Vec::new();
         eventually(&format!("{event} of {node} at {}", self.name), || {
@@ -95,8 +98,8 @@ impl Node<'_> {
         found.pop().unwrap()
     }
 
-    /// Waits until at least `members` members are alive and `connected` peers are connected. After the timeout, panics
-    /// with the node's members, connections and log.
+    /// Waits until at least `members` members are alive and `connected` peers are connected. After
+    /// the timeout, panics with the node's members, connections and log.
     pub fn wait(&self, members: usize, connected: usize, timeout: Duration) {
         let output = self
             .command(&["wait"])

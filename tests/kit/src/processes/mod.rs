@@ -1,7 +1,8 @@
-//! Runs the real program in separate processes. `nodosum tls` creates the certificates, `nodosum run` starts nodes, and
-//! tests control them with the command line.
+//! Runs the real program in separate processes. `nodosum tls` creates the certificates,
+//! `nodosum run` starts nodes, and tests control them with the command line.
 //!
-//! Systems limit the length of a socket's path. So all processes run in the test's directory and use relative paths.
+//! Systems limit the length of a socket's path. So all processes run in the test's directory and
+//! use relative paths.
 
 mod checks;
 mod client;

@@ -77,7 +77,8 @@ impl<'site> Node<'site> {
         self
     }
 
-    /// Sets the value of `--bind`. An empty value omits the flag, so that a configuration file can name the address.
+    /// Sets the value of `--bind`. An empty value omits the flag, so that a configuration file can
+    /// name the address.
     pub fn bind(&mut self, bind: &str) {
         self.bind = Some(bind.to_owned());
         self.gossip_bind = None;

@@ -11,7 +11,8 @@ use crate::wait::eventually;
 pub struct Process(pub Child);
 
 impl Process {
-    /// Waits until the process exits by itself. Unlike `wait`, this leaves its input open, which its children may read.
+    /// Waits until the process exits by itself. Unlike `wait`, this leaves its input open, which
+    /// its children may read.
     #[track_caller]
     pub fn await_exit(&mut self) -> ExitStatus {
         eventually("the process exits", || self.try_wait().unwrap().is_some());

@@ -36,8 +36,8 @@ impl Running {
         }
     }
 
-    /// Starts a command in a process group of its own, like a job of a shell, with a pipe as its input. Dropping it kills
-    /// the group.
+    /// Starts a command in a process group of its own, like a job of a shell, with a pipe as its
+    /// input. Dropping it kills the group.
     pub fn job(mut command: Command) -> Self {
         command.process_group(0).stdin(Stdio::piped());
         let mut job = Self::start(command);
@@ -139,7 +139,8 @@ impl Drop for Running {
             return;
         }
 
-        // Repeats SIGTERM, because the second one also ends the scripts. SIGKILL would leave them behind.
+        // Repeats SIGTERM, because the second one also ends the scripts. SIGKILL would leave them
+        // behind.
         let deadline = Instant::now() + TIMEOUT;
         while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < deadline {
             let _ = kill_process(self.pid(), Signal::TERM);

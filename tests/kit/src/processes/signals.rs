@@ -8,8 +8,8 @@ use crate::wait::eventually;
 
 /// Sends `signal` to `child`. After SIGSTOP, waits until all its threads have stopped.
 ///
-/// The kernel hands SIGSTOP to one thread, which stops the others when it gets a CPU. On a busy host, they can still
-/// answer requests after `kill` has returned.
+/// The kernel hands SIGSTOP to one thread, which stops the others when it gets a CPU. On a busy
+/// host, they can still answer requests after `kill` has returned.
 #[track_caller]
 pub fn send_signal(child: &Child, signal: Signal) {
     let pid = Pid::from_child(child);

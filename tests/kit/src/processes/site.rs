@@ -12,7 +12,8 @@ use std::{
 use super::{Node, meshed};
 use crate::wait::TIMEOUT;
 
-/// Where cargo has put the program. Cargo tells this only to the tests and benchmarks of the package `nodosum`.
+/// Where cargo has put the program. Cargo tells this only to the tests and benchmarks of the
+/// package `nodosum`.
 #[derive(Debug, Clone, Copy)]
 pub struct Program {
     /// `env!("CARGO_BIN_EXE_nodosum")`
@@ -57,7 +58,8 @@ impl Site {
         create_private_dir(&self.path(name));
     }
 
-    /// Returns the path relative to the working directory of the test, where it can. Sockets need a short path.
+    /// Returns the path relative to the working directory of the test, where it can. Sockets need a
+    /// short path.
     pub fn short_path(&self, name: &str) -> PathBuf {
         let path = self.path(name);
         match path.strip_prefix(env::current_dir().unwrap()) {
@@ -78,8 +80,8 @@ impl Site {
         ]);
     }
 
-    /// Prepares a command that runs the program with `args`. `within` contains words to put before the program's name,
-    /// such as `ip netns exec NAME`.
+    /// Prepares a command that runs the program with `args`. `within` contains words to put before
+    /// the program's name, such as `ip netns exec NAME`.
     pub(super) fn command(&self, within: &[&str], program: &str, args: &[&str]) -> Command {
         let words = [within, &[program], args].concat();
         let mut command = Command::new(words[0]);

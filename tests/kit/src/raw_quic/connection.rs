@@ -22,7 +22,8 @@ const NO_WAIT: Duration = Duration::from_micros(1);
 
 const CONNECTION_ID_BYTES: usize = 16;
 
-/// QUIC reports a TLS alert as this error code plus the number of the alert (RFC 9001, section 4.8).
+/// QUIC reports a TLS alert as this error code plus the number of the alert (RFC 9001, section
+/// 4.8).
 const CRYPTO_ERROR: u64 = 0x100;
 
 /// How a node ended the connection.
@@ -80,8 +81,8 @@ impl Raw {
         }
     }
 
-    /// Writes to a stream as soon as TLS allows it. If this end dialled, that is before the other end has checked its
-    /// certificate.
+    /// Writes to a stream as soon as TLS allows it. If this end dialled, that is before the other
+    /// end has checked its certificate.
     pub fn push(&mut self, stream: u64, bytes: impl Into<Vec<u8>>) {
         self.unsent.push(Unsent {
             stream,
@@ -119,7 +120,8 @@ impl Raw {
         self.send();
     }
 
-    /// Closes the connection as soon as the node has begun the handshake, and before TLS is done. Returns the datagram that says so.
+    /// Closes the connection as soon as the node has begun the handshake, and before TLS is done.
+    /// Returns the datagram that says so.
     pub fn end_handshake(&mut self, is_app: bool, code: u64) -> Vec<u8> {
         self.socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         while self.quic.stats().recv == 0 {
@@ -187,7 +189,8 @@ impl Raw {
                 data.bytes.is_empty()
             }
             Err(quiche::Error::Done) => false,
-            // The peer has stopped the stream, for example. Tests then care only about how it closes the connection.
+            // The peer has stopped the stream, for example. Tests then care only about how it
+            // closes the connection.
             Err(_) => true,
         }
     }

@@ -1,4 +1,5 @@
-//! A QUIC connection that does not follow nodosum's rules. It can use any certificate and send any bytes at any time.
+//! A QUIC connection that does not follow nodosum's rules. It can use any certificate and send any
+//! bytes at any time.
 
 mod connection;
 mod frames;

@@ -1,7 +1,8 @@
-//! The results of `./run bench peers`: all candidates in one workload, as a table, JSON, Markdown or a chart.
+//! The results of `./run bench peers`: all candidates in one workload, as a table, JSON, Markdown
+//! or a chart.
 //!
-//! Besides [`VALUE`], a run has the resource usage of its two processes, in figures that begin with `client_` and
-//! `server_`.
+//! Besides [`VALUE`], a run has the resource usage of its two processes, in figures that begin with
+//! `client_` and `server_`.
 
 use serde_json::{Map, Value, json};
 
@@ -110,7 +111,8 @@ impl Comparison {
             .any(|runs| !runs.failures().is_empty())
     }
 
-    /// Returns how many times better a candidate is than `base`. For times and sizes, that is the inverse of the ratio.
+    /// Returns how many times better a candidate is than `base`. For times and sizes, that is the
+    /// inverse of the ratio.
     pub fn times_as_good(&self, runs: &Runs, base: &Runs) -> Option<f64> {
         let ratio = runs.ratio_to(base, VALUE)?.median;
         if self.unit.is_lower_better() {
@@ -296,7 +298,8 @@ impl Comparison {
     }
 }
 
-/// Draws a group of bars for each workload. Each bar compares a candidate with the base, which is normally quinn.
+/// Draws a group of bars for each workload. Each bar compares a candidate with the base, which is
+/// normally quinn.
 pub fn ratio_chart(comparisons: &[Comparison], machine: &Machine) -> BarChart {
     let legend = "Longer to the right is better, for times and sizes as well. \
                   Medians of ratios within a round; logarithmic.";

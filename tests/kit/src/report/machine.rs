@@ -68,7 +68,8 @@ impl Machine {
         }
     }
 
-    /// Returns the description in lines of at most `width` characters. A longer fact has a line of its own.
+    /// Returns the description in lines of at most `width` characters. A longer fact has a line of
+    /// its own.
     pub fn lines(&self, width: usize) -> Vec<String> {
         let mut lines: Vec<String> = Vec::new();
         for fact in self.facts.iter().map(Fact::to_string) {

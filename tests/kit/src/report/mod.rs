@@ -2,7 +2,8 @@
 //!
 //! - [`Table`] aligns cells for a terminal or a document, and [`plot`] draws SVG.
 //! - [`Spread`] summarizes repeated runs, and [`Machine`] says where they ran.
-//! - [`Runs`] has the results of one candidate, and [`Comparison`] sets several candidates side by side.
+//! - [`Runs`] has the results of one candidate, and [`Comparison`] sets several candidates side by
+//!   side.
 
 mod comparison;
 mod machine;

@@ -1,7 +1,7 @@
 //! The repeated runs of one candidate.
 //!
-//! Candidates take turns: in each *round*, every candidate has one run. The runs of a round follow each other closely,
-//! so a ratio within a round is not distorted by slow changes on the machine.
+//! Candidates take turns: in each *round*, every candidate has one run. The runs of a round follow
+//! each other closely, so a ratio within a round is not distorted by slow changes on the machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,7 @@
 //! Plays many seeds of a world, and sums up the results.
 //!
-//! A campaign fails if a run breaks an invariant, or if something that it should test has never happened.
+//! A campaign fails if a run breaks an invariant, or if something that it should test has never
+//! happened.
 
 use std::{
     collections::BTreeMap,

@@ -10,7 +10,8 @@ use nodosum::unversioned::Rng;
 
 /// The time since the start of a run, and the future events of type `E`.
 pub(crate) struct Clock<E> {
-    /// The cores take an `Instant`, and only the real clock makes one. No result depends on its value.
+    /// The cores take an `Instant`, and only the real clock makes one. No result depends on its
+    /// value.
     origin: Instant,
     now: Duration,
     future: BinaryHeap<Reverse<Entry<E>>>,
@@ -90,7 +91,8 @@ impl<E> Clock<E> {
         self.future.peek().map(|Reverse(entry)| entry.at)
     }
 
-    /// Advances to the next event and returns it. If there is none up to `limit`, advances to `limit`.
+    /// Advances to the next event and returns it. If there is none up to `limit`, advances to
+    /// `limit`.
     pub(crate) fn next_until(&mut self, limit: Duration) -> Option<E> {
         if self.next_at().is_none_or(|at| at > limit) {
             self.now = self.now.max(limit);

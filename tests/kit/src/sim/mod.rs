@@ -1,12 +1,14 @@
 //! What all simulations share. The same seed always gives exactly the same run.
 //!
-//! - [`Clock`] is virtual time with its future events, and [`Network`] decides what becomes of each message.
-//! - A [`World`] has nodes, faults and invariants. It generates a [`Script`] from a seed, and plays it.
-//! - [`campaign`] plays many seeds, [`shrink`] shortens a script that fails, and [`planted`] puts known bugs into the
-//!   code under test.
+//! - [`Clock`] is virtual time with its future events, and [`Network`] decides what becomes of each
+//!   message.
+//! - A [`World`] has nodes, faults and invariants. It generates a [`Script`] from a seed, and plays
+//!   it.
+//! - [`campaign`] plays many seeds, [`shrink`] shortens a script that fails, and [`planted`] puts
+//!   known bugs into the code under test.
 //!
-//! The worlds are in [`crate::worlds`]. A campaign fails if a run breaks an invariant, or if something in the world's
-//! `COVERAGE` never happens.
+//! The worlds are in [`crate::worlds`]. A campaign fails if a run breaks an invariant, or if
+//! something in the world's `COVERAGE` never happens.
 
 pub mod campaign;
 mod clock;

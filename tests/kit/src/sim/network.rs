@@ -1,7 +1,7 @@
 //! The virtual network: how long a message takes, and the faults that are active.
 //!
-//! It only decides. The world schedules the arrival on its [`Clock`](super::Clock), because it knows what a message is.
-//! Hosts are numbered from 0.
+//! It only decides. The world schedules the arrival on its [`Clock`](super::Clock), because it
+//! knows what a message is. Hosts are numbered from 0.
 
 use std::time::Duration;
 
@@ -132,7 +132,8 @@ pub(crate) enum Transit {
 pub(crate) struct Network {
     base_latency: Duration,
     jitter: Jitter,
-    /// For each host, the time between it and the middle of the network. Empty if all are in the middle.
+    /// For each host, the time between it and the middle of the network. Empty if all are in the
+    /// middle.
     distances: Vec<Duration>,
     faults: Vec<Fault>,
     next_id: u64,
@@ -283,7 +284,8 @@ struct Link {
     delay: Duration,
 }
 
-/// Returns true in `percent` of a hundred calls. With 0 it draws nothing, so an absent fault leaves a run as it is.
+/// Returns true in `percent` of a hundred calls. With 0 it draws nothing, so an absent fault leaves
+/// a run as it is.
 pub(crate) fn chance(rng: &mut Rng, percent: u64) -> bool {
     percent > 0 && rng.below(100) < percent
 }
@@ -293,7 +295,8 @@ pub(crate) fn below(rng: &mut Rng, limit: Duration) -> Duration {
     Duration::from_nanos(rng.below(limit.as_nanos() as u64))
 }
 
-/// Draws an exponentially distributed time of at most ten times the mean. One in twenty thousand would be longer.
+/// Draws an exponentially distributed time of at most ten times the mean. One in twenty thousand
+/// would be longer.
 pub(crate) fn exponential(rng: &mut Rng, mean: Duration) -> Duration {
     let uniform = (rng.u64() >> 11) as f64 / (1_u64 << 53) as f64;
     let factor = (-(1.0 - uniform).ln()).min(10.0);

@@ -1,9 +1,10 @@
 //! Puts known bugs into the source code, to test whether the simulation finds them.
 //!
-//! Each file in `tests/planted` contains one small change: a source file, a text that must occur there exactly once,
-//! inside a function, and its replacement. All bugs go into one copy of the source, so that one build is enough: the
-//! function gets a second, faulty body, which runs if the environment variable [`SWITCH`] names the bug. Then the
-//! simulation plays random scripts until one of them breaks a rule.
+//! Each file in `tests/planted` contains one small change: a source file, a text that must occur
+//! there exactly once, inside a function, and its replacement. All bugs go into one copy of the
+//! source, so that one build is enough: the function gets a second, faulty body, which runs if the
+//! environment variable [`SWITCH`] names the bug. Then the simulation plays random scripts until
+//! one of them breaks a rule.
 //!
 //! ```text
 //! # what is wrong with it, in a sentence
@@ -53,7 +54,8 @@ impl Planted {
         })
     }
 
-    /// Returns the flag of `./run bench sim` for the simulation that must find the bug. `None` means membership.
+    /// Returns the flag of `./run bench sim` for the simulation that must find the bug. `None`
+    /// means membership.
     pub fn simulation(&self) -> Option<&'static str> {
         if self.name.starts_with("aftermath-") {
             return Some("--aftermath");
@@ -111,8 +113,8 @@ struct Insertion {
     code: String,
 }
 
-/// Returns what stands between the braces of the innermost function around `place`. It relies on rustfmt, which
-/// indents the closing brace like the signature.
+/// Returns what stands between the braces of the innermost function around `place`. It relies on
+/// rustfmt, which indents the closing brace like the signature.
 fn body_around(source: &str, place: Range<usize>) -> Option<Range<usize>> {
     for (keyword_at, _) in source[..place.start].rmatch_indices("fn ") {
         let line = source[..keyword_at].rsplit('\n').next()?;

@@ -1,7 +1,8 @@
 //! Makes a failing script as short as possible, so that a person can understand it.
 //!
-//! It removes groups of faults, and keeps each removal after which the script still fails. The groups become smaller
-//! and smaller. This is delta debugging (Zeller). Then the world offers what else could be simpler.
+//! It removes groups of faults, and keeps each removal after which the script still fails. The
+//! groups become smaller and smaller. This is delta debugging (Zeller). Then the world offers what
+//! else could be simpler.
 
 use super::{Script as _, World, play};
 
@@ -44,8 +45,8 @@ impl<W: World> Shrinker<'_, W> {
         &self.best.script
     }
 
-    /// Plays a simpler script. If it fails in the same way, it becomes the best one. With another message, it probably
-    /// shows another bug.
+    /// Plays a simpler script. If it fails in the same way, it becomes the best one. With another
+    /// message, it probably shows another bug.
     pub(crate) fn offer(&mut self, candidate: W::Script) -> bool {
         if candidate == *self.best() || self.runs >= MAX_RUNS {
             return false;

@@ -98,9 +98,11 @@ pub(crate) fn log(now: Duration, line: &str) {
     let _ = writeln!(io::stdout(), "{:>12.6} {line}", now.as_secs_f64());
 }
 
-/// The script of a world that chooses its faults while it runs, because they depend on the state of its nodes.
+/// The script of a world that chooses its faults while it runs, because they depend on the state of
+/// its nodes.
 ///
-/// The seed decides the nodes, and when each numbered fault happens. Only the faults in the list do happen.
+/// The seed decides the nodes, and when each numbered fault happens. Only the faults in the list do
+/// happen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seeded {
     pub(crate) seed: u64,

@@ -1,5 +1,5 @@
-//! The simulated worlds. Each runs real cores of nodosum on the clock and the network of [`crate::sim`]. Only `transport`
-//! runs whole nodes, on a kernel of its own.
+//! The simulated worlds. Each runs real cores of nodosum on the clock and the network of
+//! [`crate::sim`]. Only `transport` runs whole nodes, on a kernel of its own.
 
 pub(crate) mod arena;
 pub mod cluster;

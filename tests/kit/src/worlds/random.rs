@@ -49,9 +49,11 @@ impl Draw for Rng {
 }
 
 impl Seeded {
-    /// Returns the generator for all choices of one fault, or `None` if the script lacks that fault.
+    /// Returns the generator for all choices of one fault, or `None` if the script lacks that
+    /// fault.
     ///
-    /// Each fault has its own generator, so that it stays the same when the shrinker removes others.
+    /// Each fault has its own generator, so that it stays the same when the shrinker removes
+    /// others.
     pub(super) fn fault_rng(&self, number: usize) -> Option<Rng> {
         if !self.has_fault(number) {
             return None;

@@ -1,6 +1,6 @@
-//! Runs the models of `nodosum-model` many times with real threads and locks. The system chooses the order in which the
-//! threads run. `./run tsan` runs this program with ThreadSanitizer, which finds data races. The model checker cannot
-//! find data races.
+//! Runs the models of `nodosum-model` many times with real threads and locks. The system chooses
+//! the order in which the threads run. `./run tsan` runs this program with ThreadSanitizer, which
+//! finds data races. The model checker cannot find data races.
 
 #![allow(
     dead_code,

@@ -1,5 +1,6 @@
-//! The *control connection*: a TCP connection beside those under test, on which the client asks the server about its
-//! addresses, its resource usage and what it has received. When the client closes it, the server exits.
+//! The *control connection*: a TCP connection beside those under test, on which the client asks the
+//! server about its addresses, its resource usage and what it has received. When the client closes
+//! it, the server exits.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -65,7 +66,8 @@ impl Control {
         })
     }
 
-    /// Returns the addresses on which the server listens. Some candidates have one for each connection.
+    /// Returns the addresses on which the server listens. Some candidates have one for each
+    /// connection.
     pub(crate) fn addrs(&mut self) -> Result<Vec<SocketAddr>> {
         self.request(ADDRS)?
             .split_whitespace()

@@ -15,8 +15,8 @@ use crate::{
 /// How long connections rest before their memory is measured.
 pub(crate) const SETTLE: Duration = Duration::from_secs(2);
 
-/// Returns the memory that one connection adds to a process, as the mean of the client and the server. The
-/// `connections` were opened after the snapshot `before`.
+/// Returns the memory that one connection adds to a process, as the mean of the client and the
+/// server. The `connections` were opened after the snapshot `before`.
 pub(crate) fn measure_idle(
     job: &Job,
     control: &mut Control,

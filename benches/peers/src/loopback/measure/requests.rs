@@ -1,5 +1,5 @@
-//! Measures requests and handshakes. They run in *lanes*: threads or tasks that each repeat their work until the run is
-//! over.
+//! Measures requests and handshakes. They run in *lanes*: threads or tasks that each repeat their
+//! work until the run is over.
 
 use std::{
     sync::{
@@ -28,8 +28,8 @@ enum Phase {
     Over,
 }
 
-/// Says whether the measurement is on. A request counts if its reply arrives during the measurement. So some requests
-/// from the warm-up count, and about as many are left out at the end.
+/// Says whether the measurement is on. A request counts if its reply arrives during the
+/// measurement. So some requests from the warm-up count, and about as many are left out at the end.
 #[derive(Debug, Clone)]
 pub(crate) struct Meter {
     phase: Arc<AtomicU8>,
@@ -72,8 +72,8 @@ impl Meter {
         Ok(())
     }
 
-    /// Starts a thread that begins and ends the measurement. A separate thread does not depend on how a candidate
-    /// schedules its own work.
+    /// Starts a thread that begins and ends the measurement. A separate thread does not depend on
+    /// how a candidate schedules its own work.
     pub(crate) fn start(&self, job: &Job, control: &Control) -> Result<JoinHandle<Result<Window>>> {
         let meter = self.clone();
         let job = job.clone();
@@ -105,8 +105,8 @@ impl Meter {
 /// Lanes that are threads.
 pub(crate) struct Lanes {
     meter: Meter,
-    /// The lanes wait until this is set. Otherwise the first ones would take the CPU from the thread that starts the
-    /// others, whose connections could time out meanwhile.
+    /// The lanes wait until this is set. Otherwise the first ones would take the CPU from the
+    /// thread that starts the others, whose connections could time out meanwhile.
     start: Arc<OnceLock<()>>,
     threads: Vec<JoinHandle<Result<Tally>>>,
     count: usize,
@@ -145,8 +145,8 @@ impl Lanes {
         self.join()?.outcome(job, &join(timer)?)
     }
 
-    /// Measures lanes whose server runs in this process too. The warm-up and the figures are those of `nodosum bench`.
-    /// `at_start` is what the process had used before it had connections.
+    /// Measures lanes whose server runs in this process too. The warm-up and the figures are those
+    /// of `nodosum bench`. `at_start` is what the process had used before it had connections.
     pub(crate) fn measure_in_one_process(
         self,
         duration: Duration,

@@ -26,8 +26,8 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Creates one of `lanes` tallies. If there are many, each histogram keeps only two significant digits instead of
-    /// three. Otherwise a thousand histograms would fill the memory.
+    /// Creates one of `lanes` tallies. If there are many, each histogram keeps only two significant
+    /// digits instead of three. Otherwise a thousand histograms would fill the memory.
     pub(crate) fn new(lanes: usize) -> Self {
         let digits = if lanes <= 16 { 3 } else { 2 };
         Self {

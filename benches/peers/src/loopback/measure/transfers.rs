@@ -1,4 +1,5 @@
-//! Measures the rate of a stream or of messages. The time ends when the server has received everything.
+//! Measures the rate of a stream or of messages. The time ends when the server has received
+//! everything.
 
 use std::{
     io,

@@ -123,8 +123,8 @@ impl Window {
         amount / self.duration.as_secs_f64()
     }
 
-    /// Returns a result with the main figure `value`, and the resources of both processes. CPU time and context
-    /// switches are divided by `units`, the amount of work.
+    /// Returns a result with the main figure `value`, and the resources of both processes. CPU time
+    /// and context switches are divided by `units`, the amount of work.
     pub(super) fn outcome(&self, value: f64, units: f64) -> Outcome {
         let mut outcome = Outcome::default().with(VALUE, value);
         for side in Side::BOTH {

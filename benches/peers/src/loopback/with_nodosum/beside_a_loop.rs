@@ -1,4 +1,5 @@
-//! For `./run bench cost`: how long requests take while the node that answers them also sends requests in a loop.
+//! For `./run bench cost`: how long requests take while the node that answers them also sends
+//! requests in a loop.
 //!
 //! Bursts and pauses vary in length, so that the requests meet the loop in all its phases.
 

@@ -1,5 +1,5 @@
-//! Many requests in flight without a thread for each. In a *chain*, each reply triggers the next request, on the thread
-//! that has received the reply.
+//! Many requests in flight without a thread for each. In a *chain*, each reply triggers the next
+//! request, on the thread that has received the reply.
 
 use std::{
     sync::{

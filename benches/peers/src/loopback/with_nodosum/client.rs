@@ -61,8 +61,8 @@ fn connect(launcher: &Launcher, server: SocketAddr) -> Result<Link> {
     client.link_to_server(0)
 }
 
-/// Starts as many nodes as the server process has. The nodes of both processes form one cluster. Returns the
-/// connections between the two processes.
+/// Starts as many nodes as the server process has. The nodes of both processes form one cluster.
+/// Returns the connections between the two processes.
 fn connect_mesh(
     launcher: &Launcher,
     servers: &[SocketAddr],
@@ -83,7 +83,8 @@ fn connect_mesh(
     Ok(links)
 }
 
-/// Waits until each client is connected to all other nodes of both processes. Returns the number of those peers.
+/// Waits until each client is connected to all other nodes of both processes. Returns the number of
+/// those peers.
 fn await_mesh(clients: &[Member]) -> Result<usize> {
     let peers = 2 * clients.len() - 1;
     for client in clients {
@@ -121,7 +122,8 @@ fn messages(job: &Job, control: &mut Control, link: &Link) -> Result<Outcome> {
     })
 }
 
-/// Starts a thread for each link. Each thread sends a request, waits for the reply, and begins again.
+/// Starts a thread for each link. Each thread sends a request, waits for the reply, and begins
+/// again.
 fn requests(job: &Job, control: &Control, links: Vec<Link>) -> Result<Outcome> {
     let mut lanes = Lanes::new(links.len());
     for link in links {
@@ -131,7 +133,8 @@ fn requests(job: &Job, control: &Control, links: Vec<Link>) -> Result<Outcome> {
     lanes.measure(job, control)
 }
 
-/// At first, each node runs alone. Then all nodes join one cluster. The result is the difference in memory.
+/// At first, each node runs alone. Then all nodes join one cluster. The result is the difference in
+/// memory.
 fn idle(
     job: &Job,
     control: &mut Control,
@@ -145,8 +148,8 @@ fn idle(
     let before = control.snapshot()?;
 
     in_parallel(clients.len(), |number| {
-        // Each client joins the server with the same number. It also joins the first server, so that all nodes get into
-        // one cluster.
+        // Each client joins the server with the same number. It also joins the first server, so
+        // that all nodes get into one cluster.
         let seeds = [servers[number].to_string(), servers[0].to_string()];
         Ok(clients[number].node.join(&seeds, TIMEOUT)?)
     })?;

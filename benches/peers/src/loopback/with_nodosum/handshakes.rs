@@ -1,8 +1,8 @@
-//! A handshake of nodosum is the whole life of a node: it starts, joins, sends one request and shuts down. The shutdown
-//! happens on another thread, and the measured time does not include it.
+//! A handshake of nodosum is the whole life of a node: it starts, joins, sends one request and
+//! shuts down. The shutdown happens on another thread, and the measured time does not include it.
 //!
-//! There are many servers, each in a cluster of its own, and new nodes join them in turn. With a single server, a new
-//! node would also connect to earlier nodes, which are about to leave.
+//! There are many servers, each in a cluster of its own, and new nodes join them in turn. With a
+//! single server, a new node would also connect to earlier nodes, which are about to leave.
 
 use std::{
     net::SocketAddr,
@@ -33,16 +33,18 @@ use crate::{
 /// There are so many servers that each node has left before its server gets the next node.
 pub(super) const SERVERS: usize = 256;
 
-/// The maximum number of nodes in the queue for shutdown. If the queue is full, the threads that start new nodes wait.
+/// The maximum number of nodes in the queue for shutdown. If the queue is full, the threads that
+/// start new nodes wait.
 const MAX_LEAVING: usize = SERVERS / 2;
 
-/// The number of threads that shut nodes down. A shutdown takes a tenth of a second, but little CPU time. With
-/// this number of threads, the shutdowns keep up with the new nodes.
+/// The number of threads that shut nodes down. A shutdown takes a tenth of a second, but little CPU
+/// time. With this number of threads, the shutdowns keep up with the new nodes.
 const REAPERS: usize = SERVERS / 4;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many certificates are created in advance for each second of a run. No run makes so many handshakes per second.
+/// How many certificates are created in advance for each second of a run. No run makes so many
+/// handshakes per second.
 const NODES_PER_SECOND: f64 = 1_000.0;
 
 pub(super) fn measure(
@@ -113,7 +115,8 @@ fn issue_identities(job: &Job, launcher: &Launcher, lanes: usize) -> Result<Vec<
     })
 }
 
-/// Starts the threads that shut down the nodes from the returned channel. They exit when the channel closes.
+/// Starts the threads that shut down the nodes from the returned channel. They exit when the
+/// channel closes.
 fn start_reapers() -> SyncSender<Node> {
     let (sender, receiver) = mpsc::sync_channel(MAX_LEAVING);
     let receiver = Arc::new(Mutex::new(receiver));

@@ -1,12 +1,14 @@
 //! Runs the workloads on nodosum's public interface.
 //!
-//! Two nodosum nodes have only one connection between them. Therefore many connections need many nodes. For example, 8
-//! nodes in each process have 64 connections between the two processes. The connections within a process stay idle. The
-//! nodes use the slow timers of [`Profile::Wan`]. So they rarely probe each other, which saves CPU time.
+//! Two nodosum nodes have only one connection between them. Therefore many connections need many
+//! nodes. For example, 8 nodes in each process have 64 connections between the two processes. The
+//! connections within a process stay idle. The nodes use the slow timers of [`Profile::Wan`]. So
+//! they rarely probe each other, which saves CPU time.
 //!
-//! The server answers each request on the thread that read it, except for the candidate `nodosum_threads`. On the
-//! client, a thread usually sends one request and waits for the reply. With many requests on few threads, each reply
-//! triggers the next request instead (`chains`). Bulk data travels on a stream.
+//! The server answers each request on the thread that read it, except for the candidate
+//! `nodosum_threads`. On the client, a thread usually sends one request and waits for the reply.
+//! With many requests on few threads, each reply triggers the next request instead (`chains`). Bulk
+//! data travels on a stream.
 
 mod beside_a_loop;
 mod chains;
@@ -61,8 +63,8 @@ impl Launcher {
         let config = Config {
             max_datagram_bytes: DATAGRAM_BYTES,
             stream_window,
-            // Changes the connection window by the same factor as the stream window. nodosum refuses a connection
-            // window that is too small for its streams.
+            // Changes the connection window by the same factor as the stream window. nodosum
+            // refuses a connection window that is too small for its streams.
             connection_window: defaults.connection_window / defaults.stream_window * stream_window,
             spin: work.spin().unwrap_or_default(),
             ping_interval: KEEP_ALIVE,
@@ -145,8 +147,8 @@ impl Link {
     }
 }
 
-/// Describes which features of the system nodosum uses for UDP. The environment variable `NODOSUM_WITHOUT` can turn
-/// some of them off.
+/// Describes which features of the system nodosum uses for UDP. The environment variable
+/// `NODOSUM_WITHOUT` can turn some of them off.
 pub(super) fn offloads() -> String {
     let Offload {
         gso,

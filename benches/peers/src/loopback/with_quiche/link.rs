@@ -14,7 +14,8 @@ use crate::{
 /// The id of the only stream of a connection. The client opens it.
 const STREAM: u64 = 0;
 
-/// Lets quiche keep references to the bytes that it sends, instead of copies. nodosum does the same.
+/// Lets quiche keep references to the bytes that it sends, instead of copies. nodosum does the
+/// same.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SharedBuffers;
 
@@ -45,7 +46,8 @@ pub(super) struct Link {
     peer: SocketAddr,
     /// The datagrams of the next batch.
     batch: Vec<u8>,
-    /// Whether `flush` has run since the last call to `receive`. If not, QUIC may still have acknowledgements to send.
+    /// Whether `flush` has run since the last call to `receive`. If not, QUIC may still have
+    /// acknowledgements to send.
     is_flushed: bool,
     /// Whether the peer has finished its stream.
     is_finished: bool,
@@ -101,8 +103,8 @@ impl Link {
         Ok(())
     }
 
-    /// Waits for datagrams and gives them to QUIC. If none arrives in time, runs QUIC's timers. Fails with
-    /// `UnexpectedEof` if the connection is closed.
+    /// Waits for datagrams and gives them to QUIC. If none arrives in time, runs QUIC's timers.
+    /// Fails with `UnexpectedEof` if the connection is closed.
     pub(super) fn receive(&mut self) -> io::Result<Wakeup> {
         if let Wire::Batches(socket) = &mut self.wire {
             let timeout = self.quic.timeout().unwrap_or(TIMEOUT);
@@ -130,8 +132,8 @@ impl Link {
         Ok(wakeup)
     }
 
-    /// Waits for bytes of the stream and returns their number, or 0 at the end. Before it waits, it acknowledges what
-    /// has arrived.
+    /// Waits for bytes of the stream and returns their number, or 0 at the end. Before it waits, it
+    /// acknowledges what has arrived.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while !self.is_finished {
             match self.quic.stream_recv(STREAM, buffer) {
@@ -177,7 +179,8 @@ impl Link {
     }
 
     fn stream_send(&mut self, mut bytes: Bytes, is_last: bool) -> io::Result<()> {
-        // `bytes` can be empty: a server has nothing to send back until a whole request has arrived.
+        // `bytes` can be empty: a server has nothing to send back until a whole request has
+        // arrived.
         while is_last || !bytes.is_empty() {
             match self.quic.stream_send_zc(STREAM, bytes.clone(), is_last) {
                 Ok((_, None)) => break,

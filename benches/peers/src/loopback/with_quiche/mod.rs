@@ -1,7 +1,8 @@
-//! Runs the workloads without nodosum, directly on the QUIC library that nodosum uses. The difference between the two
-//! candidates is the cost of nodosum itself.
+//! Runs the workloads without nodosum, directly on the QUIC library that nodosum uses. The
+//! difference between the two candidates is the cost of nodosum itself.
 //!
-//! Each connection has a socket and a thread at both ends. Only this thread uses the connection, and there is no queue.
+//! Each connection has a socket and a thread at both ends. Only this thread uses the connection,
+//! and there is no queue.
 
 mod client;
 mod link;

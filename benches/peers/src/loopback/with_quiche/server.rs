@@ -43,8 +43,8 @@ pub(crate) fn start_server(job: &Job) -> Result<Vec<SocketAddr>> {
     Ok(addrs)
 }
 
-/// Starts each thread only when its client connects. So the measured memory of a connection includes that of its
-/// thread.
+/// Starts each thread only when its client connects. So the measured memory of a connection
+/// includes that of its thread.
 fn spawn_on_demand(sockets: Vec<UdpSocket>, settings: &Arc<Settings>) -> Result<()> {
     for socket in sockets {
         socket.peek_from(&mut [0])?;
@@ -103,7 +103,8 @@ fn accept(
     let quic =
         quiche::accept_with_buf_factory(&id, None, info.to, info.from, &mut settings.config())?;
 
-    // In the handshake workloads, each connection comes from another address, so the socket must receive from all.
+    // In the handshake workloads, each connection comes from another address, so the socket must
+    // receive from all.
     let is_connected = !matches!(settings.work, Work::Handshakes { .. });
     if is_connected {
         socket.connect(info.from)?;

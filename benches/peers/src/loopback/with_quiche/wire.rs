@@ -13,8 +13,8 @@ use crate::{
     sockets::{BatchSocket, Wait},
 };
 
-/// With one request at a time, how long a thread waits for a datagram before it runs QUIC's timers. The timers send
-/// lost data again.
+/// With one request at a time, how long a thread waits for a datagram before it runs QUIC's timers.
+/// The timers send lost data again.
 const TIMER_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) enum Wire {

@@ -1,4 +1,5 @@
-//! The client's side of each workload. Each connection has a task, and its requests travel on one long-lived stream.
+//! The client's side of each workload. Each connection has a task, and its requests travel on one
+//! long-lived stream.
 
 use std::{
     io,

@@ -5,9 +5,9 @@
 //! - rustls encrypts with aws-lc.
 //! - quinn does not divide the bandwidth fairly between streams, because that costs time.
 //!
-//! All connections go from one client socket to one server socket. Then the system can receive datagrams of
-//! many connections with one call (GRO). A node in a cluster has no such advantage, because each of its peers has its
-//! own socket.
+//! All connections go from one client socket to one server socket. Then the system can receive
+//! datagrams of many connections with one call (GRO). A node in a cluster has no such advantage,
+//! because each of its peers has its own socket.
 
 mod client;
 mod server;

@@ -9,9 +9,9 @@ use super::{Cluster, PROGRAM_HOST, process::Process};
 use crate::chaos::{Outcome, network::name_of_host, time::retry};
 
 impl Cluster {
-    /// Waits until the cluster has converged, and returns how long this took. All running hosts must see each other as
-    /// alive. Each pair must have exactly one connection. Each test application must have received new replies from all
-    /// hosts to which it sends requests.
+    /// Waits until the cluster has converged, and returns how long this took. All running hosts
+    /// must see each other as alive. Each pair must have exactly one connection. Each test
+    /// application must have received new replies from all hosts to which it sends requests.
     pub(in crate::chaos) fn converge(&mut self, limit: Duration) -> Outcome<Duration> {
         let began = Instant::now();
         retry(limit, || {

@@ -53,8 +53,9 @@ impl fmt::Display for Death {
 }
 
 impl Cluster {
-    /// Waits until each of `hosts` has reported an event of this kind about the host `about`. Returns the time from
-    /// `since` to the last of these reports. The wait for each host may take what remains of `limit` at the call.
+    /// Waits until each of `hosts` has reported an event of this kind about the host `about`.
+    /// Returns the time from `since` to the last of these reports. The wait for each host may take
+    /// what remains of `limit` at the call.
     pub(in crate::chaos) fn await_reports(
         &self,
         hosts: &[usize],
@@ -83,7 +84,8 @@ impl Cluster {
         Ok(last - since)
     }
 
-    /// Returns how many connections the hosts have reported after `since`. Each host counts each peer once.
+    /// Returns how many connections the hosts have reported after `since`. Each host counts each
+    /// peer once.
     pub(in crate::chaos) fn reported_connections(&self, since: Instant) -> usize {
         let mut count = 0;
         for host in &self.hosts {
@@ -111,8 +113,8 @@ impl Cluster {
         deaths
     }
 
-    /// Counts how often each host has reported the same kind of event about the same node after `since`. Returns the
-    /// largest of these counts.
+    /// Counts how often each host has reported the same kind of event about the same node after
+    /// `since`. Returns the largest of these counts.
     pub(in crate::chaos) fn most_repeats(&self, kinds: &[&str], since: Instant) -> usize {
         let mut most = 0;
         for host in &self.hosts {

@@ -28,7 +28,8 @@ use crate::{
 
 const SEEDS: [usize; 2] = [PROGRAM_HOST, 1];
 
-/// The files of `nodosum run`. The socket is where [`Site`](crate::processes::Site) expects that of this node.
+/// The files of `nodosum run`. The socket is where [`Site`](crate::processes::Site) expects that of
+/// this node.
 const ADMIN_SOCKET: &str = "n1.sock";
 const PORTS_FILE: &str = "n1.ports";
 
@@ -53,8 +54,9 @@ impl Cluster {
         self.attach(host)
     }
 
-    /// Lets a host join the cluster and disappear, again and again, until the test kills it. The cluster cannot
-    /// converge before that, because the visits change the list of members all the time.
+    /// Lets a host join the cluster and disappear, again and again, until the test kills it. The
+    /// cluster cannot converge before that, because the visits change the list of members all the
+    /// time.
     pub(in crate::chaos) fn spawn_visitor(&mut self, host: usize) -> Outcome<()> {
         self.fork(host, Start::AsVisitor)?;
         self.set_state(host, State::Visiting);
@@ -129,15 +131,17 @@ impl Cluster {
         Ok(command)
     }
 
-    /// Returns a command that runs its further arguments on the host, with the host's log and environment.
+    /// Returns a command that runs its further arguments on the host, with the host's log and
+    /// environment.
     fn enter_host(&self, host: usize) -> io::Result<Command> {
         let log = fs::OpenOptions::new()
             .create(true)
             .append(true)
             .open(self.log_path(host))?;
 
-        // If this test is killed, `setpriv` lets the system kill its processes too. `nodosum run` needs this, because
-        // only the test application exits by itself when its standard input closes.
+        // If this test is killed, `setpriv` lets the system kill its processes too. `nodosum run`
+        // needs this, because only the test application exits by itself when its standard input
+        // closes.
         let mut command = namespaces::command("setpriv");
         command
             .args(["--pdeathsig", "KILL", "ip", "netns", "exec"])
@@ -150,8 +154,8 @@ impl Cluster {
                 command.env_remove(variable);
             }
         }
-        // By default, glibc keeps separate memory for many threads and never returns it. The memory would then grow for
-        // hours, whatever the program does.
+        // By default, glibc keeps separate memory for many threads and never returns it. The memory
+        // would then grow for hours, whatever the program does.
         command.env("MALLOC_ARENA_MAX", "2");
         command.envs(self.hosts[host].env.iter().cloned());
         Ok(command)
@@ -206,8 +210,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until `nodosum run` has started, and asks it for its events. No earlier event is lost, because the node
-    /// remembers them.
+    /// Waits until `nodosum run` has started, and asks it for its events. No earlier event is lost,
+    /// because the node remembers them.
     fn follow_program(&mut self, listener: Listener) -> Outcome<()> {
         let ports_file = self.path(PORTS_FILE);
         let mut follow = self

@@ -1,8 +1,8 @@
 //! Starts, stops and watches the processes of a cluster under test.
 //!
-//! The first host runs the program `nodosum run`. Tests use the command line to ask this program for its state, as an
-//! operator would. The other hosts run the test application in [`member`](super::member). The first two hosts are the
-//! seeds of the cluster.
+//! The first host runs the program `nodosum run`. Tests use the command line to ask this program
+//! for its state, as an operator would. The other hosts run the test application in
+//! [`member`](super::member). The first two hosts are the seeds of the cluster.
 
 mod convergence;
 mod events;
@@ -51,8 +51,8 @@ pub(super) const PROGRAM_HOST: usize = 0;
 /// How long a process may take to start, to answer or to exit on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// In a cluster of up to this size, each member sends messages to all others. In a larger cluster, it sends them only
-/// to the two hosts with the next higher numbers.
+/// In a cluster of up to this size, each member sends messages to all others. In a larger cluster,
+/// it sends them only to the two hosts with the next higher numbers.
 const MAX_ALL_TO_ALL: usize = 10;
 
 /// The traffic has stopped if no acknowledgement has arrived for this time.
@@ -247,7 +247,8 @@ impl Cluster {
         status.ok_or_else(|| format!("{name} did not end"))
     }
 
-    /// Runs a `nodosum` command that asks the node on the first host. Returns the output of the command.
+    /// Runs a `nodosum` command that asks the node on the first host. Returns the output of the
+    /// command.
     pub(super) fn client(&self, args: &[&str]) -> Outcome {
         let output = self.site().node(&name_of_host(PROGRAM_HOST)).client(args);
         if !output.status.success() {
@@ -280,15 +281,16 @@ impl Cluster {
             .collect()
     }
 
-    /// Returns whether each of the two hosts has received a reply from the other after `since`. `nodosum run` sends no
-    /// requests, so it needs no reply.
+    /// Returns whether each of the two hosts has received a reply from the other after `since`.
+    /// `nodosum run` sends no requests, so it needs no reply.
     pub(super) fn have_talked(&self, one: usize, other: usize, since: Instant) -> bool {
         let books = self.books();
         (one == PROGRAM_HOST || books.has_reply(one, other, since))
             && (other == PROGRAM_HOST || books.has_reply(other, one, since))
     }
 
-    /// Tells the members to send nothing new, waits until they have finished what they had begun, and closes the books.
+    /// Tells the members to send nothing new, waits until they have finished what they had begun,
+    /// and closes the books.
     pub(super) fn balance(&mut self) -> Balance {
         for process in self
             .hosts
@@ -298,7 +300,8 @@ impl Cluster {
             process.send_command("quiet");
         }
 
-        // An acknowledged message counts as lost until its receiver reports the arrival, so losses may still vanish.
+        // An acknowledged message counts as lost until its receiver reports the arrival, so losses
+        // may still vanish.
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let acknowledged = self.books().balance().acknowledged;

@@ -12,7 +12,8 @@ pub struct Plan {
     pub(in crate::chaos) max_datagram_bytes: Option<usize>,
     /// The nodes that vote about leases. If there are any, the members take turns with some leases.
     pub(in crate::chaos) voters: Option<&'static str>,
-    /// True if the row starts the processes itself. Otherwise it begins with a cluster that has converged.
+    /// True if the row starts the processes itself. Otherwise it begins with a cluster that has
+    /// converged.
     pub(in crate::chaos) starts_empty: bool,
 }
 

@@ -41,7 +41,8 @@ pub(super) fn is_stopped(pid: u32) -> bool {
     stat(pid).starts_with('T')
 }
 
-/// Returns the fields after the name of the process. The first is its state (see `proc_pid_stat(5)`).
+/// Returns the fields after the name of the process. The first is its state (see
+/// `proc_pid_stat(5)`).
 fn stat(pid: u32) -> String {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let (_, fields) = stat.rsplit_once(") ").unwrap_or_default();

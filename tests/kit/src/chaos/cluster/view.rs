@@ -31,8 +31,8 @@ impl View {
         rows(&self.members["members"]).find(|row| row["node"] == name)
     }
 
-    /// Returns the names of the members that are neither dead nor have left. Suspected members are marked, so that they
-    /// match no host.
+    /// Returns the names of the members that are neither dead nor have left. Suspected members are
+    /// marked, so that they match no host.
     pub(super) fn present_members(&self) -> BTreeSet<String> {
         let mut present = BTreeSet::new();
         for row in rows(&self.members["members"]) {
@@ -46,8 +46,8 @@ impl View {
         present
     }
 
-    /// Returns `dialed` if this host opened its connection to `peer`, and `accepted` if the peer did. Fails if there is
-    /// not exactly one connection, or if it is not established.
+    /// Returns `dialed` if this host opened its connection to `peer`, and `accepted` if the peer
+    /// did. Fails if there is not exactly one connection, or if it is not established.
     pub(super) fn side_towards(&self, peer: usize) -> Outcome {
         let name = name_of_host(peer);
         let mut rows = rows(&self.connections["connections"]).filter(|row| row["peer"] == name);

@@ -4,8 +4,9 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 use crate::chaos::Outcome;
 
-/// All new file descriptors must have a number below this. These numbers are in use, so the process can open nothing
-/// more. Its open descriptors still work. A lower limit would also make `poll` fail.
+/// All new file descriptors must have a number below this. These numbers are in use, so the process
+/// can open nothing more. Its open descriptors still work. A lower limit would also make `poll`
+/// fail.
 const MAX_DESCRIPTORS: u64 = 8;
 
 pub(in crate::chaos) struct DescriptorLimit {

@@ -39,8 +39,8 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A process may still have open files on this disk. With `--lazy`, the system removes the disk when these files
-        // are closed.
+        // A process may still have open files on this disk. With `--lazy`, the system removes the
+        // disk when these files are closed.
         system("umount", &["--lazy", &self.dir.to_string_lossy()]);
     }
 }

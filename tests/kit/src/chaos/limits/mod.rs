@@ -1,5 +1,5 @@
-//! Limits what the system gives a process: threads, memory, CPU time, file descriptors, disk space, or successful
-//! system calls. Each limit ends when its value is dropped.
+//! Limits what the system gives a process: threads, memory, CPU time, file descriptors, disk space,
+//! or successful system calls. Each limit ends when its value is dropped.
 
 mod cgroup;
 mod descriptors;

@@ -38,7 +38,8 @@ pub(in crate::chaos) struct FailingCalls {
 }
 
 impl FailingCalls {
-    /// Starts `strace`, and waits until it traces the process. `calls` and `error` have the syntax of `strace`.
+    /// Starts `strace`, and waits until it traces the process. `calls` and `error` have the syntax
+    /// of `strace`.
     pub(in crate::chaos) fn inject(
         pid: u32,
         calls: &str,

@@ -13,7 +13,8 @@ use crate::chaos::{
 
 const VICTIM: usize = 1;
 
-/// A node accepts at most 32 handshakes from unproven addresses at the same time (docs/SECURITY.md).
+/// A node accepts at most 32 handshakes from unproven addresses at the same time
+/// (docs/SECURITY.md).
 const MAX_MORE_THREADS: usize = 32;
 const MAX_MORE_BYTES: u64 = 64 << 20;
 
@@ -31,7 +32,8 @@ pub(super) const INITIALS: Row = Row {
     act: initials,
 };
 
-/// Measures how fast members answer requests, first without a flood and then during one of the same length.
+/// Measures how fast members answer requests, first without a flood and then during one of the same
+/// length.
 fn initials(trial: &mut Trial) -> Outcome {
     let length = trial.length_or(Duration::from_secs(20));
     let cluster = &trial.cluster;

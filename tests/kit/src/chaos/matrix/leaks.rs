@@ -1,4 +1,5 @@
-//! Many connections that come to nothing. They must leave no threads, file descriptors or memory behind.
+//! Many connections that come to nothing. They must leave no threads, file descriptors or memory
+//! behind.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ fn visits(trial: &mut Trial) -> Outcome {
     let visitor = cluster.last_host();
     let others = cluster.running_except(visitor);
 
-    // This first, shorter round fills caches and lists up to their limits. They do not grow in the next round.
+    // This first, shorter round fills caches and lists up to their limits. They do not grow in the
+    // next round.
     let_visit(cluster, visitor, length / 4)?;
     let before: Vec<Usage> = others.iter().map(|host| cluster.usage(*host)).collect();
 
@@ -43,7 +45,8 @@ fn visits(trial: &mut Trial) -> Outcome {
     ))
 }
 
-/// Lets a host come and go for this time, and then makes it a member again. Returns how many connections it made.
+/// Lets a host come and go for this time, and then makes it a member again. Returns how many
+/// connections it made.
 fn let_visit(cluster: &mut Cluster, visitor: usize, length: Duration) -> Outcome<usize> {
     cluster.kill(visitor);
     let before = logged_connections(cluster, visitor);

@@ -1,5 +1,5 @@
-//! The fault matrix: one row for each kind of fault. Each row stands beside the function that causes its fault and
-//! checks its requirements. [`trial`](super::trial) has what all rows require.
+//! The fault matrix: one row for each kind of fault. Each row stands beside the function that
+//! causes its fault and checks its requirements. [`trial`](super::trial) has what all rows require.
 
 mod clock;
 mod datagrams;
@@ -62,7 +62,8 @@ pub const ROWS: &[Row] = &[
 ];
 
 impl Row {
-    /// Checks whether this system has what the row needs besides namespaces. If not, returns what it lacks.
+    /// Checks whether this system has what the row needs besides namespaces. If not, returns what
+    /// it lacks.
     pub fn check_supported(&self) -> Outcome<()> {
         let checked = match self.name {
             "clock" if clock::libfaketime().is_none() => {

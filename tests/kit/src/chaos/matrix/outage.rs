@@ -11,8 +11,9 @@ use crate::chaos::{
     trial::Trial,
 };
 
-/// Calls `disturb`, and lets the fault last. Then calls `check` with the time at which the fault began, while the
-/// network is still disturbed. At last, repairs the network and waits until the cluster has converged.
+/// Calls `disturb`, and lets the fault last. Then calls `check` with the time at which the fault
+/// began, while the network is still disturbed. At last, repairs the network and waits until the
+/// cluster has converged.
 pub(super) fn outage(
     trial: &mut Trial,
     default_length: Duration,

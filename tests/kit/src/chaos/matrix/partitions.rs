@@ -13,8 +13,9 @@ use crate::chaos::{
 
 const LENGTH: Duration = Duration::from_secs(30);
 
-/// If a member does not answer a probe, other members also ping it. The profile `lan` asks up to three of them, and
-/// `local` only one. With three, it is likely that one of them reaches both the prober and the probed member.
+/// If a member does not answer a probe, other members also ping it. The profile `lan` asks up to
+/// three of them, and `local` only one. With three, it is likely that one of them reaches both the
+/// prober and the probed member.
 const THREE_INDIRECT_PROBES: Plan = Plan {
     profile: "lan",
     ..Plan::of(5)

@@ -56,7 +56,8 @@ fn pause_long(trial: &mut Trial) -> Outcome {
     cluster.resume(victim);
     let woken = Instant::now();
     let back = cluster.converge(heal_limit(length))?;
-    // A process that wakes up has heard nothing for a long time. It must not declare the others dead because of this.
+    // A process that wakes up has heard nothing for a long time. It must not declare the others
+    // dead because of this.
     nobody_died(cluster, woken)?;
 
     Ok(format!(

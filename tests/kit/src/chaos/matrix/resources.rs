@@ -41,9 +41,10 @@ fn threads(trial: &mut Trial) -> Outcome {
     let cluster = &mut trial.cluster;
     let victim = cluster.last_host();
 
-    // The victim has one thread for each connection. When another host restarts, the victim's thread for the old
-    // connection ends. The victim then needs a new thread for the new connection. The limit prevents this, because it
-    // is one less than the current number of threads.
+    // The victim has one thread for each connection. When another host restarts, the victim's
+    // thread for the old connection ends. The victim then needs a new thread for the new
+    // connection. The limit prevents this, because it is one less than the current number of
+    // threads.
     let began = Instant::now();
     let count = cluster.usage(victim).threads - 1;
     let limit = Cgroup::limit(cluster.pid(victim), Quota::Threads(count))?;
@@ -51,8 +52,8 @@ fn threads(trial: &mut Trial) -> Outcome {
     serves_only_old_peers(cluster, victim, began, limit)
 }
 
-/// Restarts another host while `limit` keeps the victim from connecting to it. The victim's other connections must
-/// still work. Then drops the limit, and the cluster must converge.
+/// Restarts another host while `limit` keeps the victim from connecting to it. The victim's other
+/// connections must still work. Then drops the limit, and the cluster must converge.
 fn serves_only_old_peers<Limit>(
     cluster: &mut Cluster,
     victim: usize,

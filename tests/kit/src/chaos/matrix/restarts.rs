@@ -16,12 +16,13 @@ use crate::chaos::{
 
 const LEAVE_LIMIT: Duration = Duration::from_secs(2);
 
-/// Fifty processes that start at the same time must converge within this time. It is long enough for a machine with two
-/// CPUs.
+/// Fifty processes that start at the same time must converge within this time. It is long enough
+/// for a machine with two CPUs.
 const CROWD_LIMIT: Duration = Duration::from_secs(60);
 
-/// Returns the maximum time until all other members know that one member is dead. `src/membership/verdict.rs` explains
-/// the formula. The members detect the death earlier if the dead member's host reports a closed port.
+/// Returns the maximum time until all other members know that one member is dead.
+/// `src/membership/verdict.rs` explains the formula. The members detect the death earlier if the
+/// dead member's host reports a closed port.
 fn detection_limit(members: usize) -> Duration {
     Duration::from_millis(2 * (members as u64 - 1) * 1_000 + 500 + 3_000)
 }
@@ -55,7 +56,8 @@ fn vanish(trial: &mut Trial) -> Outcome {
     kill_last_host(cluster)
 }
 
-/// Kills the process of the last host, waits until all know it, and starts it again on a network without faults.
+/// Kills the process of the last host, waits until all know it, and starts it again on a network
+/// without faults.
 fn kill_last_host(cluster: &mut Cluster) -> Outcome {
     let victim = cluster.last_host();
     let others = cluster.running_except(victim);
@@ -211,7 +213,8 @@ fn crowd(trial: &mut Trial) -> Outcome {
             span(spread)
         );
 
-        // Asking fifty nodes for their views would slow them down while they connect. So their events come first.
+        // Asking fifty nodes for their views would slow them down while they connect. So their
+        // events come first.
         await_all_connected(cluster, start.began)?;
         connected = connected.max(start.began.elapsed());
 
@@ -251,8 +254,8 @@ fn new_address(trial: &mut Trial) -> Outcome {
     let victim = cluster.last_host();
     cluster.kill(victim);
 
-    // Removes the old address first. Otherwise, the new address would be a secondary address. When Linux removes a
-    // primary address, it also removes the secondary addresses.
+    // Removes the old address first. Otherwise, the new address would be a secondary address. When
+    // Linux removes a primary address, it also removes the secondary addresses.
     let new = Ipv4Addr::new(10, 77, 1, 1);
     cluster.network.remove_address(victim, address(victim));
     cluster.network.add_address(victim, new);

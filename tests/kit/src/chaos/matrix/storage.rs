@@ -19,7 +19,8 @@ use crate::chaos::{
 
 const STATE_DIR: &str = "state";
 
-/// Restarts a host with a state directory, and waits until it has saved its roster. Returns the path of the roster.
+/// Restarts a host with a state directory, and waits until it has saved its roster. Returns the
+/// path of the roster.
 fn restart_with_state(cluster: &mut Cluster, host: usize) -> Outcome<PathBuf> {
     let dir = cluster.path(STATE_DIR);
     cluster.hosts[host]

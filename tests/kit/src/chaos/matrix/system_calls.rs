@@ -12,8 +12,9 @@ use crate::chaos::{
     trial::{Row, Trial},
 };
 
-/// The maximum share of a CPU that a process may use while its calls fail. `strace` slows the process down, so a
-/// thread that never sleeps can use as little as 32 %. The limit must be lower than that.
+/// The maximum share of a CPU that a process may use while its calls fail. `strace` slows the
+/// process down, so a thread that never sleeps can use as little as 32 %. The limit must be lower
+/// than that.
 const MAX_LOAD_PERCENT: u128 = 25;
 
 /// How long the calls fail. A node that can send nothing for much longer is rightly declared dead.
@@ -55,8 +56,9 @@ const CLONE: Calls = Calls {
 struct Failure {
     calls: Calls,
     error: &'static str,
-    /// True if this error can last for a long time on a real system. The test then checks that the host does not use
-    /// too much CPU time. If the error is always short, the host may repeat the call without a pause.
+    /// True if this error can last for a long time on a real system. The test then checks that the
+    /// host does not use too much CPU time. If the error is always short, the host may repeat the
+    /// call without a pause.
     can_last: bool,
 }
 

@@ -37,7 +37,8 @@ fn take_turns(node: &Node, name: &str) {
         for check in 0..=last_check {
             thread::sleep(Duration::from_millis(check).min(MAX_PAUSE));
 
-            // The clock is read first. If the lease is held afterwards, it was also held at that time.
+            // The clock is read first. If the lease is held afterwards, it was also held at that
+            // time.
             let now = time_since_boot().as_micros();
             if !lease.is_held() {
                 break;

@@ -1,5 +1,6 @@
-//! The application that runs on the simulated hosts. It uses the library as a normal program does, sends to other
-//! members all the time, and prints what happens. `options.rs` describes its arguments.
+//! The application that runs on the simulated hosts. It uses the library as a normal program does,
+//! sends to other members all the time, and prints what happens. `options.rs` describes its
+//! arguments.
 //!
 //! It prints these lines, where `KIND` is `request` or `message`:
 //!
@@ -7,12 +8,14 @@
 //! - `={…}`: the members, the connections and the time of day. This answers the command `view`.
 //! - `took MICROSECONDS`: how long a request took.
 //! - `acknowledged KIND PEER NUMBER`: the peer has confirmed a request or message.
-//! - `got KIND FROM LIFE NUMBER`: a request or message has arrived. For a request, this line comes before the reply.
-//! - `held LEASE TOKEN MICROSECONDS`: this process held a lease with this fencing token at this time.
+//! - `got KIND FROM LIFE NUMBER`: a request or message has arrived. For a request, this line comes
+//!   before the reply.
+//! - `held LEASE TOKEN MICROSECONDS`: this process held a lease with this fencing token at this
+//!   time.
 //! - `wrong …`: an error.
 //!
-//! It reads commands from standard input: `view`, and `quiet` to stop sending. SIGTERM makes it leave the cluster. It
-//! also exits when standard input closes, because then the test has ended.
+//! It reads commands from standard input: `view`, and `quiet` to stop sending. SIGTERM makes it
+//! leave the cluster. It also exits when standard input closes, because then the test has ended.
 
 mod leases;
 mod options;

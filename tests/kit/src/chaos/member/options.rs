@@ -1,4 +1,5 @@
-//! The arguments of the test application. Those without a comment mean the same as for `nodosum run`.
+//! The arguments of the test application. Those without a comment mean the same as for
+//! `nodosum run`.
 
 use std::time::Duration;
 
@@ -14,16 +15,18 @@ pub(super) struct Options {
     profile: Profile,
     /// `--max-datagram BYTES` sets the maximum size of QUIC datagrams.
     transport: Config,
-    /// `--life N`: how many processes this host has started, including this one. Requests and messages contain this
-    /// number, so the test knows which process sent them.
+    /// `--life N`: how many processes this host has started, including this one. Requests and
+    /// messages contain this number, so the test knows which process sent them.
     pub(super) life: u32,
     /// `--talk-to NODE`: a peer to which the application sends.
     pub(super) peers: Vec<NodeId>,
     /// `--pause MS`: the time between two requests, and between two messages, to each peer.
     pub(super) pause: Duration,
-    /// `--visit N`: the application joins the cluster and disappears N times, and does nothing else.
+    /// `--visit N`: the application joins the cluster and disappears N times, and does nothing
+    /// else.
     pub(super) visits: Option<u32>,
-    /// `--voter NODE,NODE…`: if there are voters, the application takes turns with the others to hold some leases.
+    /// `--voter NODE,NODE…`: if there are voters, the application takes turns with the others to
+    /// hold some leases.
     pub(super) voters: Vec<String>,
 }
 

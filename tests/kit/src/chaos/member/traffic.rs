@@ -1,4 +1,5 @@
-//! Sends numbered requests and messages to the peers, and prints what is acknowledged and what arrives.
+//! Sends numbered requests and messages to the peers, and prints what is acknowledged and what
+//! arrives.
 
 use std::{
     sync::{
@@ -17,8 +18,9 @@ use super::{Fallible, TIMEOUT, options::Options, print_line};
 const LONG_EVERY: u64 = 7;
 const LONG_BYTES: usize = 30_000;
 
-/// After every third message, the sender pauses before it asks for the acknowledgement. The peer may restart during
-/// this pause. If its old process did not receive the message, `flush` must then fail.
+/// After every third message, the sender pauses before it asks for the acknowledgement. The peer
+/// may restart during this pause. If its old process did not receive the message, `flush` must then
+/// fail.
 const LATE_FLUSH_EVERY: u64 = 3;
 const LATE_FLUSH_PAUSE: Duration = Duration::from_secs(1);
 
@@ -31,7 +33,8 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    /// Begins to receive, and starts two threads for each peer: one sends requests, and one sends messages.
+    /// Begins to receive, and starts two threads for each peer: one sends requests, and one sends
+    /// messages.
     pub(super) fn start(node: &Node, options: &Options) -> Fallible<Arc<Self>> {
         let traffic = Arc::new(Self {
             // `nodosum run` has this application too.

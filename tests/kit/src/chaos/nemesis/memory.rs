@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 use super::LASTING_HOSTS;
 use crate::chaos::{Outcome, checks::MIB, cluster::Cluster};
 
-/// The time in which caches and queues fill up to their limits. The test ignores how memory grows in this time.
+/// The time in which caches and queues fill up to their limits. The test ignores how memory grows
+/// in this time.
 const WARM_UP: Duration = Duration::from_secs(5 * 60);
 
-/// If the memory grows too fast, only a run of at least this length fails. In a shorter run, the memory varies too much
-/// to show slow growth.
+/// If the memory grows too fast, only a run of at least this length fails. In a shorter run, the
+/// memory varies too much to show slow growth.
 const LONG_ENOUGH: Duration = Duration::from_secs(60 * 60);
 
 const MAX_MIB_PER_HOUR: f64 = 1.0;

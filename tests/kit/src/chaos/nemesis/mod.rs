@@ -1,5 +1,6 @@
-//! Causes random faults, one after the other, in a cluster under constant load. After the last fault, the cluster must
-//! recover completely. No process may then have more threads or open files than before the first fault.
+//! Causes random faults, one after the other, in a cluster under constant load. After the last
+//! fault, the cluster must recover completely. No process may then have more threads or open files
+//! than before the first fault.
 
 mod faults;
 mod memory;
@@ -27,8 +28,8 @@ const LASTING_HOSTS: usize = 3;
 const HANDOVERS: usize = 10_000;
 
 pub const PLAN: Plan = Plan {
-    // With this pause, seven hosts send about 500 requests per second. The first host sends none. Each of the other six
-    // sends to all hosts except itself.
+    // With this pause, seven hosts send about 500 requests per second. The first host sends none.
+    // Each of the other six sends to all hosts except itself.
     pause: Duration::from_millis(70),
     // The test sometimes kills the last two of them.
     voters: Some("n3,n4,n5"),
@@ -43,8 +44,8 @@ pub(super) const LEASES: Row = Row {
     act: |trial| act(trial, HANDOVERS, |_| {}),
 };
 
-/// Causes random faults for a minute or as long as the user wants, and until leases have changed their holder
-/// `handovers` times. Calls `progress` with a description of each fault.
+/// Causes random faults for a minute or as long as the user wants, and until leases have changed
+/// their holder `handovers` times. Calls `progress` with a description of each fault.
 pub fn act(trial: &mut Trial, handovers: usize, progress: fn(&str)) -> Outcome {
     let length = trial.length_or(Duration::from_secs(60));
     let cluster = &mut trial.cluster;

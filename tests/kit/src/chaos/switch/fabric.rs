@@ -1,4 +1,5 @@
-//! Decides what becomes of each packet, and stores the delayed ones. It has no network card, clock or thread.
+//! Decides what becomes of each packet, and stores the delayed ones. It has no network card, clock
+//! or thread.
 
 use std::{
     collections::BTreeMap,
@@ -14,8 +15,8 @@ use super::{
 };
 use crate::chaos::packet;
 
-/// The maximum number of packets in flight. With a delay of 100 ms this allows a gigabit per second. Further packets
-/// are dropped and counted.
+/// The maximum number of packets in flight. With a delay of 100 ms this allows a gigabit per
+/// second. Further packets are dropped and counted.
 const MAX_IN_FLIGHT: usize = 10_000;
 
 /// How long a packet is held back, so that others overtake it.
@@ -44,7 +45,8 @@ pub(super) struct Fabric {
     pub(super) tally: Tally,
     /// The number of payload bytes that were sent to each address that belongs to no host.
     pub(super) unroutable: BTreeMap<Ipv4Addr, usize>,
-    /// The keys are the time of the delivery and a sequence number. So packets with the same time keep their order.
+    /// The keys are the time of the delivery and a sequence number. So packets with the same time
+    /// keep their order.
     in_flight: BTreeMap<(Instant, u64), Delivery>,
     sequence: u64,
     rng: Rng,
@@ -63,7 +65,8 @@ impl Fabric {
         }
     }
 
-    /// Applies the faults to a packet. Returns it if it must be delivered now. If it is delayed, stores it for later.
+    /// Applies the faults to a packet. Returns it if it must be delivered now. If it is delayed,
+    /// stores it for later.
     pub(super) fn admit(&mut self, from: usize, packet: &[u8], now: Instant) -> Option<Delivery> {
         let to = self.route(packet)?;
         let fate = self.draw_fate(self.links[from][to].condition, packet);

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use crate::chaos::packet;
 
-/// The maximum time that a packet waits because of [`Condition::bytes_per_second`]. If it would have to wait longer,
-/// the switch drops it.
+/// The maximum time that a packet waits because of [`Condition::bytes_per_second`]. If it would
+/// have to wait longer, the switch drops it.
 const MAX_QUEUE_TIME: Duration = Duration::from_millis(200);
 
 /// The faults of a link. By default, there are none.
@@ -21,7 +21,8 @@ pub(in crate::chaos) struct Condition {
     pub(in crate::chaos) duplicate_percent: u64,
     /// The percentage of datagrams that are held back, so that others overtake them.
     pub(in crate::chaos) reorder_percent: u64,
-    /// The percentage of datagrams in which one byte of the payload is changed. No checksum reveals this.
+    /// The percentage of datagrams in which one byte of the payload is changed. No checksum reveals
+    /// this.
     pub(in crate::chaos) corrupt_percent: u64,
     pub(in crate::chaos) delay: Duration,
     /// The maximum random delay in addition to `delay`.

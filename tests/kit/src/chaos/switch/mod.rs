@@ -1,9 +1,10 @@
-//! The network between the simulated hosts. Each host has a virtual network card (a TUN device), and one thread carries
-//! the packets between them.
+//! The network between the simulated hosts. Each host has a virtual network card (a TUN device),
+//! and one thread carries the packets between them.
 //!
-//! The thread also causes the faults, such as lost or late packets. The system's packet filter could do this too, but
-//! it has two disadvantages. It sees whole batches of datagrams (GSO), so a loss of 5 % would not mean 5 % of the
-//! datagrams. It also needs kernel modules for delays, wrong order, duplicates and damage.
+//! The thread also causes the faults, such as lost or late packets. The system's packet filter
+//! could do this too, but it has two disadvantages. It sees whole batches of datagrams (GSO), so a
+//! loss of 5 % would not mean 5 % of the datagrams. It also needs kernel modules for delays, wrong
+//! order, duplicates and damage.
 //!
 //! Each pair of hosts has a [`Condition`] for each direction.
 
@@ -44,8 +45,8 @@ const BATCH: usize = 64;
 /// How soon the thread notices that it must stop.
 const MAX_SLEEP: Duration = Duration::from_millis(50);
 
-/// The switch has a higher priority than the hosts, by this number of `nice` levels. Each level gives a quarter more
-/// CPU time, so 17 levels give more than forty times as much.
+/// The switch has a higher priority than the hosts, by this number of `nice` levels. Each level
+/// gives a quarter more CPU time, so 17 levels give more than forty times as much.
 const NICE_LEVELS_AHEAD: i32 = 17;
 
 pub(super) struct Switch {
@@ -60,8 +61,8 @@ struct Shared {
 }
 
 impl Switch {
-    /// Starts the network between the hosts. Their network cards must be in non-blocking mode. `seed` decides all
-    /// random choices.
+    /// Starts the network between the hosts. Their network cards must be in non-blocking mode.
+    /// `seed` decides all random choices.
     pub(super) fn start(cards: Vec<Tun>, seed: u64) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             fabric: Mutex::new(Fabric::new(cards.len(), seed)),
@@ -125,8 +126,8 @@ impl Switch {
         }
     }
 
-    /// Delivers a packet that was made by the test and not sent by a host. Returns false if the receiver's network card
-    /// is full.
+    /// Delivers a packet that was made by the test and not sent by a host. Returns false if the
+    /// receiver's network card is full.
     pub(super) fn inject(&self, to: usize, packet: &[u8]) -> bool {
         self.shared.cards[to].send(packet).is_ok()
     }
@@ -206,14 +207,15 @@ impl Shared {
     }
 }
 
-/// Gives this thread a higher priority than the hosts' threads. Otherwise, packets can arrive seconds late while many
-/// processes are busy.
+/// Gives this thread a higher priority than the hosts' threads. Otherwise, packets can arrive
+/// seconds late while many processes are busy.
 fn raise_priority() -> rustix::io::Result<()> {
     let own = getpriority_process(None)?;
     setpriority_process(None, (own - NICE_LEVELS_AHEAD).max(-20))
 }
 
-/// Checks whether the switch can have a higher priority than the hosts. The rows also run without it.
+/// Checks whether the switch can have a higher priority than the hosts. The rows also run without
+/// it.
 pub fn check_priority() -> Outcome<()> {
     // On Linux, each thread has its own priority.
     let raised = thread::spawn(raise_priority)

@@ -10,7 +10,8 @@ pub(in crate::chaos) struct Tally {
     pub(super) reordered: u64,
     pub(super) duplicated: u64,
     pub(super) corrupted: u64,
-    /// The ICMP messages that the switch has forwarded. Here, hosts send only one kind: "port unreachable".
+    /// The ICMP messages that the switch has forwarded. Here, hosts send only one kind: "port
+    /// unreachable".
     pub(in crate::chaos) refused: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Builds records, messages and events from the input. The fields of a struct are read in the order of the code.
+//! Builds records, messages and events from the input. The fields of a struct are read in the order
+//! of the code.
 
 use std::{sync::Arc, time::Duration};
 
@@ -69,7 +70,8 @@ pub(super) fn boot(input: &mut Input<'_>) -> BootId {
     BootId([1 + input.byte() % 3; 16])
 }
 
-/// Returns an incarnation, or a similar counter. Most are small, as in a real cluster, and some are extreme.
+/// Returns an incarnation, or a similar counter. Most are small, as in a real cluster, and some are
+/// extreme.
 pub(super) fn counter(input: &mut Input<'_>) -> u64 {
     match input.byte() {
         255 => u64::MAX - u64::from(input.byte()),

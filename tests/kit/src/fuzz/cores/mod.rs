@@ -72,8 +72,8 @@ struct Harness {
     me: NodeId,
     now: Instant,
     core: Cluster,
-    /// A connection that comes up moves from here to `up`. One that has closed is in neither list, because a real
-    /// connection causes no events after that.
+    /// A connection that comes up moves from here to `up`. One that has closed is in neither list,
+    /// because a real connection causes no events after that.
     dialing: Vec<ConnectionId>,
     up: Vec<ConnectionId>,
 }

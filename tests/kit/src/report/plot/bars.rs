@@ -10,7 +10,8 @@ use super::{
 const WIDTH: f64 = 960.0;
 const MARGIN: f64 = 16.0;
 
-// The ends of the axis. The names are to its left, and the label of the longest bar is to its right.
+// The ends of the axis. The names are to its left, and the label of the longest bar is to its
+// right.
 const LEFT: f64 = 350.0;
 const RIGHT: f64 = WIDTH - 100.0;
 

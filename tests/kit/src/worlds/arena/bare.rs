@@ -1,5 +1,5 @@
-//! Carries between bare nodes what real nodes send over connections. Such a call takes as long as it would on a new
-//! connection, and is repeated after a loss.
+//! Carries between bare nodes what real nodes send over connections. Such a call takes as long as
+//! it would on a new connection, and is repeated after a loss.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +11,8 @@ use super::{
     event::Event,
 };
 
-/// These take about 8 s. After that, the answer to a ping would be too late, and a later sync replaces a lost one.
+/// These take about 8 s. After that, the answer to a ping would be too late, and a later sync
+/// replaces a lost one.
 const MAX_RETRIES: u8 = 6;
 
 /// What a sync needs for each member besides its record.
@@ -48,7 +49,8 @@ impl CallBody {
 }
 
 impl Arena {
-    /// Sends a bare node's record to all others, as a real node does over its connections when it leaves.
+    /// Sends a bare node's record to all others, as a real node does over its connections when it
+    /// leaves.
     pub(crate) fn push_record(&mut self, from: usize) {
         for to in 0..self.nodes.len() {
             if to != from && self.is_running(to) {

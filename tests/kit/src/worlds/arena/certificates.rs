@@ -1,5 +1,5 @@
-//! A whole node uses a member's record only after it has seen that member's certificate. Until then it keeps the
-//! record, and dials the address in it.
+//! A whole node uses a member's record only after it has seen that member's certificate. Until then
+//! it keeps the record, and dials the address in it.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -66,7 +66,8 @@ impl Certificates {
     }
 }
 
-/// A simulated fingerprint begins with the number of its node, and a simulated certificate with its fingerprint.
+/// A simulated fingerprint begins with the number of its node, and a simulated certificate with its
+/// fingerprint.
 pub(super) fn fingerprint_of(node: usize) -> [u8; 32] {
     let mut fingerprint = [0; 32];
     fingerprint[..4].copy_from_slice(&(node as u32).to_be_bytes());

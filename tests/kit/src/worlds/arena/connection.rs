@@ -25,7 +25,8 @@ pub(super) fn backoff(first: Duration, retries: u8) -> Duration {
     (first * factor).min(MAX_PTO)
 }
 
-/// Names one end of a connection. The dialing end has an even number, and the accepting end the next one.
+/// Names one end of a connection. The dialing end has an even number, and the accepting end the
+/// next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct EndId(u32);
 
@@ -148,7 +149,8 @@ impl Arena {
         self.find(node, id).filter(|end| self.is_up(*end))
     }
 
-    // A crash closes all ends of its node. So an end that is up or handshaking belongs to a running process.
+    // A crash closes all ends of its node. So an end that is up or handshaking belongs to a running
+    // process.
     pub(super) fn is_up(&self, end: EndId) -> bool {
         self.ends[end].phase == Phase::Up
     }

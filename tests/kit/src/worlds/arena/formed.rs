@@ -18,11 +18,13 @@ use super::{
     streams::alive,
 };
 
-/// The time in which the nodes of a large cluster dial their neighbours, and their first syncs die down.
+/// The time in which the nodes of a large cluster dial their neighbours, and their first syncs die
+/// down.
 const SETTLING_TIME: Duration = Duration::from_secs(60);
 
 impl Arena {
-    /// All nodes know each other, and no update is left to spread. Whole nodes have their connections.
+    /// All nodes know each other, and no update is left to spread. Whole nodes have their
+    /// connections.
     pub(crate) fn formed(setup: Setup) -> Self {
         let nodes = setup.nodes;
         Self::formed_of(nodes, setup)

@@ -85,7 +85,8 @@ impl Arena {
         message: Message,
         is_stranger: bool,
     ) {
-        // A bare node has no handshakes in which to meet a new member, so the arena answers that member's pings.
+        // A bare node has no handshakes in which to meet a new member, so the arena answers that
+        // member's pings.
         if is_stranger
             && let Body::Ping { seq, target } = &message.body
             && *target == self.nodes[datagram.to].name

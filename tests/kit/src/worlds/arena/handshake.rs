@@ -64,7 +64,8 @@ impl Arena {
         self.nodes[self.ends[end].node].usage.quic_bytes += HANDSHAKE_BYTES;
     }
 
-    /// The first packet has arrived. The dialing end is up after three more, and the accepting end after a fourth.
+    /// The first packet has arrived. The dialing end is up after three more, and the accepting end
+    /// after a fourth.
     fn schedule_completion(&mut self, dialer: EndId) {
         let client = self.ends[dialer].node;
         let server = self.ends[dialer.peer()].node;
@@ -83,7 +84,8 @@ impl Arena {
         }
     }
 
-    /// Draws how long a packet takes if it is repeated until it arrives. `None` if the handshake times out before.
+    /// Draws how long a packet takes if it is repeated until it arrives. `None` if the handshake
+    /// times out before.
     fn flight_time(&mut self, from: usize, to: usize) -> Option<Duration> {
         let mut time = self.latency(from, to);
         let mut retries = 0;
@@ -112,7 +114,8 @@ impl Arena {
             Side::Accepted => addr_of(peer, end.dialing_port()),
         };
 
-        // A node that dials a seed does not have the cluster's gossip keys yet. Differing keys cause a sync.
+        // A node that dials a seed does not have the cluster's gossip keys yet. Differing keys
+        // cause a sync.
         let End {
             node,
             id,

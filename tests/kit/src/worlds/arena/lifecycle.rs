@@ -104,7 +104,8 @@ impl Arena {
         self.settle(node);
     }
 
-    /// Makes what a node sends and receives wait, while its timers run. The paper on Lifeguard stresses nodes so.
+    /// Makes what a node sends and receives wait, while its timers run. The paper on Lifeguard
+    /// stresses nodes so.
     pub(crate) fn deafen(&mut self, node: usize) {
         self.nodes[node].backlog.get_or_insert_default();
     }

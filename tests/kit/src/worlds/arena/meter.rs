@@ -8,7 +8,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The IPv4 and UDP headers of a datagram.
 pub(super) const HEADER_BYTES: usize = 28;
-/// A QUIC packet without its frames: headers, flags, connection id, packet number and authentication tag.
+/// A QUIC packet without its frames: headers, flags, connection id, packet number and
+/// authentication tag.
 pub(super) const QUIC_PACKET_BYTES: usize = HEADER_BYTES + 1 + 8 + 3 + 16;
 
 /// The bytes of one node.

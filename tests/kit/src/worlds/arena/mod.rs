@@ -1,7 +1,8 @@
 //! The world of the [experiments](crate::experiments). It is made for thousands of nodes.
 //!
-//! The world [`cluster`](super::cluster) looks for bugs and simulates every detail. This one only measures, so it
-//! leaves out what changes no figure. Both run the real membership code, and simulate signatures.
+//! The world [`cluster`](super::cluster) looks for bugs and simulates every detail. This one only
+//! measures, so it leaves out what changes no figure. Both run the real membership code, and
+//! simulate signatures.
 //!
 //! Nodes are numbered from 0. All nodes of a run are of one [`Kind`].
 
@@ -49,7 +50,8 @@ const MEAN_JITTER: Duration = Duration::from_micros(300);
 pub(crate) enum Kind {
     /// Membership alone, for clusters whose connections would not fit into memory.
     Bare,
-    /// Membership and mesh. The simulated connections need time to set up, can stall, and close after silence.
+    /// Membership and mesh. The simulated connections need time to set up, can stall, and close
+    /// after silence.
     Whole,
 }
 
@@ -64,7 +66,8 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
-    /// Whole nodes with the profile `lan` and a connection between every pair, on a network that loses nothing.
+    /// Whole nodes with the profile `lan` and a connection between every pair, on a network that
+    /// loses nothing.
     pub(crate) fn full_mesh(nodes: usize, seed: u64) -> Self {
         Self {
             kind: Kind::Whole,
@@ -145,7 +148,8 @@ impl Arena {
         self.nodes[node].swim()
     }
 
-    /// Returns a node that runs and is whole. It has just reviewed whom it misses, which a real node does after each input.
+    /// Returns a node that runs and is whole. It has just reviewed whom it misses, which a real
+    /// node does after each input.
     pub(crate) fn reviewed_cluster(&mut self, node: usize) -> &Cluster {
         let now = self.clock.instant();
         self.running_cluster(node).standing(now);

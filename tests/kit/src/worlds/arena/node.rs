@@ -20,7 +20,8 @@ const FIRST_IP: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 pub(super) const GOSSIP_PORT: u16 = 7_000;
 pub(super) const QUIC_PORT: u16 = 7_001;
 
-/// What a socket's buffer holds while nobody reads. Linux gives it 208 KiB, and a datagram takes about 600 bytes.
+/// What a socket's buffer holds while nobody reads. Linux gives it 208 KiB, and a datagram takes
+/// about 600 bytes.
 const SOCKET_DATAGRAMS: usize = 350;
 
 /// Counts how often a node has been started.

@@ -1,6 +1,7 @@
 //! The health pings of simulated connections, and what a node learns when they fail.
 //!
-//! A ping is no event: its fate is drawn when it is sent. A full mesh sends too many of them for anything else.
+//! A ping is no event: its fate is drawn when it is sent. A full mesh sends too many of them for
+//! anything else.
 
 use std::time::Duration;
 
@@ -36,11 +37,13 @@ const MAX_MISSED: u8 = 3;
 /// About how often QUIC sends a lost ping before the next one is due.
 const ATTEMPTS: usize = 3;
 
-/// A ping or its answer, and half an acknowledgement: only every second one needs a packet of its own.
+/// A ping or its answer, and half an acknowledgement: only every second one needs a packet of its
+/// own.
 const PING_BYTES: usize = QUIC_PACKET_BYTES + 24 + (QUIC_PACKET_BYTES + 8) / 2;
 
 impl Arena {
-    /// The time is random, because the nodes of a cluster that has run for long do not ping in step.
+    /// The time is random, because the nodes of a cluster that has run for long do not ping in
+    /// step.
     pub(super) fn schedule_first_ping_round(&mut self, node: usize) {
         let interval = INTERVAL_PER_PEER * self.setup.nodes as u32;
         let delay = below(&mut self.rng, interval.clamp(MIN_INTERVAL, MAX_INTERVAL));
@@ -133,8 +136,8 @@ impl Arena {
         }
         self.ends[end].is_refused = true;
 
-        // Only the port on which a running peer accepts is still open. One from which it dialed has closed with the
-        // connection.
+        // Only the port on which a running peer accepts is still open. One from which it dialed has
+        // closed with the connection.
         let answer = if peer_runs && end.side() == Side::Dialed {
             Event::Reset(end)
         } else {

@@ -235,7 +235,8 @@ impl Arena {
         }
     }
 
-    /// Each entry brings a certificate. Returns the entries, and the newer records that have waited for these.
+    /// Each entry brings a certificate. Returns the entries, and the newer records that have waited
+    /// for these.
     fn learn_from_entries(&mut self, node: usize, entries: Vec<SyncEntry>) -> Vec<SyncEntry> {
         let certificates = &mut self.nodes[node].certificates;
         let mut usable = Vec::with_capacity(entries.len());

@@ -46,7 +46,8 @@ impl Arena {
         self.play_events(end);
     }
 
-    /// Runs until `is_done`, which is asked after each `step`. Returns how long that took, or `None` after `timeout`.
+    /// Runs until `is_done`, which is asked after each `step`. Returns how long that took, or
+    /// `None` after `timeout`.
     pub(crate) fn wait_for(
         &mut self,
         step: Duration,

@@ -130,7 +130,8 @@ impl Simulation {
             return;
         }
 
-        // The old process may still be leaving. It is then killed, as an impatient operator would do.
+        // The old process may still be leaving. It is then killed, as an impatient operator would
+        // do.
         self.kill(node);
         if moved {
             self.move_to_new_address(node);
@@ -234,7 +235,8 @@ impl Simulation {
         }
     }
 
-    /// Returns when the last disturbance of a node ended, or `None` if something disturbs the node now.
+    /// Returns when the last disturbance of a node ended, or `None` if something disturbs the node
+    /// now.
     pub(super) fn calm_since(&self, node: usize) -> Option<Duration> {
         let node = &self.nodes[node];
         if node.disturbances > 0 {
@@ -243,7 +245,8 @@ impl Simulation {
         Some(node.calm_since)
     }
 
-    /// Returns whether an act has disturbed a node at the time `since` or later. Acts that are `harmless` do not count.
+    /// Returns whether an act has disturbed a node at the time `since` or later. Acts that are
+    /// `harmless` do not count.
     pub(super) fn was_disturbed(
         &self,
         node: usize,

@@ -1,18 +1,19 @@
 //! Plays each seed with and without a trigger, and checks that the trigger leaves nothing behind.
 //!
-//! As soon as the nodes agree again, one of them is cut off while no seed can be found. Nodes that give up and forget quickly
-//! are then split in halves, for longer than both take. After each partition, all must be one cluster and in contact in the
-//! promised time, without an operator. The run then waits for [`SETTLING`], and for twice a short `remember_for`, and watches
-//! the cluster at rest. Compared with the run without the trigger:
+//! As soon as the nodes agree again, one of them is cut off while no seed can be found. Nodes that
+//! give up and forget quickly are then split in halves, for longer than both take. After each
+//! partition, all must be one cluster and in contact in the promised time, without an operator. The
+//! run then waits for [`SETTLING`], and for twice a short `remember_for`, and watches the cluster
+//! at rest. Compared with the run without the trigger:
 //!
 //! 1. The first partition heals at most [`HEALING_TOLERANCE`] later.
 //! 2. The nodes have the same problems.
 //! 3. They send at most a tenth more datagrams, and no more entries in syncs.
 //! 4. They remember and dial no more members.
 //!
-//! If `remember_for` is longer than the run, the members of the churn may be listed as dead, and the fourth rule is excused.
-//! Nodes of protocol version 1 send whole lists, so their entries in syncs are not compared.
-//! All rules of [`check`](super::check) apply to both runs.
+//! If `remember_for` is longer than the run, the members of the churn may be listed as dead, and
+//! the fourth rule is excused. Nodes of protocol version 1 send whole lists, so their entries in
+//! syncs are not compared. All rules of [`check`](super::check) apply to both runs.
 
 use std::time::Duration;
 
@@ -35,7 +36,8 @@ const LONG_PARTITION: Duration = Duration::from_secs(90);
 /// The end of a partition can fall anywhere in the pause between two dials, or in a dial.
 const HEALING_TOLERANCE: Duration = mesh::DEAD_RETRY.saturating_add(HANDSHAKE_TIMEOUT);
 
-/// In this time, each node has two regular syncs, and one that was away gives up on the members that have gone meanwhile.
+/// In this time, each node has two regular syncs, and one that was away gives up on the members
+/// that have gone meanwhile.
 const SETTLING: Duration = Duration::from_secs(60);
 const WATCHED: Duration = Duration::from_secs(60);
 

@@ -1,7 +1,7 @@
 //! Simulates applications that send events to the whole cluster.
 //!
-//! A node first checks whether an event is new, because this is cheap. Then it checks the sender's signature. A real
-//! node does the same.
+//! A node first checks whether an event is new, because this is cheap. Then it checks the sender's
+//! signature. A real node does the same.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ pub(super) enum EventLoss {
 }
 
 impl Simulation {
-    /// Lets an application send an event. Every fourth is a query. The caller must then call `settle`.
+    /// Lets an application send an event. Every fourth is a query. The caller must then call
+    /// `settle`.
     pub(super) fn emit(&mut self, node: usize, bytes: usize) -> Option<EventId> {
         let serial = self.emissions;
         let mut payload = serial.to_be_bytes().to_vec();
@@ -69,8 +70,9 @@ impl Simulation {
         Some(id)
     }
 
-    /// Handles an event that a node has received. The node ignores an event that is not new. It refuses an event with
-    /// an invalid signature, and an event from a sender whose certificate it does not know.
+    /// Handles an event that a node has received. The node ignores an event that is not new. It
+    /// refuses an event with an invalid signature, and an event from a sender whose certificate it
+    /// does not know.
     pub(super) fn receive_event(&mut self, node: usize, signed: &SignedEvent) {
         if self.event_loss == Some(EventLoss::At(node)) {
             return;

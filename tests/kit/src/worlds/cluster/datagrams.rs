@@ -1,7 +1,8 @@
 //! Carries datagrams between nodes.
 //!
-//! A node can decrypt a datagram if it shares a key with the sender, knows the sender's current process, and has not
-//! seen the datagram before. A damaged datagram cannot be decrypted, so it counts as lost.
+//! A node can decrypt a datagram if it shares a key with the sender, knows the sender's current
+//! process, and has not seen the datagram before. A damaged datagram cannot be decrypted, so it
+//! counts as lost.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -258,8 +259,8 @@ impl Simulation {
         }
 
         if !events.is_empty() {
-            // The datagrams that the node has already written cannot contain the new events. They go out first, or the
-            // rule about the share of events would expect the events in them.
+            // The datagrams that the node has already written cannot contain the new events. They
+            // go out first, or the rule about the share of events would expect the events in them.
             self.settle(node);
         }
         if self.event_loss != Some(EventLoss::InGossip) {

@@ -1,4 +1,5 @@
-//! Does for a simulated node what the reactor does for a real one: runs its timers, and carries out its actions.
+//! Does for a simulated node what the reactor does for a real one: runs its timers, and carries out
+//! its actions.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +34,8 @@ const MAX_LOOKUP: Duration = Duration::from_millis(20);
 const DRAIN: Duration = Duration::from_secs(1);
 
 impl Simulation {
-    /// Carries out all that a node asks for, and checks the rules. This must follow each input of a node.
+    /// Carries out all that a node asks for, and checks the rules. This must follow each input of a
+    /// node.
     pub(super) fn settle(&mut self, node: usize) {
         let now = self.local_now(node);
         let mut outputs = 0;
@@ -252,7 +254,8 @@ impl Simulation {
             .schedule_after(delay, Event::Resolved { node, life, seed });
     }
 
-    /// A seed is the name of a node, or several names with `|` between them. Then one of them is found.
+    /// A seed is the name of a node, or several names with `|` between them. Then one of them is
+    /// found.
     pub(super) fn on_resolved(&mut self, node: usize, life: u32, seed: &str) {
         if self.life(node) != Some(life) {
             return;

@@ -10,8 +10,8 @@ use super::{
     simulation::Simulation,
 };
 
-/// An event that names a `life` is only meant for that process of the node. Large contents are in a `Box`, because the
-/// clock moves its events often.
+/// An event that names a `life` is only meant for that process of the node. Large contents are in a
+/// `Box`, because the clock moves its events often.
 pub(super) enum Event {
     Timer(usize),
     Datagram(Box<Datagram>),
@@ -130,8 +130,8 @@ impl Simulation {
         }
     }
 
-    /// Returns the node whose process receives this event. Returns `None` if the simulation itself handles the event,
-    /// or if no process has the destination address.
+    /// Returns the node whose process receives this event. Returns `None` if the simulation itself
+    /// handles the event, or if no process has the destination address.
     fn receiver_of(&self, event: &Event) -> Option<usize> {
         let end = match *event {
             Event::Timer(node)

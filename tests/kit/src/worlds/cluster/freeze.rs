@@ -1,14 +1,15 @@
 //! Simulates processes that get no CPU time.
 //!
-//! A frozen process receives nothing. Everything that arrives must wait, and a full socket buffer drops further
-//! datagrams. When the process continues, it reads its datagrams first, then its connections, and then the clock.
+//! A frozen process receives nothing. Everything that arrives must wait, and a full socket buffer
+//! drops further datagrams. When the process continues, it reads its datagrams first, then its
+//! connections, and then the clock.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
 use super::{connections::Phase, event::Event, script::Kind, simulation::Simulation};
 
-/// The number of datagrams that a socket's buffer holds while nobody reads. Linux gives the buffer 208 KiB, and a
-/// datagram takes about 600 bytes.
+/// The number of datagrams that a socket's buffer holds while nobody reads. Linux gives the buffer
+/// 208 KiB, and a datagram takes about 600 bytes.
 const SOCKET_DATAGRAMS: usize = 350;
 
 /// How long a node on a busy host can run before it must wait again.
@@ -22,7 +23,8 @@ pub(super) enum Scope {
     Reactor,
 }
 
-/// What keeps one process frozen, and what waits for it. The next process runs, whatever froze this one.
+/// What keeps one process frozen, and what waits for it. The next process runs, whatever froze this
+/// one.
 #[derive(Default)]
 pub(super) struct Freezer {
     /// By act.
@@ -95,7 +97,8 @@ impl Simulation {
             owed.since += now - frozen_at.max(owed.since);
         }
 
-        // The peers kept sending while this process was frozen. So its connections must not end because of silence.
+        // The peers kept sending while this process was frozen. So its connections must not end
+        // because of silence.
         for end in self.open_ends(node) {
             if self
                 .connections

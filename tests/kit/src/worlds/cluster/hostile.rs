@@ -1,13 +1,16 @@
-//! Simulates attackers. Each sends something harmful to random nodes, fifty times a second. None of them can break the
-//! encryption.
+//! Simulates attackers. Each sends something harmful to random nodes, fifty times a second. None of
+//! them can break the encryption.
 //!
-//! - The **outsider** receives all datagrams, but has no key. It sends random bytes and repeats old datagrams.
-//! - The **key holder** has the gossip key, but no certificate. It can write gossip in the name of any member: false
-//!   suspicions, unsigned or forged statements, old records, and unexpected pings and answers.
-//! - The **insider** also has a certificate, so it can sign records and events in its own name. It signs extreme
-//!   numbers, the addresses of other nodes, or the claim that it has left. It can also force others out. When it sends
-//!   its member list, it claims, for example, that everybody is dead. The simulator does not check what happens to the
-//!   insider itself. But the other nodes must still agree about each other.
+//! - The **outsider** receives all datagrams, but has no key. It sends random bytes and repeats old
+//!   datagrams.
+//! - The **key holder** has the gossip key, but no certificate. It can write gossip in the name of
+//!   any member: false suspicions, unsigned or forged statements, old records, and unexpected pings
+//!   and answers.
+//! - The **insider** also has a certificate, so it can sign records and events in its own name. It
+//!   signs extreme numbers, the addresses of other nodes, or the claim that it has left. It can
+//!   also force others out. When it sends its member list, it claims, for example, that everybody
+//!   is dead. The simulator does not check what happens to the insider itself. But the other nodes
+//!   must still agree about each other.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -128,8 +131,8 @@ impl Simulation {
         self.rng.index(self.nodes.len())
     }
 
-    /// Creates a harmful message. If `insider` names a node, the message contains valid signatures of this node where
-    /// possible.
+    /// Creates a harmful message. If `insider` names a node, the message contains valid signatures
+    /// of this node where possible.
     fn invent_message(&mut self, insider: Option<usize>) -> Message {
         let about = self.someone();
         let accusation = self.invent_accusation(insider, about);
@@ -170,7 +173,8 @@ impl Simulation {
         }
     }
 
-    /// Returns an incarnation for a false accusation. Most often, it is that of the accused node's current record.
+    /// Returns an incarnation for a false accusation. Most often, it is that of the accused node's
+    /// current record.
     fn invent_incarnation(&mut self, of: usize) -> u64 {
         let real = self
             .cluster(of)
@@ -218,8 +222,8 @@ impl Simulation {
         }
     }
 
-    /// Returns a harmful record: the insider's own one with extreme values, an old one of another node, or a forged
-    /// one.
+    /// Returns a harmful record: the insider's own one with extreme values, an old one of another
+    /// node, or a forged one.
     fn invent_record(&mut self, insider: Option<usize>, about: usize) -> Option<SignedRecord> {
         if let Some(insider) = insider
             && self.rng.one_in(2)
@@ -256,7 +260,8 @@ impl Simulation {
         Some(self.registry.sign(record).signed.clone())
     }
 
-    /// Returns a harmful event: the insider's own one with extreme values, an old one of another node, or a forged one.
+    /// Returns a harmful event: the insider's own one with extreme values, an old one of another
+    /// node, or a forged one.
     fn invent_event(&mut self, insider: Option<usize>) -> Option<SignedEvent> {
         if let Some(insider) = insider
             && self.rng.one_in(2)
@@ -309,16 +314,16 @@ impl Simulation {
 
     // ---- what the insider sends on its connections
 
-    /// Puts false numbers into an event clock. Such a clock tells the receiver which events of the sender are too old.
-    /// The receiver refuses these events.
+    /// Puts false numbers into an event clock. Such a clock tells the receiver which events of the
+    /// sender are too old. The receiver refuses these events.
     pub(super) fn falsify_clock(&mut self, clock: &mut EventClock) {
         const ABSURD: &[u64] = &[0, 1 << 32, 1 << 33, u64::MAX];
         clock.lamport = self.rng.pick(ABSURD);
         clock.number = self.rng.pick(ABSURD);
     }
 
-    /// Falsifies one half of a sync. All members in the list become dead, suspect or left, and some are removed. The
-    /// insider also claims to know what nobody knows.
+    /// Falsifies one half of a sync. All members in the list become dead, suspect or left, and some
+    /// are removed. The insider also claims to know what nobody knows.
     pub(super) fn falsify_sync(&mut self, kind: &mut SyncKind, entries: &mut Vec<SyncEntry>) {
         if let SyncKind::Request(known) = kind
             && !known.marks.is_empty()
@@ -349,7 +354,8 @@ impl Simulation {
     }
 }
 
-/// Returns the claim that a member has forced itself out. Its signature consists of the byte `filler`.
+/// Returns the claim that a member has forced itself out. Its signature consists of the byte
+/// `filler`.
 fn forged_leave(node: NodeId, incarnation: u64, filler: u8) -> ForcedLeave {
     ForcedLeave {
         issuer: node.clone(),

@@ -171,7 +171,8 @@ impl Simulation {
         let life = process.life;
         self.nodes[node].fate = Fate::Left;
 
-        // `begin_exit` removes the peers that have not confirmed. One that restarts meanwhile may forget the leave.
+        // `begin_exit` removes the peers that have not confirmed. One that restarts meanwhile may
+        // forget the leave.
         self.nodes[node].confirmed_by = (0..self.nodes.len())
             .filter_map(|peer| Some((peer, self.life(peer)?)))
             .collect();

@@ -1,16 +1,20 @@
 //! Whole clusters: membership, connections, user events and shared state together.
 //!
-//! A node is a `Cluster`, the code of nodosum that decides about members and connections. The simulation does the rest:
-//! it decrypts datagrams, checks signatures, dials, and delivers messages.
+//! A node is a `Cluster`, the code of nodosum that decides about members and connections. The
+//! simulation does the rest: it decrypts datagrams, checks signatures, dials, and delivers
+//! messages.
 //!
 //! - `script` describes a run, generates one from a seed, and simplifies one that fails.
-//! - `simulation` holds the state of a run, and `event` hands out what the clock brings. `driver` does for each `node`
-//!   what the reactor does for a real one.
+//! - `simulation` holds the state of a run, and `event` hands out what the clock brings. `driver`
+//!   does for each `node` what the reactor does for a real one.
 //! - `datagrams`, `connections` and `records` carry and verify what the nodes send.
-//! - `acts` plays the steps of the script, with `lifecycle`, `freeze`, `overlap`, `conditions` and `hostile`.
+//! - `acts` plays the steps of the script, with `lifecycle`, `freeze`, `overlap`, `conditions` and
+//!   `hostile`.
 //! - `applications`, `sharing` and `watcher` use the nodes, for user events and for shared state.
-//! - `check` has the rules that hold while the faults last. `ending` has what must be true after the faults.
-//! - `aftermath` is a second world on the same simulation, which compares a run with and without a trigger.
+//! - `check` has the rules that hold while the faults last. `ending` has what must be true after
+//!   the faults.
+//! - `aftermath` is a second world on the same simulation, which compares a run with and without a
+//!   trigger.
 
 mod acts;
 mod aftermath;
@@ -71,7 +75,8 @@ impl World for ClusterWorld {
     }
 }
 
-/// Plays a script without the ending. The nodes get no time to recover: they must agree when its faults end.
+/// Plays a script without the ending. The nodes get no time to recover: they must agree when its
+/// faults end.
 pub fn play_without_ending(script: Script) -> Outcome {
     let mut simulation = Simulation::new(script, false);
     simulation.run_until(simulation.script.faults_end);

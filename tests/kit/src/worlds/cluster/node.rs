@@ -46,8 +46,8 @@ pub(super) struct Node {
     pub(super) disturbances: u32,
     /// When the last disturbance began or ended, or the process ended.
     pub(super) calm_since: Duration,
-    /// The peers that confirmed this node's last leave, each with the life that it had when the leave began. Until the
-    /// node has left, these are all peers.
+    /// The peers that confirmed this node's last leave, each with the life that it had when the
+    /// leave began. Until the node has left, these are all peers.
     pub(super) confirmed_by: BTreeMap<usize, u32>,
 }
 

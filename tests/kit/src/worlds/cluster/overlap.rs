@@ -1,9 +1,12 @@
-//! Simulates a rolling update with a surge: the next process of a node starts before the old one leaves.
+//! Simulates a rolling update with a surge: the next process of a node starts before the old one
+//! leaves.
 //!
-//! Meanwhile, the new process is a *twin*. It runs in a spare slot behind the nodes of the script, at an address of its
-//! own and out of reach of their faults. When the old process has ended, the twin moves into its slot.
+//! Meanwhile, the new process is a *twin*. It runs in a spare slot behind the nodes of the script,
+//! at an address of its own and out of reach of their faults. When the old process has ended, the
+//! twin moves into its slot.
 //!
-//! The rule: if nothing else is wrong, soon no node that is connected to the new process lists it as left.
+//! The rule: if nothing else is wrong, soon no node that is connected to the new process lists it
+//! as left.
 
 use std::time::Duration;
 
@@ -16,7 +19,8 @@ use super::{
     simulation::Simulation,
 };
 
-/// The number of probe intervals after the end of the old process in which all nodes must know the new one.
+/// The number of probe intervals after the end of the old process in which all nodes must know the
+/// new one.
 const KNOWN_AFTER: u32 = 10;
 
 /// Returns how many slots these acts need beside those of the nodes.

@@ -1,7 +1,7 @@
 //! Verifies the records that a node receives.
 //!
-//! A node refuses a record that was never signed. If it does not know the certificate of the record's owner, the record
-//! must wait. The node may then dial the owner.
+//! A node refuses a record that was never signed. If it does not know the certificate of the
+//! record's owner, the record must wait. The node may then dial the owner.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -130,7 +130,8 @@ impl Simulation {
         }
     }
 
-    /// Returns a record if it is signed, and the node has the certificate of its owner. Without that, the record waits.
+    /// Returns a record if it is signed, and the node has the certificate of its owner. Without
+    /// that, the record waits.
     pub(super) fn verify_record(
         &mut self,
         node: usize,

@@ -1,8 +1,8 @@
-//! Runs the real shared state on the simulated nodes, above their real membership. `check::completeness` and
-//! `check::progress` have the rules.
+//! Runs the real shared state on the simulated nodes, above their real membership.
+//! `check::completeness` and `check::progress` have the rules.
 //!
-//! A few nodes of each cluster write: most of them before their start, and then now and then until the faults end.
-//! Every node has a watcher.
+//! A few nodes of each cluster write: most of them before their start, and then now and then until
+//! the faults end. Every node has a watcher.
 
 use std::{sync::Arc, time::Instant};
 

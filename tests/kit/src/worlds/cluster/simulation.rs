@@ -29,8 +29,8 @@ use crate::sim::{
     signatures::Registry,
 };
 
-/// The maximum number of events in one run. Normal runs need a tenth of this number. If a run reaches the maximum,
-/// something repeats for ever.
+/// The maximum number of events in one run. Normal runs need a tenth of this number. If a run
+/// reaches the maximum, something repeats for ever.
 const MAX_EVENTS: u64 = 5_000_000;
 
 /// The settings that all nodes have.
@@ -63,7 +63,8 @@ impl Config {
         }
     }
 
-    /// Returns true if the nodes have only two neighbours each, and so dial the members behind a silent one.
+    /// Returns true if the nodes have only two neighbours each, and so dial the members behind a
+    /// silent one.
     pub(super) fn has_one_ring(&self) -> bool {
         self.mesh.max_connections < 6
     }
@@ -266,7 +267,8 @@ impl Simulation {
             .is_some_and(|process| !process.is_stopping())
     }
 
-    /// Returns whether `node` refuses the certificate of `owner` from a third party, because it has expired.
+    /// Returns whether `node` refuses the certificate of `owner` from a third party, because it has
+    /// expired.
     pub(super) fn refuses_certificate(&self, node: usize, owner: usize) -> bool {
         let is_known = self
             .process(node)

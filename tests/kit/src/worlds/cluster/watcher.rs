@@ -69,7 +69,8 @@ impl Watcher {
         self.processes.is_empty()
     }
 
-    /// Returns the version of a process that the watch shows, or 0 if it shows none, or older entries beside it.
+    /// Returns the version of a process that the watch shows, or 0 if it shows none, or older
+    /// entries beside it.
     pub(super) fn version_of(&self, owner: &NodeId, boot: BootId) -> u64 {
         if self.processes.get(owner) != Some(&boot) || self.keeps(owner) {
             return 0;

@@ -310,7 +310,8 @@ impl Simulation {
         self.check_members()
     }
 
-    /// The operator gives an issuer a new CA without round 1, and takes that back after a renewal and a restart.
+    /// The operator gives an issuer a new CA without round 1, and takes that back after a renewal
+    /// and a restart.
     fn misplace_ca(&mut self, index: usize) -> Verdict {
         let host = &mut self.hosts[index];
         let Some(right) = host.disk.ca.clone() else {
@@ -337,7 +338,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// The operator acts on warnings: renews hand-made certificates that are due, and adds state directories.
+    /// The operator acts on warnings: renews hand-made certificates that are due, and adds state
+    /// directories.
     fn renew_by_hand(&mut self) {
         let Root::Ca(ca) = self.root.clone() else {
             return;

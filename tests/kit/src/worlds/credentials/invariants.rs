@@ -1,7 +1,9 @@
 //! What must hold for certificates.
 //!
-//! - A node that has not warned starts again. With a healthy issuer, a new or an expired one gets its certificate.
-//! - A node warns when its CA is about to expire, and when its disk has an older certificate than it uses.
+//! - A node that has not warned starts again. With a healthy issuer, a new or an expired one gets
+//!   its certificate.
+//! - A node warns when its CA is about to expire, and when its disk has an older certificate than
+//!   it uses.
 //! - A refused start leaves no identity.
 //! - While the operator follows the manual, all members trust each other.
 //! - With a healthy issuer, no certificate comes near its expiry.
@@ -24,14 +26,16 @@ use crate::worlds::random::Draw as _;
 pub(super) enum Outsider {
     Key {
         proof: Identity,
-        /// If the deny-list names another certificate of this key: the hosts that have seen that one.
+        /// If the deny-list names another certificate of this key: the hosts that have seen that
+        /// one.
         witnesses: Option<Vec<NodeId>>,
     },
     Token(JoinToken),
 }
 
 impl Simulation {
-    /// Returns a running issuer that has the right time, and must serve the holders of proofs from `ca`.
+    /// Returns a running issuer that has the right time, and must serve the holders of proofs from
+    /// `ca`.
     pub(super) fn healthy_issuer(&self, ca: CaId) -> Option<&Host> {
         self.hosts.iter().find(|host| {
             let (Some(own), Some(dir)) = (host.own(), &host.disk.ca) else {

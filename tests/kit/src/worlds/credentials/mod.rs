@@ -1,14 +1,17 @@
-//! Simulates years of certificates: the real decisions and real signatures, with modelled disks and connections.
+//! Simulates years of certificates: the real decisions and real signatures, with modelled disks and
+//! connections.
 //!
-//! Hosts restart, stay off, lose volumes and have wrong clocks. An operator renews, denies, hands out tokens and
-//! replaces CAs and secrets by the manual, one host at a time, with mistakes, and at times never finishes. Thieves try
-//! all that was locked out.
+//! Hosts restart, stay off, lose volumes and have wrong clocks. An operator renews, denies, hands
+//! out tokens and replaces CAs and secrets by the manual, one host at a time, with mistakes, and at
+//! times never finishes. Thieves try all that was locked out.
 //!
 //! - `pki` makes CAs and hand-made certificates at any date, and `time` is the calendar.
-//! - `host` is a disk and a process. `startup` and `nodes` do what the program and the reactor do around the core.
+//! - `host` is a disk and a process. `startup` and `nodes` do what the program and the reactor do
+//!   around the core.
 //! - `faults` is what happens to the hosts, and `rotation` has the three rounds.
 //! - `invariants` is what must hold.
-//! - `sites` is the second part of each run: intermediate CAs, the gossip key and the state directory, second by second.
+//! - `sites` is the second part of each run: intermediate CAs, the gossip key and the state
+//!   directory, second by second.
 //!
 //! Keys are random, but no decision depends on their bits. So a seed repeats its run.
 

@@ -1,4 +1,5 @@
-//! What a running node does: it answers as an issuer, reloads its settings, renews its certificate, and stops.
+//! What a running node does: it answers as an issuer, reloads its settings, renews its certificate,
+//! and stops.
 
 use nodosum::{
     Identity, IssuerRefusal,

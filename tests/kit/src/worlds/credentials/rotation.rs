@@ -1,5 +1,5 @@
-//! The three rounds of the manual. The operator reaches only some hosts at a time, and goes on when the real check of
-//! the round names nobody.
+//! The three rounds of the manual. The operator reaches only some hosts at a time, and goes on when
+//! the real check of the round names nobody.
 
 use std::{collections::BTreeMap, mem, rc::Rc, slice};
 
@@ -236,7 +236,8 @@ impl Simulation {
         let of_old = self.token_from(&CaDir::new(&[old.clone(), new.clone()]));
         self.outsiders.push(Outsider::Token(of_old));
 
-        // For a moment, a tool puts the old CA back into an issuer's directory. Somebody makes a token from that.
+        // For a moment, a tool puts the old CA back into an issuer's directory. Somebody makes a
+        // token from that.
         let both = CaDir::new(&[new, old]);
         if let Some(&issuer) = self.issuers().first() {
             let right = self.hosts[issuer].disk.ca.replace(both.clone());

@@ -19,7 +19,8 @@ use super::{
     pki,
 };
 
-/// How often a starting node asks. With two wrong issuers of three, all attempts miss the third once in 10^14 starts.
+/// How often a starting node asks. With two wrong issuers of three, all attempts miss the third
+/// once in 10^14 starts.
 const MAX_ATTEMPTS: usize = 80;
 
 /// Why a node has not started.
@@ -178,7 +179,8 @@ impl Simulation {
         Err(Refusal::NoCertificate(ca, last))
     }
 
-    /// Returns whether the handshake with some member succeeds, for a stranger who trusts `trusted`.
+    /// Returns whether the handshake with some member succeeds, for a stranger who trusts
+    /// `trusted`.
     fn has_seed(&self, trusted: &[CaId], ca: CaId, wall: SystemTime) -> bool {
         self.hosts.iter().filter_map(Host::own).any(|seed| {
             let identity = seed.identity();

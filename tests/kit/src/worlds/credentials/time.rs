@@ -13,13 +13,15 @@ const BEGINNING: Duration = Duration::from_secs(22_000 * 86_400);
 /// A run covers this time, which is several lifetimes of a certificate.
 const LENGTH: Duration = Duration::from_secs(730 * 86_400);
 
-/// The longest step. Nodes look at their clock only that often, and still renew well before a warning is due.
+/// The longest step. Nodes look at their clock only that often, and still renew well before a
+/// warning is due.
 pub(super) const MAX_STEP: Duration = Duration::from_secs(45 * 86_400);
 
 pub(super) struct Step {
     pub(super) number: usize,
     pub(super) length: Duration,
-    /// Makes the choices of the nodes in this step, so that they do not depend on the faults before it.
+    /// Makes the choices of the nodes in this step, so that they do not depend on the faults before
+    /// it.
     pub(super) rng: Rng,
 }
 

@@ -1,4 +1,5 @@
-//! Rolls a valid change of the settings through a cluster, and waits after each node as the shipped readiness probe does.
+//! Rolls a valid change of the settings through a cluster, and waits after each node as the shipped
+//! readiness probe does.
 //!
 //! - Each node becomes ready within [`STEP_TIMEOUT`] lease times.
 //! - As long after the last one, all are ready, none misses a voter, and a lease is granted.

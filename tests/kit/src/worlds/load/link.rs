@@ -16,7 +16,8 @@ struct Sender {
     pieces: Vec<usize>,
 }
 
-/// Each flow gets the same bytes, whatever its streams and pieces are, and whenever it has begun. Urgent bytes go first.
+/// Each flow gets the same bytes, whatever its streams and pieces are, and whenever it has begun.
+/// Urgent bytes go first.
 pub(super) fn full_link(rng: &mut Rng, outcome: &mut Outcome) {
     let mut shares = Shares::default();
     let mut senders = Vec::new();

@@ -1,9 +1,12 @@
-//! Offers the cores of `nodosum::unversioned::schedule` more work than they can do: a service, a link, and a set of replicas.
+//! Offers the cores of `nodosum::unversioned::schedule` more work than they can do: a service, a
+//! link, and a set of replicas.
 //!
-//! The service also meets batches, slow readers and a shutdown. The link is full, and some replicas are sick.
+//! The service also meets batches, slow readers and a shutdown. The link is full, and some replicas
+//! are sick.
 //!
-//! Trouble must end with its cause. So a service, a send queue and a set of replicas each get the same requests twice, with
-//! and without a trigger. A stated time after the trigger, both runs must look the same.
+//! Trouble must end with its cause. So a service, a send queue and a set of replicas each get the
+//! same requests twice, with and without a trigger. A stated time after the trigger, both runs must
+//! look the same.
 
 mod link;
 mod recovery;

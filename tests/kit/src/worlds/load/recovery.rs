@@ -1,4 +1,5 @@
-//! A service gets the same batches with and without a trigger. Some time after it, both runs must have the same failures.
+//! A service gets the same batches with and without a trigger. Some time after it, both runs must
+//! have the same failures.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ const TRIGGER_BATCH: u32 = 2;
 /// Each trigger is over after this time.
 const TRIGGER_TIME: Duration = Duration::from_secs(2);
 
-/// How long after that the runs may differ, if the service is idle now and then, and if it never is.
+/// How long after that the runs may differ, if the service is idle now and then, and if it never
+/// is.
 const RECOVERY_WITH_PAUSES: Duration = Duration::from_secs(1);
 const RECOVERY_WITHOUT_PAUSES: Duration = Duration::from_secs(16);
 

@@ -1,4 +1,5 @@
-//! Callers that send each request to the first of three replicas in the real order, without failing over.
+//! Callers that send each request to the first of three replicas in the real order, without failing
+//! over.
 
 use std::{ops::Range, time::Duration};
 
@@ -21,7 +22,8 @@ const THREADS: usize = 4;
 const SICK: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(25);
 const HEALED: Range<Duration> = Duration::from_secs(45)..Duration::from_secs(50);
 
-/// The share of a replica that has healed may differ by this much from the one that it has if it was never sick.
+/// The share of a replica that has healed may differ by this much from the one that it has if it
+/// was never sick.
 const SHARE_TOLERANCE: f64 = 0.1;
 
 #[derive(Debug, Clone, Copy)]
@@ -74,8 +76,8 @@ pub(super) fn slow_replica(rng: &mut Rng, outcome: &mut Outcome) {
     require_success(&plan.play(), 99, outcome);
 }
 
-/// A replica that fails gets few requests, however quickly it fails. Twenty seconds after it has healed, it gets the same
-/// share as in a run in which it was never sick.
+/// A replica that fails gets few requests, however quickly it fails. Twenty seconds after it has
+/// healed, it gets the same share as in a run in which it was never sick.
 pub(super) fn sick_replica(rng: &mut Rng, outcome: &mut Outcome) {
     let mut plan = Plan::new(rng);
     plan.offer_load(rng, 0.5);
@@ -99,7 +101,8 @@ pub(super) fn sick_replica(rng: &mut Rng, outcome: &mut Outcome) {
     }
 }
 
-/// A replica that returns errors at once gets few requests, also if the others are slow and have many in flight.
+/// A replica that returns errors at once gets few requests, also if the others are slow and have
+/// many in flight.
 pub(super) fn quick_errors(rng: &mut Rng, outcome: &mut Outcome) {
     let mut plan = Plan::new(rng);
     let work = rng.millis(500..3_000);
@@ -133,7 +136,8 @@ pub(super) fn invalid_requests(rng: &mut Rng, outcome: &mut Outcome) {
     require_success(&calls, 99, outcome);
 }
 
-/// A replica that joins gets its share at once, and not more: of a batch, and of the requests of a quiet caller.
+/// A replica that joins gets its share at once, and not more: of a batch, and of the requests of a
+/// quiet caller.
 pub(super) fn new_replica(rng: &mut Rng, outcome: &mut Outcome) {
     let mut plan = Plan::new(rng);
     let work = plan.replicas[0].work;

@@ -63,8 +63,8 @@ pub(super) fn slow_link(rng: &mut Rng, outcome: &mut Outcome) {
     }
 }
 
-/// Requests that the link can carry are lost no more often after an outage than without it. That holds three timeouts
-/// later if the queue is empty now and then, and otherwise seventeen.
+/// Requests that the link can carry are lost no more often after an outage than without it. That
+/// holds three timeouts later if the queue is empty now and then, and otherwise seventeen.
 pub(super) fn link_recovers(rng: &mut Rng, outcome: &mut Outcome) {
     let size = rng.within(30..70) as u32;
     let (offer, recovery) = if rng.one_in(2) {

@@ -13,7 +13,8 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 /// The share of its capacity that an overloaded service must answer in time.
 const MIN_GOODPUT: f64 = 0.9;
 
-/// The same if the only evidence is a series of errors or withdrawals, which the service needs again and again.
+/// The same if the only evidence is a series of errors or withdrawals, which the service needs
+/// again and again.
 const MIN_HIDDEN_GOODPUT: f64 = 0.8;
 
 fn require_in_time(ended: &[Ended], caller: &str, outcome: &mut Outcome) {
@@ -35,7 +36,8 @@ fn goodput(ended: &[Ended], measured: &Range<Duration>, threads: u32) -> f64 {
     useful.div_duration_f64((measured.end - measured.start) * threads)
 }
 
-/// The handlers spend their time on replies that arrive. Afterwards, a batch that only just fits is served again.
+/// The handlers spend their time on replies that arrive. Afterwards, a batch that only just fits is
+/// served again.
 pub(super) fn steady_overload(rng: &mut Rng, outcome: &mut Outcome) {
     let threads = rng.pick(&[2, 4, 8]);
     let load = rng.pick(&[1.2, 2.0, 10.0]);
@@ -111,8 +113,8 @@ pub(super) fn hidden_overload(rng: &mut Rng, outcome: &mut Outcome) {
     }
 }
 
-/// Errors that have nothing to do with the queue cost a batch that fits no request. Either some of its requests are
-/// invalid, or all of its first ones are.
+/// Errors that have nothing to do with the queue cost a batch that fits no request. Either some of
+/// its requests are invalid, or all of its first ones are.
 pub(super) fn unrelated_errors(rng: &mut Rng, outcome: &mut Outcome) {
     let work = rng.millis(5..20);
     let count = (800 * MILLISECOND).div_duration_f64(work) as u32;
@@ -141,7 +143,8 @@ pub(super) fn unrelated_errors(rng: &mut Rng, outcome: &mut Outcome) {
     }
 }
 
-/// A batch needs nearly all of its timeout, while other callers overload their own part of the service.
+/// A batch needs nearly all of its timeout, while other callers overload their own part of the
+/// service.
 pub(super) fn batch_that_fits(rng: &mut Rng, outcome: &mut Outcome) {
     let work = rng.millis(30..100);
     let count = rng.within(100..300) as u32;
@@ -185,7 +188,8 @@ pub(super) fn quick_and_slow(rng: &mut Rng, outcome: &mut Outcome) {
     outcome.tally.count("quick ones checked");
 }
 
-/// One caller overloads the service with slow requests. Another has many quick ones, with the same timeout.
+/// One caller overloads the service with slow requests. Another has many quick ones, with the same
+/// timeout.
 pub(super) fn quick_caller(rng: &mut Rng, outcome: &mut Outcome) {
     let threads = rng.pick(&[1, 4]);
     let slow = rng.millis(200..400);
@@ -206,7 +210,8 @@ pub(super) fn quick_caller(rng: &mut Rng, outcome: &mut Outcome) {
     require_in_time(&service.run(outcome), "quick", outcome);
 }
 
-/// Handlers need most of the timeout, so that refusals often empty the queue. That must not end the protection.
+/// Handlers need most of the timeout, so that refusals often empty the queue. That must not end the
+/// protection.
 pub(super) fn slow_handlers(rng: &mut Rng, outcome: &mut Outcome) {
     let work = rng.millis(600..850);
     let mut service = Service::new(8);
@@ -224,7 +229,8 @@ pub(super) fn slow_handlers(rng: &mut Rng, outcome: &mut Outcome) {
     }
 }
 
-/// A quiet caller, which withdraws most of its requests, is served beside a batch and a caller that reads no replies.
+/// A quiet caller, which withdraws most of its requests, is served beside a batch and a caller that
+/// reads no replies.
 pub(super) fn bad_neighbours(rng: &mut Rng, outcome: &mut Outcome) {
     let work = rng.millis(20..60);
     let bytes = rng.pick(&[100, 50_000, 2_000_000]);
@@ -258,8 +264,8 @@ pub(super) fn bad_neighbours(rng: &mut Rng, outcome: &mut Outcome) {
     }
 }
 
-/// Handlers reply later, and one caller's requests use up the budget for running ones. They still get all threads, and
-/// the request of a replica, on which they may depend, gets through.
+/// Handlers reply later, and one caller's requests use up the budget for running ones. They still
+/// get all threads, and the request of a replica, on which they may depend, gets through.
 pub(super) fn large_requests(rng: &mut Rng, outcome: &mut Outcome) {
     let threads = rng.pick(&[1, 12]);
     let bytes = rng.pick(&[150_000, 4_000_000]);

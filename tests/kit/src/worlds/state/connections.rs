@@ -1,4 +1,5 @@
-//! Connections, which deliver frames in order until they break. Their two ends are numbered 0 and 1.
+//! Connections, which deliver frames in order until they break. Their two ends are numbered 0
+//! and 1.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -148,7 +149,8 @@ impl Simulation {
         }
     }
 
-    /// An arrival delivers the oldest item, whichever item it was scheduled for. So jitter does not reorder them.
+    /// An arrival delivers the oldest item, whichever item it was scheduled for. So jitter does not
+    /// reorder them.
     fn enqueue(&mut self, id: ConnectionId, end: usize, item: Item) {
         let connection = self.connection(id);
         connection.ends[end].arriving.push_back(item);

@@ -23,7 +23,8 @@ const KEYS: u64 = 6;
 /// The longest duration of a fault. It is longer than the timeout of a fetch.
 const FAULT: Duration = Duration::from_secs(6);
 
-/// A node looks at a map once more when it becomes stale. Only a longer fault shows whether it keeps trying.
+/// A node looks at a map once more when it becomes stale. Only a longer fault shows whether it
+/// keeps trying.
 const LONG_WITHOUT_CERTIFICATE: Duration = Duration::from_secs(30);
 
 /// What happens to a host. A number is another host.

@@ -1,7 +1,8 @@
 //! What must hold for shared state.
 //!
-//! At every moment, a reader sees only whole versions that the owner has published, and no lower one than before. So it
-//! sees no forged entry and no half update, and a removed key never returns. In the end, all readers see the last one.
+//! At every moment, a reader sees only whole versions that the owner has published, and no lower
+//! one than before. So it sees no forged entry and no half update, and a removed key never returns.
+//! In the end, all readers see the last one.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
 //! Simulates shared state: real replicators, with modelled connections and membership.
 //!
-//! Nodes write, crash, restart and freeze. Connections stall, break and come twice. The network splits. Each node
-//! learns of members late and at times wrongly, forgets them, and lacks their certificates for a while. Some nodes have
-//! little room, and some peers lie. The cluster is a full mesh, a mesh with missing connections, or a large cluster.
+//! Nodes write, crash, restart and freeze. Connections stall, break and come twice. The network
+//! splits. Each node learns of members late and at times wrongly, forgets them, and lacks their
+//! certificates for a while. Some nodes have little room, and some peers lie. The cluster is a full
+//! mesh, a mesh with missing connections, or a large cluster.
 //!
 //! - `nodes` has the processes, and `connections` what is between them.
 //! - `faults` is what happens to them, and `liar` answers as a hostile member would.
@@ -35,7 +36,8 @@ use crate::sim::{
 /// The time during which writes and faults happen.
 const STORM: Duration = Duration::from_secs(16);
 
-/// The time after the storm in which all nodes must agree. It covers the longest backoff and two overdue fetches.
+/// The time after the storm in which all nodes must agree. It covers the longest backoff and two
+/// overdue fetches.
 const CALM: Duration = Duration::from_secs(90);
 
 /// The number of writes and faults in a whole script.

@@ -1,4 +1,5 @@
-//! The processes: a real replicator, what it believes about the members, and what its application sees.
+//! The processes: a real replicator, what it believes about the members, and what its application
+//! sees.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -98,7 +99,8 @@ impl Members for View {
     }
 }
 
-/// Stands in for a signature, which only the owner calls for. It is short, and depends on every byte.
+/// Stands in for a signature, which only the owner calls for. It is short, and depends on every
+/// byte.
 pub(super) fn signature(payload: &[u8]) -> Vec<u8> {
     let mut hash = 0_u64;
     for byte in payload {
@@ -167,7 +169,8 @@ impl Simulation {
             return Ok(());
         };
         process.view.strangers.remove(&name);
-        // Like membership, this reports only changes. So it cannot stand in for a retry that the core has forgotten.
+        // Like membership, this reports only changes. So it cannot stand in for a retry that the
+        // core has forgotten.
         if process.view.members.insert(name.clone(), truth) != Some(truth) {
             process
                 .core

@@ -114,7 +114,8 @@ impl Simulation {
         self.drive(&name)
     }
 
-    /// Handles a message to an address at which no process listens. Only a health ping learns of that.
+    /// Handles a message to an address at which no process listens. Only a health ping learns of
+    /// that.
     fn refuse(&mut self, delivery: &Delivery) -> Verdict {
         if !matches!(delivery.payload, Payload::HealthPing) {
             return Ok(());

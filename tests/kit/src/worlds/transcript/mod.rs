@@ -31,8 +31,8 @@
 //! incarnation a 2
 //! ```
 //!
-//! `commands` interprets the lines, with the help of `faults` and `expectations`. `nodes` runs the processes, and
-//! `messages` carries what they send. `invariants` are checked after every step.
+//! `commands` interprets the lines, with the help of `faults` and `expectations`. `nodes` runs the
+//! processes, and `messages` carries what they send. `invariants` are checked after every step.
 
 mod commands;
 mod expectations;
@@ -54,7 +54,8 @@ use crate::sim::{
     network::{FaultId, Jitter},
 };
 
-/// The text names all faults, so a seed decides only the latencies, the losses and the choices of the nodes.
+/// The text names all faults, so a seed decides only the latencies, the losses and the choices of
+/// the nodes.
 pub struct Transcript<'a> {
     /// The file name, for messages.
     pub name: &'a str,

@@ -1,7 +1,8 @@
 //! Checks that faults and programs leave nothing behind.
 //!
-//! All charges come back, and replaced connections close. A transfer then takes about the time and the packets that it takes
-//! between two *twins*: new nodes with the same settings and path, which have seen no fault.
+//! All charges come back, and replaced connections close. A transfer then takes about the time and
+//! the packets that it takes between two *twins*: new nodes with the same settings and path, which
+//! have seen no fault.
 
 use std::time::Duration;
 
@@ -31,7 +32,8 @@ const MAX_TRANSFERS: u32 = 100;
 const TRANSFER_BYTES: usize = 512 << 10;
 const TWINS: [Host; 2] = [100, 101];
 
-/// A connection may keep to packets of 1,200 bytes, because quiche never tries a size again whose probes were lost.
+/// A connection may keep to packets of 1,200 bytes, because quiche never tries a size again whose
+/// probes were lost.
 const SMALLEST_PACKETS: u64 = TRANSFER_BYTES as u64 / 1_150;
 
 pub(super) fn check(scene: &Scene) {
@@ -126,7 +128,8 @@ fn compare_with_twins(scene: &Scene, peer: Host) {
     let deadline = now() + RECOVERY_TIMEOUT;
     let mut twin_time = Duration::ZERO;
     for transfers in 1.. {
-        // The twins go on too, because slow start makes their first transfer faster than a short queue allows for long.
+        // The twins go on too, because slow start makes their first transfer faster than a short
+        // queue allows for long.
         let fresh = twin_meter.measure();
         twin_time += fresh.time;
 

@@ -1,9 +1,9 @@
-//! Judges a transfer by what its path can carry: alone, beside readers that pause at full speed, or beside large messages
-//! that nobody takes.
+//! Judges a transfer by what its path can carry: alone, beside readers that pause at full speed, or
+//! beside large messages that nobody takes.
 //!
-//! The twins of the [aftermath](super::aftermath) would share a defect that slows every connection. These nodes are new too,
-//! and have the path to themselves. Their windows, messages and container are a sixteenth of the usual size, which keeps a
-//! run cheap.
+//! The twins of the [aftermath](super::aftermath) would share a defect that slows every connection.
+//! These nodes are new too, and have the path to themselves. Their windows, messages and container
+//! are a sixteenth of the usual size, which keeps a run cheap.
 
 use std::{
     io::{Read as _, Write as _},
@@ -35,7 +35,8 @@ const MESSAGE_BYTES: usize = (16 << 20) / SCALE;
 const CONTAINER_BYTES: usize = (128 << 20) / SCALE;
 const BUDGET_BYTES: usize = CONTAINER_BYTES / 4;
 
-/// What SECURITY allows a receiver to hold, beside its inbox and what is in flight when a window shrinks.
+/// What SECURITY allows a receiver to hold, beside its inbox and what is in flight when a window
+/// shrinks.
 const MAX_HELD_BYTES: usize = BUDGET_BYTES * 3 / 2;
 
 const RECEIVER: Host = 110;
@@ -179,7 +180,8 @@ impl Star {
         reader
     }
 
-    /// Returns the time for `bytes` at a third of what the path carries with `window` bytes in flight.
+    /// Returns the time for `bytes` at a third of what the path carries with `window` bytes in
+    /// flight.
     fn time_for(&self, bytes: usize, window: usize) -> Duration {
         let round_trips = bytes.div_ceil(window) as u32;
         3 * self
@@ -188,7 +190,8 @@ impl Star {
             .max(2 * self.path.delay * round_trips)
     }
 
-    /// Takes the best part of a transfer, because a start and a loss at a short queue both cost round trips.
+    /// Takes the best part of a transfer, because a start and a loss at a short queue both cost
+    /// round trips.
     fn expect_rate(&self, rule: &'static str, window: usize) {
         const PARTS: usize = 8;
 

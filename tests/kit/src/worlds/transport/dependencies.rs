@@ -1,7 +1,8 @@
-//! Plays programs whose requests depend on each other, or compete for memory. What completes with small payloads must
-//! complete with large ones.
+//! Plays programs whose requests depend on each other, or compete for memory. What completes with
+//! small payloads must complete with large ones.
 //!
-//! An inbox has fixed limits, so these nodes are new, and have windows, messages and containers of the real size.
+//! An inbox has fixed limits, so these nodes are new, and have windows, messages and containers of
+//! the real size.
 
 use std::{
     sync::{
@@ -32,7 +33,8 @@ const FIRST_HOST: Host = 130;
 
 const MAX_BYTES: usize = 16 << 20;
 
-/// A byte, a stream of its own, more than a first window, more than an inbox, and the largest message.
+/// A byte, a stream of its own, more than a first window, more than an inbox, and the largest
+/// message.
 const SIZES: [usize; 7] = [
     1, 70_000, 600_000, 2_000_000, 2_000_000, 4_000_000, MAX_BYTES,
 ];
@@ -40,7 +42,8 @@ const SIZES: [usize; 7] = [
 /// The smallest that SECURITY allows.
 const CONTAINER_BYTES: usize = 256 << 20;
 
-/// More than the running requests of an application may take, and enough on top to make memory short in a container.
+/// More than the running requests of an application may take, and enough on top to make memory
+/// short in a container.
 const BACKLOG_BYTES: usize = 40 << 20;
 
 const SLACK: Duration = Duration::from_millis(400);
@@ -297,8 +300,9 @@ impl Service {
         }
     }
 
-    /// Returns true if one running request of each caller may exceed the inbox's limit, a quarter of which anybody may take.
-    /// That limit follows the budget of the real process, so only a small container around the tests leads here.
+    /// Returns true if one running request of each caller may exceed the inbox's limit, a quarter
+    /// of which anybody may take. That limit follows the budget of the real process, so only a
+    /// small container around the tests leads here.
     fn may_refuse(&self) -> bool {
         let callers = self.nodes.len() - 1;
         callers * self.bytes > Budgets::default().unread.limit() * 3 / 4

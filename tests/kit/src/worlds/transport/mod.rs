@@ -1,13 +1,15 @@
 //! Plays whole nodes, with their threads, QUIC and TLS, on a simulated [`kernel`].
 //!
-//! One node, the *hub*, has up to a dozen peers. A seed draws their [settings and paths](setup), some [`programs`] between the hub
-//! and a peer, and some [`faults`]. Programs use only the public interface, and check its promises as they go. When all have
-//! ended, the nodes must be [as good as new](aftermath). Last, new nodes must reach the [`capacity`] of a path,
-//! complete requests with [`dependencies`] at any size, and keep the promises of their [`stops`].
+//! One node, the *hub*, has up to a dozen peers. A seed draws their [settings and paths](setup),
+//! some [`programs`] between the hub and a peer, and some [`faults`]. Programs use only the public
+//! interface, and check its promises as they go. When all have ended, the nodes must be
+//! [as good as new](aftermath). Last, new nodes must reach the [`capacity`] of a path, complete
+//! requests with [`dependencies`] at any size, and keep the promises of their [`stops`].
 //!
 //! [`HealthyWorld`] plays the same nodes on the same kernel, without a hub and without faults.
 //!
-//! Each run has a [`process`] of its own, because the library and its dependencies have static variables.
+//! Each run has a [`process`] of its own, because the library and its dependencies have static
+//! variables.
 
 mod aftermath;
 mod capacity;
@@ -39,8 +41,8 @@ pub struct TransportWorld {
 }
 
 impl TransportWorld {
-    /// `arguments` must lead this program to this call again. In a process that was started so, the call plays one script,
-    /// and exits.
+    /// `arguments` must lead this program to this call again. In a process that was started so, the
+    /// call plays one script, and exits.
     pub fn new(arguments: &[&str]) -> Self {
         process::serve_if_child(play);
         Self {

@@ -31,7 +31,8 @@ pub(super) fn name_of(host: Host) -> NodeId {
     format!("n{host}").parse().unwrap()
 }
 
-/// Prepares a node that joins the one on `seed`. The current thread moves to `host`, and must start the node.
+/// Prepares a node that joins the one on `seed`. The current thread moves to `host`, and must start
+/// the node.
 pub fn builder(ca: &CertificateAuthority, host: Host, seed: Host, config: Config) -> Builder {
     let identity = ca.identity(&name_of(host), CERTIFICATE_LIFETIME).unwrap();
     builder_of(identity, host, seed, config)

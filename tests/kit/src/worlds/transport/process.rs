@@ -1,4 +1,5 @@
-//! Plays a script in a child process, which reports on its standard output. The first panic of any thread is the violation.
+//! Plays a script in a child process, which reports on its standard output. The first panic of any
+//! thread is the violation.
 
 use std::{
     env,
@@ -19,7 +20,8 @@ const SCRIPT_VARIABLE: &str = "NODOSUM_SIM_SCRIPT";
 const VERBOSE_VARIABLE: &str = "NODOSUM_SIM_VERBOSE";
 const REPORT_PREFIX: &str = "outcome ";
 
-/// A run takes seconds at most, unless a thread spins, or waits in a way that the kernel does not know.
+/// A run takes seconds at most, unless a thread spins, or waits in a way that the kernel does not
+/// know.
 const REAL_TIMEOUT: Duration = Duration::from_secs(900);
 
 static TALLY: LazyLock<Mutex<Tally>> = LazyLock::new(Mutex::default);

@@ -133,7 +133,8 @@ impl Scene {
         self.faults.iter().filter(move |it| it.peer == peer)
     }
 
-    /// Returns true if some fault of the run excuses a broken connection between the hub and `peer`.
+    /// Returns true if some fault of the run excuses a broken connection between the hub and
+    /// `peer`.
     pub(super) fn may_disconnect(&self, peer: Host) -> bool {
         self.faults_of(peer).any(|it| it.kind.may_disconnect())
     }

@@ -1,4 +1,5 @@
-//! What stays the same during a run: the settings of the nodes, and their paths while no fault touches them.
+//! What stays the same during a run: the settings of the nodes, and their paths while no fault
+//! touches them.
 
 use std::{ops::RangeInclusive, time::Duration};
 

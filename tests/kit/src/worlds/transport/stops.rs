@@ -1,4 +1,5 @@
-//! Stops a node while an order is on its way to it, or while it owes a reply, and checks what the other node is told.
+//! Stops a node while an order is on its way to it, or while it owes a reply, and checks what the
+//! other node is told.
 //!
 //! These nodes are new, so that no other work holds up the stop, or hides that it ends too soon.
 
@@ -24,10 +25,12 @@ const HOSTS: [Host; 2] = [100, 101];
 
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Shorter than the longest backlog, for which `send_confirmed` does not wait if a handler works on it.
+/// Shorter than the longest backlog, for which `send_confirmed` does not wait if a handler works on
+/// it.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a stop may take beyond its work. That is enough for the leave, also after a few lost packets.
+/// What a stop may take beyond its work. That is enough for the leave, also after a few lost
+/// packets.
 const STOP_SLACK: Duration = Duration::from_secs(3);
 
 /// A connection whose handshake had this delay is replaced if the peer turns out to be near.
@@ -75,7 +78,8 @@ impl Pair {
         }
     }
 
-    /// Starts a pair, lets `open` begin some work, and changes to `path`. If `is_replaced`, the work is on an old connection by then.
+    /// Starts a pair, lets `open` begin some work, and changes to `path`. If `is_replaced`, the
+    /// work is on an old connection by then.
     pub fn start_with_work<T>(
         path: Link,
         is_replaced: bool,
@@ -146,7 +150,8 @@ pub enum Reader {
     Handler,
     /// A thread reads the channel until it ends.
     Thread,
-    /// A thread closes the application when the stop begins, reads the rest, and drops the application.
+    /// A thread closes the application when the stop begins, reads the rest, and drops the
+    /// application.
     ClosesAtLeaving,
     /// The loop that has read the channel is over.
     Absent,
@@ -159,7 +164,8 @@ pub enum Call {
     Flush,
 }
 
-/// The server has confirmed a `backlog` of orders, and begins to stop just when the client sends one more.
+/// The server has confirmed a `backlog` of orders, and begins to stop just when the client sends
+/// one more.
 #[derive(Debug, Clone, Copy)]
 pub struct Orders {
     pub reader: Reader,

@@ -1,15 +1,16 @@
 //! Checks that a view of the shared state calls itself complete only if it is.
 //!
-//! 1. A complete view holds the map of every member that was alive and reachable throughout the life of its process.
-//!    That is a member that nobody has taken for dead in that time, and that the process could learn of: from a seed
-//!    whose dial and connection have not failed, or from its own roster. A seed that a peer lists is reachable only if
-//!    it answers within a second. In a large cluster, a busy seed sends only the names of most members, which have 10 s
-//!    to arrive.
-//! 2. It also holds each map that it has held before, as long as it lists that process as living. This ends when it
-//!    forgets a member that announces no state.
+//! 1. A complete view holds the map of every member that was alive and reachable throughout the
+//!    life of its process. That is a member that nobody has taken for dead in that time, and that
+//!    the process could learn of: from a seed whose dial and connection have not failed, or from
+//!    its own roster. A seed that a peer lists is reachable only if it answers within a second. In
+//!    a large cluster, a busy seed sends only the names of most members, which have 10 s to arrive.
+//! 2. It also holds each map that it has held before, as long as it lists that process as living.
+//!    This ends when it forgets a member that announces no state.
 //! 3. A node that declares a member dead while it is cut off from everybody has no complete view.
-//! 4. After the faults, every view becomes complete, and has the last version of each map. A node that has lost half of
-//!    its members at once needs an operator for that, who forces them out, unless it has `give_up_after` and a peer.
+//! 4. After the faults, every view becomes complete, and has the last version of each map. A node
+//!    that has lost half of its members at once needs an operator for that, who forces them out,
+//!    unless it has `give_up_after` and a peer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +29,8 @@ use crate::worlds::cluster::{
     simulation::Simulation,
 };
 
-/// How long a node waits for members that it remembers, or knows only from an offer. Its clock may run a little fast.
+/// How long a node waits for members that it remembers, or knows only from an offer. Its clock may
+/// run a little fast.
 const AWAITED_FOR: Duration = Duration::from_secs(9);
 
 /// How long a node waits for a seed that a peer lists. Again, its clock may run fast.
@@ -144,7 +146,8 @@ impl Simulation {
         routes
     }
 
-    /// Returns whether a seed holds the map of the process with the record `owner`, and would say so.
+    /// Returns whether a seed holds the map of the process with the record `owner`, and would say
+    /// so.
     fn offers_map(&self, seed: usize, owner: &Record) -> bool {
         let Some(process) = self.process(seed) else {
             return false;
@@ -153,7 +156,8 @@ impl Simulation {
         is_announced && holds_map(process, &owner.node, owner.boot) && !self.is_taken_for_gone(seed)
     }
 
-    /// Returns true if some node lists the running process of `member` as gone, or lists another process.
+    /// Returns true if some node lists the running process of `member` as gone, or lists another
+    /// process.
     fn is_taken_for_gone(&self, member: usize) -> bool {
         let name = name_of(member);
         let boot = self.process(member).map(|process| process.boot);
@@ -200,7 +204,8 @@ impl Simulation {
         }
     }
 
-    /// Releases `node` from rule 2 for a forgotten member, if that member's record will not say that it has a map.
+    /// Releases `node` from rule 2 for a forgotten member, if that member's record will not say
+    /// that it has a map.
     fn release_if_unannounced(&mut self, node: usize, member: Option<usize>) {
         let Some(member) = member else {
             return;
@@ -219,7 +224,8 @@ impl Simulation {
         }
     }
 
-    /// Releases all processes from holding the map of a member, and from learning of others through it.
+    /// Releases all processes from holding the map of a member, and from learning of others through
+    /// it.
     pub(crate) fn expect_no_more(&mut self, member: Option<usize>) {
         let Some(member) = member else {
             return;
@@ -263,7 +269,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Counts, at the first complete view of a process, the maps that rule 1 has demanded of it, and the others.
+    /// Counts, at the first complete view of a process, the maps that rule 1 has demanded of it,
+    /// and the others.
     fn count_first_view(&mut self, node: usize) {
         let state = &mut self.observed_mut(node).state;
         if state.incomplete.is_some() {
@@ -312,7 +319,8 @@ impl Simulation {
         None
     }
 
-    /// Returns whether permanent blocks separate the nodes that know shared state. The others relay none.
+    /// Returns whether permanent blocks separate the nodes that know shared state. The others relay
+    /// none.
     fn is_bridged_only_by_old_nodes(&self) -> bool {
         let (old, mut unreached): (Vec<usize>, Vec<usize>) = self
             .core()
@@ -426,7 +434,8 @@ fn holds_map(process: &Process, owner: &NodeId, boot: BootId) -> bool {
         .is_some_and(|replica| replica.boot == boot)
 }
 
-/// Releases a process from asking the seeds that a peer has listed, and that have not answered so far.
+/// Releases a process from asking the seeds that a peer has listed, and that have not answered so
+/// far.
 fn give_up_on_slow_seeds(process: &mut Process) {
     let members = &process.cluster.swim;
     let expected = &mut process.state.expected;

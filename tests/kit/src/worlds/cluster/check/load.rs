@@ -20,8 +20,9 @@ const LEAVE_FANOUT: u64 = 32;
 /// The maximum number of datagrams to one member in a round of gossip.
 const MAX_BURST: u64 = 4;
 
-/// How often a node may dial each peer or seed in one ping interval. The pause between two dials is random, and its
-/// limit doubles up to ten seconds. So a peer is dialled several times in the first second, and rarely after that.
+/// How often a node may dial each peer or seed in one ping interval. The pause between two dials is
+/// random, and its limit doubles up to ten seconds. So a peer is dialled several times in the first
+/// second, and rarely after that.
 const DIALS_PER_PEER: u64 = 10;
 
 /// If a timer of a node fires this late, the host is very busy.
@@ -70,7 +71,8 @@ impl Load {
         }
     }
 
-    /// Notes that the node runs its timers when its clock shows `local_now`. `due` is the earliest timer.
+    /// Notes that the node runs its timers when its clock shows `local_now`. `due` is the earliest
+    /// timer.
     pub(crate) fn on_timers(&mut self, now: Duration, local_now: Instant, due: Instant) {
         let last_run = self.timers_run_at.replace(local_now);
         let waits_since = last_run.map_or(due, |last_run| last_run.max(due));
@@ -106,8 +108,8 @@ impl Simulation {
         }
         let millis = (now - window.since).as_millis();
 
-        // A node may send its own messages of two intervals within one. A request to ping a third member causes this
-        // ping and an answer. Each received statement may need a correction.
+        // A node may send its own messages of two intervals within one. A request to ping a third
+        // member causes this ping and an answer. Each received statement may need a correction.
         let allowed = 2 * own_messages(&self.config.swim) + 2 * window.received + window.statements;
         if window.sent > allowed {
             return Err(format!(
@@ -208,8 +210,8 @@ impl Simulation {
     }
 }
 
-/// Returns how many messages a node may send of its own accord in one ping interval: pings, requests to other members
-/// to send a ping, and gossip.
+/// Returns how many messages a node may send of its own accord in one ping interval: pings,
+/// requests to other members to send a ping, and gossip.
 fn own_messages(config: &membership::Config) -> u64 {
     let probes = (MAX_CHECKS + 1) * (1 + config.indirect_probes as u64);
     let rounds = (config.probe_interval.as_nanos() / config.gossip_interval.as_nanos()) as u64 + 1;

@@ -21,8 +21,8 @@ pub(crate) struct Members {
     /// By index of the member.
     pub(super) seen: Vec<Seen>,
     pub(crate) deaths: Vec<Death>,
-    /// A copy of the node's member list. An entry is copied again when the node says that it has changed. If the copy
-    /// differs from the list, the node has not reported a change.
+    /// A copy of the node's member list. An entry is copied again when the node says that it has
+    /// changed. If the copy differs from the list, the node has not reported a change.
     copy: BTreeMap<NodeId, Row>,
     has_new_reports: bool,
     /// The node's counter after its last step.
@@ -191,7 +191,8 @@ impl Members {
             Event::Left { .. } => {
                 seen.reported = Reported::Left;
                 seen.left_at = Some(now);
-                // If the member has returned in the same step, the incarnation of its leave was lower by at least 1.
+                // If the member has returned in the same step, the incarnation of its leave was
+                // lower by at least 1.
                 seen.gone_at = Some(if listed.is_left {
                     listed.incarnation
                 } else {
@@ -284,8 +285,8 @@ fn check_own_entry(view: &MemberView<'_>) -> Verdict {
     Ok(())
 }
 
-/// What the member list says when an event is reported. The list may be ahead of the event: a member can leave, return
-/// and be forgotten in one step.
+/// What the member list says when an event is reported. The list may be ahead of the event: a
+/// member can leave, return and be forgotten in one step.
 #[derive(Clone, Copy)]
 struct Listed {
     incarnation: u64,
@@ -379,7 +380,8 @@ fn check_order(event: &Event, last: Reported) -> Verdict {
         Event::Left { .. } => ("Left", last.is_living() || last == Reported::Dead),
         Event::Updated { .. } => ("Updated", last == Reported::Up),
         Event::Forgotten { .. } => ("Forgotten", !last.is_living()),
-        // A node may also report a conflict with a process that has ended. User events have their own rules.
+        // A node may also report a conflict with a process that has ended. User events have their
+        // own rules.
         Event::NameConflict { .. } | Event::AddressConflict { .. } | Event::User(_) => {
             return Ok(());
         }
@@ -397,8 +399,9 @@ fn check_return(now: Duration, name: &NodeId, seen: &Seen, listed: Listed) -> Ve
         return Ok(());
     };
 
-    // A member can leave, return and leave again in the same step. The list then shows the record of the second leave
-    // for all three events, so the first leave and the return seem to have the same incarnation.
+    // A member can leave, return and leave again in the same step. The list then shows the record
+    // of the second leave for all three events, so the first leave and the return seem to have the
+    // same incarnation.
     let is_between_leaves = listed.is_left && seen.left_at == Some(now);
     let incarnation = listed.incarnation;
     if incarnation > gone_at || (incarnation == gone_at && is_between_leaves) {

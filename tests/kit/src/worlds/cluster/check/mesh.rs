@@ -1,13 +1,15 @@
 //! Checks that each node does its own part in keeping the cluster connected.
 //!
-//! Agreement at the end of a run rarely shows that. If one node fails to dial, its peer or a seed usually makes up for
-//! it.
+//! Agreement at the end of a run rarely shows that. If one node fails to dial, its peer or a seed
+//! usually makes up for it.
 //!
-//! 1. In a small cluster, each peer that a node knows is connected, or is being dialled, or has a dial planned.
+//! 1. In a small cluster, each peer that a node knows is connected, or is being dialled, or has a
+//!    dial planned.
 //! 2. A living member is dialled at the address in its record.
 //! 3. The dial of a dead member takes none of the slots that are kept for living ones.
 //! 4. A node closes its connections to a peer's earlier process when it meets the next one.
-//! 5. A node keeps trying its seeds, because they can lead to a part of the cluster that it does not know.
+//! 5. A node keeps trying its seeds, because they can lead to a part of the cluster that it does
+//!    not know.
 
 use std::{collections::BTreeSet, time::Duration};
 

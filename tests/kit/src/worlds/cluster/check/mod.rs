@@ -1,29 +1,33 @@
 //! Checks after every step of a simulation that no node breaks a safety rule.
 //!
-//! An [`Observer`] follows the events that one process reports. It compares them with the member list of the same
-//! process. [`Truth`] records what really happened.
+//! An [`Observer`] follows the events that one process reports. It compares them with the member
+//! list of the same process. [`Truth`] records what really happened.
 //!
 //! An *incarnation* is the version number of a member's record. These are the rules:
 //!
-//! 1. Each record that a process signs has a higher incarnation than the one before. Nobody may return to an older
-//!    record of a member, except after forgetting the member.
-//! 2. At the same incarnation, a member can change from alive to suspect, dead or left, but never back.
-//! 3. A node may only declare a member dead after its own ping has failed and the minimum time for a suspicion is over.
-//!    The minimum is shorter if the member's port was closed. It must ping a suspect soon, and each suspicion must end
-//!    in time. Two undisturbed nodes may never declare each other dead, whatever others say and however busy their
-//!    hosts are.
-//! 4. A member counts as left only if it said so itself, or if another member forced it out after its death. A dead or
-//!    left member may return only with a higher incarnation. This does not apply if the node has forgotten the member.
+//! 1. Each record that a process signs has a higher incarnation than the one before. Nobody may
+//!    return to an older record of a member, except after forgetting the member.
+//! 2. At the same incarnation, a member can change from alive to suspect, dead or left, but never
+//!    back.
+//! 3. A node may only declare a member dead after its own ping has failed and the minimum time for
+//!    a suspicion is over. The minimum is shorter if the member's port was closed. It must ping a
+//!    suspect soon, and each suspicion must end in time. Two undisturbed nodes may never declare
+//!    each other dead, whatever others say and however busy their hosts are.
+//! 4. A member counts as left only if it said so itself, or if another member forced it out after
+//!    its death. A dead or left member may return only with a higher incarnation. This does not
+//!    apply if the node has forgotten the member.
 //! 5. A process signs at most one record for each incarnation.
-//! 6. No node is connected to itself, or to a node with an unexpected name. `Connected` and `Disconnected` alternate.
-//! 7. Events about a member begin with `Up` and end with `Dead` or `Left`. In between, `Suspect` and `Alive` alternate.
-//!    The events must agree with the node's view.
-//! 8. `Started` comes only once. A stopping node dials nobody. If a node dials a peer that is not alive in its member
-//!    list, and the peer answers, the node soon exchanges member lists with somebody. Connected members confirm a leave
-//!    in time.
-//! 9. The number of waiting messages, dials and datagrams is limited. A node reports each event of an application only
-//!    once and unchanged. It reports no events of a sender's earlier processes.
-//! 10. If a node's host is short of CPU time, the node dials few peers at the same time, and pings rarely.
+//! 6. No node is connected to itself, or to a node with an unexpected name. `Connected` and
+//!    `Disconnected` alternate.
+//! 7. Events about a member begin with `Up` and end with `Dead` or `Left`. In between, `Suspect`
+//!    and `Alive` alternate. The events must agree with the node's view.
+//! 8. `Started` comes only once. A stopping node dials nobody. If a node dials a peer that is not
+//!    alive in its member list, and the peer answers, the node soon exchanges member lists with
+//!    somebody. Connected members confirm a leave in time.
+//! 9. The number of waiting messages, dials and datagrams is limited. A node reports each event of
+//!    an application only once and unchanged. It reports no events of a sender's earlier processes.
+//! 10. If a node's host is short of CPU time, the node dials few peers at the same time, and pings
+//!     rarely.
 //! 11. All of this is also true while attackers send whatever they can.
 //!
 //! `mesh`, `completeness` and `progress` have further rules of their own.
@@ -57,8 +61,8 @@ pub(super) use user_events::{EventId, MAX_EVENTS_WAITING};
 
 use super::{node::Process, simulation::Simulation};
 
-/// In clusters up to this size, the member list is compared with the events after every step. In larger ones, that
-/// happens only after events, and with the periodic checks.
+/// In clusters up to this size, the member list is compared with the events after every step. In
+/// larger ones, that happens only after events, and with the periodic checks.
 const ALWAYS_COMPARED: usize = 8;
 
 /// The time between the checks that are too expensive for every step.

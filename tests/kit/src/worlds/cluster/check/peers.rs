@@ -21,8 +21,9 @@ use crate::worlds::cluster::{
 /// The time in which a node must exchange member lists with somebody after its dial has succeeded.
 const SYNC_WITHIN: Duration = Duration::from_secs(10);
 
-/// A node reports `Met` when a connected peer has become a member. If the peer does not become one, the node must wait
-/// at least this long before it reports the event anyway. Nodes wait for 2 s, but their clocks may run a little fast.
+/// A node reports `Met` when a connected peer has become a member. If the peer does not become one,
+/// the node must wait at least this long before it reports the event anyway. Nodes wait for 2 s,
+/// but their clocks may run a little fast.
 const MEETING_TIMEOUT: Duration = Duration::from_millis(1_900);
 
 /// A little more than the time for a leave.
@@ -55,7 +56,8 @@ impl Peers {
     }
 }
 
-/// A node has dialled a peer that was not alive in its list, so it must soon exchange member lists with any peer.
+/// A node has dialled a peer that was not alive in its list, so it must soon exchange member lists
+/// with any peer.
 #[derive(Clone, Copy)]
 pub(crate) struct OwedSync {
     pub(crate) connection: ConnectionId,
@@ -121,7 +123,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// A node reports `Met` when the peer is a member, when the connection has ended, or after a timeout.
+    /// A node reports `Met` when the peer is a member, when the connection has ended, or after a
+    /// timeout.
     pub(super) fn check_meeting(&mut self, node: usize, name: &NodeId) -> Verdict {
         let now = self.now();
         let Process {
@@ -155,7 +158,8 @@ impl Simulation {
         }
     }
 
-    /// Checks that all healthy peers have confirmed the leave of a node, when the time for it is over.
+    /// Checks that all healthy peers have confirmed the leave of a node, when the time for it is
+    /// over.
     pub(crate) fn check_leave(&mut self, node: usize) {
         if let Some(peer) = self.peer_that_ignores_leave(node) {
             self.violate(

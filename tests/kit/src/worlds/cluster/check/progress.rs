@@ -1,13 +1,18 @@
-//! Checks that doubt stops nothing and ends, also while faults last and when members never come back.
+//! Checks that doubt stops nothing and ends, also while faults last and when members never come
+//! back.
 //!
-//! 1. `change_arrives`: what an owner writes or withdraws reaches a watcher within [`ARRIVES_WITHIN`], if the two have a
-//!    connection that no fault touches. The faults of all other members are no excuse.
-//! 2. `doubt_ends`: a node misses a member for at most [`RECOVERY`] in contact, and for at most `give_up_after` in a
-//!    minority of two or more.
-//! 3. `dead_are_dropped`: a watcher drops the entries of a member that is gone and no longer missed, unless it has no others.
-//! 4. `missing_are_kept`, the opposite error: it drops none of a member that is missed, and no death empties it.
+//! 1. `change_arrives`: what an owner writes or withdraws reaches a watcher within
+//!    [`ARRIVES_WITHIN`], if the two have a connection that no fault touches. The faults of all
+//!    other members are no excuse.
+//! 2. `doubt_ends`: a node misses a member for at most [`RECOVERY`] in contact, and for at most
+//!    `give_up_after` in a minority of two or more.
+//! 3. `dead_are_dropped`: a watcher drops the entries of a member that is gone and no longer
+//!    missed, unless it has no others.
+//! 4. `missing_are_kept`, the opposite error: it drops none of a member that is missed, and no
+//!    death empties it.
 //!
-//! The first three are checked once a second. The tally has how often each rule applied, and how often it was excused.
+//! The first three are checked once a second. The tally has how often each rule applied, and how
+//! often it was excused.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -16,7 +21,8 @@ use nodosum::{BootId, Incomplete, MemberStatus, NoContact, NodeId, unversioned::
 use super::Verdict;
 use crate::worlds::cluster::{script::Kind, simulation::Simulation, watcher::GRACE};
 
-/// A fetch from a silent relay, the backoff after a fault that has just ended, and the grace period all take less.
+/// A fetch from a silent relay, the backoff after a fault that has just ended, and the grace period
+/// all take less.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
 
 /// The wait of a node in a cluster of fewer than 100 members.
@@ -32,7 +38,8 @@ pub(crate) struct Progress {
     /// For each owner, the oldest version that the watcher is known to lack.
     awaited: BTreeMap<usize, Awaited>,
     doubts: BTreeMap<NodeId, Doubt>,
-    /// Since when the watcher has kept the entries of each member without a reason but the grace period.
+    /// Since when the watcher has kept the entries of each member without a reason but the grace
+    /// period.
     needless_since: BTreeMap<usize, Duration>,
 }
 
@@ -115,7 +122,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Returns whether `node` lists `owner` and keeps a connection to it, and no fault has touched the two `since` then.
+    /// Returns whether `node` lists `owner` and keeps a connection to it, and no fault has touched
+    /// the two `since` then.
     fn has_sound_link(&self, node: usize, owner: usize, since: Duration) -> bool {
         let name = &self.nodes[owner].name;
         let cluster = &self.observed(node).cluster;

@@ -15,12 +15,12 @@ use crate::{
     },
 };
 
-/// How many ping intervals a suspicion may last beyond its normal time. A slow node needs this time for a ping and its
-/// repetition.
+/// How many ping intervals a suspicion may last beyond its normal time. A slow node needs this time
+/// for a ping and its repetition.
 const OVERTIME: u32 = 20;
 
-/// The maximum duration of a ping, in ping intervals. If the node that sends the ping is slow, the ping can take eight
-/// intervals. The ninth is for late answers.
+/// The maximum duration of a ping, in ping intervals. If the node that sends the ping is slow, the
+/// ping can take eight intervals. The ninth is for late answers.
 const LONGEST_PROBE: u32 = 9;
 
 /// How much longer a node on a busy host waits for answers.
@@ -50,7 +50,8 @@ impl Simulation {
             return Err(format!("{name} is dead without a ping from here"));
         }
 
-        // After a closed port, a suspicion is shorter. In a large cluster, others can have seen the refusal.
+        // After a closed port, a suspicion is shorter. In a large cluster, others can have seen the
+        // refusal.
         let is_fast = counters.fast_deaths > process.observer.members.fast_deaths;
         let was_refused = seen.refused_at.is_some_and(|at| at >= earliest);
         let is_large = self.nodes.len() > self.config.mesh.max_connections;
@@ -115,9 +116,9 @@ impl Simulation {
 
     /// Returns for how long neither `node` nor `member` has been disturbed.
     ///
-    /// Only that time counts for the limits of a suspicion. A disturbed node may be slow. Or it may be unable to sign a
-    /// new record, and so cannot refute the suspicion. It may also answer until its process ends, so only the time
-    /// after that end counts.
+    /// Only that time counts for the limits of a suspicion. A disturbed node may be slow. Or it may
+    /// be unable to sign a new record, and so cannot refute the suspicion. It may also answer until
+    /// its process ends, so only the time after that end counts.
     fn calm_for(&self, node: usize, member: usize) -> Duration {
         let suspect = &self.nodes[member];
         if suspect.is_hostile {
@@ -134,11 +135,11 @@ impl Simulation {
         }
     }
 
-    /// Checks that no member is still a suspect after the deadline of its suspicion. There is a deadline only if the
-    /// suspect has not answered this node's own ping.
+    /// Checks that no member is still a suspect after the deadline of its suspicion. There is a
+    /// deadline only if the suspect has not answered this node's own ping.
     ///
-    /// New accusations can move the deadline into the past. So the node has one more ping interval to declare the
-    /// suspect dead.
+    /// New accusations can move the deadline into the past. So the node has one more ping interval
+    /// to declare the suspect dead.
     fn check_deadlines(&mut self, node: usize) -> Verdict {
         let now = self.now();
         let local_now = self.local_now(node);

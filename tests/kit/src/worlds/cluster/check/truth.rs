@@ -71,7 +71,8 @@ impl Truth {
         self.nodes[&node].boots[life as usize - 1]
     }
 
-    /// Returns one of the records that a node has signed. `number` selects the record and can have any value.
+    /// Returns one of the records that a node has signed. `number` selects the record and can have
+    /// any value.
     pub(crate) fn some_record(&self, node: usize, number: u64) -> Option<Record> {
         let records = &self.nodes.get(&node)?.records;
         let index = number.checked_rem(records.len() as u64)?;

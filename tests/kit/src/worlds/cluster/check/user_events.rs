@@ -13,11 +13,13 @@ use nodosum::{
 use super::Verdict;
 use crate::worlds::cluster::{node::Process, simulation::Simulation};
 
-/// The maximum number of events in a node's queue. If the queue is full, the node can still add its own events.
+/// The maximum number of events in a node's queue. If the queue is full, the node can still add its
+/// own events.
 pub(crate) const MAX_EVENTS_WAITING: usize = membership::MAX_PENDING + membership::MAX_OWN_PENDING;
 
-/// While events wait, at most this number of datagrams in a row may contain none of them. Each datagram gives them
-/// a credit: a quarter of the datagram's size. After four datagrams, the credit is enough for the largest event.
+/// While events wait, at most this number of datagrams in a row may contain none of them. Each
+/// datagram gives them a credit: a quarter of the datagram's size. After four datagrams, the credit
+/// is enough for the largest event.
 const MAX_WITHOUT_EVENTS: usize = 4;
 
 /// The maximum step by which one event can advance a node's logical clock.
@@ -53,7 +55,8 @@ impl UserEvents {
         self.were_waiting = cluster.swim.pending_events() > 0;
     }
 
-    /// Checks an event that the application sends. Its number and logical time must be higher than before.
+    /// Checks an event that the application sends. Its number and logical time must be higher than
+    /// before.
     pub(crate) fn check_emitted(&mut self, event: &UserEvent) -> Verdict {
         if event.lamport <= self.lamport || event.number <= self.last_number {
             return Err(format!(
@@ -74,8 +77,8 @@ impl UserEvents {
         waiting: usize,
         limit: usize,
     ) -> Verdict {
-        // Datagrams that are at least half empty do not count. Some of them never contain events, for example the last
-        // ones of a leaving node.
+        // Datagrams that are at least half empty do not count. Some of them never contain events,
+        // for example the last ones of a leaving node.
         if waiting > 0 && transmit.payload.len() <= limit / 2 {
             return Ok(());
         }

@@ -1,6 +1,7 @@
 //! The end of a connection.
 //!
-//! The message that closes a connection can be lost. The other end then learns of it from its next ping.
+//! The message that closes a connection can be lost. The other end then learns of it from its next
+//! ping.
 
 use std::time::Duration;
 
@@ -112,8 +113,9 @@ impl Simulation {
         self.settle(node);
     }
 
-    /// Returns the member that a node wanted to dial. Returns `None` if the node dialled an address that is not in the
-    /// member's record. Attackers advertise such wrong addresses, so the failed dial says nothing about the member.
+    /// Returns the member that a node wanted to dial. Returns `None` if the node dialled an address
+    /// that is not in the member's record. Attackers advertise such wrong addresses, so the failed
+    /// dial says nothing about the member.
     pub(crate) fn member_dialled(&self, connection: usize) -> Option<usize> {
         let connection = &self.connections[connection];
         let name = connection.expected.as_ref()?;

@@ -1,7 +1,7 @@
 //! From a dial to an established connection.
 //!
-//! A handshake takes five packets. A lost one is sent again until the handshake times out. The dialer is ready first,
-//! and its messages wait until the acceptor is ready too.
+//! A handshake takes five packets. A lost one is sent again until the handshake times out. The
+//! dialer is ready first, and its messages wait until the acceptor is ready too.
 
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
@@ -105,7 +105,8 @@ impl Simulation {
         }
     }
 
-    /// Returns the node to which a packet goes. The first one goes to an address, which may belong to nobody.
+    /// Returns the node to which a packet goes. The first one goes to an address, which may belong
+    /// to nobody.
     fn destination(&self, connection: usize, packet: Packet) -> Option<usize> {
         if packet == Packet::Initial {
             return self.owner_of(self.connections[connection].addr);
@@ -245,7 +246,8 @@ impl Simulation {
         is_kept
     }
 
-    /// Tells the node at `end` what the handshake has shown about its peer. Returns whether it keeps the connection.
+    /// Tells the node at `end` what the handshake has shown about its peer. Returns whether it
+    /// keeps the connection.
     fn introduce_peer(&mut self, end: EndId) -> bool {
         let End { node, id, .. } = self.connections[end];
         let other = &self.connections[end.other()];
@@ -253,7 +255,8 @@ impl Simulation {
         let peer_name = name_of(peer);
         let is_old = self.script.is_old(self.identity(node)) || self.script.is_old(peer);
 
-        // The peer has sent its boot id and its gossip keys in its first message. It may have ended since.
+        // The peer has sent its boot id and its gossip keys in its first message. It may have ended
+        // since.
         let (boot, peer_keys) = match self.process(other.node) {
             Some(process) if process.life == other.life => (process.boot, process.keys),
             _ => (self.truth.boot_of(other.node, other.life), 0),

@@ -15,7 +15,8 @@ use crate::{
     worlds::cluster::{event::Event, simulation::Simulation},
 };
 
-/// The maximum number of messages that can wait at one end of a connection. With more, the connection is closed.
+/// The maximum number of messages that can wait at one end of a connection. With more, the
+/// connection is closed.
 const OUTBOX_CAPACITY: usize = 256;
 
 pub(crate) enum Payload {
@@ -68,7 +69,8 @@ impl Simulation {
         self.schedule_delivery(end);
     }
 
-    /// Returns whether a message from `node` to `peer` has been lost so often that it takes another second or more.
+    /// Returns whether a message from `node` to `peer` has been lost so often that it takes another
+    /// second or more.
     pub(crate) fn is_backing_off(&self, node: usize, peer: usize) -> bool {
         let soon = self.now() + Duration::from_secs(1);
         self.process(node)
@@ -78,7 +80,8 @@ impl Simulation {
             .any(|end| self.connections[*end].flushed_at() > soon)
     }
 
-    /// Draws whether the thread of a connection is stuck. That is ten times rarer than a full queue of datagrams.
+    /// Draws whether the thread of a connection is stuck. That is ten times rarer than a full queue
+    /// of datagrams.
     fn is_worker_stuck(&mut self, node: usize) -> bool {
         self.conditions
             .full_percent(node)

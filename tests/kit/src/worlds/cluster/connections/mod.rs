@@ -1,8 +1,8 @@
 //! Simulates QUIC connections between nodes, without their packets.
 //!
-//! A connection begins with a `handshake`. It carries `messages` in order, and exchanges of member lists (`sync`),
-//! which delay nothing else. `pings` find out whether the peer is alive, and `close` ends it. Lost packets are sent
-//! again, so loss only makes things late.
+//! A connection begins with a `handshake`. It carries `messages` in order, and exchanges of member
+//! lists (`sync`), which delay nothing else. `pings` find out whether the peer is alive, and
+//! `close` ends it. Lost packets are sent again, so loss only makes things late.
 
 mod close;
 mod handshake;
@@ -36,12 +36,12 @@ const PTO: Duration = Duration::from_millis(100);
 /// QUIC doubles the probe timeout after each loss, up to this limit.
 const MAX_PTO: Duration = Duration::from_secs(2);
 
-/// The simulation loses a packet at most this many times in a row. More losses make no difference, because a connection
-/// ends after such a long silence.
+/// The simulation loses a packet at most this many times in a row. More losses make no difference,
+/// because a connection ends after such a long silence.
 const MAX_LOSSES: u32 = 12;
 
-/// The longest time by which lost packets can delay a message. Later messages on the connection must wait for it, so
-/// they can be late long after the network has recovered.
+/// The longest time by which lost packets can delay a message. Later messages on the connection
+/// must wait for it, so they can be late long after the network has recovered.
 pub(super) const MAX_DELAY_BY_LOSS: Duration = MAX_PTO.saturating_mul(MAX_LOSSES);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -249,7 +249,8 @@ impl Simulation {
         Arrival { after, losses }
     }
 
-    /// Draws whether a ping, its answer or a close arrives. QUIC sends each of them about three times.
+    /// Draws whether a ping, its answer or a close arrives. QUIC sends each of them about three
+    /// times.
     fn gets_through(&mut self, from: usize, to: usize) -> bool {
         if self.network.is_blocked(from, to) {
             return false;

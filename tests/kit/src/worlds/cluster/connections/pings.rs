@@ -1,7 +1,8 @@
 //! Pings on connections, which check whether a peer is alive.
 //!
-//! The simulation decides at once whether a ping gets an answer. This saves so much time that a run can have a thousand
-//! connections. Unlike a real node, a simulated one pings on all its connections at the same moment.
+//! The simulation decides at once whether a ping gets an answer. This saves so much time that a run
+//! can have a thousand connections. Unlike a real node, a simulated one pings on all its
+//! connections at the same moment.
 
 use std::time::Duration;
 
@@ -112,7 +113,8 @@ impl Simulation {
             Some(process) if process.freezer.is_whole_process_frozen() => Reply::Nothing,
             Some(process) if is_open && process.is_frozen() => Reply::Acknowledged,
             Some(_) if is_open => Reply::Answered,
-            // An acceptor still listens on its port, but a dialer had a port only for this connection.
+            // An acceptor still listens on its port, but a dialer had a port only for this
+            // connection.
             Some(_) if self.connections[other].phase == Phase::Closed => {
                 Reply::Refused(match other.role {
                     Role::Acceptor => Refusal::StatelessReset,

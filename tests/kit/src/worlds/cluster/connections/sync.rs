@@ -75,7 +75,8 @@ impl Simulation {
                 self.tally.count("syncs_not_begun");
                 process.cluster.handle_sync_broken(id);
             }
-            // The transport closes a connection whose queue is full, so the peer does not wait for ever.
+            // The transport closes a connection whose queue is full, so the peer does not wait for
+            // ever.
             Some(end) => self.close(end, CloseCode::Overloaded),
             None => {}
         }
@@ -179,8 +180,8 @@ impl Simulation {
         accepted
     }
 
-    /// A list contains the certificates of its members, for which other records may have waited. Adds those that are
-    /// newer than the records in the list.
+    /// A list contains the certificates of its members, for which other records may have waited.
+    /// Adds those that are newer than the records in the list.
     fn add_released_records(&mut self, node: usize, received: Vec<SyncEntry>) -> Vec<SyncEntry> {
         let mut entries = Vec::with_capacity(received.len());
         for entry in received {

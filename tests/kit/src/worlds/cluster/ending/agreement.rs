@@ -1,7 +1,8 @@
 //! Says whether the nodes agree.
 //!
-//! They do if all running nodes see each other alive with the latest record, and see all ended nodes as gone. Each pair
-//! must have exactly one connection. If there are too many nodes for that, the connections must still link all of them.
+//! They do if all running nodes see each other alive with the latest record, and see all ended
+//! nodes as gone. Each pair must have exactly one connection. If there are too many nodes for that,
+//! the connections must still link all of them.
 
 use nodosum::{
     MemberStatus,
@@ -69,7 +70,8 @@ impl Simulation {
         })
     }
 
-    /// Returns the record that the lagging node has of the other one, if it sees that one alive now.
+    /// Returns the record that the lagging node has of the other one, if it sees that one alive
+    /// now.
     pub(super) fn alive_record(&self, lag: &Lag) -> Option<&Record> {
         let view = self.cluster(lag.node)?.swim.member(&name_of(lag.about))?;
         if view.status != MemberStatus::Alive {
@@ -78,7 +80,8 @@ impl Simulation {
         Some(&view.record.record)
     }
 
-    /// Returns whether the lagging node now sees the other one alive, with the missing record or a newer one.
+    /// Returns whether the lagging node now sees the other one alive, with the missing record or a
+    /// newer one.
     pub(super) fn has_caught_up(&self, lag: &Lag) -> bool {
         self.alive_record(lag).is_some_and(|record| {
             *record == lag.latest || record.incarnation > lag.latest.incarnation
@@ -89,7 +92,8 @@ impl Simulation {
 
     /// Checks the agreement without comparing records.
     pub(super) fn check_unity(&self) -> Verdict {
-        // A node that leaves or stops still runs for a moment. The others can agree only after it has ended.
+        // A node that leaves or stops still runs for a moment. The others can agree only after it
+        // has ended.
         for node in &self.nodes {
             if node.process.is_some() && node.fate != Fate::Running {
                 return Err(format!("{} has not ended", node.name));
@@ -154,7 +158,8 @@ impl Simulation {
         }
     }
 
-    /// Checks that the connection that `node` uses to `peer`, if any, is also the one that `peer` uses.
+    /// Checks that the connection that `node` uses to `peer`, if any, is also the one that `peer`
+    /// uses.
     fn check_same_connection(&self, node: usize, cluster: &Cluster, peer: usize) -> Verdict {
         let name = name_of(node);
         let peer_name = name_of(peer);
@@ -176,12 +181,14 @@ impl Simulation {
         ))
     }
 
-    /// Checks that a node of a small cluster has exactly one connection to each peer that it can reach.
+    /// Checks that a node of a small cluster has exactly one connection to each peer that it can
+    /// reach.
     fn check_full_mesh(&self, node: usize, process: &Process, core: &[usize]) -> Verdict {
         let name = &self.nodes[node].name;
         let peers = self.reachable_peers(node, core).count();
 
-        // It may also have links to attackers, and to nodes that are cut off from it in at least one direction.
+        // It may also have links to attackers, and to nodes that are cut off from it in at least
+        // one direction.
         let others = self.process_count() - 1 - peers;
         let links = count_links(&process.cluster);
         if !(peers..=peers + others).contains(&links) {
@@ -204,7 +211,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Checks that a node of a large cluster has the connections that it wants to keep, and not too many.
+    /// Checks that a node of a large cluster has the connections that it wants to keep, and not too
+    /// many.
     fn check_kept_links(&self, node: usize, cluster: &Cluster, core: &[usize]) -> Verdict {
         let name = &self.nodes[node].name;
         for peer in self.reachable_peers(node, core) {
@@ -236,8 +244,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Checks that a chain of connections leads from the first node of `group` to each other one, unless some of them
-    /// cannot reach each other.
+    /// Checks that a chain of connections leads from the first node of `group` to each other one,
+    /// unless some of them cannot reach each other.
     pub(super) fn check_linked(&self, group: &[usize]) -> Verdict {
         let Some((&first, others)) = group.split_first() else {
             return Ok(());

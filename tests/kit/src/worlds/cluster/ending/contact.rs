@@ -1,4 +1,5 @@
-//! Checks the last step of every recovery: nodes that agree on the members have joined, are in contact, and share their keys.
+//! Checks the last step of every recovery: nodes that agree on the members have joined, are in
+//! contact, and share their keys.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Lets some nodes of a cluster at rest send events, and checks that all others receive them.
 //!
-//! Without gossip, the connections must deliver them at once. A node that has missed both must get them in one of its
-//! next two syncs.
+//! Without gossip, the connections must deliver them at once. A node that has missed both must get
+//! them in one of its next two syncs.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use crate::{
     },
 };
 
-/// The number of nodes that send events. The first node sends this many events, and each of the others sends one.
+/// The number of nodes that send events. The first node sends this many events, and each of the
+/// others sends one.
 const SENDERS: usize = 8;
 
 const EVENT_BYTES: usize = 40;
@@ -127,8 +128,8 @@ impl Simulation {
         }
     }
 
-    /// If gossip has not brought an event to three or more nodes, both syncs of a node may have been with others that
-    /// also lacked it. This is rare, so a run may have only one such case.
+    /// If gossip has not brought an event to three or more nodes, both syncs of a node may have
+    /// been with others that also lacked it. This is rare, so a run may have only one such case.
     fn judge_misses(&mut self, misses: &[Miss], missed_by_gossip: &[Miss], timeout: Duration) {
         let mut has_excuse = true;
         for &Miss { node, event } in misses {

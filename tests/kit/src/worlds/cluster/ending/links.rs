@@ -23,7 +23,8 @@ const HOPELESS_DEMAND: Duration = Duration::from_secs(1);
 /// How long after a change of its members a large cluster must be linked by connections again.
 const RELINKED: Duration = Duration::from_secs(10);
 
-/// The further time for a node that has lost all its neighbours at once. It covers a suspicion in the profile `wan`.
+/// The further time for a node that has lost all its neighbours at once. It covers a suspicion in
+/// the profile `wan`.
 const RELINKED_AFTER_SUSPICION: Duration = Duration::from_secs(60);
 
 impl Simulation {
@@ -40,8 +41,8 @@ impl Simulation {
         }
     }
 
-    /// Lets a node ask for a connection to each of the others. It must get them at once, one after the other if
-    /// necessary.
+    /// Lets a node ask for a connection to each of the others. It must get them at once, one after
+    /// the other if necessary.
     fn connect_to_all(&mut self, caller: usize, others: &[usize]) {
         let process = self.process_mut(caller).expect("the core runs");
         process.observer.peers.connected.clear();
@@ -87,8 +88,8 @@ impl Simulation {
         }
     }
 
-    /// Lets every fourth node crash, and later start again. The host of the first one is silent, and a node asks for a
-    /// connection to it. This demand must end with its time.
+    /// Lets every fourth node crash, and later start again. The host of the first one is silent,
+    /// and a node asks for a connection to it. This demand must end with its time.
     fn lose_and_regain_members(&mut self, core: &[usize]) {
         let (lost, living): (Vec<usize>, Vec<usize>) = core.iter().partition(|node| *node % 4 == 1);
         let (Some(&silent), Some(&caller)) = (lost.first(), living.last()) else {
@@ -146,8 +147,8 @@ impl Simulation {
         }
     }
 
-    /// If all neighbours of a node with several rings have crashed, it chooses new ones only when it has declared them
-    /// dead. Its other connections can be evicted meanwhile.
+    /// If all neighbours of a node with several rings have crashed, it chooses new ones only when
+    /// it has declared them dead. Its other connections can be evicted meanwhile.
     fn has_running_neighbour(&self, node: usize) -> bool {
         let mesh = &self.cluster(node).expect("the core runs").mesh;
         mesh.connected().any(|(name, _)| {

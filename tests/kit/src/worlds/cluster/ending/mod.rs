@@ -1,10 +1,11 @@
 //! Plays what follows the faults of a script, and checks that the cluster recovers.
 //!
-//! 1. The nodes must reach `agreement` within a bound, and their views of shared state must become complete.
+//! 1. The nodes must reach `agreement` within a bound, and their views of shared state must become
+//!    complete.
 //! 2. Then the cluster must stay at `rest`: no suspicions, no deaths and no unnecessary datagrams.
 //! 3. Some nodes send `events`, and all others must receive them.
-//! 4. One node asks for `links` to all others. A cluster that is too large for a full mesh also loses some members and
-//!    gets them back. Each time, it must soon be in one piece again.
+//! 4. One node asks for `links` to all others. A cluster that is too large for a full mesh also
+//!    loses some members and gets them back. Each time, it must soon be in one piece again.
 //! 5. Some clusters are then split by a `partition`, which must heal in the promised time.
 //! 6. In the end, all nodes must be in `contact`.
 //!
@@ -51,7 +52,8 @@ impl Simulation {
             self.split_and_heal();
         }
         if !self.has_failed() {
-            // The operator of the first step does not help old nodes that have lost half of their members.
+            // The operator of the first step does not help old nodes that have lost half of their
+            // members.
             let mut nodes = self.core();
             nodes.retain(|node| !self.script.is_old(*node));
             self.await_contact(&nodes);
@@ -91,13 +93,14 @@ impl Simulation {
         // The longest suspicion, and one slow ping.
         let dying = swim.suspicion_max(nodes) + swim.probe_interval * slowest;
 
-        // A node dials a dead member again, and may have to dial all other dead members before. The first dial can be
-        // lost.
+        // A node dials a dead member again, and may have to dial all other dead members before. The
+        // first dial can be lost.
         let slots = (self.config.mesh.max_dials / 4).max(1) as u32;
         let redials = 2 * (mesh::DEAD_RETRY + HANDSHAKE_TIMEOUT * (count.div_ceil(slots) + 1));
 
-        // If two parts of the cluster have forgotten each other, only the dial of a seed connects them. Nodes choose
-        // their pauses at random, so the first can be late. If all seeds have one name, it can lead to the wrong part.
+        // If two parts of the cluster have forgotten each other, only the dial of a seed connects
+        // them. Nodes choose their pauses at random, so the first can be late. If all seeds have
+        // one name, it can lead to the wrong part.
         let tries = if self.script.has_one_name() { 5 } else { 1 };
         let seeds = tries
             * (mesh::SEED_INTERVAL * (2 * count).min(20)
@@ -108,8 +111,8 @@ impl Simulation {
         probes + dying + redials + seeds + IDLE_TIMEOUT + swim.sync_every(nodes)
     }
 
-    /// Returns the nodes that must agree: those that run, are no attackers, and can reach another such node. If there
-    /// is only one honest node, returns that.
+    /// Returns the nodes that must agree: those that run, are no attackers, and can reach another
+    /// such node. If there is only one honest node, returns that.
     pub(super) fn core(&self) -> Vec<usize> {
         let honest: Vec<usize> = (0..self.nodes.len())
             .filter(|node| self.is_honest(*node))

@@ -1,4 +1,5 @@
-//! Splits a healthy cluster in two, and checks that it heals as soon as docs/internals/RELIABILITY.md promises.
+//! Splits a healthy cluster in two, and checks that it heals as soon as
+//! docs/internals/RELIABILITY.md promises.
 
 use std::time::Duration;
 
@@ -38,7 +39,8 @@ impl Simulation {
         self.rng.shuffle(&mut core);
         let (left, right) = core.split_at(1 + self.rng.index(core.len() - 1));
         let length = POLL + below(&mut self.rng, MAX_PARTITION);
-        // A seed joins the two sides within seconds, and would hide a fault in the dials of dead members.
+        // A seed joins the two sides within seconds, and would hide a fault in the dials of dead
+        // members.
         if self.rng.below(2) == 0 {
             self.heal_without_seeds(left, right, length);
         } else {

@@ -12,15 +12,16 @@ use crate::{
     },
 };
 
-/// How long the cluster is watched, in ping intervals. In a small cluster, each member is then pinged several times.
+/// How long the cluster is watched, in ping intervals. In a small cluster, each member is then
+/// pinged several times.
 const WATCHED: u32 = 30;
 
-/// After the last change, nodes may still send news for a limited number of gossip rounds. The run waits for this many
-/// more rounds before it expects silence.
+/// After the last change, nodes may still send news for a limited number of gossip rounds. The run
+/// waits for this many more rounds before it expects silence.
 const GOSSIP_SLACK: u32 = 10;
 
-/// After this number of syncs, a node must have all news that gossip did not deliver. One is not enough, because the
-/// other node can be unreachable or lack the same news.
+/// After this number of syncs, a node must have all news that gossip did not deliver. One is not
+/// enough, because the other node can be unreachable or lack the same news.
 const MENDING_SYNCS: u32 = 4;
 
 /// The time between two looks at disagreements that come and go.
@@ -63,7 +64,8 @@ impl Simulation {
         }
     }
 
-    /// Returns the time in which a ping that began during the faults can still fail, and gossip can spread this news.
+    /// Returns the time in which a ping that began during the faults can still fail, and gossip can
+    /// spread this news.
     fn calming_time(&self) -> Duration {
         let swim = &self.config.swim;
         let rounds = swim.retransmits(self.nodes.len()) + GOSSIP_SLACK;
@@ -73,7 +75,8 @@ impl Simulation {
     fn await_calm(&mut self) {
         self.run_for(self.calming_time());
 
-        // Large events need more time: only one fits into a datagram, and a small cluster sends one datagram per round.
+        // Large events need more time: only one fits into a datagram, and a small cluster sends one
+        // datagram per round.
         let swim = &self.config.swim;
         let rounds = swim.retransmits(self.nodes.len()) * MAX_EVENTS_WAITING as u32;
         self.run_while(
@@ -92,10 +95,11 @@ impl Simulation {
 
     /// Fails with one of the present disagreements that does not end by itself.
     ///
-    /// The cluster can contain an attacker, or a node that receives no datagrams. Such a node may accuse other members
-    /// all the time. An accused member refutes the accusation with a new record. If gossip does not deliver this record
-    /// to a node, the node gets it in a later sync. Until then, another member may already be accused. So there may
-    /// always be some disagreement, but each single one must end.
+    /// The cluster can contain an attacker, or a node that receives no datagrams. Such a node may
+    /// accuse other members all the time. An accused member refutes the accusation with a new
+    /// record. If gossip does not deliver this record to a node, the node gets it in a later sync.
+    /// Until then, another member may already be accused. So there may always be some disagreement,
+    /// but each single one must end.
     fn await_end_of_disagreements(&mut self) -> Verdict {
         let calm_at = self.now() + self.calming_time();
         let mended_at =
@@ -154,7 +158,8 @@ impl Simulation {
         }
     }
 
-    /// Checks that nothing has changed in the time `watched`, and that the nodes have sent only pings and answers.
+    /// Checks that nothing has changed in the time `watched`, and that the nodes have sent only
+    /// pings and answers.
     fn check_idle(&self, before: &Baseline, watched: Duration) -> Verdict {
         for name in ["connected", "disconnected", "up", "dead", "suspect"] {
             if self.tally.get(Group::Transitions, name)

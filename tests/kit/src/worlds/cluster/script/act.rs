@@ -57,8 +57,8 @@ pub(crate) enum Kind {
         still: Duration,
         run: Duration,
     },
-    /// Simulates a host with too little CPU time: the node runs only for a moment after each `still`. Even then, nobody
-    /// may declare a healthy member dead.
+    /// Simulates a host with too little CPU time: the node runs only for a moment after each
+    /// `still`. Even then, nobody may declare a healthy member dead.
     Busy {
         node: usize,
         still: Duration,
@@ -74,7 +74,8 @@ pub(crate) enum Kind {
         noise: Noise,
         percent: u64,
     },
-    /// Simulates full send queues. The node loses some datagrams and syncs, and must close some connections.
+    /// Simulates full send queues. The node loses some datagrams and syncs, and must close some
+    /// connections.
     Full {
         node: usize,
         percent: u64,
@@ -88,7 +89,8 @@ pub(crate) enum Kind {
         a: usize,
         b: usize,
     },
-    /// Lets a node ask once for new connections, as it does when their keys wear out. Only written scripts have this act.
+    /// Lets a node ask once for new connections, as it does when their keys wear out. Only written
+    /// scripts have this act.
     Wear {
         node: usize,
     },
@@ -121,7 +123,8 @@ pub(crate) enum Kind {
 pub(crate) enum Memory {
     Kept,
     Lost,
-    /// The node reads an older saved state. So its new incarnation can be lower than before the restart.
+    /// The node reads an older saved state. So its new incarnation can be lower than before the
+    /// restart.
     Old,
 }
 
@@ -152,8 +155,8 @@ pub(crate) enum Hostility {
     Outsider,
     /// Has the gossip key. It can send unsigned statements in the name of any member.
     KeyHolder,
-    /// Is the node with this index, so it has a valid certificate. It signs false statements in its own name and sends
-    /// false member lists.
+    /// Is the node with this index, so it has a valid certificate. It signs false statements in its
+    /// own name and sends false member lists.
     Insider(usize),
 }
 
@@ -167,8 +170,8 @@ impl Act {
         }
     }
 
-    /// Returns false if the act would not end after it begins. Such an act cannot be played, because the clock
-    /// shuffles events that have the same time.
+    /// Returns false if the act would not end after it begins. Such an act cannot be played,
+    /// because the clock shuffles events that have the same time.
     pub(super) fn is_playable(&self) -> bool {
         !self.kind.lasts() || self.until.is_none_or(|until| until > self.at)
     }
@@ -222,8 +225,8 @@ impl Kind {
         matches!(self, Self::Link { from, to, .. } if from.is_empty() || to.is_empty())
     }
 
-    /// Returns whether the act is about this node in particular. For a fault of links, the node must be alone on one
-    /// side.
+    /// Returns whether the act is about this node in particular. For a fault of links, the node
+    /// must be alone on one side.
     pub(super) fn concerns(&self, node: usize) -> bool {
         match self {
             Self::Crash { node: other, .. }
@@ -254,8 +257,8 @@ impl Kind {
         }
     }
 
-    /// Returns whether the act disturbs this node or its connections. Returns false for attackers, because an attacker
-    /// must not be able to disturb a node.
+    /// Returns whether the act disturbs this node or its connections. Returns false for attackers,
+    /// because an attacker must not be able to disturb a node.
     pub(crate) fn disturbs(&self, node: usize) -> bool {
         match self {
             Self::Link { from, to, .. } => from.contains(node) || to.contains(node),

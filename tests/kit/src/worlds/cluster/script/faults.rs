@@ -1,11 +1,11 @@
 //! Draws the faults of a script.
 //!
-//! First, the seed turns each class of faults on or off. Then it chooses a few faults from those that are on. This is
-//! called swarm testing. If all were on, the strongest would hide the others, and the scripts would reach fewer
-//! situations.
+//! First, the seed turns each class of faults on or off. Then it chooses a few faults from those
+//! that are on. This is called swarm testing. If all were on, the strongest would hide the others,
+//! and the scripts would reach fewer situations.
 //!
-//! Some faults are permanent: a node never returns after it has crashed, left or stopped, or it can never again send to
-//! certain others.
+//! Some faults are permanent: a node never returns after it has crashed, left or stopped, or it can
+//! never again send to certain others.
 
 use std::time::Duration;
 
@@ -193,7 +193,8 @@ impl Draft {
             return;
         }
 
-        // A single direction between two nodes may stay blocked for ever. The rest of the cluster must still work.
+        // A single direction between two nodes may stay blocked for ever. The rest of the cluster
+        // must still work.
         if from.len() == 1 && to.len() == 1 {
             self.push_or_make_permanent(span, block(from, to), 4);
         } else {
@@ -211,7 +212,8 @@ impl Draft {
 
     /// Lets each node reach only its two neighbours.
     fn ring(&mut self, span: Span) {
-        // This needs one act for each node. In larger clusters, the script would be too long for people to read.
+        // This needs one act for each node. In larger clusters, the script would be too long for
+        // people to read.
         if !(4..=12).contains(&self.nodes) {
             return;
         }
@@ -356,7 +358,8 @@ impl Draft {
         });
     }
 
-    /// An act about the first node gets an end all the same, because the others need that node as their seed.
+    /// An act about the first node gets an end all the same, because the others need that node as
+    /// their seed.
     fn push_permanent(&mut self, at: Duration, kind: Kind) {
         if kind.concerns(0) {
             self.push(Span::new(at, self.window), kind);

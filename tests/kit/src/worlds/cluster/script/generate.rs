@@ -1,7 +1,7 @@
 //! Creates a random script from a seed.
 //!
-//! A seed stands for its script only as long as the random numbers are drawn in the same order. That includes the order
-//! of the fields in a struct expression.
+//! A seed stands for its script only as long as the random numbers are drawn in the same order.
+//! That includes the order of the fields in a struct expression.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -10,7 +10,8 @@ use nodosum::unversioned::Rng;
 use super::{AFTER_LAST_ACT, Act, Kind, Profile, Script, WEEK, faults::Draft, last_change};
 use crate::{sim::network::Hosts, worlds::random::Draw as _};
 
-// The simulation and the three parts of a script have different random numbers, so they do not influence each other.
+// The simulation and the three parts of a script have different random numbers, so they do not
+// influence each other.
 const SCRIPT_SALT: u64 = 0x5ca1_ab1e_0dd5_eed5;
 const OVERLAPS_SALT: u64 = 0x07e2_1a99_1ed0_5eed;
 const EMISSIONS_SALT: u64 = 0xe4e4_7500_0f0f_a995;
@@ -60,8 +61,8 @@ pub(crate) fn generate(seed: u64, sizes: Option<&RangeInclusive<usize>>) -> Scri
     script
 }
 
-/// Most clusters are small, because a few nodes are enough for most orders of events. Large ones test limits that
-/// depend on the size.
+/// Most clusters are small, because a few nodes are enough for most orders of events. Large ones
+/// test limits that depend on the size.
 fn draw_size(rng: &mut Rng, wanted: Option<&RangeInclusive<usize>>) -> usize {
     let sizes = match wanted {
         Some(sizes) => sizes.clone(),
@@ -77,7 +78,8 @@ fn draw_size(rng: &mut Rng, wanted: Option<&RangeInclusive<usize>>) -> usize {
     smallest.max(1) + rng.index(largest.saturating_sub(smallest) + 1)
 }
 
-/// Draws the time in which faults begin. Some scripts are so long that nodes forget members that have died.
+/// Draws the time in which faults begin. Some scripts are so long that nodes forget members that
+/// have died.
 fn draw_window(rng: &mut Rng, nodes: usize) -> Duration {
     match rng.below(100) {
         // Only small clusters play a simulated hour. With a large one, it would take minutes.
@@ -123,9 +125,9 @@ fn draw_profile(rng: &mut Rng) -> Profile {
     }
 }
 
-/// Adds a rolling update with a surge to a fifth of the scripts: several nodes get their next process at about the same
-/// time, and the old ones leave some seconds later. Half of these scripts lose their other faults, so that the rule
-/// about the time applies.
+/// Adds a rolling update with a surge to a fifth of the scripts: several nodes get their next
+/// process at about the same time, and the old ones leave some seconds later. Half of these scripts
+/// lose their other faults, so that the rule about the time applies.
 fn add_overlaps(seed: u64, nodes: usize, acts: &mut Vec<Act>) {
     let mut rng = Rng::new(seed ^ OVERLAPS_SALT);
     if !rng.one_in(5) {
@@ -149,8 +151,8 @@ fn add_overlaps(seed: u64, nodes: usize, acts: &mut Vec<Act>) {
     }
 }
 
-/// In half of the scripts, lets applications send events up to the time `last`. That disturbs nobody, so a script has
-/// these acts in addition to its faults.
+/// In half of the scripts, lets applications send events up to the time `last`. That disturbs
+/// nobody, so a script has these acts in addition to its faults.
 fn add_emissions(seed: u64, nodes: usize, last: Duration, acts: &mut Vec<Act>) {
     let mut rng = Rng::new(seed ^ EMISSIONS_SALT);
     if rng.one_in(2) {
@@ -163,8 +165,8 @@ fn add_emissions(seed: u64, nodes: usize, last: Duration, acts: &mut Vec<Act>) {
 }
 
 fn draw_emission(rng: &mut Rng, nodes: usize, last: Duration) -> Act {
-    // A third of the acts are in the first seconds, while the nodes join. The events then share the datagrams with a
-    // lot of other news.
+    // A third of the acts are in the first seconds, while the nodes join. The events then share the
+    // datagrams with a lot of other news.
     let latest = if rng.one_in(3) {
         last.min(Duration::from_secs(6))
     } else {
@@ -172,8 +174,9 @@ fn draw_emission(rng: &mut Rng, nodes: usize, last: Duration) -> Act {
     };
     let at = rng.millis(0..latest.as_millis() as u64 + 1);
 
-    // In small clusters, a node sometimes sends so many events at once that they exceed the window of a connection, and
-    // the limit that holds beside old members. In larger ones, the nodes would have to pass on too many copies.
+    // In small clusters, a node sometimes sends so many events at once that they exceed the window
+    // of a connection, and the limit that holds beside old members. In larger ones, the nodes would
+    // have to pass on too many copies.
     let count = match rng.below(10) {
         0 if nodes <= 8 => rng.within(60..100),
         0..=5 => 1,

@@ -1,7 +1,8 @@
 //! Describes a run of a cluster: the nodes, the network, and the faults with their times.
 //!
-//! The same script always gives exactly the same run. A script consists of *acts*, such as the start of a node or a
-//! fault. It stays valid if any act is removed, so a failing script is easy to shorten.
+//! The same script always gives exactly the same run. A script consists of *acts*, such as the
+//! start of a node or a fault. It stays valid if any act is removed, so a failing script is easy to
+//! shorten.
 //!
 //! ```text
 //! seed 17                           decides every random choice of network and nodes
@@ -42,7 +43,8 @@ const AFTER_LAST_ACT: Duration = Duration::from_secs(1);
 /// The default of `remember_for`, which is longer than any run.
 pub(super) const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// A complete description of a run. Its times are whole numbers of the unit that they have in the text.
+/// A complete description of a run. Its times are whole numbers of the unit that they have in the
+/// text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Script {
     pub(super) seed: u64,
@@ -75,19 +77,19 @@ pub(super) enum Profile {
 }
 
 impl Script {
-    /// Returns whether all seeds have the same host name. Each look-up then finds only one of them, and another one
-    /// each time.
+    /// Returns whether all seeds have the same host name. Each look-up then finds only one of them,
+    /// and another one each time.
     pub(super) fn has_one_name(&self) -> bool {
         self.seed.is_multiple_of(4)
     }
 
-    /// Returns how many connections each node can have. In a third of all scripts, this is less than the nodes of many
-    /// clusters.
+    /// Returns how many connections each node can have. In a third of all scripts, this is less
+    /// than the nodes of many clusters.
     pub(super) fn max_connections(&self) -> usize {
         match self.seed % 9 {
-            // With fewer than 6 connections, a large cluster is one ring. The clocks of events then advance by one
-            // member with each sync. Until they agree, a node cannot tell the event of a member that it has never met
-            // from one that is older than itself.
+            // With fewer than 6 connections, a large cluster is one ring. The clocks of events then
+            // advance by one member with each sync. Until they agree, a node cannot tell the event
+            // of a member that it has never met from one that is older than itself.
             1 => 3.max(self.nodes / 3),
             4 => 6,
             7 => 12,
@@ -95,18 +97,20 @@ impl Script {
         }
     }
 
-    /// Returns after how long a node without a majority gives up on a member. In two fifths of all scripts, it does.
+    /// Returns after how long a node without a majority gives up on a member. In two fifths of all
+    /// scripts, it does.
     pub(super) fn give_up_after(&self) -> Option<Duration> {
         (self.seed % 5 < 2).then_some(Duration::from_secs(25))
     }
 
-    /// Returns whether a node is like one of protocol version 1. In its syncs, it sends and gets whole member lists. A
-    /// ninth of all scripts has such nodes.
+    /// Returns whether a node is like one of protocol version 1. In its syncs, it sends and gets
+    /// whole member lists. A ninth of all scripts has such nodes.
     pub(super) fn is_old(&self, node: usize) -> bool {
         self.seed % 9 == 2 && node.is_multiple_of(2)
     }
 
-    /// Returns whether a node announces its shared state in its record. In a ninth of all scripts, some do not.
+    /// Returns whether a node announces its shared state in its record. In a ninth of all scripts,
+    /// some do not.
     pub(super) fn announces_state(&self, node: usize) -> bool {
         let is_silent = self.seed % 9 == 5 && node.is_multiple_of(2);
         !self.is_old(node) && !is_silent
@@ -119,8 +123,9 @@ impl Script {
     }
 }
 
-/// The start of the first node is not among the faults, so the shrinker never removes it. All others join through that
-/// node. Without it they may never meet, and the script would fail without showing a bug.
+/// The start of the first node is not among the faults, so the shrinker never removes it. All
+/// others join through that node. Without it they may never meet, and the script would fail without
+/// showing a bug.
 impl sim::Script for Script {
     fn fault_count(&self) -> usize {
         self.acts

@@ -36,7 +36,8 @@ fn remove_nodes(shrinker: &mut Shrinker<'_>) {
     }
 }
 
-/// Removes the acts about a node. The last node also disappears from the cluster; the others keep their numbers.
+/// Removes the acts about a node. The last node also disappears from the cluster; the others keep
+/// their numbers.
 fn remove_node(script: &mut Script, node: usize) {
     script.acts.retain(|act| !act.kind.concerns(node));
     if node + 1 != script.nodes {

@@ -1,8 +1,10 @@
-//! Creates the scripts of the [aftermath](crate::worlds::cluster::AftermathWorld): a few nodes that stay, and a trigger.
+//! Creates the scripts of the [aftermath](crate::worlds::cluster::AftermathWorld): a few nodes that
+//! stay, and a trigger.
 //!
-//! Each trigger has churn, in which nodes with new names come and go. One of the nodes that stay may also stall, be cut
-//! off, or restart. In two seeds of seven, the cluster instead moves on while that node is cut off: it is updated, and
-//! then scaled down. In one of seven, the churn is a crash loop.
+//! Each trigger has churn, in which nodes with new names come and go. One of the nodes that stay
+//! may also stall, be cut off, or restart. In two seeds of seven, the cluster instead moves on
+//! while that node is cut off: it is updated, and then scaled down. In one of seven, the churn is a
+//! crash loop.
 
 use std::{ops::Range, time::Duration};
 
@@ -73,7 +75,8 @@ pub(crate) fn generate_trigger(seed: u64) -> Script {
         latency: Duration::from_micros(rng.pick(&[300, 10_000])),
         jitter: Duration::from_micros(500),
         clocks_ppm: rng.pick(&[0, 200]),
-        // The dials of hosts that refuse nothing take longest. But without closed ports, a crash loop looks like a partition.
+        // The dials of hosts that refuse nothing take longest. But without closed ports, a crash
+        // loop looks like a partition.
         icmp: rng.one_in(4) || crashes_in_a_loop,
         tombstone: Duration::from_secs(86_400),
         remember_for: rng.pick(&[Duration::from_secs(10), Duration::from_secs(30), WEEK]),
@@ -88,7 +91,8 @@ fn start(at: Duration, node: usize) -> Act {
     Act::without_end(at, Kind::Start { node, via })
 }
 
-/// Most nodes leave. Fewer are killed than stay, because a cluster that loses half of its members at once needs an operator.
+/// Most nodes leave. Fewer are killed than stay, because a cluster that loses half of its members
+/// at once needs an operator.
 fn draw_churn(rng: &mut Rng, lasting: usize, nodes: usize) -> Vec<Act> {
     let length = rng.within(20_000..60_000);
     let killed = rng.index(lasting - 1);
@@ -116,7 +120,8 @@ fn draw_churn(rng: &mut Rng, lasting: usize, nodes: usize) -> Vec<Act> {
     acts
 }
 
-/// One worker has a new name at each start. Its processes follow each other faster than the others can declare them dead.
+/// One worker has a new name at each start. Its processes follow each other faster than the others
+/// can declare them dead.
 fn draw_crash_loop(rng: &mut Rng, workers: Range<usize>) -> Vec<Act> {
     let longest_life_ms = rng.pick(&[200, 500, 2_000]);
 
@@ -138,8 +143,8 @@ fn draw_crash_loop(rng: &mut Rng, workers: Range<usize>) -> Vec<Act> {
     acts
 }
 
-/// At least half of the members restart and leave while the last of those that stay is away. Some clusters have two hundred
-/// restarts behind them by then.
+/// At least half of the members restart and leave while the last of those that stay is away. Some
+/// clusters have two hundred restarts behind them by then.
 fn draw_moving_on(rng: &mut Rng, lasting: usize, nodes: usize) -> Vec<Act> {
     let victim = lasting - 1;
     let workers = lasting..nodes;
@@ -154,7 +159,8 @@ fn draw_moving_on(rng: &mut Rng, lasting: usize, nodes: usize) -> Vec<Act> {
         }
     }
 
-    // If the others that stay restart too, none of them has met the processes that the victim misses.
+    // If the others that stay restart too, none of them has met the processes that the victim
+    // misses.
     let cut_at = last_change(&acts) + rng.millis(5_000..10_000);
     let also_updated = 0..rng.pick(&[0, victim]);
     for node in workers.clone().chain(also_updated) {

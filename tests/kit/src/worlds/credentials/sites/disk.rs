@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use nodosum::unversioned::credentials::{File, Saves};
 
-/// A write that is this late must be reported. After the disk has recovered, all must be saved within [`CATCH_UP`].
+/// A write that is this late must be reported. After the disk has recovered, all must be saved
+/// within [`CATCH_UP`].
 const REPORTED_AFTER: Duration = Duration::from_secs(11);
 const CATCH_UP: Duration = Duration::from_secs(32);
 
@@ -67,7 +68,8 @@ impl Writer {
         self.wanted = Some(Wanted { content, at: now });
     }
 
-    /// Ends the write that is under way, and begins the next one. Returns true if a write has failed.
+    /// Ends the write that is under way, and begins the next one. Returns true if a write has
+    /// failed.
     pub(super) fn step(&mut self, now: Instant, disk: &mut Disk) -> bool {
         let health = disk.health(now);
         let mut has_failed = false;

@@ -1,4 +1,5 @@
-//! The CAs of a company: two roots, and for each site a CA of its own, which may be below that of a region.
+//! The CAs of a company: two roots, and for each site a CA of its own, which may be below that of a
+//! region.
 
 use std::collections::BTreeSet;
 

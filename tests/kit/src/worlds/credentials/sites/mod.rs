@@ -1,16 +1,22 @@
-//! Simulates a few minutes of a company whose sites have CAs of their own, with the real tables, keyrings and timers.
+//! Simulates a few minutes of a company whose sites have CAs of their own, with the real tables,
+//! keyrings and timers.
 //!
-//! Hosts crash at any moment, and their disks fill up or hang. The operator denies nodes and intermediate CAs, and replaces
-//! the root by cross-signing. Denied nodes keep running and dialling. Some clusters have hundreds of rotations behind them,
-//! and some hosts start before their network does, and so make a key of their own. What must hold:
+//! Hosts crash at any moment, and their disks fill up or hang. The operator denies nodes and
+//! intermediate CAs, and replaces the root by cross-signing. Denied nodes keep running and
+//! dialling. Some clusters have hundreds of rotations behind them, and some hosts start before
+//! their network does, and so make a key of their own. What must hold:
 //!
-//! - A denial is refused, or the denied nodes end up without connections, and without the key that encrypts gossip.
-//! - No member closes the connection to another one, and in the end all are connected and have replaced the root.
-//! - A node has the keys of a peer within [`KEYS_WITHIN`], and in the end all members encrypt with the same key.
+//! - A denial is refused, or the denied nodes end up without connections, and without the key that
+//!   encrypts gossip.
+//! - No member closes the connection to another one, and in the end all are connected and have
+//!   replaced the root.
+//! - A node has the keys of a peer within [`KEYS_WITHIN`], and in the end all members encrypt with
+//!   the same key.
 //! - Rotations end, and there are no more of them than starts and reloads can explain.
 //! - A save that is late is reported, and is made up for when the disk works again.
 //!
-//! `hierarchy` makes the certificates, `process` and `disk` are a host, and `operator` has the faults.
+//! `hierarchy` makes the certificates, `process` and `disk` are a host, and `operator` has the
+//! faults.
 
 mod disk;
 mod hierarchy;

@@ -1,4 +1,5 @@
-//! What happens to the sites: restarts, sick disks, denials, and the replacement of the root by cross-signing.
+//! What happens to the sites: restarts, sick disks, denials, and the replacement of the root by
+//! cross-signing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -77,7 +78,8 @@ impl Sites<'_> {
         };
 
         if self.hierarchy.trusts_sites {
-            // No node can know a CA that nobody has shown it. The first host of each site shows the whole chain.
+            // No node can know a CA that nobody has shown it. The first host of each site shows the
+            // whole chain.
             let mut processes = self.processes();
             let Some(witness) = processes.find(|it| it.links.contains_key(&index)) else {
                 return;

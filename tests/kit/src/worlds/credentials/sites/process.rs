@@ -32,7 +32,8 @@ pub(super) struct Host {
     pub(super) starts_at: Instant,
     /// When the process reads its files next.
     pub(super) reloads_at: Option<Instant>,
-    /// True if the operator has denied it. It then keeps all keys that it gets, and gets no more files.
+    /// True if the operator has denied it. It then keeps all keys that it gets, and gets no more
+    /// files.
     pub(super) is_outsider: bool,
     pub(super) known_keys: BTreeSet<KeyId>,
 }

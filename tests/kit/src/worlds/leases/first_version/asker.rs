@@ -23,22 +23,25 @@ pub struct Claimed {
     claim: Claim,
     /// While this node waits for the lease, this is the current holder, if a voter has named one.
     pub(crate) holder: Option<NodeId>,
-    /// The uptime (`Now::uptime`) until which this node holds the lease. 0 while the claim still waits
-    /// for a majority.
+    /// The uptime (`Now::uptime`) until which this node holds the lease. 0 while the claim still
+    /// waits for a majority.
     pub(crate) until: u64,
-    /// [`Core`] drops this value when the claim ends. The caller stores the sender of a channel here. Dropping the
-    /// sender disconnects the channel, which tells the receiver that the lease has ended.
+    /// [`Core`] drops this value when the claim ends. The caller stores the sender of a channel
+    /// here. Dropping the sender disconnects the channel, which tells the receiver that the lease
+    /// has ended.
     pub token: Option<Box<dyn Any + Send>>,
-    /// For each voter that has voted for this claim, the time until which this node relies on the vote.
+    /// For each voter that has voted for this claim, the time until which this node relies on the
+    /// vote.
     votes: BTreeMap<NodeId, u64>,
 }
 
 impl Core {
-    /// Creates a claim to the lease `name`, and asks the voters to vote for it. Returns the claim's fence, which also
-    /// identifies the claim.
+    /// Creates a claim to the lease `name`, and asks the voters to vote for it. Returns the claim's
+    /// fence, which also identifies the claim.
     pub(crate) fn claim(&mut self, now: Now, name: &str) -> u64 {
-        // If two nodes choose the same fence and split the votes, both give up their claims and make new ones. Adding
-        // the last digit of the uptime makes it unlikely that the new fences are equal again.
+        // If two nodes choose the same fence and split the votes, both give up their claims and
+        // make new ones. Adding the last digit of the uptime makes it unlikely that the new fences
+        // are equal again.
         self.fence = self.fence.max(now.wall) + 1 + now.uptime % 10;
         let mut claimed = Claimed::default();
         claimed.claim.name = name.to_owned();
@@ -62,14 +65,15 @@ impl Core {
         self.ask(now, self.time, Vec::new());
     }
 
-    /// Returns each voter, with the reason why it does not vote. The text is empty if the voter does vote.
+    /// Returns each voter, with the reason why it does not vote. The text is empty if the voter
+    /// does vote.
     pub fn voters(&self) -> impl Iterator<Item = (&NodeId, &str)> {
         let answer = |voter| self.answers.get(voter).map_or(NO_ANSWER, String::as_str);
         self.voters.iter().map(move |voter| (voter, answer(voter)))
     }
 
-    /// Notes that the caller could not send a message to `to`. If `to` is a voter, this node soon asks for the votes
-    /// again, and reports `why` as the reason why `to` does not vote.
+    /// Notes that the caller could not send a message to `to`. If `to` is a voter, this node soon
+    /// asks for the votes again, and reports `why` as the reason why `to` does not vote.
     pub(crate) fn handle_unsent(&mut self, now: Now, to: &NodeId, why: String) {
         if self.voters.contains(to) {
             self.next_question = self.next_question.min(now.uptime + self.time / TURNS);
@@ -87,7 +91,8 @@ impl Core {
                 self.seen.insert(vote);
                 continue;
             }
-            // Ignores votes for a lease that has already expired here. Late votes must not revive it.
+            // Ignores votes for a lease that has already expired here. Late votes must not revive
+            // it.
             let is_open = |it: &&mut Claimed| it.until == 0 || it.until > now.uptime;
             let Some(claimed) = self.claims.get_mut(&vote.fence).filter(is_open) else {
                 continue;
@@ -102,15 +107,15 @@ impl Core {
                 claimed.until = until.copied().filter(|it| *it > now.uptime).unwrap_or(0);
                 if is_waiting && claimed.until > 0 {
                     claimed.claim.held_since = now.wall.max(1);
-                    // Repeats the claim at once, now with `held_since`. The voters then tell the waiting
-                    // nodes that this node holds the lease.
+                    // Repeats the claim at once, now with `held_since`. The voters then tell the
+                    // waiting nodes that this node holds the lease.
                     let claim = claimed.claim.clone();
                     self.ask(now, self.time, vec![claim]);
                 }
             } else if is_waiting {
                 claimed.holder = NodeId::new(&vote.node).ok();
-                // The voter has refused, and accepts only fences above `vote.least`. So if the claim's
-                // fence is at most `vote.least`, this node gives up the claim.
+                // The voter has refused, and accepts only fences above `vote.least`. So if the
+                // claim's fence is at most `vote.least`, this node gives up the claim.
                 //
                 // But this node ignores a `vote.least` that is `MAX_AHEAD` or more in the future.
                 // Fences come from the wall clock, so such a value means that a clock is wrong.
@@ -122,8 +127,8 @@ impl Core {
         }
     }
 
-    /// Ends expired votes and leases, and asks the voters again if that is due. Returns the time until the caller must
-    /// call this function again, in microseconds.
+    /// Ends expired votes and leases, and asks the voters again if that is due. Returns the time
+    /// until the caller must call this function again, in microseconds.
     pub(crate) fn handle_timeout(&mut self, now: Now) -> u64 {
         self.settle(now);
         let is_lost = |(_, it): &(&u64, &Claimed)| it.until > 0 && it.until <= now.uptime;
@@ -140,8 +145,8 @@ impl Core {
         self.time / TURNS
     }
 
-    /// Asks all voters to vote for `claims` for the duration `time`. A `time` of zero releases the claims. If `claims`
-    /// is empty, the voters report all held leases instead.
+    /// Asks all voters to vote for `claims` for the duration `time`. A `time` of zero releases the
+    /// claims. If `claims` is empty, the voters report all held leases instead.
     fn ask(&mut self, now: Now, time: u64, claims: Vec<Claim>) {
         let question = Message {
             asked_at: now.uptime,

@@ -1,7 +1,8 @@
-//! The lease core of commit 052320a (protocol version 2), so that the simulation can mix it with the present one.
+//! The lease core of commit 052320a (protocol version 2), so that the simulation can mix it with
+//! the present one.
 //!
-//! Nodes of both versions must exclude each other, as voters and as askers. Do not improve this code: it stands for
-//! programs that are already running.
+//! Nodes of both versions must exclude each other, as voters and as askers. Do not improve this
+//! code: it stands for programs that are already running.
 
 mod asker;
 mod voter;
@@ -23,8 +24,8 @@ pub struct Now {
     pub(crate) wall: u64,
 }
 
-/// A request for votes (a *question*) from a node that claims leases (the *asker*), or the answer of a voter. Only
-/// questions contain the list of voters.
+/// A request for votes (a *question*) from a node that claims leases (the *asker*), or the answer
+/// of a voter. Only questions contain the list of voters.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Message {
     /// When the asking node sent its request for votes, in microseconds by its own clock.
@@ -40,8 +41,9 @@ struct Message {
     /// The reason why the voter does not vote, as a text for people to read.
     #[prost(string, tag = "5")]
     objection: String,
-    /// The random number that identifies the asker's process. The voter copies it into the answer. Without this number,
-    /// a restarted node could accept an answer that was meant for its earlier process.
+    /// The random number that identifies the asker's process. The voter copies it into the answer.
+    /// Without this number, a restarted node could accept an answer that was meant for its earlier
+    /// process.
     #[prost(uint64, tag = "6")]
     process: u64,
 }
@@ -53,19 +55,19 @@ pub(crate) struct Claim {
     /// claim.
     #[prost(string, tag = "1")]
     pub(crate) name: String,
-    /// The claim's fencing token. A process never uses the same fence for two claims, so the fence also
-    /// identifies the claim in a voter's answer.
+    /// The claim's fencing token. A process never uses the same fence for two claims, so the fence
+    /// also identifies the claim in a voter's answer.
     #[prost(uint64, tag = "2")]
     pub(crate) fence: u64,
-    /// The Unix time at which the holder got the lease, in microseconds. Zero while the claim still waits for the
-    /// lease.
+    /// The Unix time at which the holder got the lease, in microseconds. Zero while the claim still
+    /// waits for the lease.
     #[prost(uint64, tag = "3")]
     pub(crate) held_since: u64,
     /// In an answer, the node that holds the lease.
     #[prost(string, tag = "4")]
     pub(crate) node: String,
-    /// In an answer, 0 means that the voter votes for the claim. Any other value is a refusal. A new
-    /// claim needs a fence above this value to get the vote.
+    /// In an answer, 0 means that the voter votes for the claim. Any other value is a refusal. A
+    /// new claim needs a fence above this value to get the vote.
     #[prost(uint64, tag = "5")]
     least: u64,
 }
@@ -80,12 +82,12 @@ pub struct Core {
     time: u64,
     /// The highest fence that this node has used or heard of.
     fence: u64,
-    /// This node's claims, keyed by fence. A claim is removed when this node loses the lease, or when
-    /// the claim can no longer win it. To try again, this node must make a new claim.
+    /// This node's claims, keyed by fence. A claim is removed when this node loses the lease, or
+    /// when the claim can no longer win it. To try again, this node must make a new claim.
     pub(crate) claims: BTreeMap<u64, Claimed>,
     next_question: u64,
-    /// For each voter, the reason why it does not vote: its latest objection, or the error from sending
-    /// to it. The text is empty if the voter does vote.
+    /// For each voter, the reason why it does not vote: its latest objection, or the error from
+    /// sending to it. The text is empty if the voter does vote.
     answers: BTreeMap<NodeId, String>,
     /// The leases that have a holder, as the voters have reported them. [`look`](Self::look) clears
     /// this set and asks the voters again.
@@ -95,7 +97,8 @@ pub struct Core {
     /// The highest fence that this voter has voted for in leases that it has since forgotten. It
     /// forgets a lease when the last claim ends. A claim to an unknown lease needs a higher fence.
     forgotten_fence: u64,
-    /// This node votes for nobody before this uptime, because votes from before its restart may still be valid.
+    /// This node votes for nobody before this uptime, because votes from before its restart may
+    /// still be valid.
     silent_until: u64,
     out: VecDeque<(NodeId, Message)>,
 }
@@ -106,8 +109,8 @@ impl Core {
     pub(crate) fn new(now: Now, voters: BTreeSet<NodeId>, time: u64, process: u64) -> Self {
         Self {
             silent_until: now.uptime + time,
-            // A restarted voter has forgotten which fences it voted for. Fences come from the wall clock, so the voter
-            // assumes that every old fence is below `now.wall + time`.
+            // A restarted voter has forgotten which fences it voted for. Fences come from the wall
+            // clock, so the voter assumes that every old fence is below `now.wall + time`.
             forgotten_fence: now.wall + time,
             process,
             voters,
@@ -116,8 +119,8 @@ impl Core {
         }
     }
 
-    /// Handles a message from another node, or ignores it if it cannot be decoded. The argument `now` must be a time
-    /// that the caller measured after the message arrived.
+    /// Handles a message from another node, or ignores it if it cannot be decoded. The argument
+    /// `now` must be a time that the caller measured after the message arrived.
     pub(crate) fn handle_message(&mut self, now: Now, from: &NodeId, bytes: &[u8]) {
         match Message::decode(bytes) {
             Ok(question) if !question.voters.is_empty() => {

@@ -6,16 +6,17 @@ use std::collections::BTreeMap;
 use super::{Claim, Core, Message, Now};
 use nodosum::NodeId;
 
-/// The maximum number of claims per node. A voter that already stores this many claims of a node accepts no new ones
-/// from that node. This limits the memory for one node's claims to about 1 MiB. The voter also reads at most this many
-/// claims from one message.
+/// The maximum number of claims per node. A voter that already stores this many claims of a node
+/// accepts no new ones from that node. This limits the memory for one node's claims to about 1 MiB.
+/// The voter also reads at most this many claims from one message.
 const MAX_CLAIMS: usize = 4_096;
 
 /// The maximum length of the name of a lease in bytes.
 pub(crate) const MAX_NAME_BYTES: usize = 128;
 
-/// Fences are derived from the wall clock, in microseconds. A voter refuses a fence that is more than this (a day)
-/// ahead of its own clock. Fences only rise, so one wrong clock could otherwise use up their whole range.
+/// Fences are derived from the wall clock, in microseconds. A voter refuses a fence that is more
+/// than this (a day) ahead of its own clock. Fences only rise, so one wrong clock could otherwise
+/// use up their whole range.
 pub(super) const MAX_AHEAD: u64 = 86_400_000_000;
 
 #[derive(Debug)]
@@ -29,18 +30,21 @@ struct Waiting {
     held_since: u64,
 }
 
-/// All claims to one lease, keyed by fence. The voter votes for the claim with the lowest fence until that claim ends.
+/// All claims to one lease, keyed by fence. The voter votes for the claim with the lowest fence
+/// until that claim ends.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     claims: BTreeMap<u64, Waiting>,
-    /// The fence and the `held_since` of the claim that this voter votes for. `(0, 0)` if it votes for none.
+    /// The fence and the `held_since` of the claim that this voter votes for. `(0, 0)` if it votes
+    /// for none.
     choice: (u64, u64),
     /// The highest fence that this voter has voted for. New claims need a higher fence.
     fence: u64,
 }
 
 impl Lease {
-    /// Returns the answer to a claim: whether this voter votes for the claim, and which node holds the lease.
+    /// Returns the answer to a claim: whether this voter votes for the claim, and which node holds
+    /// the lease.
     fn answer(&self, process: u64, fence: u64) -> Claim {
         let chosen = self.claims.get(&self.choice.0);
         // Compares the process too, because the claims of two processes can have the same fence.
@@ -120,11 +124,12 @@ impl Core {
         self.out.push_back((from.clone(), answer));
     }
 
-    /// Forgets claims that nobody has repeated in time, and gives the vote for each lease to the claim with
-    /// the lowest fence. If the vote or the holder has changed, tells all nodes that claim this lease.
+    /// Forgets claims that nobody has repeated in time, and gives the vote for each lease to the
+    /// claim with the lowest fence. If the vote or the holder has changed, tells all nodes that
+    /// claim this lease.
     pub(super) fn settle(&mut self, now: Now) {
-        // A voter that has just started collects claims, but does not vote yet. Otherwise, it could vote for another
-        // node before it has heard from the current holder.
+        // A voter that has just started collects claims, but does not vote yet. Otherwise, it could
+        // vote for another node before it has heard from the current holder.
         let may_vote = now.uptime >= self.silent_until;
         self.leases.retain(|_, lease| {
             lease.claims.retain(|_, claim| claim.until > now.uptime);

@@ -112,7 +112,8 @@ impl Simulation {
 
     pub(super) fn inject(&mut self, number: usize, fault: Fault) {
         self.log(format_args!("fault {number}: {fault:?}"));
-        // A restarted voter stays silent for a while, so the restart changes nothing for those who wait.
+        // A restarted voter stays silent for a while, so the restart changes nothing for those who
+        // wait.
         if !matches!(fault, Fault::Restart { .. }) {
             self.extend_deadlines();
         }

@@ -13,7 +13,8 @@ use super::{
 };
 use crate::worlds::leases::process::ClaimStatus;
 
-/// A free lease takes one round trip. A claim needs another one for each voter that refuses its fence.
+/// A free lease takes one round trip. A claim needs another one for each voter that refuses its
+/// fence.
 const ROUND_TRIPS: u32 = 3;
 
 /// With wrong clocks, a claim may also have to find out which voters to follow.
@@ -30,7 +31,8 @@ impl Simulation {
 
         let timeout = match purpose {
             Purpose::Free if self.has_wrong_clocks => {
-                // If the voters disagree and one is down, the claim waits for it: a tenth of a lease time, and a tick.
+                // If the voters disagree and one is down, the claim waits for it: a tenth of a
+                // lease time, and a tick.
                 let straggler = self.lease_time / 10 + self.lease_time / 40;
                 ROUND_TRIPS_WITH_WRONG_CLOCKS * round_trip + straggler
             }
@@ -42,8 +44,9 @@ impl Simulation {
         Some(self.clock.now() + timeout)
     }
 
-    /// Gives the waiting claims more time, because the voters that they need change. A fault may have swallowed a
-    /// request to such a voter, or the release of an earlier fence. The voter then stays blocked for a lease time.
+    /// Gives the waiting claims more time, because the voters that they need change. A fault may
+    /// have swallowed a request to such a voter, or the release of an earlier fence. The voter then
+    /// stays blocked for a lease time.
     pub(super) fn extend_deadlines(&mut self) {
         for claim in self.hosts.iter_mut().flat_map(|host| &mut host.claims) {
             if claim.purpose == Purpose::Free

@@ -1,9 +1,10 @@
-//! Plays the days on which leases must simply work: a quorum is always there, and no message between healthy hosts is
-//! lost.
+//! Plays the days on which leases must simply work: a quorum is always there, and no message
+//! between healthy hosts is lost.
 //!
-//! One voter at a time restarts, is cut off from everybody, or is cut off from the leader. Hosts are at very different
-//! distances, and in some seeds their wall clocks are wrong and get corrected. One host takes a new lease for each of
-//! many small jobs, and also takes one *hot* lease again and again.
+//! One voter at a time restarts, is cut off from everybody, or is cut off from the leader. Hosts
+//! are at very different distances, and in some seeds their wall clocks are wrong and get
+//! corrected. One host takes a new lease for each of many small jobs, and also takes one *hot*
+//! lease again and again.
 //!
 //! - `nodes` runs the processes and their users.
 //! - `faults` is what happens to them.
@@ -151,8 +152,8 @@ impl Simulation {
         self.clock.schedule_at(2 * self.lease_time, Event::Probe);
     }
 
-    /// All clocks are wrong together, and the hot lease is taken only twice. So restarted voters cannot see in other
-    /// claims how high its fence was.
+    /// All clocks are wrong together, and the hot lease is taken only twice. So restarted voters
+    /// cannot see in other claims how high its fence was.
     fn schedule_idle_workload(&mut self) {
         let epoch = wrong_epoch(&mut self.rng, self.lease_time);
         self.set_all_clocks(epoch);

@@ -26,7 +26,8 @@ const ROLLING_CUTS: usize = 4;
 /// The number of faults in a whole script. The last one replaces a voter.
 pub(in crate::worlds::leases) const FAULTS: usize = ACTS + DOUBLE_BOOTS + ROLLING_CUTS + 1;
 
-/// A host that corrects its clock runs fast or slow by at most a twelfth. This is the limit of chrony.
+/// A host that corrects its clock runs fast or slow by at most a twelfth. This is the limit of
+/// chrony.
 const MAX_SLEW_PPM: u32 = 83_333;
 
 #[derive(Debug, Clone, Copy)]
@@ -204,9 +205,9 @@ impl Simulation {
         ));
     }
 
-    /// Cuts a holder off from each voter in turn, while another host wants its lease. Each cut outlasts a vote and
-    /// overlaps the next one. So votes move between the two, although the holder may never lose its quorum. Independent
-    /// cuts rarely line up like this.
+    /// Cuts a holder off from each voter in turn, while another host wants its lease. Each cut
+    /// outlasts a vote and overlaps the next one. So votes move between the two, although the
+    /// holder may never lose its quorum. Independent cuts rarely line up like this.
     fn begin_rolling_cut(&mut self) {
         let now = self.clock.now();
         let lease = self.rng.pick(&LEASES);
@@ -235,9 +236,11 @@ impl Simulation {
         self.outcome.tally.count("rolling_cuts");
     }
 
-    /// Reboots a host twice within about two round trips, so that answers to the first process reach the second.
+    /// Reboots a host twice within about two round trips, so that answers to the first process
+    /// reach the second.
     fn boot_twice(&mut self) {
-        // Fences need voters whose clocks are not set back, so this spares all that are or may become one.
+        // Fences need voters whose clocks are not set back, so this spares all that are or may
+        // become one.
         let first = self.voter_count + 1;
         let host = first + self.rng.index(self.hosts.len() - first);
         let lease = self.rng.pick(&LEASES);
@@ -273,7 +276,8 @@ impl Simulation {
         self.outcome.tally.count("booted");
     }
 
-    /// Restarts one host with the next list of voters. Goes on to the next list one lease time after the last host.
+    /// Restarts one host with the next list of voters. Goes on to the next list one lease time
+    /// after the last host.
     pub(super) fn reconfigure(&mut self) {
         let Some(voters) = self.next_voters.last().cloned() else {
             return;

@@ -22,7 +22,8 @@ pub(super) struct Claim {
     pub(super) index: ClaimIndex,
     pub(super) lease: &'static str,
     pub(super) state: ClaimState,
-    /// True if the virtual machine was frozen meanwhile. Only the fence protects against such a claim.
+    /// True if the virtual machine was frozen meanwhile. Only the fence protects against such a
+    /// claim.
     pub(super) is_excused: bool,
 }
 
@@ -166,7 +167,8 @@ impl Host {
         self.process = None;
     }
 
-    /// Ends the commands that have survived a crash. The uptime then repeats values that it has had before.
+    /// Ends the commands that have survived a crash. The uptime then repeats values that it has had
+    /// before.
     pub(super) fn reboot(&mut self, now: Duration) {
         self.orphans.clear();
         self.uptime.shown = Duration::ZERO;

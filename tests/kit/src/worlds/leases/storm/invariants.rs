@@ -1,7 +1,9 @@
 //! What must hold in a storm.
 //!
-//! - No two claims hold a lease at the same time. The claims of a virtual machine that was frozen are an exception.
-//! - Each holder has a higher fence than all holders before, unless a clock was wrong and a voter has restarted too.
+//! - No two claims hold a lease at the same time. The claims of a virtual machine that was frozen
+//!   are an exception.
+//! - Each holder has a higher fence than all holders before, unless a clock was wrong and a voter
+//!   has restarted too.
 //! - A lease that has expired does not come back.
 //! - After the faults, somebody gets each lease within two lease times, and everybody gets a turn.
 
@@ -10,7 +12,8 @@ use std::{iter, time::Duration};
 use super::{LEASES, Simulation};
 
 impl Simulation {
-    /// If a user of this host believes that it holds a lease, asks all other users what they believe at this moment.
+    /// If a user of this host believes that it holds a lease, asks all other users what they
+    /// believe at this moment.
     pub(super) fn check_exclusion(&mut self, host: usize) {
         let now = self.clock.now();
         for lease in LEASES {

@@ -1,9 +1,10 @@
 //! Plays leases under the worst faults.
 //!
-//! Messages get lost, or come twice, late or out of order. Processes crash, pause and restart, clocks drift apart as
-//! far as they may, whole virtual machines freeze, and one host can have wrong settings. Some seeds replace a voter as
-//! docs/LEASES.md describes, some have wrong wall clocks, some cut holders off from one voter after the other, and some
-//! mix in processes of commit 052320a.
+//! Messages get lost, or come twice, late or out of order. Processes crash, pause and restart,
+//! clocks drift apart as far as they may, whole virtual machines freeze, and one host can have
+//! wrong settings. Some seeds replace a voter as docs/LEASES.md describes, some have wrong wall
+//! clocks, some cut holders off from one voter after the other, and some mix in processes of commit
+//! 052320a.
 //!
 //! - `host` is a machine with its clocks, and `nodes` runs the processes and their users.
 //! - `faults` is what happens to them.
@@ -76,7 +77,8 @@ enum Event {
         until: Duration,
     },
     EndCut(FaultId),
-    /// The host has no battery for its clock, so it shows the same time of day as after its first boot.
+    /// The host has no battery for its clock, so it shows the same time of day as after its first
+    /// boot.
     SecondBoot {
         host: usize,
         lease: &'static str,

@@ -136,7 +136,8 @@ impl Simulation {
             return;
         }
 
-        // Here, distance widens the jitter instead of adding a fixed time. So it also reorders messages.
+        // Here, distance widens the jitter instead of adding a fixed time. So it also reorders
+        // messages.
         let max = self.max_delay + self.hosts[from].distance + self.hosts[to].distance;
         self.network.set_jitter(Jitter::Uniform { max });
 
@@ -144,7 +145,8 @@ impl Simulation {
             self.lose(from, to);
             return;
         };
-        // The duplicates of the network come up to a fixed time later, but these must scale with the lease time.
+        // The duplicates of the network come up to a fixed time later, but these must scale with
+        // the lease time.
         if self.rng.one_in(20) {
             let after = self.network.latency(&mut self.rng, from, to);
             self.clock

@@ -2,8 +2,9 @@
 //!
 //! No node and no link has a fault here. What gets in the way of a call is the cluster's own work:
 //! dials that cross, connections that replace each other, and evictions. So a seed draws a
-//! [`cluster`] that is mostly larger than `max_connections`, and a script is a series of *meetings*.
-//! In each, two nodes begin to make [`calls`] at about the same time, mostly to each other.
+//! [`cluster`] that is mostly larger than `max_connections`, and a script is a series of
+//! *meetings*. In each, two nodes begin to make [`calls`] at about the same time, mostly to each
+//! other.
 
 mod calls;
 mod cluster;

@@ -1,8 +1,9 @@
-//! A kernel for whole nodes in virtual time: a clock, random numbers, a [scheduler](threads), UDP [`sockets`] and a
-//! [`network`].
+//! A kernel for whole nodes in virtual time: a clock, random numbers, a [scheduler](threads), UDP
+//! [`sockets`] and a [`network`].
 //!
-//! Nothing here takes effect by itself. A program must contain `benches/sim/interpose.rs`, which defines functions of the
-//! C library, and passes the calls of simulated threads on to this module. Files, epoll sets and eventfds stay real.
+//! Nothing here takes effect by itself. A program must contain `benches/sim/interpose.rs`, which
+//! defines functions of the C library, and passes the calls of simulated threads on to this module.
+//! Files, epoll sets and eventfds stay real.
 
 pub mod network;
 pub mod sockets;
@@ -27,7 +28,8 @@ use self::{network::Network, sockets::Sockets, threads::Scheduler};
 /// What all clocks show when a simulation begins. For the wall clock, that is a day in 2027.
 pub const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
-/// BoringSSL mixes the instruction RDRAND into its random numbers, unless this environment variable hides it.
+/// BoringSSL mixes the instruction RDRAND into its random numbers, unless this environment variable
+/// hides it.
 const CPU_FEATURES: &str = "OPENSSL_ia32cap";
 const WITHOUT_RDRAND: &str = "~0x4000000000000000";
 
@@ -43,7 +45,8 @@ struct Kernel {
     entropy: Rng,
 }
 
-/// Runs `body`, and all threads that it starts, in virtual time. Those that outlive it never run again.
+/// Runs `body`, and all threads that it starts, in virtual time. Those that outlive it never run
+/// again.
 ///
 /// The process must exist only for this call, because it starts again with another environment.
 pub fn run(seed: u64, body: impl FnOnce()) {

@@ -1,4 +1,5 @@
-//! Carries packets between hosts. Each direction of each pair has a [`Link`], with a bottleneck of its own.
+//! Carries packets between hosts. Each direction of each pair has a [`Link`], with a bottleneck of
+//! its own.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,7 @@
 //! UDP sockets as Linux has them, with GSO, GRO, shared ports and the errors that ICMP causes.
 //!
-//! The descriptor of a socket is a real eventfd, which is readable while the socket is. So real epoll sets can hold it.
-//! Sockets never fragment, and their buffers are never full.
+//! The descriptor of a socket is a real eventfd, which is readable while the socket is. So real
+//! epoll sets can hold it. Sockets never fragment, and their buffers are never full.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -203,7 +203,8 @@ impl Socket {
 }
 
 impl Sockets {
-    /// Returns the socket at `to` that is connected to `from`, or else the oldest one that is not connected.
+    /// Returns the socket at `to` that is connected to `from`, or else the oldest one that is not
+    /// connected.
     fn receiver(&mut self, from: SocketAddrV4, to: SocketAddrV4) -> Option<&mut Socket> {
         let sharers = self.bound.get(&to)?;
         let fd = [Some(from), None]

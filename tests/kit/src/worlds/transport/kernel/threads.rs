@@ -1,7 +1,8 @@
 //! Lets real threads run one at a time, in an order that the seed decides.
 //!
-//! A thread runs until it waits, yields or wakes another. It then chooses the next one itself, and sleeps until it is chosen
-//! again. If no thread is ready, the clock jumps to the next deadline or packet.
+//! A thread runs until it waits, yields or wakes another. It then chooses the next one itself, and
+//! sleeps until it is chosen again. If no thread is ready, the clock jumps to the next deadline or
+//! packet.
 
 use std::{
     cell::Cell,
@@ -24,10 +25,12 @@ use rustix::{
 use super::{Kernel, advance_to, lock, network::Host, now};
 use crate::worlds::random::Draw as _;
 
-/// Computing takes no virtual time, but each switch does. So time also passes for a thread that spins.
+/// Computing takes no virtual time, but each switch does. So time also passes for a thread that
+/// spins.
 const SWITCH_TIME: Duration = Duration::from_micros(2);
 
-/// While threads are ready, the scheduler looks for further ones only after this many switches, because that is slow.
+/// While threads are ready, the scheduler looks for further ones only after this many switches,
+/// because that is slow.
 const SWITCHES_PER_LOOK: u64 = 16;
 
 thread_local! {
@@ -83,7 +86,8 @@ impl Drop for First {
 }
 
 impl Thread {
-    /// Adds a thread on the host of the current one. A new real thread must then call [`run`](Self::run).
+    /// Adds a thread on the host of the current one. A new real thread must then call
+    /// [`run`](Self::run).
     pub fn add() -> &'static Self {
         let thread = Box::leak(Box::new(Self {
             host: host(),
@@ -93,7 +97,8 @@ impl Thread {
         thread
     }
 
-    /// Runs `body` as this thread. The real thread never exits, because its destructors would run beside the next thread.
+    /// Runs `body` as this thread. The real thread never exits, because its destructors would run
+    /// beside the next thread.
     pub fn run(&'static self, body: impl FnOnce()) -> ! {
         self.await_choice();
         CURRENT.set(Some(self));
@@ -121,7 +126,8 @@ pub fn is_simulated() -> bool {
     CURRENT.get().is_some()
 }
 
-/// Moves the current thread to a host. The sockets and threads that it creates from now on belong there.
+/// Moves the current thread to a host. The sockets and threads that it creates from now on belong
+/// there.
 pub(crate) fn move_to(host: Host) {
     HOST.set(host);
 }
@@ -143,7 +149,8 @@ pub fn sleep_until(deadline: Duration) {
     block(Wait::Time, Some(deadline));
 }
 
-/// Waits until one of these real descriptors is readable, or until `deadline`. They must stay open meanwhile.
+/// Waits until one of these real descriptors is readable, or until `deadline`. They must stay open
+/// meanwhile.
 pub fn await_readable(fds: Vec<BorrowedFd<'static>>, deadline: Option<Duration>) {
     block(Wait::Readable(fds), deadline);
 }
@@ -157,8 +164,9 @@ pub fn futex_wait(futex: &AtomicU32, expected: u32, deadline: Option<Duration>) 
 
 /// Wakes up to `max` threads, and returns their number.
 ///
-/// The first of them runs at once. parking_lot decides by the address of a lock whether it hands that to the woken thread,
-/// and addresses differ from run to run. This way, the woken thread gets the lock in both cases.
+/// The first of them runs at once. parking_lot decides by the address of a lock whether it hands
+/// that to the woken thread, and addresses differ from run to run. This way, the woken thread gets
+/// the lock in both cases.
 pub fn futex_wake(futex: usize, max: usize) -> usize {
     let mut kernel = lock();
     let scheduler = &mut kernel.scheduler;

@@ -1,4 +1,5 @@
-//! One stream is busy in both directions. With `keep_streams_for`, it outlives outages, and moves soon after them.
+//! One stream is busy in both directions. With `keep_streams_for`, it outlives outages, and moves
+//! soon after them.
 
 use std::{
     io::{self, Read as _, Write as _},

@@ -1,4 +1,5 @@
-//! Messages arrive whole, once and in order, or both ends are told. A sender waits only while the queues are full.
+//! Messages arrive whole, once and in order, or both ends are told. A sender waits only while the
+//! queues are full.
 
 use std::{
     collections::BTreeSet,
@@ -16,10 +17,12 @@ use parking_lot::Mutex;
 use super::{LONG, LONGEST_PAUSE, MAX_PAYLOAD_BYTES, Program, count, draw_pause, now, payload};
 use crate::{sim::Group, worlds::random::Draw as _};
 
-/// The inbox and the send queue hold 1 MiB each, but a sender that waits is woken only for a quarter of that.
+/// The inbox and the send queue hold 1 MiB each, but a sender that waits is woken only for a
+/// quarter of that.
 const SURE_ROOM_BYTES: usize = 1_600_000;
 
-/// In a small container, the queue to a paused reader shrinks to its share, and only the inbox is sure.
+/// In a small container, the queue to a paused reader shrinks to its share, and only the inbox is
+/// sure.
 const INBOX_BYTES: usize = 1 << 20;
 
 /// More than a message costs in an inbox, besides its payload.
@@ -43,7 +46,8 @@ pub(super) fn mixed(program: &Program<'_>, rng: &mut Rng) {
     send_all(program, &steps, draw_pause(rng));
 }
 
-/// Fills the inbox of a reader that is slow to begin, and then sends a trickle, for which the send queue has room.
+/// Fills the inbox of a reader that is slow to begin, and then sends a trickle, for which the send
+/// queue has room.
 pub(super) fn backlog(program: &Program<'_>, _: &mut Rng) {
     let mut steps = Vec::new();
     for (pause_ms, bytes) in [(0, 30_000), (300, 1_000)] {
@@ -165,10 +169,12 @@ fn is_loss_reported(program: &Program<'_>, missing: u64) -> bool {
     true
 }
 
-/// One thread keeps the send queue full of small messages, while another sends one that needs the whole queue.
+/// One thread keeps the send queue full of small messages, while another sends one that needs the
+/// whole queue.
 pub(super) fn large_among_small(program: &Program<'_>, _: &mut Rng) {
     const SMALL_BYTES: usize = 50_000;
-    // The calls line up anew on a new connection, so some can overtake. These are three full queues.
+    // The calls line up anew on a new connection, so some can overtake. These are three full
+    // queues.
     const MAX_OVERTAKING: usize = 63;
 
     let app = &program.sender.app;

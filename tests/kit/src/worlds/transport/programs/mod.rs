@@ -1,7 +1,9 @@
-//! What applications do between the hub and one peer, in either direction. Each program has an application of its own.
+//! What applications do between the hub and one peer, in either direction. Each program has an
+//! application of its own.
 //!
-//! Programs are ordinary blocking code, and assert what the manual promises. Without a fault that may break their connection,
-//! no call may fail, and whoever has a willing reader is served [promptly](PROMPT), whatever the other programs do.
+//! Programs are ordinary blocking code, and assert what the manual promises. Without a fault that
+//! may break their connection, no call may fail, and whoever has a willing reader is served
+//! [promptly](PROMPT), whatever the other programs do.
 
 mod dataflow;
 mod messages;

@@ -1,4 +1,5 @@
-//! Payloads that show when they are cut, mixed or changed. Each begins with its number and its length.
+//! Payloads that show when they are cut, mixed or changed. Each begins with its number and its
+//! length.
 
 use std::sync::LazyLock;
 

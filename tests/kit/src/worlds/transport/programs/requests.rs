@@ -1,4 +1,5 @@
-//! A request runs at most once, and gets its own reply or an error within its timeout. "Did not run" is true.
+//! A request runs at most once, and gets its own reply or an error within its timeout. "Did not
+//! run" is true.
 
 use std::{collections::BTreeSet, sync::Arc, thread, time::Duration};
 
@@ -16,7 +17,8 @@ const SIZES: [usize; 7] = [8, 8, 100, 100, 1_400, 10_000, 70_000];
 /// The timer of an idle connection can be 100 ms late.
 const MAX_LATENESS: Duration = Duration::from_millis(150);
 
-/// The requests that have run, and those of which a caller was told that they have not. None may come twice.
+/// The requests that have run, and those of which a caller was told that they have not. None may
+/// come twice.
 type Decided = Mutex<BTreeSet<usize>>;
 
 pub(super) fn play(program: &Program<'_>, rng: &mut Rng) {

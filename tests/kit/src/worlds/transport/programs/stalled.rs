@@ -1,5 +1,5 @@
-//! Any number of readers pause while their writers have more. The receiver keeps to its budget, a further stream of the same
-//! application moves, and so does a paused one whose reader returns.
+//! Any number of readers pause while their writers have more. The receiver keeps to its budget, a
+//! further stream of the same application moves, and so does a paused one whose reader returns.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -12,7 +12,8 @@ use nodosum::{Bytes, Stream, unversioned::Rng};
 use super::{LONG, PROMPT, Program, count, now, payload};
 use crate::{sim::Group, worlds::random::Draw as _};
 
-/// Only a budget below this size is filled, and only this many bytes are read before the pauses. That bounds the cost of a run.
+/// Only a budget below this size is filled, and only this many bytes are read before the pauses.
+/// That bounds the cost of a run.
 const MAX_BYTES: usize = 5 << 20;
 
 /// Each stream may hold this much beyond the budget.
@@ -106,7 +107,8 @@ fn check_memory(program: &Program<'_>, streams: &[Paused], budget: usize) {
 
 /// Reads the bytes that are `waiting` on a stream, and some new ones.
 fn expect_to_move(program: &Program<'_>, ends: &[Stream; 2], waiting: &[u8], budget: usize) {
-    // Up to here, a reader that keeps up may have a 256th of the budget. Beyond it, that falls to a packet for each round trip.
+    // Up to here, a reader that keeps up may have a 256th of the budget. Beyond it, that falls to a
+    // packet for each round trip.
     let has_room = || program.receiver.member.budgets.unread.used() < budget / 16 * 11;
     let had_room = has_room();
     let bytes = if had_room { 300_000 } else { 30_000 };

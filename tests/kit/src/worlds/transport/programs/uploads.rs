@@ -1,4 +1,5 @@
-//! A stream ends cleanly only if it is whole, and is confirmed only if it was read. One that is lost is reported.
+//! A stream ends cleanly only if it is whole, and is confirmed only if it was read. One that is
+//! lost is reported.
 
 use std::{
     collections::BTreeSet,
@@ -90,7 +91,8 @@ pub(super) fn few(program: &Program<'_>, rng: &mut Rng) {
     });
 }
 
-/// One thread writes and drops small streams, at times more than there are places. One thread reads them, maybe late.
+/// One thread writes and drops small streams, at times more than there are places. One thread reads
+/// them, maybe late.
 pub(super) fn many(program: &Program<'_>, rng: &mut Rng) {
     let upload = Upload {
         bytes: 200,
