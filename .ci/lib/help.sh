@@ -74,7 +74,9 @@ END
         lint) cat <<'END' ;;
 usage: ./run lint
 
-Checks the format, the lints of Rust and of scripts, and rustdoc.
+Checks the format, the width of comments, the lints of Rust and of scripts, and
+rustdoc. `cargo fmt` mends the format, and `.ci/lib/wrap_comments.py .` the
+comments.
 END
         setup) cat <<'END' ;;
 usage: ./run setup

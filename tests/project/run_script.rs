@@ -624,6 +624,17 @@ fn each_linter_of_scripts_can_fail_the_checks() {
 }
 
 #[test]
+fn a_comment_that_is_too_wide_fails_the_lints() {
+    let machine = Machine::complete("comments");
+    machine.suites("");
+    for code in [0, 1] {
+        machine.script("python3", &format!("[ \"$2\" != --check ] || exit {code}"));
+        let run = machine.without_installing().run(&["lint"]);
+        assert_eq!(run.code, code, "{}", run.said);
+    }
+}
+
+#[test]
 fn kubernetes_uses_the_current_context_only_if_asked_to() {
     let machine = Machine::complete("kubernetes");
     machine.script("kubectl", "echo kubectl >>\"$JOURNAL\"");
