@@ -447,7 +447,7 @@ mod of_two {
         let mut ends = pair(now);
         exchange(&mut ends, now);
         // The ping comes before `Command::Accept`, which `settle` gives to the first end.
-        ends[0].cycle(now, |session, cycle| session.ping(cycle.now, None));
+        ends[0].cycle(now, |session, cycle| session.ping_now(cycle.now));
         settle(&mut ends, now);
         assert!(
             ends.iter()
