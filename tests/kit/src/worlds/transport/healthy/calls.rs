@@ -20,6 +20,9 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// More than the random pause before a dial.
+const MAX_DIAL_PAUSE: Duration = Duration::from_millis(200);
+
 const PAYLOAD: &[u8] = b"payload";
 
 /// Such a request gets a stream of its own.
@@ -34,9 +37,11 @@ pub(super) struct Call {
 }
 
 impl Call {
-    const ALL: [Self; 15] = [
-        Self::new("ping", ping),
-        Self::new("ping", ping),
+    pub(super) const PING: Self = Self::new("ping", ping);
+    pub(super) const LEASE_STATE: Self = Self::new("lease_state", lease_state);
+
+    const ALL: [Self; 13] = [
+        Self::PING,
         Self::new("send", send),
         Self::new("flush", flush),
         Self::new("send_confirmed", send_confirmed),
@@ -47,8 +52,7 @@ impl Call {
         Self::new("stream", stream),
         Self::new("query", query),
         Self::new("lease", lease),
-        Self::new("lease_state", lease_state),
-        Self::new("lease_state", lease_state),
+        Self::LEASE_STATE,
         Self::new("list_leases", list_leases),
     ];
 
@@ -58,6 +62,16 @@ impl Call {
 
     pub(super) fn draw(rng: &mut Rng) -> Self {
         rng.pick(&Self::ALL)
+    }
+
+    /// Returns a call that costs only a round trip to one peer.
+    pub(super) fn draw_light(rng: &mut Rng) -> Self {
+        rng.pick(&[
+            Self::PING,
+            Self::PING,
+            Self::new("flush", flush),
+            Self::new("request", request),
+        ])
     }
 
     pub(super) fn check(self, cluster: &Cluster, from: usize, to: usize) {
@@ -74,8 +88,11 @@ impl Call {
     }
 }
 
-fn ping(_: &Cluster, from: &Member, to: &NodeId) -> Checked {
-    from.node.ping(to, TIMEOUT)?;
+/// A ping needs at most an eviction, two dials and its own round trip. Its shorter timeout shows a
+/// dial that is only delayed.
+fn ping(cluster: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    from.node
+        .ping(to, 10 * cluster.round_trip + MAX_DIAL_PAUSE)?;
     Ok(())
 }
 

@@ -26,6 +26,11 @@ const MEETINGS: usize = 10;
 const MAX_THREADS: usize = 3;
 const MAX_CALLS: usize = 5;
 
+/// These span two handshakes.
+const STEADY_CALLS: usize = 15;
+
+const POLLS: usize = 3;
+
 pub struct HealthyWorld {
     arguments: Vec<String>,
 }
@@ -88,10 +93,32 @@ fn meet(cluster: &Cluster, rng: &mut Rng) {
 
     thread::scope(|scope| {
         for (from, partner) in [(one, other), (other, one)] {
-            for _ in 0..=rng.index(MAX_THREADS) {
-                let mut rng = Rng::new(rng.u64());
-                scope.spawn(move || call_in_a_row(cluster, from, partner, &mut rng));
-            }
+            let mut rng = Rng::new(rng.u64());
+            let delay = rng.up_to(2 * cluster.round_trip);
+            scope.spawn(move || {
+                thread::sleep(delay);
+                match rng.index(5) {
+                    0 | 1 => call_steadily(cluster, from, partner, Call::draw_light(&mut rng)),
+                    2 => poll_a_lease(cluster, from, &mut rng),
+                    _ => call_in_threads(cluster, from, partner, &mut rng),
+                }
+            });
+        }
+    });
+
+    // One of the two turns to others, which evicts their connection. Then its partner calls again.
+    for _ in 0..2 {
+        Call::PING.check(cluster, one, cluster.draw_unconnected(one, rng));
+    }
+    thread::sleep(2 * cluster.round_trip);
+    Call::PING.check(cluster, other, one);
+}
+
+fn call_in_threads(cluster: &Cluster, from: usize, partner: usize, rng: &mut Rng) {
+    thread::scope(|scope| {
+        for _ in 0..=rng.index(MAX_THREADS) {
+            let mut rng = Rng::new(rng.u64());
+            scope.spawn(move || call_in_a_row(cluster, from, partner, &mut rng));
         }
     });
 }
@@ -108,5 +135,24 @@ fn call_in_a_row(cluster: &Cluster, from: usize, partner: usize, rng: &mut Rng) 
             partner
         };
         Call::draw(rng).check(cluster, from, to);
+    }
+}
+
+/// Begins calls without waiting for the earlier ones, so that one meets each step of a replacement.
+fn call_steadily(cluster: &Cluster, from: usize, to: usize, call: Call) {
+    thread::scope(|scope| {
+        for _ in 0..STEADY_CALLS {
+            scope.spawn(|| call.check(cluster, from, to));
+            thread::sleep(cluster.round_trip / 3);
+        }
+    });
+}
+
+/// The pings evict the connections to the voters while their last answers are still fresh.
+fn poll_a_lease(cluster: &Cluster, from: usize, rng: &mut Rng) {
+    for _ in 0..POLLS {
+        Call::LEASE_STATE.check(cluster, from, from);
+        Call::PING.check(cluster, from, cluster.draw_unconnected(from, rng));
+        thread::sleep(2 * cluster.round_trip);
     }
 }
