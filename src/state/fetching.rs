@@ -4,10 +4,6 @@
 //! lie, and a peer can crash. So if the answer is overdue, this node also asks the owner or the
 //! next peer, and takes what arrives first. A peer that does not deliver what it has offered is not
 //! asked for that map again for a while.
-//!
-//! If this node's own line is slow, all answers are late, and further copies only make that worse.
-//! So an answer that arrives slowly postpones the fetches from the *other* peers. It never
-//! postpones its own, or a single slow peer would hold up what another one can deliver at once.
 
 use std::{
     cmp::Reverse,
@@ -33,13 +29,6 @@ const MAX_DOUBLINGS: u32 = 4;
 /// The extra time for each expected byte: 500 kB/s, which one window delivers at a round trip of
 /// 250 ms.
 const TIME_PER_BYTE: Duration = Duration::from_micros(2);
-
-/// An answer that is still arriving after this time may be filling this node's line.
-const SLOW_AFTER: Duration = Duration::from_secs(1);
-
-/// No fetch is postponed beyond this age, because two peers that trickle postpone each other. A
-/// line of 1 Mbit/s carries nearly 4 MB meanwhile.
-const MAX_POSTPONED: Duration = Duration::from_secs(30);
 
 /// A peer that offers a version which this node lacks.
 #[derive(Clone, Copy)]
@@ -216,28 +205,10 @@ impl Replicator {
             wanted: from.claim.version,
             base,
             expected_bytes,
-            asked_at: now,
             overdue_at,
         });
         self.ready.insert(from.connection);
         overdue_at
-    }
-
-    /// Postpones the fetches from other peers if the parts that have just arrived belong to a slow
-    /// answer.
-    pub(super) fn postpone_beside(&mut self, now: Instant, connection: ConnectionId) {
-        let asked_at = self.links[&connection].source.partial_answer_asked_at();
-        if asked_at.is_none_or(|at| now < at + SLOW_AFTER) {
-            return;
-        }
-
-        let others = self.links.iter_mut().filter(|(id, _)| **id != connection);
-        for fetch in others.flat_map(|(_, link)| link.source.fetches_mut()) {
-            if now < fetch.overdue_at {
-                let until = (now + FETCH_TIMEOUT).min(fetch.asked_at + MAX_POSTPONED);
-                fetch.overdue_at = fetch.overdue_at.max(until);
-            }
-        }
     }
 
     /// Handles the complete answer to a fetch.

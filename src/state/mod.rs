@@ -361,9 +361,6 @@ impl Replicator {
             }
             answers.extend(link.source.handle_part(part));
         }
-        if !frame.parts.is_empty() {
-            self.postpone_beside(now, connection);
-        }
         for (fetch, answer) in answers {
             self.handle_answer(now, members, connection, &fetch, &answer);
         }

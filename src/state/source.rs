@@ -60,7 +60,6 @@ pub(super) struct OpenFetch {
     /// The version to which the delta applies. The replica of this node may change meanwhile.
     pub(super) base: Arc<Map>,
     pub(super) expected_bytes: usize,
-    pub(super) asked_at: Instant,
     /// From this time on, other peers may be asked too.
     pub(super) overdue_at: Instant,
 }
@@ -138,18 +137,6 @@ impl Source {
     pub(super) fn begin_fetch(&mut self, fetch: OpenFetch) {
         debug_assert!(self.has_room());
         self.fetches.push_back(fetch);
-    }
-
-    /// Returns when this node asked for the answer of which a part has arrived.
-    pub(super) fn partial_answer_asked_at(&self) -> Option<Instant> {
-        if self.answer.is_empty() {
-            return None;
-        }
-        self.fetches.front().map(|fetch| fetch.asked_at)
-    }
-
-    pub(super) fn fetches_mut(&mut self) -> impl Iterator<Item = &mut OpenFetch> {
-        self.fetches.iter_mut()
     }
 
     /// Adds a part to the first open fetch. After the last part, returns the fetch and its answer.

@@ -3,8 +3,6 @@
 
 #![expect(clippy::disallowed_methods, reason = "virtual time begins somewhere")]
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use super::*;
@@ -220,42 +218,6 @@ fn a_map_is_fetched_from_one_peer_and_from_the_next_only_when_that_is_overdue() 
     node.handle_frame(later, &mut Everybody, SECOND, answering(delta(&map, 0)));
     let (_, copy) = node.poll_changed().unwrap();
     assert_eq!(copy.unwrap().get("k").unwrap(), "v");
-}
-
-/// The first `tricklers` peers each send a byte of their answer every half second. Returns when the
-/// node asks the next peer.
-fn time_until_the_next_fetch(tricklers: u64) -> Duration {
-    let began_at = Instant::now();
-    let mut node = with_two_peers(began_at, usize::MAX);
-    let third = ConnectionId(3);
-    node.handle_up(third, id("third"));
-    node.handle_kept(third, true);
-    for connection in [FIRST, SECOND, third] {
-        node.handle_frame(began_at, &mut Everybody, connection, offering(1, 0));
-    }
-
-    let mut sources = asked(&mut node);
-    for step in 1..200 {
-        let now = began_at + step * Duration::from_millis(500);
-        for connection in &sources {
-            let mut frame = answering(vec![0]);
-            frame.parts[0].is_last = false;
-            node.handle_frame(now, &mut Everybody, *connection, frame);
-        }
-
-        node.handle_timeout(now, &Everybody);
-        sources.extend(asked(&mut node));
-        if sources.len() as u64 > tricklers {
-            return now - began_at;
-        }
-    }
-    panic!("peers that trickle hold up a map for ever");
-}
-
-#[test]
-fn a_peer_that_trickles_gains_no_time_and_two_gain_a_limited_time() {
-    assert_eq!(time_until_the_next_fetch(1), Duration::from_secs(2));
-    assert_eq!(time_until_the_next_fetch(2), Duration::from_secs(32));
 }
 
 #[test]

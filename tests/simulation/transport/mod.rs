@@ -14,7 +14,7 @@ mod large_requests;
 mod order_of_requests;
 mod paused_readers;
 mod problem_log;
-mod slow_joiner;
+mod slow_members;
 mod stops;
 
 use std::{

@@ -1,6 +1,4 @@
-//! Tests how a joiner fetches shared state if its own line is slow, or that of a member.
-
-use std::thread;
+//! Tests how a joiner fetches shared state if some members have slow lines.
 
 use kit::worlds::transport::{
     kernel::{
@@ -43,31 +41,15 @@ fn slow_down(from: Host, to: Host) {
     });
 }
 
+/// Waiting for answers that are still arriving would save copies, but would fail here.
 #[test]
-fn a_joiner_on_a_slow_line_fetches_each_map_about_once() {
-    kit::alone(|| {
-        kernel::run(1, || {
-            let ca = nodes::new_ca();
-            let owners = owners(&ca);
-            (1..=OWNERS).for_each(|owner| slow_down(owner, 0));
-
-            let joiner = start(&ca, 0, 1);
-            joiner.state().wait_synced(LONG).unwrap();
-            thread::sleep(30 * SECOND);
-
-            let received = joiner.state().stats().received_bytes as usize;
-            assert!(received < owners.len() * MAP_BYTES * 3 / 2, "{received}");
-        });
-    });
-}
-
-#[test]
-fn a_joiner_does_not_wait_for_a_member_on_a_slow_line() {
+fn a_joiner_does_not_wait_for_members_on_slow_lines() {
     kit::alone(|| {
         kernel::run(1, || {
             let ca = nodes::new_ca();
             let _owners = owners(&ca);
             slow_down(1, 0);
+            slow_down(2, 0);
 
             let began_at = now();
             let joiner = start(&ca, 0, 1);
