@@ -17,11 +17,11 @@ use crate::{
 
 /// The time that the voters get for their answers if the timeout is zero. Such a call could
 /// otherwise never succeed.
-const ONE_ROUND: Duration = Duration::from_secs(1);
+pub(super) const ONE_ROUND: Duration = Duration::from_secs(1);
 
 /// The time that they get while this node has connections to a quorum, or is dialling them. It adds
 /// the timeout of a handshake.
-const DIAL_AND_ROUND: Duration = Duration::from_secs(6);
+pub(super) const DIAL_AND_ROUND: Duration = Duration::from_secs(6);
 
 /// How often such a call looks whether the dials have failed.
 const DIAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);

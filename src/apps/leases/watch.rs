@@ -1,7 +1,6 @@
 //! Following the holder of a lease.
 
 use std::{
-    collections::BTreeMap,
     fmt,
     sync::Arc,
     time::{Duration, Instant},
@@ -10,10 +9,14 @@ use std::{
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError};
 use parking_lot::Mutex;
 
-use super::{LeaseState, Leases, Phase, check_name, clocks};
+use super::{
+    LeaseState, Leases, Phase,
+    campaign::{DIAL_AND_ROUND, ONE_ROUND},
+    check_name, clocks,
+};
 use crate::{
     lease::{VoterState, WatchId, error::LeaseError},
-    names::{ConnectionId, NodeId},
+    names::NodeId,
     sys::{
         fork::{self, ParentReceiver},
         waker::{deadline_after, now},
@@ -115,11 +118,11 @@ impl LeaseWatch {
     /// See [`Node::lease_state`](crate::Node::lease_state).
     pub(crate) fn first_answer(&self, timeout: Duration) -> Result<LeaseState, LeaseError> {
         let deadline = deadline_after(now(), timeout);
-        let connections = self.connections_to_voters();
+        let dialled_by = now() + DIAL_AND_ROUND;
         loop {
             match self.changes.recv_deadline(deadline) {
                 Ok(LeaseState::Unknown) if self.may_get_more_answers() => {}
-                Ok(LeaseState::Unknown) => return self.await_dials(&connections, deadline),
+                Ok(LeaseState::Unknown) => return self.await_dials(deadline.min(dialled_by)),
                 Ok(state) => return Ok(state),
                 Err(RecvTimeoutError::Timeout) => return Ok(LeaseState::Unknown),
                 Err(RecvTimeoutError::Disconnected) => return Err(LeaseError::Stopped),
@@ -135,25 +138,11 @@ impl LeaseWatch {
             .any(|voter| core.voter_state(clocks(), voter) == VoterState::NoAnswer)
     }
 
-    fn connections_to_voters(&self) -> BTreeMap<NodeId, ConnectionId> {
-        let snapshot = &self.leases.context().snapshot;
-        let state = self.leases.state.lock();
-        let voters = state.core.config().voters.iter();
-        voters
-            .filter_map(|voter| Some((voter.clone(), snapshot.peer(voter)?.id)))
-            .collect()
-    }
-
     /// Waits for voters that have answered an earlier question, but had to be dialled for this one.
-    /// `earlier` has the connections with which the call began.
-    fn await_dials(
-        &self,
-        earlier: &BTreeMap<NodeId, ConnectionId>,
-        deadline: Instant,
-    ) -> Result<LeaseState, LeaseError> {
+    fn await_dials(&self, deadline: Instant) -> Result<LeaseState, LeaseError> {
         let snapshot = &self.leases.context().snapshot;
         let is_dialled = |voter: &NodeId| match snapshot.peer(voter) {
-            Some(connection) => earlier.get(voter) != Some(&connection.id),
+            Some(connection) => connection.info().up.is_none_or(|up| up < ONE_ROUND),
             None => snapshot.is_linked_or_on_demand(voter) && !snapshot.is_failing(voter),
         };
 

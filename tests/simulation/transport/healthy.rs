@@ -130,16 +130,23 @@ fn a_call_dials_at_once_after_the_winner_of_two_dials_is_evicted() {
     });
 }
 
+fn connected_voters(cluster: &[Node], node: &Node) -> usize {
+    let voters = &cluster[..3];
+    voters.iter().filter(|it| is_connected(node, it)).count()
+}
+
 /// Returns a node that has just heard from the voters, but is no longer connected to a quorum.
 fn ask_and_evict_the_voters(cluster: &[Node]) -> &Node {
-    let (voters, others) = cluster.split_at(3);
-    let connected_voters = |node| voters.iter().filter(|it| is_connected(node, it)).count();
-    let node = others.iter().min_by_key(|it| connected_voters(it)).unwrap();
+    let others = &cluster[3..];
+    let node = others
+        .iter()
+        .min_by_key(|it| connected_voters(cluster, it))
+        .unwrap();
 
     assert_eq!(node.lease_state("job", TIMEOUT), Ok(LeaseState::Free));
     talk_to(node, others);
     thread::sleep(SECOND);
-    assert!(connected_voters(node) < 2);
+    assert!(connected_voters(cluster, node) < 2);
     node
 }
 
@@ -195,6 +202,25 @@ fn the_state_of_a_lease_is_soon_unknown_if_evicted_voters_have_crashed() {
 
             cluster[..3].iter().for_each(Node::abort);
             assert_unknown_within(node, SECOND * 3 / 2);
+        });
+    });
+}
+
+#[test]
+fn the_state_of_a_lease_is_soon_unknown_if_the_voters_fall_silent_after_their_dials() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let round_trip = SECOND / 10;
+            let cluster = cluster(3, round_trip);
+            let node = ask_and_evict_the_voters(&cluster);
+
+            thread::scope(|scope| {
+                scope.spawn(|| assert_unknown_within(node, 2 * SECOND));
+                while connected_voters(&cluster, node) < 2 {
+                    thread::sleep(round_trip / 10);
+                }
+                cut_off_the_voters();
+            });
         });
     });
 }
