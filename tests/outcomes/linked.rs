@@ -319,7 +319,8 @@ impl Scene {
             State::CallerLeft => {
                 self.caller().leave(TIMEOUT).unwrap();
                 eventually("the peers are gone", || self.caller().peers().is_empty());
-                // A connection stays listed for a moment after its peer.
+                // A connection stays listed for a moment after its peer. Later, a peer's redial is
+                // listed until the reactor refuses it, so only this wait can demand an empty list.
                 eventually("the connections close", || {
                     let rows = self.caller().connections();
                     rows.iter()
