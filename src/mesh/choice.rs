@@ -119,11 +119,12 @@ impl Mesh {
             return;
         };
 
-        // A peer with a lower id has chosen another connection. If its USE there is still on the
-        // way, that will drain this one. Otherwise, nothing else will, and this link would keep the
-        // node from dialling once the winner is evicted.
-        let is_loser =
-            self.peers[&link.node].announced && self.current(&link.node) != Some(connection);
+        // A peer with a lower id has chosen another connection. Before the first USE of a peer that
+        // this node keeps, the winner is still on its way, and its USE will drain this one. In all
+        // other cases, this link would keep the node from dialling once the winner is evicted.
+        let peer = &self.peers[&link.node];
+        let awaits_winner = !peer.announced && self.keeps(&link.node, peer);
+        let is_loser = !awaits_winner && self.current(&link.node) != Some(connection);
         if self.me < link.node || is_loser {
             self.handle_abandoned(now, connection);
         }

@@ -651,6 +651,26 @@ fn a_peer_that_has_evicted_this_node_stays_on_demand_until_another_connection_is
 }
 
 #[test]
+fn a_loser_that_comes_up_after_the_eviction_of_the_winner_holds_up_no_dial() {
+    let mut story = Story::with(Config {
+        max_connections: 3,
+        ..Config::default()
+    });
+    let names = ["a", "b", "c", "d", "e", "f"];
+    for name in names {
+        story.member(name, 1);
+    }
+    let is_on_demand = |name: &&str| !story.mesh.peer(&id(name)).unwrap().is_kept;
+    let name = names.into_iter().find(is_on_demand).unwrap();
+    let loser = story.accept(name, 1);
+
+    story.mesh.handle_drained(story.now, loser);
+    story.mesh.ask(story.now, &id(name), story.now + SECOND);
+
+    assert!(story.dials().iter().any(|(_, to)| *to == home(name)));
+}
+
+#[test]
 fn a_loser_whose_winner_is_still_on_its_way_causes_no_further_dial() {
     let mut story = Story::new();
     story.member("a", 1);
