@@ -5,9 +5,10 @@
     reason = "a test that cannot set its scene has failed"
 )]
 
-use std::{collections::BTreeMap, env::consts::ARCH};
+use std::{collections::BTreeMap, env::consts::ARCH, path::Path};
 
-use kit::processes::Site;
+use kit::{nodes::Lab, processes::Site, wait::TIMEOUT};
+use nodosum::unversioned::transport::Offload;
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
     SeccompRule,
@@ -66,5 +67,31 @@ fn the_doctor_passes_a_seed_and_claims_no_size_where_fragments_cannot_be_forbidd
         let finding = finding();
         assert!(finding.starts_with("[ok"), "{finding}");
         assert!(!finding.contains("bytes of UDP"), "{finding}");
+    });
+}
+
+#[test]
+fn nodes_start_in_a_program_that_would_be_killed_for_calling_uname() {
+    if !Path::new("/proc/sys/kernel/osrelease").exists() {
+        return kit::skip("this host hides /proc/sys");
+    }
+
+    kit::alone(|| {
+        let calls = [(libc::SYS_uname, Vec::new())];
+        seccompiler::apply_filter(&filter(calls.into(), SeccompAction::KillProcess)).unwrap();
+
+        let nodes = Lab::new("no-uname").start(2);
+        nodes[0].ping(nodes[1].id(), TIMEOUT).unwrap();
+    });
+}
+
+#[test]
+fn gso_is_off_where_a_sandbox_hides_the_version_of_the_kernel() {
+    kit::alone(|| {
+        let calls = [libc::SYS_openat, libc::SYS_uname].map(|call| (call, Vec::new()));
+        let refusal = SeccompAction::Errno(libc::EPERM.try_into().unwrap());
+        seccompiler::apply_filter(&filter(calls.into(), refusal)).unwrap();
+
+        assert!(!Offload::ALL.granted().gso);
     });
 }

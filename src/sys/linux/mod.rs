@@ -1,4 +1,5 @@
 //! The back end for Linux.
 
+mod kernel;
 pub(super) mod poll;
 pub(super) mod udp;

@@ -32,9 +32,9 @@ use std::{
     os::fd::AsRawFd as _,
 };
 
-use rustix::system::uname;
 use socket2::{Domain, MsgHdr, Protocol, SockAddr, SockAddrStorage, SockRef, Socket, Type};
 
+use super::kernel;
 use crate::{
     names::canonical,
     sys::{
@@ -49,9 +49,7 @@ use crate::{
 pub(crate) const CAN_SHARE_PORTS: bool = true;
 
 pub(crate) fn has_gso() -> bool {
-    // A service manager may hide `/proc/sys`, which has the version too.
-    let system = uname();
-    is_sound(&system.release().to_string_lossy()) && accepts_option(libc::UDP_SEGMENT, 1_200)
+    kernel::release().is_some_and(|it| is_sound(&it)) && accepts_option(libc::UDP_SEGMENT, 1_200)
 }
 
 pub(crate) fn has_gro() -> bool {
