@@ -19,6 +19,7 @@ mod v0_1_4;
 mod v0_1_5;
 mod v0_1_6;
 mod v0_1_7;
+mod v0_1_8;
 
 use std::{
     borrow::Borrow,
