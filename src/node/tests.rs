@@ -155,17 +155,23 @@ fn a_message_waits_for_the_next_connection_if_the_present_one_is_about_to_close(
     assert_eq!(receiver.messages().len(), 1);
 }
 
+/// The proposal of an eviction would pause all calls to the silent peer.
 #[test]
-fn a_ping_that_has_timed_out_is_no_work_in_flight() {
+fn a_ping_that_has_timed_out_keeps_its_connection_busy_until_the_peer_answers() {
     let nodes = connected(2);
     let near = nodes[0].shared().snapshot.peer(nodes[1].id()).unwrap();
     let far = nodes[1].shared().snapshot.peer(nodes[0].id()).unwrap();
     eventually("the connection is idle", || near.check_unused());
 
-    let _standstill = far.hold();
+    let standstill = far.hold();
     let outcome = nodes[0].ping(nodes[1].id(), Duration::from_millis(50));
 
     assert!(matches!(outcome, Err(RequestError::Timeout { .. })));
+    // The first check only clears the mark that a call may have left.
+    near.check_unused();
+    assert!(!near.check_unused());
+
+    drop(standstill);
     eventually("the connection is idle again", || near.check_unused());
     assert_eq!(nodes[0].peers().len(), 1, "it is the same connection");
 }

@@ -24,7 +24,7 @@ use super::{
     connection::{Connection, Guard, State, clock},
     endpoint::quic::DATAGRAM_QUEUE,
     session::{
-        MIN_ROOM_BYTES, Phase, Session,
+        MIN_ROOM_BYTES, Phase, PingWaiter, Session,
         outbox::{
             Outbox, Undelivered,
             send_stream::{Confirmation, Unit},
@@ -392,17 +392,14 @@ impl Connection {
         let ((), mut state) = self.await_open(deadline, late, |_| Ok(Some(())))?;
         let (answer, answered) = crossbeam_channel::bounded(1);
         let now = clock();
-        let id = state.session.ping(now, Some(answer));
+        let waiter = PingWaiter { answer, deadline };
+        state.session.ping(now, Some(waiter));
         self.note_use();
         self.send_now(state, now);
 
         match yielding::receive(&answered, Some(deadline)) {
             Ok(round_trip) => Ok(round_trip),
             Err(RecvTimeoutError::Timeout) => {
-                self.await_condition(deadline, |session| {
-                    session.cancel_ping(id);
-                    true
-                });
                 // A drain may have waited only for this ping.
                 self.wake();
                 Err(late(self.peer_name()).into())

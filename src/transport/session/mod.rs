@@ -42,6 +42,7 @@ pub(super) use self::{
     host::{Admitted, Cycle, Host, Taken},
     life::{
         closing::{Refusal, classify, protocol, refusal},
+        health::PingWaiter,
         phase::Phase,
     },
     path::{acks::LITTLE_BYTES, packets::MIN_ROOM_BYTES, probe::Probe},

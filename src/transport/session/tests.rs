@@ -1955,6 +1955,32 @@ mod of_two {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_replaced_connection_waits_for_a_ping_only_until_its_deadline() {
+        let now = Instant::now();
+        let mut ends = in_use(PROTOCOL_VERSIONS.1, now);
+        let (answer, _answered) = crossbeam_channel::bounded(1);
+        let deadline = now + Duration::from_millis(100);
+        // A busy peer has left out the answer to this one.
+        let ping = SentPing {
+            sent_at: now,
+            waiter: Some(PingWaiter { answer, deadline }),
+        };
+        ends[0].session.life.health.pings.insert(u64::MAX, ping);
+        ends[0].cycle(now, |session, cycle| {
+            session.handle_command(cycle, Command::Drain)
+        });
+
+        ends[0].on_time(now);
+        exchange(&mut ends, now);
+        assert!(!ends[1].session.has_peer_finished());
+
+        ends[0].on_time(deadline);
+        exchange(&mut ends, deadline);
+        assert!(ends[1].session.has_peer_finished());
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn a_replaced_connection_waits_for_a_slow_reader_without_a_deadline() {
         let now = Instant::now();
         let mut ends = in_use(3, now);

@@ -140,20 +140,19 @@ impl Session {
             || self
                 .incoming()
                 .any(|(_, it)| it.is_unfinished() || it.holds_confirmations())
+            || self.life.health.has_unanswered_call()
     }
 
     fn has_finished_own_work(&self) -> bool {
-        self.outbox.is_written_out()
-            && self.outbox.has_answered()
-            && !self.has_raws()
-            && !self.life.health.is_awaited()
+        self.outbox.is_written_out() && self.outbox.has_answered() && !self.has_raws()
     }
 
     #[cold]
     pub(crate) fn continue_drain(&mut self, now: Instant) {
         // The reactor no longer answers the syncs of a parked connection.
-        let is_finished =
-            self.has_finished_own_work() && (self.phase.is_parked() || self.syncs() == 0);
+        let is_finished = self.has_finished_own_work()
+            && !self.life.health.is_awaited(now)
+            && (self.phase.is_parked() || self.syncs() == 0);
         // This node cannot see whether the peer's application still reads a raw stream, or has
         // opened one during an outage.
         let may_have_work =

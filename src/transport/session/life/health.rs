@@ -88,8 +88,15 @@ pub(crate) struct Health {
 /// A health ping that the peer has not answered yet.
 pub(crate) struct SentPing {
     pub(crate) sent_at: Instant,
-    /// Gets the round-trip time, if a caller waits for the answer.
-    pub(crate) waiter: Option<Sender<Duration>>,
+    /// `None` for the node's own pings.
+    pub(crate) waiter: Option<PingWaiter>,
+}
+
+/// The caller of [`Node::ping`](crate::Node::ping).
+pub(crate) struct PingWaiter {
+    /// Gets the round-trip time.
+    pub(crate) answer: Sender<Duration>,
+    pub(crate) deadline: Instant,
 }
 
 /// quiche's counts at the moment when the peer fell silent.
@@ -143,9 +150,16 @@ impl Health {
         path.recv == self.silence.received_packets
     }
 
-    /// Returns true if a caller waits for the answer to a ping.
-    pub(crate) fn is_awaited(&self) -> bool {
+    /// Returns true if the ping of a caller is unanswered, even if it has timed out. That keeps the
+    /// node from proposing an eviction, which would pause all calls until the silent peer answers.
+    pub(crate) fn has_unanswered_call(&self) -> bool {
         self.pings.values().any(|ping| ping.waiter.is_some())
+    }
+
+    /// Returns true if a caller still waits for the answer to a ping.
+    pub(crate) fn is_awaited(&self, now: Instant) -> bool {
+        let mut waiters = self.pings.values().filter_map(|ping| ping.waiter.as_ref());
+        waiters.any(|waiter| now < waiter.deadline)
     }
 
     /// Returns true if the cluster considers the peer dead, or if there is a sign that the peer has
@@ -311,10 +325,9 @@ impl Session {
         }
     }
 
-    /// Sends a health ping, and returns its id. When the peer answers, `waiter` gets the round-trip
-    /// time.
+    /// Sends a health ping. When the peer answers, `waiter` gets the round-trip time.
     #[cold]
-    pub(crate) fn ping(&mut self, now: Instant, waiter: Option<Sender<Duration>>) -> u64 {
+    pub(crate) fn ping(&mut self, now: Instant, waiter: Option<PingWaiter>) {
         // Sends READY, the last frame of the handshake, if it is still due. The peer would close
         // the connection if the ping came first.
         self.accept(now);
@@ -336,12 +349,6 @@ impl Session {
             self.life.health.pings.pop_first();
         }
         self.outbox.push_control(Control::Ping(Ping { id }));
-        id
-    }
-
-    /// Forgets a ping whose caller has stopped waiting, so that it holds up no drain or eviction.
-    pub(crate) fn cancel_ping(&mut self, id: u64) {
-        self.life.health.pings.remove(&id);
     }
 
     #[cold]
@@ -404,7 +411,7 @@ impl Session {
             self.notices.push_back(Notice::Answered { at });
         }
         if let Some(waiter) = waiter {
-            let _ = waiter.try_send(took);
+            let _ = waiter.answer.try_send(took);
         }
     }
 
