@@ -167,8 +167,6 @@ fn a_ping_that_has_timed_out_keeps_its_connection_busy_until_the_peer_answers() 
     let outcome = nodes[0].ping(nodes[1].id(), Duration::from_millis(50));
 
     assert!(matches!(outcome, Err(RequestError::Timeout { .. })));
-    // The first check only clears the mark that a call may have left.
-    near.check_unused();
     assert!(!near.check_unused());
 
     drop(standstill);
