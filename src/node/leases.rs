@@ -130,6 +130,9 @@ impl Node {
     /// Asks the voters for all held leases. Returns when each voter has answered or cannot be
     /// reached, or after `timeout`. Do not call this function in an inline handler.
     ///
+    /// A healthy voter with a lower [`max_connections`](crate::Builder::max_connections) than this
+    /// node can be listed as unreachable while it evicts their connection.
+    ///
     /// # Errors
     ///
     /// [`LeaseError::NoVoters`] or [`LeaseError::Stopped`].

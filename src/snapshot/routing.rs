@@ -231,8 +231,8 @@ impl Snapshot {
         })
     }
 
-    /// Returns true if it is no fault that a call cannot send to `node` at once: its connection is
-    /// busy, is changing, or must first be dialled on demand.
+    /// Returns true if `node` has a connection, even one that is not in use yet, or is dialled on
+    /// demand.
     pub(crate) fn is_linked_or_on_demand(&self, node: &NodeId) -> bool {
         self.row(node).is_some_and(|row| {
             row.is_on_demand() || row.peer.as_ref().is_some_and(|peer| peer.has_link)

@@ -399,8 +399,8 @@ impl Leases {
                 // A full channel wakes the thread too.
                 let _ = self.wake_timer.try_send(());
             }
-            // If the member is on demand, the failed send has made the node dial it.
-            if snapshot.is_linked_or_on_demand(to) {
+            // The failed send has made the node dial this member, which is no fault.
+            if snapshot.is_on_demand(to) {
                 return;
             }
         }

@@ -14,7 +14,7 @@ use kit::{
         nodes::{self, LONG},
     },
 };
-use nodosum::{LeaseState, Node, Ready, unversioned::transport::Config};
+use nodosum::{LeaseState, Node, Ready, VoterState, unversioned::transport::Config};
 
 use super::SECOND;
 
@@ -235,6 +235,28 @@ fn the_state_of_a_lease_is_unknown_after_one_dial_if_evicted_voters_are_silent()
 
             cut_off_the_voters();
             assert_unknown_within(node, Config::default().dial_timeout + SECOND / 2);
+        });
+    });
+}
+
+#[test]
+fn a_list_of_leases_does_not_wait_for_a_silent_voter_whose_connection_is_full() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let cluster = cluster(256, Duration::from_millis(1));
+            let voter = &cluster[0];
+            let node = &cluster[3];
+            network::change_both(0, 3, |link| link.is_down = true);
+
+            for number in 0..1_500 {
+                let lease = node.lease(&format!("{number:0>100}"), TIMEOUT).unwrap();
+                lease.release(TIMEOUT).unwrap();
+            }
+            assert!(is_connected(node, voter));
+
+            let voters = node.list_leases(SECOND).unwrap().voters;
+            let state = &voters[voter.id()];
+            assert!(matches!(state, VoterState::Unreachable(_)), "{state:?}");
         });
     });
 }

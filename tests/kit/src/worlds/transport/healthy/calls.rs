@@ -166,16 +166,22 @@ fn lease(_: &Cluster, from: &Member, _: &NodeId) -> Checked {
     Ok(from.node.lease(&name, TIMEOUT)?.release(TIMEOUT)?)
 }
 
-fn lease_state(_: &Cluster, from: &Member, _: &NodeId) -> Checked {
+fn lease_state(cluster: &Cluster, from: &Member, _: &NodeId) -> Checked {
     match from.node.lease_state("unused", TIMEOUT)? {
         LeaseState::Free => Ok(()),
+        LeaseState::Unknown if cluster.has_voter_with_lower_limit(from) => Ok(()),
         state => Err(state.to_string().into()),
     }
 }
 
-fn list_leases(_: &Cluster, from: &Member, _: &NodeId) -> Checked {
+fn list_leases(cluster: &Cluster, from: &Member, _: &NodeId) -> Checked {
     let voters = from.node.list_leases(TIMEOUT)?.voters;
-    if voters.values().any(|it| *it != VoterState::Voting) {
+    let is_expected = |state: &VoterState| match state {
+        VoterState::Voting => true,
+        VoterState::Unreachable(_) => cluster.has_voter_with_lower_limit(from),
+        _ => false,
+    };
+    if !voters.values().all(is_expected) {
         return Err(format!("{voters:?}").into());
     }
     Ok(())

@@ -29,6 +29,9 @@ use crate::{
 
 pub(super) const QUERY: &str = "echo";
 
+/// These are the first members.
+const VOTERS: [&str; 3] = ["n0", "n1", "n2"];
+
 const NO_LIMIT: usize = 256;
 
 /// Longer than a connection that has lost against another one may linger.
@@ -48,6 +51,7 @@ pub(super) struct Cluster {
 pub(super) struct Member {
     pub(super) node: Node,
     pub(super) app: App,
+    max_connections: usize,
     events: Events,
 }
 
@@ -82,21 +86,22 @@ impl Cluster {
             count(Group::Counts, "nodes");
             let builder = nodes::builder(&ca, host, 0, Config::default())
                 .max_connections(limit)
-                .voters(["n0", "n1", "n2"]);
+                .voters(VOTERS);
             let app = builder.register("test").unwrap();
             let node = builder.start().unwrap();
             serve(&node, &app);
-            started.push((node, app));
+            started.push((node, app, limit));
         }
 
         // The voters take longer than a node with a high limit waits for its first connections.
-        for (node, _) in &started {
+        for (node, ..) in &started {
             node.wait_ready(Ready::Members(size.into()), LONG).unwrap();
             node.wait_voting(LONG).unwrap();
         }
         log::info!("the cluster has started, with round trips of {shortest:?} to {round_trip:?}");
 
-        let members = started.into_iter().map(|(node, app)| Member {
+        let members = started.into_iter().map(|(node, app, limit)| Member {
+            max_connections: limit,
             events: node.events(),
             node,
             app,
@@ -107,6 +112,15 @@ impl Cluster {
             sent: AtomicUsize::new(0),
             is_full_mesh: limits == [NO_LIMIT],
         }
+    }
+
+    /// Returns true if a voter may evict a connection that `member` wants to keep. It then seems
+    /// unreachable for a moment, which `docs/LEASES.md` names as a limit.
+    pub(super) fn has_voter_with_lower_limit(&self, member: &Member) -> bool {
+        let voters = &self.members[..VOTERS.len()];
+        voters
+            .iter()
+            .any(|it| it.max_connections < member.max_connections)
     }
 
     /// Returns another member than `from`. If possible, a call to it needs a dial.
