@@ -5,7 +5,7 @@
     reason = "a test that cannot set its scene has failed"
 )]
 
-use std::{collections::BTreeMap, env::consts::ARCH, path::Path};
+use std::{collections::BTreeMap, env::consts::ARCH, path::Path, process::Command};
 
 use kit::{nodes::Lab, processes::Site, wait::TIMEOUT};
 use nodosum::unversioned::transport::Offload;
@@ -71,7 +71,7 @@ fn the_doctor_passes_a_seed_and_claims_no_size_where_fragments_cannot_be_forbidd
 }
 
 #[test]
-fn nodes_start_in_a_program_that_would_be_killed_for_calling_uname() {
+fn nodes_and_the_benchmark_run_where_calling_uname_would_kill_them() {
     if !Path::new("/proc/sys/kernel/osrelease").exists() {
         return kit::skip("this host hides /proc/sys");
     }
@@ -82,6 +82,12 @@ fn nodes_start_in_a_program_that_would_be_killed_for_calling_uname() {
 
         let nodes = Lab::new("no-uname").start(2);
         nodes[0].ping(nodes[1].id(), TIMEOUT).unwrap();
+
+        let output = Command::new(crate::PROGRAM.path)
+            .args("bench --peers 1 --runs 1 --for 500ms --rate 200".split(' '))
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
     });
 }
 

@@ -1,7 +1,5 @@
 //! Describes the machine, because results from different machines cannot be compared.
 
-use rustix::system::uname;
-
 /// The value of a field that could not be found out. Only `./run bench` knows the compiler and the
 /// commit.
 const UNKNOWN: &str = "unknown";
@@ -33,7 +31,10 @@ impl Machine {
             fields: vec![
                 ("cpu", unknown(cpu)),
                 ("cores", cores.to_string()),
-                ("kernel", uname().release().to_string_lossy().into_owned()),
+                (
+                    "kernel",
+                    read("/proc/sys/kernel/osrelease").trim().to_owned(),
+                ),
                 ("loopback_mtu", mtu.trim().to_owned()),
                 ("offloads", offloads),
                 (
