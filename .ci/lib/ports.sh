@@ -103,7 +103,8 @@ ports() {
     begin_steps
     step "aarch64: BoringSSL" use_boringssl_for_arm
     step "Windows: BoringSSL" use_boringssl $windows
-    emulate Windows --target $windows $library
+    # Tests that start together meet the bug in MinGW's locks that BUILDING.md describes.
+    emulate Windows --target $windows $library --config "env.RUST_TEST_THREADS='1'"
     emulate aarch64 --target $arm
     step "macOS: types" type_check $macos $arm --lib --bins
     step "macOS: types of tests" type_check $macos $arm $library --test library
