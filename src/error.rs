@@ -754,14 +754,14 @@ pub enum RegisterError {
     Stopped,
 }
 
+/// The result [may have run](RequestError::may_have_run) exactly if the message
+/// [may have arrived](SendErrorKind::may_have_arrived).
 impl From<SendErrorKind> for RequestError {
     fn from(kind: SendErrorKind) -> Self {
         match kind {
             SendErrorKind::TooManyStreams { peer, .. } => Self::Busy(peer),
-            // The node did not send the request, so the peer cannot have executed it.
-            SendErrorKind::NotConnected(peer) | SendErrorKind::Disconnected { peer, .. } => {
-                Self::NotConnected(peer)
-            }
+            SendErrorKind::NotConnected(peer) => Self::NotConnected(peer),
+            SendErrorKind::Disconnected { peer, reason } => Self::Disconnected { peer, reason },
             SendErrorKind::Timeout(peer) => Self::Timeout {
                 peer,
                 timeout: Duration::ZERO,
@@ -774,6 +774,27 @@ impl From<SendErrorKind> for RequestError {
             SendErrorKind::NoApplication { peer, app } => Self::NoHandler { peer, app },
             SendErrorKind::WouldDeadlock(peer) => Self::WouldDeadlock(peer),
             SendErrorKind::Stopped => Self::Stopped,
+        }
+    }
+}
+
+/// The error of a call that has failed before it sent anything.
+pub(crate) trait FromUnsent {
+    fn from_unsent(kind: SendErrorKind) -> Self;
+}
+
+impl FromUnsent for SendErrorKind {
+    fn from_unsent(kind: SendErrorKind) -> Self {
+        kind
+    }
+}
+
+impl FromUnsent for RequestError {
+    fn from_unsent(kind: SendErrorKind) -> Self {
+        match kind {
+            // The node did not send the request, so the peer cannot have executed it.
+            SendErrorKind::Disconnected { peer, .. } => Self::NotConnected(peer),
+            kind => Self::from(kind),
         }
     }
 }
@@ -956,7 +977,7 @@ mod tests {
             reason: "shutdown".to_owned(),
         };
         assert_eq!(
-            RequestError::from(refused),
+            RequestError::from_unsent(refused),
             RequestError::NotConnected(peer)
         );
     }

@@ -26,7 +26,7 @@ use crate::{
         inbox::{Inbox, Owner},
         tracking::Tracking,
     },
-    error::{RegisterError, RequestError},
+    error::{FromUnsent as _, RegisterError, RequestError},
     names::NodeId,
     schedule::Reservation,
     snapshot::{Snapshot, Unsent},
@@ -461,7 +461,7 @@ impl Waiting {
         if now() >= self.deadline {
             self.fail(match snapshot.connection(to) {
                 Ok(_) => RequestError::Busy(to.clone()),
-                Err(error) => error.into(),
+                Err(error) => RequestError::from_unsent(error),
             });
             return Attempt::Done;
         }

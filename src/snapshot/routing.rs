@@ -10,7 +10,7 @@ use std::{
 
 use super::{POLL_INTERVAL, REACTOR_THREAD, Snapshot, Stage};
 use crate::{
-    error::SendErrorKind,
+    error::{FromUnsent, SendErrorKind},
     names::{ConnectionId, NodeId},
     observe::rows::ConnectionState,
     sys::waker::{deadline_after, now},
@@ -55,7 +55,7 @@ impl Snapshot {
     ///
     /// If there is no connection, waits for one until `connect_by`. If `connect_by` is `None`, does
     /// not wait for one.
-    pub(crate) fn on_current<T, E: From<SendErrorKind>>(
+    pub(crate) fn on_current<T, E: FromUnsent>(
         &self,
         to: &NodeId,
         connect_by: Option<Instant>,
@@ -68,7 +68,7 @@ impl Snapshot {
 
     /// Does the same as [`on_current`](Self::on_current) for a caller that treats a stopping member
     /// differently.
-    pub(crate) fn offer_to_current<T, E: From<SendErrorKind>>(
+    pub(crate) fn offer_to_current<T, E: FromUnsent>(
         &self,
         to: &NodeId,
         connect_by: Option<Instant>,
@@ -92,7 +92,7 @@ impl Snapshot {
                 Err(Rejected::Failed(error)) => return Err(Unsent::Failed(error)),
                 Err(Rejected::Stopping) => {
                     let error = SendErrorKind::NotConnected(to.clone());
-                    return Err(Unsent::Stopping(error.into()));
+                    return Err(Unsent::Stopping(E::from_unsent(error)));
                 }
                 Err(Rejected::Gone) => {
                     if !self.await_other(to, connection.id, deadline) {
@@ -103,9 +103,9 @@ impl Snapshot {
         };
 
         if missing.is_missing_connection() && self.has_withdrawn(to) {
-            return Err(Unsent::Stopping(missing.into()));
+            return Err(Unsent::Stopping(E::from_unsent(missing)));
         }
-        Err(Unsent::Failed(missing.into()))
+        Err(Unsent::Failed(E::from_unsent(missing)))
     }
 
     /// Waits until this node no longer sends to `node` on the connection `current`. Returns `false`

@@ -9,6 +9,7 @@ mod backpressure;
 #[cfg(unix)]
 mod certificates;
 mod clients;
+mod confirmations;
 mod debug;
 mod elections;
 #[cfg(target_os = "linux")]

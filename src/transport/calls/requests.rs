@@ -12,7 +12,7 @@ use crate::{
         inbox::{Inbox, Owner, Registry},
         tracking::Tracking,
     },
-    error::RequestError,
+    error::{FromUnsent as _, RequestError},
     names::NodeId,
     schedule::Reservation,
     sys::waker::deadline_after,
@@ -117,7 +117,8 @@ impl Connection {
         mut waiter: impl FnMut() -> Waiter,
     ) -> Requested<(u64, Guard<'_>)> {
         let app = &options.app.name;
-        self.check_size(payload.len()).map_err(RequestError::from)?;
+        self.check_size(payload.len())
+            .map_err(RequestError::from_unsent)?;
         let late = |peer| options.late(peer);
         if !self.await_earlier_requests(app, options.deadline) {
             return Err(late(self.peer_name()).into());
