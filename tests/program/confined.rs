@@ -6,10 +6,13 @@
     reason = "a test that cannot set its scene has failed"
 )]
 
-use std::process::Command;
+use std::{
+    fs,
+    process::{self, Command},
+};
 
 use kit::{
-    processes::{Node, Site},
+    processes::{Node, Running, Site},
     wait::eventually,
 };
 use rustix::process::{Resource, geteuid, getrlimit};
@@ -76,7 +79,7 @@ fn a_node_that_cannot_start_a_thread_for_a_client_warns_and_recovers() {
     let mut node = site.node("n1").within(&as_user);
     node.start();
 
-    limit_threads(&as_user, &node, Some(0));
+    limit_threads(&as_user, node.pid(), Some(0));
     let mut clients = 0;
     eventually("it warns, but not of each client", || {
         assert_ne!(node.exit_code(&["status"]), 0);
@@ -92,16 +95,54 @@ fn a_node_that_cannot_start_a_thread_for_a_client_warns_and_recovers() {
         warnings > 0 && warnings < clients - 1
     });
 
-    limit_threads(&as_user, &node, getrlimit(Resource::Nproc).current);
+    limit_threads(&as_user, node.pid(), getrlimit(Resource::Nproc).current);
     assert_eq!(node.exit_code(&["status"]), 0);
 }
 
-fn limit_threads(as_user: &[&str], node: &Node<'_>, limit: Option<u64>) {
+#[test]
+fn a_message_waits_while_the_limit_on_threads_leaves_no_room_for_its_command() {
+    if kit::tools::find("prlimit").is_none() {
+        return;
+    }
+    // The limit counts all threads of a user, so this needs one that nobody else has.
+    let user = format!("--reuid={}", 8_000_000 + process::id());
+    let as_user = [
+        "setpriv",
+        &user,
+        "--inh-caps=+dac_override",
+        "--ambient-caps=+dac_override",
+    ];
+    if !can_run(&as_user) {
+        return kit::skip("cannot run the program as another user");
+    }
+
+    let site = Site::new(crate::PROGRAM, "no-processes");
+    let mut node = site.node("n1");
+    node.start();
+
+    // A run takes two threads and a process, and each of them can be the one too many.
+    for room in 0..3 {
+        let command = node.command_within(&as_user, &["receive", "mail", "--", "cat"]);
+        let mut receive = Running::start(command).ready();
+        let pid = receive.child.id();
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().count();
+
+        limit_threads(&as_user, pid, Some(threads as u64 + room));
+        node.text(&["send", "--to", "n1", "--app", "mail", "order\n"]);
+        receive.await_note("trying again");
+
+        limit_threads(&as_user, pid, getrlimit(Resource::Nproc).current);
+        assert_eq!(receive.stop(), Some(0));
+        assert_eq!(receive.rest(), ["order"]);
+    }
+}
+
+fn limit_threads(as_user: &[&str], pid: u32, limit: Option<u64>) {
     let limit = limit.map_or_else(|| "unlimited".to_owned(), |it| it.to_string());
     let status = Command::new(as_user[0])
         .args(&as_user[1..])
         .arg("prlimit")
-        .arg(format!("--pid={}", node.pid()))
+        .arg(format!("--pid={pid}"))
         .arg(format!("--nproc={limit}:"))
         .status();
     assert!(status.unwrap().success());

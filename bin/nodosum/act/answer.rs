@@ -12,7 +12,7 @@ use std::{collections::VecDeque, num::NonZeroU16};
 
 use super::{
     child::{Job, Kind, Origin, Outcome, Output, Program},
-    event_loop::{Event, EventLoop, Reading, Settings},
+    event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
     link::Connection,
     receive::warn_of_refusal,
     senders,
@@ -55,6 +55,7 @@ pub(super) fn run(args: &Answer) -> Result<Exit, Failure> {
         parallel: args.parallel,
         stop_timeout: args.timeouts.stop_timeout,
         reading: Reading::Always,
+        unstarted: Unstarted::Fails,
     })?;
     let mut answerer = Answerer {
         args,

@@ -24,6 +24,7 @@ use std::{
     time::Duration,
 };
 
+use crossbeam_channel::bounded;
 use nodosum::NodeId;
 use parking_lot::Mutex;
 use rustix::{
@@ -120,9 +121,9 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    pub(super) fn cannot_run(error: io::Error) -> Self {
+    pub(super) fn not_started(error: io::Error) -> Self {
         Self {
-            result: Err(RunError::CannotRun(error)),
+            result: Err(RunError::NotStarted(error)),
             stderr: String::new(),
         }
     }
@@ -130,7 +131,10 @@ impl Outcome {
 
 #[derive(Debug)]
 pub(super) enum RunError {
-    CannotRun(io::Error),
+    /// The program has done nothing.
+    NotStarted(io::Error),
+    /// The program has started, but this process could not follow it.
+    Unsupervised(io::Error),
     Exited(ExitStatus),
     TimedOut(Duration),
     TooMuchOutput(usize),
@@ -152,7 +156,9 @@ impl fmt::Display for RunError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the command ")?;
         match self {
-            Self::CannotRun(error) => write!(f, "cannot be run: {error}"),
+            Self::NotStarted(error) | Self::Unsupervised(error) => {
+                write!(f, "cannot be run: {error}")
+            }
             Self::Exited(status) => match status.signal() {
                 Some(signal) => write!(f, "was killed by signal {signal}"),
                 None => write!(f, "exited with {}", status.code().unwrap_or_default()),
@@ -210,38 +216,46 @@ impl Program {
 
     /// Runs the program until it exits, exceeds a limit, or `abort` is raised.
     pub(super) fn run(&self, job: &Job, abort: &Flag) -> Outcome {
-        self.try_run(job, abort).unwrap_or_else(Outcome::cannot_run)
+        self.try_run(job, abort)
+            .unwrap_or_else(Outcome::not_started)
     }
 
+    /// Fails only if the program has not started.
     fn try_run(&self, job: &Job, abort: &Flag) -> io::Result<Outcome> {
-        let exited = Flag::new()?;
-        let mut child = self.spawn(job)?;
-        let group = Pid::from_child(&child);
-        let mut pipes = Pipes::take(&mut child, &job.input);
-
-        let supervised = thread::scope(|scope| {
-            thread::Builder::new()
+        let exited = &Flag::new()?;
+        thread::scope(|scope| {
+            // The thread comes first. If the system had room only for the program, that would have
+            // to be terminated in the middle of its work.
+            let (hand_over, started) = bounded::<Child>(1);
+            let waiter = thread::Builder::new()
                 .name("nd-wait".to_owned())
-                .spawn_scoped(scope, || {
-                    // The status stays in `child`.
-                    let _ = child.wait();
+                .spawn_scoped(scope, move || {
+                    let status = started.recv().map_err(io::Error::other)?.wait();
                     exited.raise();
-                })
-                .map_err(RunError::CannotRun)
-                .and_then(|_| self.supervise(&mut pipes, &exited, abort))
-                .inspect_err(|_| terminate(group))
-        });
-        let status = child.wait()?;
+                    status
+                })?;
 
-        let result = match supervised {
-            Ok(()) if status.success() => Ok(pipes.stdout.bytes),
-            Ok(()) => Err(RunError::Exited(status)),
-            Err(error) => Err(error),
-        };
-        let stderr = String::from_utf8_lossy(&pipes.stderr.bytes);
-        Ok(Outcome {
-            result,
-            stderr: stderr.trim_end().to_owned(),
+            let mut child = self.spawn(job)?;
+            let group = Pid::from_child(&child);
+            let mut pipes = Pipes::take(&mut child, &job.input);
+            hand_over.send(child).expect("nd-wait waits for the child");
+
+            let supervised = self
+                .supervise(&mut pipes, exited, abort)
+                .inspect_err(|_| terminate(group));
+            let status = waiter.join().expect("nd-wait does not panic");
+
+            let result = match (supervised, status) {
+                (_, Err(error)) => Err(RunError::Unsupervised(error)),
+                (Err(error), Ok(_)) => Err(error),
+                (Ok(()), Ok(status)) if status.success() => Ok(pipes.stdout.bytes),
+                (Ok(()), Ok(status)) => Err(RunError::Exited(status)),
+            };
+            let stderr = String::from_utf8_lossy(&pipes.stderr.bytes);
+            Ok(Outcome {
+                result,
+                stderr: stderr.trim_end().to_owned(),
+            })
         })
     }
 
@@ -295,7 +309,7 @@ impl Program {
         exited: &Flag,
         abort: &Flag,
     ) -> Result<(), RunError> {
-        pipes.set_nonblocking().map_err(RunError::CannotRun)?;
+        pipes.set_nonblocking().map_err(RunError::Unsupervised)?;
         let deadline = Deadline::after(self.timeout);
         loop {
             let mut fds = vec![exited.poll_fd(), abort.poll_fd()];

@@ -7,8 +7,9 @@ use crossbeam_channel::{Receiver, Sender, after, bounded, never, select_biased};
 use nodosum::unversioned::spawn_for_app;
 
 use super::{
-    child::{Flag, Job, Outcome, Program},
+    child::{Flag, Job, Outcome, Program, RunError},
     link::{self, Connection, Update},
+    postponed::Postponed,
     stop::{self, Step},
 };
 use crate::{
@@ -27,6 +28,15 @@ pub(super) struct Settings<'a> {
     pub(super) parallel: u16,
     pub(super) stop_timeout: Duration,
     pub(super) reading: Reading,
+    pub(super) unstarted: Unstarted,
+}
+
+/// What becomes of a run whose command cannot be started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unstarted {
+    Fails,
+    /// It is tried again, and no later run starts meanwhile. It fails only in a stop.
+    Waits,
 }
 
 /// When the loop takes replies from the node.
@@ -75,8 +85,10 @@ pub(super) struct EventLoop<T> {
     program: Arc<Program>,
     parallel: usize,
     abort: Arc<Flag>,
-    /// The runs in flight, by their numbers.
-    running: BTreeMap<u64, T>,
+    /// The runs in flight, by their numbers. That includes the postponed ones.
+    running: BTreeMap<u64, (T, Arc<Job>)>,
+    unstarted: Unstarted,
+    postponed: Postponed,
     started: u64,
     finish: Sender<(u64, Outcome)>,
     finished: Receiver<(u64, Outcome)>,
@@ -105,6 +117,8 @@ impl<T> EventLoop<T> {
             parallel,
             abort,
             running: BTreeMap::new(),
+            unstarted: settings.unstarted,
+            postponed: Postponed::default(),
             started: 0,
             finish,
             finished,
@@ -121,16 +135,22 @@ impl<T> EventLoop<T> {
 
     /// Returns true if another run may start.
     pub(super) fn has_room(&self) -> bool {
-        self.running.len() < self.parallel && self.phase != Phase::Finishing
+        self.running.len() < self.parallel
+            && self.postponed.is_empty()
+            && self.phase != Phase::Finishing
     }
 
     /// Starts a run. Exactly one [`Event::Finished`] returns its `ticket`.
     pub(super) fn start(&mut self, ticket: T, job: Job) {
         assert!(self.has_room(), "the caller has checked for room");
         self.started += 1;
-        let number = self.started;
-        self.running.insert(number, ticket);
+        self.running.insert(self.started, (ticket, Arc::new(job)));
+        self.spawn(self.started);
+    }
 
+    fn spawn(&self, number: u64) {
+        let (_, job) = &self.running[&number];
+        let job = Arc::clone(job);
         let program = Arc::clone(&self.program);
         let abort = Arc::clone(&self.abort);
         let finish = self.finish.clone();
@@ -139,7 +159,7 @@ impl<T> EventLoop<T> {
             let _ = finish.send((number, program.run(&job, &abort)));
         });
         if let Err(error) = spawned {
-            let _ = self.finish.send((number, Outcome::cannot_run(error)));
+            let _ = self.finish.send((number, Outcome::not_started(error)));
         }
     }
 
@@ -160,13 +180,19 @@ impl<T> EventLoop<T> {
             never()
         };
         let timer = timeout.map_or_else(never, after);
+        let retry = self.postponed.until_retry().map_or_else(never, after);
 
         let event = select_biased! {
             recv(self.steps) -> step => self.on_step(step.expect("nd-signals ends with the process")),
             recv(self.finished) -> finished => {
                 let (number, outcome) = finished.expect("the loop has a sender");
-                let ticket = self.running.remove(&number).expect("each run finishes once");
-                Event::Finished(ticket, outcome)
+                self.on_finished(number, outcome)
+            },
+            recv(retry) -> _ => {
+                for number in self.postponed.take().into_keys() {
+                    self.spawn(number);
+                }
+                Event::Idle
             },
             recv(updates) -> update => self.on_update(update.expect("nd-link says why it ends"))?,
             recv(timer) -> _ => Event::Idle,
@@ -187,7 +213,37 @@ impl<T> EventLoop<T> {
         }
     }
 
+    fn on_finished(&mut self, number: u64, outcome: Outcome) -> Event<T> {
+        match outcome.result {
+            Err(RunError::NotStarted(error)) if self.unstarted == Unstarted::Waits => {
+                self.postponed.add(number, error);
+                Event::Idle
+            }
+            _ => {
+                self.postponed.note_run();
+                let (ticket, _) = self
+                    .running
+                    .remove(&number)
+                    .expect("each run finishes once");
+                Event::Finished(ticket, outcome)
+            }
+        }
+    }
+
+    /// Lets each run fail that has not started, now and from now on.
+    fn give_up_postponed(&mut self) {
+        self.unstarted = Unstarted::Fails;
+        for (number, error) in self.postponed.take() {
+            let _ = self.finish.send((number, Outcome::not_started(error)));
+        }
+    }
+
     fn on_step(&mut self, step: Step) -> Event<T> {
+        // Only an application has accepted its work, and so owes it the time of the stop.
+        if step == Step::Overdue || !self.is_application {
+            self.give_up_postponed();
+        }
+
         if step == Step::Overdue {
             let was_draining = self.phase == Phase::Draining;
             self.phase = Phase::Finishing;
@@ -248,6 +304,7 @@ impl<T> EventLoop<T> {
 impl<T> Drop for EventLoop<T> {
     fn drop(&mut self) {
         self.abort.raise();
+        self.give_up_postponed();
         self.finished.iter().take(self.running.len()).for_each(drop);
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{
     child::{Job, KILL_AFTER, Output, Program},
-    event_loop::{Event, EventLoop, Reading, Settings},
+    event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
 };
 use crate::{
     admin::{Command, protocol::HoldCommand},
@@ -47,6 +47,7 @@ pub(super) fn run(args: &Hold) -> Result<Exit, Failure> {
         parallel: 1,
         stop_timeout: Duration::ZERO,
         reading: Reading::Always,
+        unstarted: Unstarted::Fails,
     })?;
 
     let mut holder = Holder {

@@ -18,6 +18,7 @@ mod event_loop;
 pub(crate) mod events;
 mod hold;
 mod link;
+mod postponed;
 mod receive;
 mod stop;
 mod view;

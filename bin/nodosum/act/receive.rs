@@ -10,8 +10,8 @@ use nodosum::{
 use serde::Serialize;
 
 use super::{
-    child::{Job, Kind, Origin, Outcome, Output, Program},
-    event_loop::{Event, EventLoop, Reading, Settings},
+    child::{Job, Kind, Origin, Outcome, Output, Program, RunError},
+    event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
     link::Connection,
     senders,
 };
@@ -59,7 +59,7 @@ pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
     let mut events = for_each(&args.read.admin, request, &args.each, Reading::WhileRoom)?;
     let mut layout = args.read.layout;
 
-    let mut outcome = Ok(Exit::Done);
+    let mut exit = Ok(Exit::Done);
     loop {
         let event = if is_printing {
             events.next_while_read(None)?
@@ -103,16 +103,25 @@ pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
                 Reply::Refused { from } => warn_of_refusal(&from),
                 _ => {}
             },
-            Some(Event::Finished(run, outcome)) => run.finish(&outcome),
+            Some(Event::Finished(run, outcome)) => {
+                warn_if_failed(&run.origin, &outcome);
+                match outcome.result {
+                    Err(RunError::NotStarted(_)) => exit = Err(abandoned()),
+                    _ => run.confirm(),
+                }
+            }
             Some(Event::Abandoned) => {
-                let failure = Failure::failed("stopped before all messages were handled");
-                outcome = Err(failure.hint("--stop-timeout gives them more time"));
+                exit = Err(abandoned().hint("--stop-timeout gives them more time"));
             }
             Some(Event::Connected) => note(&format!("ready for messages to {}", args.app.name())),
             Some(Event::Disconnected | Event::Stopping | Event::Idle) => {}
-            None => return outcome,
+            None => return exit,
         }
     }
+}
+
+fn abandoned() -> Failure {
+    Failure::failed("stopped before all messages were handled")
 }
 
 /// The run of the command for one message.
@@ -124,8 +133,8 @@ struct Run {
 }
 
 impl Run {
-    fn finish(self, outcome: &Outcome) {
-        warn_if_failed(&self.origin, outcome);
+    /// Tells the node that the command has run.
+    fn confirm(self) {
         if let Some(id) = self.id {
             let reply = AppCommand::Reply {
                 id,
@@ -156,6 +165,7 @@ pub(super) fn for_each<T>(
         parallel: each.parallel,
         stop_timeout: each.timeouts.stop_timeout,
         reading,
+        unstarted: Unstarted::Waits,
     })
 }
 
@@ -167,8 +177,8 @@ pub(super) fn start(events: &mut EventLoop<Origin>, origin: Origin, input: Vec<u
     events.start(origin, job);
 }
 
-/// A failed run is not repeated: it may have done half of its work, and it would hold up all later
-/// ones.
+/// A command that has run and failed is not repeated: it may have done half of its work, and it
+/// would hold up all later ones.
 pub(super) fn warn_if_failed(origin: &Origin, outcome: &Outcome) {
     if let Err(error) = &outcome.result {
         note(&format!("warning: {origin}: {error}"));

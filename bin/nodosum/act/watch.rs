@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{
     child::{Job, Output, Program, RunError},
-    event_loop::{Event, EventLoop, Reading, Settings},
+    event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
     view::View,
 };
 use crate::{
@@ -39,6 +39,7 @@ pub(super) fn run(args: &Watch) -> Result<Exit, Failure> {
         parallel: 1,
         stop_timeout: args.timeouts.stop_timeout,
         reading: Reading::Always,
+        unstarted: Unstarted::Fails,
     })?;
 
     let mut watcher = Watcher {

@@ -1,6 +1,6 @@
 //! `nodosum receive`, and `nodosum events` with a command.
 
-use std::time::Duration;
+use std::{fs, process::Command, time::Duration};
 
 use nodosum::SendErrorKind;
 use rustix::process::Signal;
@@ -143,6 +143,109 @@ fn messages_that_are_left_at_the_stop_timeout_are_a_failure() {
 
     assert_eq!(receive.stop(), Some(1));
     receive.await_note("error: stopped before all messages were handled");
+}
+
+/// Creates the program `handle`, which prints its input.
+fn install_script(site: &Site) {
+    // A file that this process has written could still be open in a child of another test.
+    let install = "printf '#!/bin/sh\\ncat\\n' > new && chmod +x new && mv new handle";
+    let mut command = Command::new("sh");
+    command.args(["-c", install]).current_dir(site.path(""));
+    assert!(command.status().unwrap().success());
+}
+
+/// Starts `nodosum ARGS -- ./handle`, and then removes that script.
+fn start_without_script(site: &Site, node: &Node<'_>, args: &[&str]) -> Running {
+    install_script(site);
+    let running = Running::start(node.command(&[args, &["--", "./handle"]].concat())).ready();
+    fs::remove_file(site.path("handle")).unwrap();
+    running
+}
+
+#[test]
+fn messages_wait_in_order_for_a_command_that_cannot_start() {
+    let site = Site::new(crate::PROGRAM, "receive-unstarted");
+    let [n1] = cluster(&site, ["n1"]);
+    let mut receive = start_without_script(&site, &n1, &["receive", "mail"]);
+    for number in 0..5 {
+        send(&n1, format!("{number}\n").as_bytes());
+    }
+    receive.await_note("warning: the command cannot be run");
+
+    // The outage lasts for several attempts.
+    for_a_while(Duration::from_millis(600));
+    install_script(&site);
+    for number in 0..5 {
+        assert_eq!(receive.line(), number.to_string());
+    }
+
+    assert_eq!(receive.stop(), Some(0));
+    assert_eq!(receive.rest(), [""; 0]);
+    let notes: Vec<String> = receive.stderr.iter().collect();
+    assert!(!notes.concat().contains("warning"), "{notes:?}");
+}
+
+#[test]
+fn a_stop_fails_if_a_command_has_not_started_by_its_timeout() {
+    let site = Site::new(crate::PROGRAM, "receive-unstarted-stop");
+    let [mut n1] = cluster(&site, ["n1"]);
+    let args = ["receive", "mail", "--stop-timeout", "100ms"];
+
+    // Without its node, the command has no rest to fetch, and only its own message is left.
+    for has_node in [true, false] {
+        let mut receive = start_without_script(&site, &n1, &args);
+        send(&n1, b"first\n");
+        receive.await_note("cannot be run");
+        if !has_node {
+            n1.kill();
+        }
+
+        assert_eq!(receive.stop(), Some(1));
+        receive.await_note("error: stopped before all messages were handled");
+    }
+}
+
+#[test]
+fn a_stop_still_handles_the_messages_if_their_command_can_start_in_time() {
+    let site = Site::new(crate::PROGRAM, "receive-unstarted-drain");
+    let [n1] = cluster(&site, ["n1"]);
+    let args = [
+        "receive",
+        "mail",
+        "--parallel",
+        "2",
+        "--stop-timeout",
+        "60s",
+    ];
+    let mut receive = start_without_script(&site, &n1, &args);
+    for _ in 0..3 {
+        send(&n1, b"order\n");
+    }
+    receive.await_note("cannot be run");
+
+    receive.signal(Signal::TERM);
+    receive.await_note("stopping: waiting");
+    install_script(&site);
+    assert_eq!(receive.exit_code(), Some(0));
+    assert_eq!(receive.rest(), ["order"; 3]);
+}
+
+#[test]
+fn events_wait_for_a_command_that_cannot_start_but_do_not_delay_a_stop() {
+    let site = Site::new(crate::PROGRAM, "events-unstarted");
+    let [n1] = cluster(&site, ["n1"]);
+    let mut events = start_without_script(&site, &n1, &["events", "--stop-timeout", "10m"]);
+    n1.text(&["event", "deploy", "first\n"]);
+    n1.text(&["event", "deploy", "second\n"]);
+    events.await_note("cannot be run");
+    install_script(&site);
+    assert_eq!([events.line(), events.line()], ["first", "second"]);
+
+    fs::remove_file(site.path("handle")).unwrap();
+    n1.text(&["event", "deploy", "third\n"]);
+    events.await_note("cannot be run");
+    assert_eq!(events.stop(), Some(0));
+    events.await_note("warning: event deploy from n1: the command cannot be run");
 }
 
 #[test]

@@ -1,0 +1,51 @@
+//! The runs whose command could not be started, for example because a deploy is rewriting its
+//! script, or the system can start no process. Such a run has done nothing, so it can wait.
+
+use std::{collections::BTreeMap, io, mem, time::Duration};
+
+use crate::print::{Deadline, note};
+
+/// An attempt costs little, and everything behind a postponed run waits for it.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(super) struct Postponed {
+    /// Why each run has not started, by the number of the run.
+    runs: BTreeMap<u64, io::Error>,
+    retry_at: Option<Deadline>,
+    /// The last warning, unless a command has run since.
+    warning: Option<String>,
+}
+
+impl Postponed {
+    pub(super) fn is_empty(&self) -> bool {
+        self.runs.is_empty()
+    }
+
+    pub(super) fn add(&mut self, number: u64, error: io::Error) {
+        let warning = format!("warning: the command cannot be run: {error}; trying again");
+        if self.warning.as_ref() != Some(&warning) {
+            note(&warning);
+            self.warning = Some(warning);
+        }
+
+        self.runs.insert(number, error);
+        self.retry_at
+            .get_or_insert_with(|| Deadline::after(RETRY_INTERVAL));
+    }
+
+    /// Notes that a command has run, so that the next failure to start one is news again.
+    pub(super) fn note_run(&mut self) {
+        self.warning = None;
+    }
+
+    pub(super) fn until_retry(&self) -> Option<Duration> {
+        self.retry_at.map(Deadline::remaining)
+    }
+
+    /// Removes all runs, and returns them in their order.
+    pub(super) fn take(&mut self) -> BTreeMap<u64, io::Error> {
+        self.retry_at = None;
+        mem::take(&mut self.runs)
+    }
+}
