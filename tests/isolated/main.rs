@@ -12,6 +12,8 @@ mod formation;
 mod forwarding;
 mod garbage;
 mod heap;
+#[cfg(target_os = "linux")]
+mod ledger;
 mod loggers;
 #[cfg(target_os = "linux")]
 mod sandbox;

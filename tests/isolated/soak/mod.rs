@@ -55,7 +55,7 @@ const MIN_ROUNDS: usize = 6;
 /// connections that remain after a round have carried different loads.
 const MAX_GROWTH_BYTES: usize = 3 << 20;
 
-fn setting(name: &str, default: u64) -> u64 {
+pub(crate) fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
