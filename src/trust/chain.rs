@@ -8,6 +8,9 @@
 //!
 //! A trusted CA need not be a root. But if another trusted CA has signed it, the chain goes on to
 //! that one, whose dates and constraints then apply too. Nodes of all versions agree on that.
+//!
+//! A node's own certificate can be trusted too, as among hosts with self-signed ones. It then
+//! counts only for itself, and is the issuer of no other (RFC 5280 §4.2.1.9).
 
 use std::{cmp::Reverse, time::SystemTime};
 
@@ -20,7 +23,9 @@ use boring::{
     },
 };
 
-use super::leaf::{CLIENT_AUTH, SERVER_AUTH, allows, is_ca, serves_both_ends, validity_of};
+use super::leaf::{
+    CLIENT_AUTH, SERVER_AUTH, allows, is_ca, is_of_a_node, serves_both_ends, validity_of,
+};
 
 /// BoringSSL's `X509_V_FLAG_NO_CHECK_TIME`, for which the crate `boring` has no name.
 const NO_CHECK_TIME: X509VerifyFlags = X509VerifyFlags::from_bits_retain(0x20_0000);
@@ -62,14 +67,26 @@ pub(crate) struct NoChain {
     why: String,
 }
 
+const MISSING_ISSUER: &str = "the certificate of its issuer is missing";
+
 impl NoChain {
     fn new(code: X509VerifyError, certificate: &X509Ref) -> Self {
         let why = match code {
-            X509VerifyError::UNABLE_TO_GET_ISSUER_CERT_LOCALLY => {
-                "the certificate of its issuer is missing"
-            }
+            X509VerifyError::UNABLE_TO_GET_ISSUER_CERT_LOCALLY => MISSING_ISSUER,
             code => code.error_string(),
         };
+        let why = format!("{why} ({})", described(certificate));
+        Self { code, why }
+    }
+
+    /// Explains why none of `candidates` counts as the issuer of `certificate`. The peer gets the
+    /// same alert whatever the reason is.
+    fn without_issuer(certificate: &X509Ref, candidates: &[X509]) -> Self {
+        let code = X509VerifyError::UNABLE_TO_GET_ISSUER_CERT_LOCALLY;
+        let why = candidates
+            .iter()
+            .find_map(|candidate| forbidden_signature(candidate, certificate))
+            .unwrap_or(MISSING_ISSUER);
         let why = format!("{why} ({})", described(certificate));
         Self { code, why }
     }
@@ -123,7 +140,7 @@ pub(crate) fn longest_chain(
     errors.sort_by_key(|error| error.code == X509VerifyError::CERT_SIGNATURE_FAILURE);
     Err(errors.into_iter().next().unwrap_or_else(|| {
         let top = search.dead_end.as_deref().unwrap_or(certificate);
-        NoChain::new(X509VerifyError::UNABLE_TO_GET_ISSUER_CERT_LOCALLY, top)
+        NoChain::without_issuer(top, &[trusted, intermediates].concat())
     }))
 }
 
@@ -228,6 +245,9 @@ impl Search<'_> {
     fn issuers_among(&self, cas: &[X509], certificate: &X509Ref) -> Vec<X509> {
         let mut issuers = cas.to_vec();
         issuers.retain(|ca| ca.issued(certificate).is_ok() && !contains(&self.path.cas, ca));
+        // BoringSSL does not check that a trusted certificate is a CA. Demanding `CA:TRUE` would
+        // split the clusters whose CA lacks it.
+        issuers.retain(|ca| !is_of_a_node(ca));
         issuers.sort_by_key(|ca| Reverse(not_after(ca)));
         issuers
     }
@@ -301,10 +321,28 @@ pub(super) fn is_root(ca: &X509Ref) -> bool {
 }
 
 pub(super) fn is_signer(ca: &X509Ref, certificate: &X509Ref) -> bool {
-    if ca.issued(certificate).is_err() {
-        return false;
-    }
-    let has_signed = ca.public_key().and_then(|key| certificate.verify(&key));
+    ca.issued(certificate).is_ok() && has_signature_of(certificate, ca)
+}
+
+/// Returns why `signer` must not have signed `certificate`, if it has.
+fn forbidden_signature(signer: &X509, certificate: &X509Ref) -> Option<&'static str> {
+    let why = match signer.issued(certificate) {
+        Ok(()) | Err(X509VerifyError::KEYUSAGE_NO_CERTSIGN) if is_of_a_node(signer) => {
+            "its issuer is a node, and only a CA may sign certificates"
+        }
+        Err(X509VerifyError::KEYUSAGE_NO_CERTSIGN) => {
+            "the key usage of its issuer lacks keyCertSign"
+        }
+        Ok(()) | Err(_) => return None,
+    };
+
+    // A self-signed certificate is only not trusted.
+    let is_itself = contains(std::slice::from_ref(signer), certificate);
+    (!is_itself && has_signature_of(certificate, signer)).then_some(why)
+}
+
+fn has_signature_of(certificate: &X509Ref, signer: &X509Ref) -> bool {
+    let has_signed = signer.public_key().and_then(|key| certificate.verify(&key));
     clear_errors();
     has_signed.unwrap_or(false)
 }

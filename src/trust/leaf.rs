@@ -218,15 +218,19 @@ pub(super) fn is_ca(certificate: &X509Ref) -> bool {
     Fields::read(&der).is_ok_and(|fields| fields.is_ca())
 }
 
+/// Returns whether the certificate names a node and allows what a node does. That is never true of
+/// one with `CA:TRUE`.
+pub(super) fn is_of_a_node(certificate: &X509Ref) -> bool {
+    let der = certificate.to_der().unwrap_or_default();
+    Fields::read(&der).is_ok_and(|fields| fields.names().is_ok())
+}
+
 /// Returns which of its own limits a CA exceeds if it has so many further CAs `below` it.
 pub(super) fn exceeded_limit(ca: &X509Ref, below: usize) -> Option<&'static str> {
     let der = ca.to_der().ok()?;
     let fields = Fields::read(&der).ok()?;
     if fields.path_length().is_some_and(|most| below > most) {
         return Some("its path length allows fewer CAs below it");
-    }
-    if !fields.may_sign_certificates() {
-        return Some("its key usage lacks keyCertSign");
     }
     if fields.serves_both_ends().is_err() {
         return Some("its extended key usage lacks serverAuth or clientAuth");
@@ -450,16 +454,6 @@ impl<'a> Fields<'a> {
             [length] => Some(usize::from(*length)),
             _ => None,
         }
-    }
-
-    fn may_sign_certificates(&self) -> bool {
-        const KEY_CERT_SIGN: u8 = 0x04;
-        let Some(usage) = self.extension(KEY_USAGE) else {
-            return true;
-        };
-        // The first byte of a bit string is the number of its unused bits.
-        let bits = Der::new(usage).expect(BIT_STRING).unwrap_or_default();
-        bits.get(1).is_some_and(|first| first & KEY_CERT_SIGN != 0)
     }
 
     fn allows(&self, wanted: &[u8]) -> bool {

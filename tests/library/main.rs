@@ -41,6 +41,7 @@ mod roster;
 mod shards;
 mod short_jobs;
 mod shutdown;
+mod signers;
 #[cfg(unix)]
 mod sigterm;
 mod slow_threads;
