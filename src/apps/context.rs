@@ -77,8 +77,11 @@ impl AppContext {
     /// Ends all applications, because the node has stopped.
     pub(crate) fn close(&self) {
         self.snapshot.set_stage(Stage::Stopped);
-        self.snapshot.registry.close();
+        let handlers = self.snapshot.registry.close();
         self.snapshot.state.close();
         self.loopback.close();
+
+        // These come last, because a destructor may join a thread that reads any of the above.
+        drop(handlers);
     }
 }

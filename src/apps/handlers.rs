@@ -20,7 +20,10 @@ use crate::{
         stream::{HANDLER_FAILED, PANICKED, Stream},
     },
     error::{RegisterError, StreamError},
-    sys::{threads::log_safely, yielding},
+    sys::{
+        threads::{catch, log_safely},
+        yielding,
+    },
 };
 
 /// The maximum number of threads that run one handler of an application.
@@ -169,10 +172,14 @@ impl App {
     /// A caller's large requests of one size start in their order, so a reply may wait for the
     /// requests of other nodes, as at a barrier. That holds for eight requests on their way to one
     /// node, with at most 16 MiB together by default. A further request can overtake them. A
-    /// request can also overtake a larger one, or one whose connection is replaced meanwhile, which
-    /// is likely in a connection's first seconds on a busy host. It may then use up its caller's
-    /// share. If its reply waits for the older request, both can fail, with a timeout or as
-    /// overloaded. To rule that out, send each large request after the reply to the one before.
+    /// request can also overtake a larger one, or one whose connection is replaced meanwhile. That
+    /// is likely in a connection's first seconds on a busy host, and happens again whenever its
+    /// keys wear out. The request may then use up its caller's share. If its reply waits for the
+    /// older request, both can fail, with a timeout or as overloaded. To rule that out, send each
+    /// large request after the reply to the one before.
+    ///
+    /// A [`Responder`] that you keep holds its place even after the caller's timeout, so a barrier
+    /// can hang for good. Drop each one whose request [`is_given_up`](Request::is_given_up).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -305,6 +312,12 @@ impl App {
     /// Inline handlers have no queue, so they shed no load, and only skip requests that have
     /// expired.
     ///
+    /// When the application ends, the node drops the handler, on any thread that could run it or on
+    /// the reactor. It logs a panic of the destructor. A stop first ends all channels, watches and
+    /// streams, so the destructor may then join their readers. It must not wait for a peer, or for
+    /// [`shutdown`](crate::Node::shutdown) to return. If you close or drop the application earlier,
+    /// the destructor must not wait for the node's stop either.
+    ///
     /// # Errors
     ///
     /// - [`RegisterError::HasHandler`] if the application already has a handler for requests.
@@ -384,12 +397,13 @@ impl App {
         handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
     ) -> Arc<InlineRequests> {
         let inbox = Arc::downgrade(self.inbox());
+        let handler = Guarded::new(self.inbox(), handler);
         Arc::new(move |request| {
             let Some(inbox) = inbox.upgrade() else {
                 return request.answer_for(None);
             };
 
-            let answer = request.answer_for(catch_panic(&inbox, || handler(request)));
+            let answer = request.answer_for(catch_panic(&inbox, || handler.get()(request)));
             if let Answer::Refused(_) = answer {
                 inbox.requests.refusals.note_by_handler();
             }
@@ -402,9 +416,10 @@ impl App {
         handler: impl Fn(Message) + Send + Sync + 'static,
     ) -> Arc<InlineMessages> {
         let inbox = Arc::downgrade(self.inbox());
+        let handler = Guarded::new(self.inbox(), handler);
         Arc::new(move |message| {
             if let Some(inbox) = inbox.upgrade() {
-                catch_panic(&inbox, || handler(message));
+                catch_panic(&inbox, || handler.get()(message));
             }
         })
     }
@@ -480,6 +495,37 @@ impl App {
             let _ = begin.send(());
         }
         Ok(())
+    }
+}
+
+/// An inline handler whose destructor may panic. Its last owner can be the reactor, or any thread
+/// that has just run it, and those serve other applications too.
+struct Guarded<H> {
+    app: Arc<str>,
+    handler: Option<H>,
+}
+
+impl<H> Guarded<H> {
+    fn new(inbox: &Inbox, handler: H) -> Self {
+        Self {
+            app: Arc::clone(&inbox.name),
+            handler: Some(handler),
+        }
+    }
+
+    fn get(&self) -> &H {
+        self.handler.as_ref().expect("only `drop` takes it")
+    }
+}
+
+impl<H> Drop for Guarded<H> {
+    fn drop(&mut self) {
+        if let Err(why) = catch(|| drop(self.handler.take())) {
+            log_safely(|| {
+                log::error!(target: "node", app = &*self.app, panic = why.as_str();
+                    "the destructor of a handler panicked");
+            });
+        }
     }
 }
 
