@@ -266,7 +266,7 @@ impl Shared {
             status: &status,
             members: &self.members(),
             connections: &self.snapshot.connections(Connection::last_info),
-            apps: &self.context.registry.stats(),
+            apps: &self.context.registry.stats_for_problems(),
             local,
         };
         Findings {

@@ -17,6 +17,7 @@ use kit::nodes::{await_event, id};
 use nodosum::{
     App, DropReason, EventKind, Node, NodeId, ProblemKind, Profile, QueryFilter, SendErrorKind,
     Stream,
+    crossbeam_channel::bounded,
     testing::{Cluster, TIMEOUT, eventually},
     unversioned::transport::Config,
 };
@@ -334,4 +335,51 @@ fn an_overloaded_query_handler_keeps_answering_and_says_so_until_the_load_is_gon
 
     eventually("the problem is gone", || !is_overloaded());
     assert_eq!(ask().answered, [id("n2")]);
+}
+
+#[test]
+fn an_application_without_counters_of_its_own_still_has_its_problems_reported() {
+    let cluster = Cluster::start(1);
+    let node = cluster.node("n1");
+    for job in 0..64 {
+        drop(node.register(&format!("job-{job}")).unwrap());
+    }
+    let orders = node.register("orders").unwrap();
+    let has = |kind| {
+        let problems = node.problems();
+        problems
+            .iter()
+            .any(|it| it.kind == kind && it.message.contains("orders"))
+    };
+    assert!(!has(ProblemKind::InboxFull));
+
+    while orders
+        .send(node.id(), vec![0; 10_000], Duration::ZERO)
+        .is_ok()
+    {}
+    eventually("the inbox is reported", || has(ProblemKind::InboxFull));
+
+    let (running, is_running) = bounded(1);
+    let (_release, released) = bounded::<()>(0);
+    orders
+        .on_request(1, move |request| {
+            assert!(request.payload.is_empty(), "the handler fails");
+            let _ = running.send(());
+            let _ = released.recv();
+            Ok(Vec::new())
+        })
+        .unwrap();
+    orders.request(node.id(), "fail", TIMEOUT).unwrap_err();
+    eventually("the panic is reported", || {
+        has(ProblemKind::HandlerPanicked)
+    });
+
+    let _blocking = orders.request_async(node.id(), "", TIMEOUT).unwrap();
+    is_running.recv_timeout(TIMEOUT).unwrap();
+    eventually("the overload is reported", || {
+        let _ = orders.request(node.id(), "", Duration::from_millis(20));
+        has(ProblemKind::Overloaded)
+    });
+
+    assert!(!node.stats().apps.contains_key("orders"));
 }
