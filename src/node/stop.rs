@@ -31,6 +31,11 @@ const ABORT_GRACE: Duration = Duration::from_millis(200);
 /// it wants no lease.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The least time that the HTTP server gets to close its port, even if handlers have used up the
+/// time of the stop.
+#[cfg(feature = "http")]
+const HTTP_GRACE: Duration = Duration::from_millis(50);
+
 /// The result of [`Node::shutdown`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -149,6 +154,8 @@ impl Node {
     /// confirmed. The stop does not wait for what is left in the channel of a closed application,
     /// so join its reader before the process exits.
     ///
+    /// If a handler outlasts `timeout`, the HTTP server gets up to 50 ms more to close its port.
+    ///
     /// Dropping the last `Node` is a shutdown of one second, which waits for nothing that is idle.
     /// It stays for up to 30 s only for the flushed bytes of streams that nobody goes on writing.
     ///
@@ -161,7 +168,8 @@ impl Node {
     /// A second call waits for the first one, up to its own `timeout`, and returns the same report.
     /// If it gives up, its report only names `nd-reactor` as stuck. From a handler of this node, a
     /// second call returns immediately, and a first one waits for handlers only while one of them
-    /// returns each second.
+    /// returns each second. In an inline handler or in the callback of a request, the call waits
+    /// for no work at all.
     pub fn shutdown(&self, timeout: Duration) -> ShutdownReport {
         self.shutdown_with_jobs(timeout, &|_| false)
     }
@@ -363,13 +371,15 @@ impl Handle {
         // The HTTP server ends only now, so that health checks can see that the node is stopping.
         #[cfg(feature = "http")]
         if let Some(http) = self.http.lock().take() {
-            stuck.extend(http.stop(deadline));
+            stuck.extend(http.stop(deadline.max(Instant::now() + HTTP_GRACE)));
         }
 
         // These come last, so that an inline handler that hangs takes no time from the others.
         for thread in connection_threads {
             if let Some(name) = threads::join_by(thread, deadline) {
-                log::warn!(target: "node", thread = name.as_str(); "a connection thread did not end");
+                threads::log_safely(|| {
+                    log::warn!(target: "node", thread = name.as_str(); "a connection thread did not end");
+                });
                 stuck.push(name);
             }
         }

@@ -1344,3 +1344,35 @@ fn two_nodes_that_stop_together_do_not_wait_for_each_other() {
         }
     });
 }
+
+#[test]
+#[cfg(feature = "http")]
+fn the_http_port_is_free_after_a_stop_that_a_handler_has_outlasted() {
+    use std::net::{TcpListener, TcpStream};
+
+    let lab = Lab::new("outlasted");
+    // A busy host can delay the server in any one attempt. But a server that gets no time at all is
+    // late in each.
+    let is_freed = (0..5).any(|_| {
+        let builder = lab.builder("n1").http("127.0.0.1:0".parse().unwrap());
+        let node = builder.start().unwrap();
+        let addr = node.http_addr().unwrap();
+
+        // With a client, the server needs a moment to end.
+        let mut client = TcpStream::connect(addr).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let request = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n";
+        client.write_all(request).unwrap();
+        client.read_exact(&mut [0]).unwrap();
+
+        let (_open, closed) = gate();
+        let app = node.register("work").unwrap();
+        app.on_message(1, move |_| closed.recv().unwrap_or_default())
+            .unwrap();
+        app.send(node.id(), "", TIMEOUT).unwrap();
+
+        let stuck = node.shutdown(SECOND / 5).threads_stuck;
+        !stuck.iter().any(|name| name == "nd-http") && TcpListener::bind(addr).is_ok()
+    });
+    assert!(is_freed);
+}
