@@ -79,7 +79,9 @@ fn buffer(subject: &str, key: &str, granted: Option<u64>) -> Finding {
         subject,
         format!("{key} is {granted}"),
         "bursts lose packets",
-        format!("sysctl -w {key}={WANTED_BUFFER_BYTES}, and a line in /etc/sysctl.d"),
+        format!(
+            "sysctl -w {key}={WANTED_BUFFER_BYTES}, and a line in /etc/sysctl.d, on the host and not in a container"
+        ),
     )
 }
 
@@ -94,7 +96,7 @@ fn offload(limits: &Limits) -> Finding {
         "UDP offload",
         format!("GSO {}, GRO {}", word(limits.gso), word(limits.gro)),
         "bulk transfers are several times slower",
-        "use Linux 5.0 or later, outside of sandboxes such as gVisor",
+        "use Linux 5.4 or later, outside of sandboxes such as gVisor",
     )
 }
 
