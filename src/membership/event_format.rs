@@ -43,6 +43,9 @@ pub const MAX_QUERY_TIMEOUT: Duration = Duration::from_secs(600);
 /// versions.
 pub const MAX_SIGNED_EVENT_BYTES: usize = 900;
 
+/// The number of bytes that a signature and its protobuf fields add to an event.
+pub(super) const SIGNATURE_OVERHEAD_BYTES: usize = 72 + 8;
+
 /// A small message from an application on one node to the applications on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserEvent {
@@ -263,5 +266,49 @@ impl QueryWire {
             },
             timeout: Duration::from_millis(self.timeout_ms.into()),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        membership::{Body, message},
+        wire::framing::MAX_NAME_BYTES,
+    };
+
+    #[test]
+    fn the_largest_event_fits_a_datagram_beside_any_act() {
+        let name = |c: &str| -> NodeId { c.repeat(63).parse().unwrap() };
+        let filter = QueryFilter::all()
+            .node(name("a"))
+            .node(name("b"))
+            .tag("k".repeat(20), "v".repeat(36));
+        assert_eq!(filter.bytes(), MAX_FILTER_BYTES);
+        let event = UserEvent {
+            origin: name("n"),
+            boot: BootId([1; 16]),
+            number: u64::MAX,
+            lamport: u64::MAX,
+            name: "e".repeat(MAX_NAME_BYTES),
+            payload: vec![0; MAX_EVENT_BYTES - MAX_NAME_BYTES],
+            query: Some(Query {
+                filter,
+                timeout: MAX_QUERY_TIMEOUT,
+            }),
+        };
+        let content = event.encode();
+        assert!(content.len() <= MAX_SIGNED_EVENT_BYTES, "{}", content.len());
+        assert_eq!(UserEvent::decode(&content).unwrap(), event);
+        let signed = SignedEvent {
+            payload: content.clone(),
+            signature: vec![9; 72],
+        };
+        assert!(message::encode_event(&signed).len() <= content.len() + SIGNATURE_OVERHEAD_BYTES);
+        let (seq, target) = (u32::MAX, name("t"));
+        let mut datagram = message::encode_body(&Body::Ping { seq, target });
+        datagram.extend(message::encode_event(&signed));
+        let room = 1_200 - crate::trust::overhead(63);
+        assert!(datagram.len() <= room, "{} bytes", datagram.len());
     }
 }
