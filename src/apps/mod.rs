@@ -8,7 +8,7 @@
 //! 3. `app` is the handle that programs use. `handlers`, `fanout` and `nonblocking` add methods to
 //!    it.
 //! 4. `queries`, `rtts` and `leases` are applications of the library itself; `internal` has their
-//!    names, and `questions` is the queue of a query handler.
+//!    names.
 //!
 //! `events` and `subscribers` stand apart: they carry what the node reports to the program.
 
@@ -23,7 +23,6 @@ pub(crate) mod leases;
 mod loopback;
 pub(crate) mod nonblocking;
 pub(crate) mod queries;
-mod questions;
 pub(crate) mod receipts;
 mod replicas;
 pub(crate) mod rtts;
