@@ -3,12 +3,13 @@
 //! The files build on each other in this order:
 //!
 //! 1. `workers` has the threads for handlers. `loopback` delivers what a node sends to itself, and
-//!    `deferred` holds requests until their connection is up and has room.
+//!    `deferred` holds requests until their connection is up and has room. `withdrawal` lets a
+//!    future take its request back from either, or from the peer.
 //! 2. `context` bundles these for all applications of a node.
-//! 3. `app` is the handle that programs use. `handlers`, `fanout` and `nonblocking` add methods to
-//!    it.
-//! 4. `queries`, `rtts` and `leases` are applications of the library itself; `internal` has their
-//!    names.
+//! 3. `app` is the handle that programs use. `handlers`, `fanout`, `nonblocking` and `replicas` add
+//!    methods to it.
+//! 4. `queries`, `rtts`, `receipts` and `leases` are applications of the library itself; `internal`
+//!    has their names.
 //!
 //! `events` and `subscribers` stand apart: they carry what the node reports to the program.
 

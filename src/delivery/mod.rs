@@ -1,4 +1,17 @@
 //! Inboxes and streams, through which applications receive data from connections.
+//!
+//! - **Inboxes.** `inbox` holds what waits for an application. `order` keeps the messages of a peer
+//!   in order across a broken connection.
+//! - **Requests.** `request` is a request of another node, and its reply. `request_queue` hands
+//!   requests to the handler threads, and `refusals` counts those that an overloaded handler
+//!   refuses. `tracking` follows the requests that this node sends.
+//! - **Streams.** `stream` is the handle that programs use. `pipe` carries a stream between two
+//!   applications of one node.
+//! - **Memory.** `memory` counts the bytes that all streams of the process buffer. `assembly`
+//!   bounds the large messages, requests and replies that have not reached their application yet.
+//! - **Stopping.** `work` says what a stopping node still admits, and what it has yet to finish.
+//!   `late` follows the messages that arrive during a stop, and `stop_rule` decides what their
+//!   senders are told.
 
 pub(crate) mod assembly;
 pub(crate) mod inbox;
