@@ -13,15 +13,17 @@ Every day
   setup          install what the build needs, and nothing else
   clean          remove all that was built or fetched into target/
 
-Further checks, for CI
+Further checks that CI runs
   features       type-check the library with each feature alone
   oldest-rust    build with the oldest Rust that Cargo.toml allows
   lint-packages  lint the packages outside the workspace
   tokio, raft    try the examples that are packages of their own
   fallbacks      test without the features that a system may lack
-  endurance      run the long tests
   model, tsan    look for lost wake-ups, and for data races
   fuzz           look for input that nodosum cannot handle
+
+Further checks that CI does not run
+  endurance      run the long tests
   ports          check macOS, Windows and aarch64 from Linux
   systemd, containers, kubernetes
                  try a way to deploy nodosum

@@ -68,7 +68,11 @@ report_left_out() {
     say "LEFT OUT (./run test --thorough runs them):"
     say "  the suites chaos, isolated, model, outcomes, project and released"
     say "  the second pass of library, in large clusters"
-    say "  all of simulation but a few seeds of each campaign"
+    say "  all of simulation outside campaigns::, such as the worlds --transport and --healthy"
+    say "  all but a few seeds of the other worlds, and the scripts in tests/scenarios/bugs"
+    for filter in $long_in_simulation; do
+        say "  simulation $filter*"
+    done
     for filter in $long_in_library; do
         say "  library $filter*"
     done
