@@ -68,7 +68,10 @@ pub(super) fn fail(subject: &str, message: impl Into<String>, hint: impl Into<St
 pub(super) fn failed(subject: &str, failure: &Failure) -> Finding {
     // For a configuration file with several mistakes, the message has one line for each mistake.
     let message = join(failure.message.lines(), "; ").replace("; error: ", "; ");
-    let hint = failure.hint.as_deref().unwrap_or("see docs/OPERATING.md");
+    let hint = failure
+        .hint
+        .as_deref()
+        .unwrap_or("see docs/TROUBLESHOOTING.md");
     fail(subject, message, hint)
 }
 
