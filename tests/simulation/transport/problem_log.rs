@@ -23,12 +23,9 @@ fn with_log(test: impl FnOnce()) {
     kernel::run(1, test);
 }
 
-/// Leases read a clock that is not simulated. With the longest lease time, none of their deadlines
-/// passes during a test.
 fn voter(ca: &CertificateAuthority, host: network::Host) -> Node {
     nodes::builder(ca, host, 0, Config::default())
         .voters(["n0", "n1", "n2"])
-        .lease_time(10 * MINUTE)
         .start()
         .unwrap()
 }
