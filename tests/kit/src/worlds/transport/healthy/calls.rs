@@ -1,12 +1,16 @@
-//! Each kind of call that has a timeout or waits for a connection, and what counts as its failure.
+//! The calls that nodes make in their meetings, and what counts as the failure of each.
 
 use std::{
+    collections::BTreeSet,
     error::Error,
     io::{Read as _, Write as _},
-    sync::atomic::Ordering::Relaxed,
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::{Context, Poll, Wake, Waker},
     time::Duration,
 };
 
+use crossbeam_channel::Sender;
 use nodosum::{LeaseState, NodeId, QueryFilter, VoterState, unversioned::Rng};
 
 use super::cluster::{Cluster, Member, QUERY};
@@ -18,7 +22,7 @@ use crate::{
     },
 };
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// More than the random pause before a dial.
 const MAX_DIAL_PAUSE: Duration = Duration::from_millis(200);
@@ -40,17 +44,21 @@ impl Call {
     pub(super) const PING: Self = Self::new("ping", ping);
     pub(super) const LEASE_STATE: Self = Self::new("lease_state", lease_state);
 
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 17] = [
         Self::PING,
         Self::new("send", send),
         Self::new("flush", flush),
         Self::new("send_confirmed", send_confirmed),
+        Self::new("send_many", send_many),
         Self::new("broadcast", broadcast),
         Self::new("request", request),
         Self::new("large request", large_request),
         Self::new("request_async", request_async),
+        Self::new("try_request", try_request),
+        Self::new("request_any", request_any),
         Self::new("stream", stream),
         Self::new("query", query),
+        Self::new("wait_replicated", wait_replicated),
         Self::new("lease", lease),
         Self::LEASE_STATE,
         Self::new("list_leases", list_leases),
@@ -113,6 +121,20 @@ fn send_confirmed(cluster: &Cluster, from: &Member, to: &NodeId) -> Checked {
     Ok(())
 }
 
+/// Sends to the partner, to the caller itself, and to the last member, which may need another dial.
+fn send_many(cluster: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    let last = cluster.members[cluster.members.len() - 1].node.id();
+    let distinct = BTreeSet::from([to, from.node.id(), last]);
+    let targets: Vec<NodeId> = distinct.into_iter().cloned().collect();
+
+    let delivery = from.app.send_many(&targets, PAYLOAD, TIMEOUT);
+    cluster.sent.fetch_add(delivery.ok.len(), Relaxed);
+    if delivery.ok.len() != targets.len() {
+        return Err(format!("{delivery:?}").into());
+    }
+    Ok(())
+}
+
 fn broadcast(cluster: &Cluster, from: &Member, _: &NodeId) -> Checked {
     let delivery = from.app.broadcast(PAYLOAD, TIMEOUT);
     cluster.sent.fetch_add(delivery.ok.len(), Relaxed);
@@ -139,6 +161,41 @@ fn request_async(_: &Cluster, from: &Member, to: &NodeId) -> Checked {
     Ok(())
 }
 
+fn try_request(_: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    let mut reply = pin!(from.app.try_request(to, PAYLOAD, TIMEOUT)?);
+    let (sender, woken) = crossbeam_channel::bounded(1);
+    let waker = Waker::from(Arc::new(WakeUp(sender)));
+    loop {
+        if let Poll::Ready(outcome) = reply.as_mut().poll(&mut Context::from_waker(&waker)) {
+            assert_eq!(outcome?, PAYLOAD);
+            return Ok(());
+        }
+        if woken.recv_timeout(2 * TIMEOUT).is_err() {
+            return Err("nobody wakes the future".into());
+        }
+    }
+}
+
+struct WakeUp(Sender<()>);
+
+impl Wake for WakeUp {
+    fn wake(self: Arc<Self>) {
+        // A full channel already holds a wake-up.
+        let _ = self.0.try_send(());
+    }
+}
+
+/// The first candidate is healthy, so a failover counts as a failure.
+fn request_any(_: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    let candidates = [to.clone(), from.node.id().clone()];
+    let (replica, reply) = from.app.request_any(&candidates, PAYLOAD, TIMEOUT)?;
+    if replica != *to {
+        return Err(format!("{replica} has answered in place of {to}").into());
+    }
+    assert_eq!(reply, PAYLOAD);
+    Ok(())
+}
+
 fn stream(_: &Cluster, from: &Member, to: &NodeId) -> Checked {
     let mut stream = from.app.open_stream(to, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT));
@@ -160,6 +217,20 @@ fn query(cluster: &Cluster, from: &Member, _: &NodeId) -> Checked {
     Ok(())
 }
 
+fn wait_replicated(cluster: &Cluster, from: &Member, _: &NodeId) -> Checked {
+    let key = format!("key-{}", now().as_nanos());
+    let state = from.node.state();
+    state.set(&key, PAYLOAD)?;
+    state.wait_replicated(TIMEOUT)?;
+
+    for member in &cluster.members {
+        if member.node.state().get(from.node.id(), &key).is_none() {
+            return Err(format!("{} lacks the key", member.node.id()).into());
+        }
+    }
+    Ok(())
+}
+
 /// Each call has a lease of its own, because a long queue could outlast any timeout.
 fn lease(_: &Cluster, from: &Member, _: &NodeId) -> Checked {
     let name = format!("job-{}", now().as_nanos());
@@ -167,11 +238,16 @@ fn lease(_: &Cluster, from: &Member, _: &NodeId) -> Checked {
 }
 
 fn lease_state(cluster: &Cluster, from: &Member, _: &NodeId) -> Checked {
-    match from.node.lease_state("unused", TIMEOUT)? {
-        LeaseState::Free => Ok(()),
-        LeaseState::Unknown if cluster.has_voter_with_lower_limit(from) => Ok(()),
-        state => Err(state.to_string().into()),
+    let mut state = from.node.lease_state("unused", TIMEOUT)?;
+    if state == LeaseState::Unknown && cluster.has_voter_with_lower_limit(from) {
+        count(Group::Counts, "retries of lease_state");
+        state = from.node.lease_state("unused", TIMEOUT)?;
     }
+
+    if state != LeaseState::Free {
+        return Err(state.to_string().into());
+    }
+    Ok(())
 }
 
 fn list_leases(cluster: &Cluster, from: &Member, _: &NodeId) -> Checked {

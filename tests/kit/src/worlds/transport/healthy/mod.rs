@@ -4,16 +4,17 @@
 //! dials that cross, connections that replace each other, and evictions. So a seed draws a
 //! [`cluster`] that is mostly larger than `max_connections`, and a script is a series of
 //! *meetings*. In each, two nodes begin to make [`calls`] at about the same time, mostly to each
-//! other.
+//! other. In some runs, one node also [keeps a lease](kept_lease) during all meetings.
 
 mod calls;
 mod cluster;
+mod kept_lease;
 
 use std::{thread, time::Duration};
 
 use nodosum::unversioned::Rng;
 
-use self::{calls::Call, cluster::Cluster};
+use self::{calls::Call, cluster::Cluster, kept_lease::KeptLease};
 use super::process;
 use crate::{
     sim::{Coverage, Group, Outcome, Seeded, World},
@@ -53,7 +54,10 @@ impl World for HealthyWorld {
         min_seeds: 40,
         required: &[
             (Group::Transitions, &["duplicate", "evicted"]),
-            (Group::Counts, &["full mesh", "one limit", "mixed limits"]),
+            (
+                Group::Counts,
+                &["full mesh", "one limit", "mixed limits", "kept leases"],
+            ),
         ],
     };
 
@@ -72,6 +76,13 @@ fn play(script: &Seeded) {
 
     // Some runs have one meeting at a time, and others are so busy that few connections are idle.
     let span = cluster.round_trip * MEETINGS as u32 * rng.pick(&[2, 6, 15]);
+
+    // Renewals use the connections to the voters, so only runs without them let all of those idle.
+    let mut kept_lease = None;
+    if rng.one_in(2) {
+        kept_lease = Some(KeptLease::take(cluster, rng.index(cluster.members.len())));
+    }
+
     thread::scope(|scope| {
         let mut meetings = Vec::new();
         for number in 0..MEETINGS {
@@ -85,6 +96,9 @@ fn play(script: &Seeded) {
         cluster.watch_until(|| meetings.iter().all(|it| it.is_finished()));
     });
     cluster.check_aftermath();
+    if let Some(lease) = kept_lease {
+        lease.check_and_release(cluster);
+    }
 }
 
 fn meet(cluster: &Cluster, rng: &mut Rng) {
