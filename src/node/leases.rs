@@ -119,6 +119,9 @@ impl Node {
     /// at once. Voters that speak protocol version 2 are asked five times in each lease time
     /// instead.
     ///
+    /// After this node has asked about 4,096 names within one lease time, a new watch only polls
+    /// for a while, and can miss a node that holds the lease briefly.
+    ///
     /// # Errors
     ///
     /// [`LeaseError::NoVoters`], [`LeaseError::InvalidName`], [`LeaseError::TooManyWatches`] or
