@@ -338,7 +338,8 @@ impl App {
 
     /// Sets a handler for messages. The handler must **never block**, because it runs on the thread
     /// that has read the message; see [`on_inline_request`](Self::on_inline_request). The handler
-    /// gets the messages of each peer in order.
+    /// gets the messages of each peer in order. Those that the node has accepted for it still reach
+    /// it after the application has ended.
     ///
     /// # Errors
     ///
@@ -415,12 +416,9 @@ impl App {
         &self,
         handler: impl Fn(Message) + Send + Sync + 'static,
     ) -> Arc<InlineMessages> {
-        let inbox = Arc::downgrade(self.inbox());
         let handler = Guarded::new(self.inbox(), handler);
-        Arc::new(move |message| {
-            if let Some(inbox) = inbox.upgrade() {
-                catch_panic(&inbox, || handler.get()(message));
-            }
+        Arc::new(move |inbox, message| {
+            catch_panic(inbox, || handler.get()(message));
         })
     }
 

@@ -206,3 +206,23 @@ fn an_error_of_flush_keeps_its_doubt_as_a_request_error() {
     let error = RequestError::from(flush(&app).unwrap_err());
     assert!(error.may_have_run(), "{error}");
 }
+
+#[test]
+fn an_inline_handler_gets_its_confirmed_messages_after_the_application_is_dropped() {
+    let cluster = Cluster::start(1);
+    let node = cluster.node("n1");
+    let sender = node.client("orders").unwrap();
+    let receiver = node.register("orders").unwrap();
+    let (handle, handled) = bounded(0);
+    receiver
+        .on_inline_message(move |message| handle.send(message.payload.clone()).unwrap())
+        .unwrap();
+    for order in ["first", "second"] {
+        sender.send_confirmed(node.id(), order, TIMEOUT).unwrap();
+    }
+
+    drop(receiver);
+    let error = sender.send_confirmed(node.id(), "third", TIMEOUT);
+    assert_eq!(error.map_err(|it| it.kind), refusal("n1"));
+    assert_eq!(Vec::from_iter(handled), [&b"first"[..], b"second"]);
+}
