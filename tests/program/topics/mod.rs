@@ -1,4 +1,4 @@
-//! Runs `examples/topics.rs` as five processes under faults. Each process publishes and subscribes.
+//! Runs `examples/topics` as five processes under faults. Each process publishes and subscribes.
 //!
 //! No test publishes between the end of a fault and its check, so no later message can be what
 //! starts the catch-up.
