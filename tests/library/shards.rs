@@ -1,16 +1,20 @@
 //! Runs the manual's recipe that spreads leases over the nodes.
 
-#![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a test starts its own threads, and reads the clock"
+)]
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    panic::{self, AssertUnwindSafe},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use nodosum::{
@@ -68,28 +72,31 @@ fn run_shards(
     stop: &AtomicBool,
     work_a_little: impl Fn(&Lease) + Sync,
 ) -> Result<(), LeaseError> {
-    let outcomes: Vec<_> = thread::scope(|scope| {
+    let outcome = thread::scope(|scope| {
         let mut threads = Vec::new();
         for shard in shards {
             threads.push(scope.spawn(|| {
-                let _guard = StopOnDrop(stop);
-                run_shard(node, shard, stop, &work_a_little)
+                supervise(shard, || run_shard(node, shard, stop, &work_a_little))
+                    .inspect_err(|_| stop.store(true, Relaxed))
             }));
         }
-        threads.into_iter().map(|it| it.join()).collect()
+        threads
+            .into_iter()
+            .try_for_each(|it| it.join().expect("panics are caught"))
     });
     node.shutdown(TIMEOUT);
-    outcomes
-        .into_iter()
-        .try_for_each(|it| it.expect("a step has panicked"))
+    outcome
 }
 
-/// Stops all shards when one fails or panics, because no other node would take that one over.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
+/// Retries after failures that would move on with the shard, and stop each node in turn.
+fn supervise(shard: &str, run: impl Fn() -> Result<(), LeaseError>) -> Result<(), LeaseError> {
+    loop {
+        match panic::catch_unwind(AssertUnwindSafe(&run)) {
+            Ok(Err(error @ LeaseError::InvalidName)) => log::error!("{shard}: {error}"),
+            Ok(outcome) => return outcome,
+            Err(_) => log::error!("{shard}: a step has panicked"),
+        }
+        thread::sleep(Duration::from_secs(1));
     }
 }
 
@@ -97,8 +104,9 @@ impl Drop for StopOnDrop<'_> {
 #[derive(Default)]
 struct Store {
     last_writes: Mutex<BTreeMap<String, Write>>,
-    /// The node whose next write panics.
-    doomed: Mutex<Option<NodeId>>,
+    /// The shard or node whose writes panic.
+    broken: Mutex<Option<String>>,
+    panicked_at: Mutex<Vec<Instant>>,
 }
 
 struct Write {
@@ -108,8 +116,11 @@ struct Write {
 
 impl Store {
     fn write(&self, shard: &str, write: Write) {
-        let doomed = self.doomed.lock().take_if(|node| *node == write.node);
-        assert!(doomed.is_none(), "no space left on device");
+        let broken = self.broken.lock().clone();
+        if broken.is_some_and(|name| name == shard || name == write.node.as_str()) {
+            self.panicked_at.lock().push(Instant::now());
+            panic!("{shard} cannot be written");
+        }
 
         let mut last_writes = self.last_writes.lock();
         let last = last_writes.get(shard);
@@ -158,13 +169,9 @@ impl Worker {
     }
 
     fn join(&self) -> Result<(), LeaseError> {
-        self.try_join().unwrap()
-    }
-
-    fn try_join(&self) -> thread::Result<Result<(), LeaseError>> {
         let thread = self.thread.lock().take().unwrap();
         eventually("the recipe returns", || thread.is_finished());
-        thread.join()
+        thread.join().unwrap()
     }
 
     fn stop(&self) {
@@ -254,12 +261,44 @@ fn a_node_gives_its_shards_away_for_a_tag_and_takes_them_back() {
 }
 
 #[test]
-fn a_node_whose_step_panics_hands_its_shards_over_and_fails() {
-    let store = Arc::default();
+fn a_shard_that_always_panics_stops_no_other_and_goes_on_when_it_is_mended() {
+    let store = Arc::<Store>::default();
     let cluster = start_three(&store);
 
-    *store.doomed.lock() = Some(cluster.node("n3").id().clone());
+    *store.broken.lock() = Some("shard-0".to_owned());
+    eventually("it panics again", || store.panicked_at.lock().len() >= 2);
+    store.last_writes.lock().clear();
+    eventually("the others go on", || store.writers().len() == SHARDS - 1);
+    let panicked_at = store.panicked_at.lock().clone();
+    assert!(panicked_at[1] - panicked_at[0] >= Duration::from_secs(1));
 
+    *store.broken.lock() = None;
+    await_spread(&cluster, &store, &["n1", "n2", "n3"]);
+
+    // A node on which every step panics can still hand its shards over.
+    store.panicked_at.lock().clear();
+    *store.broken.lock() = Some("n3".to_owned());
+    eventually("n3 panics", || !store.panicked_at.lock().is_empty());
+    cluster.program("n3").stop();
     await_spread(&cluster, &store, &["n1", "n2"]);
-    assert!(cluster.program("n3").try_join().is_err());
+}
+
+#[test]
+fn a_shard_with_an_invalid_name_stops_no_other() {
+    let cluster = Cluster::start_with(1, |_, builder| {
+        builder.voters(["n1"]).lease_time(Duration::from_secs(1))
+    });
+    let stop = AtomicBool::new(false);
+    let shards = ["x".repeat(129), "valid".to_owned()];
+
+    let work = |_: &Lease| stop.store(true, Relaxed);
+    assert_eq!(run_shards(cluster.node("n1"), &shards, &stop, work), Ok(()));
+}
+
+#[test]
+fn a_node_that_can_get_no_lease_stops_all_its_shards_and_fails() {
+    // Only the threads of its own shards meet the error.
+    let cluster = Cluster::start(2);
+    let worker = Worker::start(cluster.node("n1").clone(), Arc::default());
+    assert_eq!(worker.join(), Err(LeaseError::NoVoters));
 }
