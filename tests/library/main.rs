@@ -17,6 +17,7 @@ mod elections;
 mod eviction;
 mod forgetting;
 mod guide;
+mod hooked_file;
 mod hostile;
 mod isolation;
 mod keys;

@@ -5,7 +5,7 @@
 
 use std::{
     error::Error,
-    fs::{self, File},
+    fs,
     io::{self, ErrorKind, Read, Write as _},
     path::{Path, PathBuf},
     process, thread,
@@ -14,7 +14,7 @@ use std::{
 
 use nodosum::{App, Node, NodeId, RegisterError, Stream, StreamError};
 
-use crate::manual::assert_shown;
+use crate::{hooked_file::File, manual::assert_shown};
 use kit::{nodes::Lab, wait::eventually};
 
 /// One test waits for this timeout, and the others must not reach it on a busy host.
@@ -42,7 +42,12 @@ fn receive(files: &App, dir: PathBuf) -> Result<(), RegisterError> {
         if stored.is_err() {
             fs::remove_file(&partial)?;
         }
-        stored
+        stored?;
+        // Otherwise, a power cut can undo the rename.
+        if cfg!(unix) {
+            File::open(&dir)?.sync_all()?;
+        }
+        Ok(())
     })
 }
 
@@ -166,6 +171,38 @@ fn an_upload_arrives_whole_or_leaves_nothing_behind() {
     pair.nodes[1].shutdown(kit::wait::TIMEOUT);
     assert!(fs::read(pair.stored()).unwrap() == file);
     assert_eq!(pair.count_files(), 1);
+}
+
+#[cfg(unix)]
+#[test]
+fn the_directory_is_synced_with_the_new_file_before_an_upload_returns() {
+    let pair = Pair::start("uploads-synced");
+    let (sender, synced) = crossbeam_channel::bounded(8);
+    let stored = pair.stored();
+    File::before_sync(&pair.dir, move || {
+        sender.send(fs::read_to_string(&stored).ok()).unwrap();
+        Ok(())
+    });
+
+    for content in ["old", "new"] {
+        pair.upload(content.as_bytes()).unwrap();
+        assert_eq!(synced.try_iter().last(), Some(Some(content.to_owned())));
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn an_upload_whose_directory_cannot_be_synced_fails_and_spares_the_next_one() {
+    let pair = Pair::start("uploads-unsynced");
+    let dir = pair.dir.clone();
+    File::before_sync(&pair.dir, move || {
+        // The rename has freed the name of the partial file, so the next upload gets it.
+        create_partial(&dir)?;
+        Err(io::Error::other("the disk is broken"))
+    });
+
+    assert!(pair.upload(&b"a file"[..]).is_err());
+    assert!(pair.dir.join("0.part").exists());
 }
 
 #[test]
