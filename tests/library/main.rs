@@ -55,5 +55,6 @@ mod stream_handlers;
 mod stream_outages;
 #[cfg(unix)]
 mod streams;
+mod topics;
 mod uploads;
 mod user_events;

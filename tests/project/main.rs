@@ -9,3 +9,5 @@ mod links;
 mod report;
 mod run_script;
 mod skips;
+#[cfg(unix)]
+mod topics_copy;

@@ -5,7 +5,7 @@ use std::{
     fs::{self, File},
     io::{BufRead as _, BufReader, Write as _},
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::{Command, ExitStatus, Stdio},
     thread,
 };
 
@@ -223,13 +223,18 @@ impl<'network> Cluster<'network> {
 
     #[track_caller]
     pub(super) fn await_clean_exit(&mut self, host: u8) {
+        let status = self.await_exit(host);
+        assert!(status.success(), "n{host}: {status}");
+    }
+
+    #[track_caller]
+    pub(super) fn await_exit(&mut self, host: u8) -> ExitStatus {
         let mut running = self.running.remove(&host).unwrap();
         eventually("the process exits", || {
             running.read_output();
             running.child.try_wait().unwrap().is_some()
         });
-        let status = running.child.wait().unwrap();
-        assert!(status.success(), "n{host}: {status}");
+        running.child.wait().unwrap()
     }
 
     /// Stops all hosts at the same time.

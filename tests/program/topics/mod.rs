@@ -167,6 +167,21 @@ fn a_stopping_publisher_sends_the_rest_to_a_slow_subscriber() {
 }
 
 #[test]
+fn a_publisher_fails_if_its_stop_cuts_off_a_subscriber() {
+    let mut cluster = Cluster::new("cut-off", None, &[1, 5]);
+
+    cluster.publish(1, "bulk", 2_500, 1_000);
+    cluster.publish_round(&[1]);
+    cluster.await_complete(&[1], &[1]);
+    cluster.signal(1, Signal::TERM);
+    eventually("n1 stops", || cluster.logged(1, "leaving") > 0);
+    cluster.kill(5);
+
+    assert!(!cluster.await_exit(1).success());
+    assert_eq!(cluster.logged(1, "the stop has cut off n5"), 1);
+}
+
+#[test]
 fn a_slow_subscriber_delays_nobody_and_is_told_what_the_history_has_lost() {
     let mut cluster = Cluster::new("slow", None, &ALL);
     let others = [1, 2, 3, 4];
@@ -233,20 +248,44 @@ fn a_member_that_lacks_the_application_disturbs_nobody() {
 #[test]
 fn a_message_that_does_not_fit_is_refused_and_the_longest_one_arrives() {
     let site = Site::new(crate::PROGRAM, "topics-limits");
-    let secret = "NODOSUM_SECRET=$(\"$PROGRAM\" secret create --cluster demo 2>/dev/null)";
-    let command = format!("{secret} TOPICS=news exec \"$EXAMPLE\" n1 127.0.0.1:0 2>errors");
-    let mut node = shell(&site, &command);
+    let mut node = alone(&site, "news");
     let output = lines_of(node.stdout.take().unwrap());
 
     let longest = "x".repeat(1_024 - "news".len());
     let input = node.stdin.as_mut().unwrap();
+    input.write_all(b"news \xff\n").unwrap();
     writeln!(input, "news {longest}y\n\nnews,sport both\nnews {longest}").unwrap();
 
     assert!(output.recv_timeout(TIMEOUT).unwrap().starts_with("n1 at "));
     let delivered = output.recv_timeout(TIMEOUT).unwrap();
     assert_eq!(delivered, format!("n1 news: {longest}"));
     let errors = fs::read_to_string(site.path("errors")).unwrap();
-    assert_eq!(errors.matches("not published").count(), 3, "{errors}");
+    assert_eq!(errors.matches("not published").count(), 4, "{errors}");
+}
+
+#[test]
+fn topics_that_no_publisher_could_serve_are_refused_and_the_longest_list_works() {
+    let site = Site::new(crate::PROGRAM, "topics-lists");
+    let longest = format!("{}, news,", "x".repeat(4_040 - ",news".len()));
+    let too_long = format!("x{longest}");
+    for (topics, reason) in [("news sport", "one word"), (&too_long, "4041 bytes")] {
+        assert!(!alone(&site, topics).await_exit().success());
+        let errors = fs::read_to_string(site.path("errors")).unwrap();
+        assert!(errors.contains(reason), "{errors}");
+    }
+
+    let mut node = alone(&site, &longest);
+    let output = lines_of(node.stdout.take().unwrap());
+    writeln!(node.stdin.as_mut().unwrap(), "news hello").unwrap();
+    assert!(output.recv_timeout(TIMEOUT).unwrap().starts_with("n1 at "));
+    assert_eq!(output.recv_timeout(TIMEOUT).unwrap(), "n1 news: hello");
+}
+
+/// Starts a node without peers, which logs to the file `errors`.
+fn alone(site: &Site, topics: &str) -> Process {
+    let secret = "NODOSUM_SECRET=$(\"$PROGRAM\" secret create --cluster demo 2>/dev/null)";
+    let run = "exec \"$EXAMPLE\" n1 127.0.0.1:0 2>errors";
+    shell(site, &format!("{secret} TOPICS='{topics}' {run}"))
 }
 
 #[test]
@@ -300,6 +339,7 @@ fn shell(site: &Site, command: &str) -> Process {
         .env("EXAMPLE", example())
         .env("PROGRAM", crate::PROGRAM.path)
         .env_remove("RUST_LOG")
+        .env_remove("SUBSCRIBE_ONLY")
         .env_remove("TOPICS")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
