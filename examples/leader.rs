@@ -121,6 +121,9 @@ fn next_number(app: &App, leader: &LeaseWatch) -> Result<String, Box<dyn Error>>
 ///
 /// A leader can be stopped after `is_held` and before this function. Another one then leads. So the
 /// store also keeps the highest fencing token, and refuses leaders with a lower one.
+///
+/// Unlike a database, it does not sync its file, so numbers can come twice after a power cut. A
+/// leader that cannot write the file goes on leading, and each request fails.
 fn count(store: &Path, token: u64) -> io::Result<u64> {
     let mut file = File::options()
         .read(true)

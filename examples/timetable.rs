@@ -88,6 +88,9 @@ impl Job {
     /// A lease keeps two nodes from running the job at the same time. It does not record that the
     /// job has run, so a new holder can repeat the last run. A job that must not be repeated notes
     /// each run in its data store, with the fencing token; `leader.rs` shows such a store.
+    ///
+    /// This job cannot fail. One that always panics would end each node in turn, so catch its
+    /// panics, as `run_shards` in `docs/LEASES.md` does.
     fn run_if_mine(&mut self) {
         for event in self.campaign.receiver().try_iter() {
             match event {

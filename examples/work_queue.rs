@@ -2,6 +2,9 @@
 //! standard input. If a worker dies, another one does its job. Stop a node with Ctrl-C; it exits
 //! with an error if a job that it has read is not done.
 //!
+//! No job is stored, so those that a node has read vanish with it. A job that crashes the process
+//! of its worker can crash three nodes.
+//!
 //! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
 //! Then run each of these commands in its own terminal, and type
 //! numbers:

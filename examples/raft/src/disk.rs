@@ -60,6 +60,8 @@ impl Disk {
     }
 
     /// Writes a new file. It replaces the old one in one step, so a crash leaves one of the two.
+    ///
+    /// It does not sync the parent of `dir`, so a power cut can lose a directory that is brand new.
     pub(crate) fn create(
         dir: &Path,
         snapshot: &Snapshot,
