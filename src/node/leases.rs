@@ -94,6 +94,9 @@ impl Node {
     /// so the next leader would have to wait until it expires. A loop with other work reads
     /// [`Campaign::receiver`] instead, as `examples/leader.rs` does.
     ///
+    /// This loop catches no panic, so a step that always panics ends each leader in turn.
+    /// `run_shards` in `docs/LEASES.md` pauses and goes on instead.
+    ///
     /// # Errors
     ///
     /// [`LeaseError::NoVoters`], [`LeaseError::InvalidName`] or [`LeaseError::Stopped`].

@@ -326,6 +326,31 @@ fn a_load_balancer_fails_no_request_while_nodes_restart_or_its_own_is_cut_off() 
     );
 }
 
+/// Otherwise, a power cut can leave an empty file, with which nginx does not start.
+#[test]
+fn a_load_balancer_syncs_its_new_upstream_before_it_replaces_the_old_one() {
+    if find("jq").is_none() {
+        return;
+    }
+    let site = Site::new(crate::PROGRAM, "recipe-synced");
+    let [_, _, upstream, script, _] = blocks(&site, LOAD_BALANCER);
+    install(&upstream);
+    install(&script);
+    write_program(&site.path("bin/nginx"), "#!/bin/sh\n");
+    write_program(
+        &site.path("bin/sync"),
+        "#!/bin/sh\ncat \"$1\" upstream.conf\n",
+    );
+    let entries = r#"{"entries": [{"value": "10.0.0.5:8080"}]}"#;
+    fs::write(site.path("input"), entries).unwrap();
+
+    let line = "etc/nodosum/watch/web < input";
+    let at_sync = output_of(typed(&site, &site.node("lb"), line));
+
+    assert!(at_sync.contains("server 10.0.0.5:8080;"), "{at_sync}");
+    assert!(at_sync.ends_with(&upstream), "{at_sync}");
+}
+
 #[test]
 fn a_load_balancer_follows_the_cluster() {
     let [Some(nginx), Some(_), Some(_)] = ["nginx", "jq", "curl"].map(find) else {
