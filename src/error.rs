@@ -340,6 +340,13 @@ pub struct SendError {
     pub payload: Vec<u8>,
 }
 
+impl SendError {
+    /// Returns [`SendErrorKind::may_have_arrived`] of its [`kind`](Self::kind).
+    pub fn may_have_arrived(&self) -> bool {
+        self.kind.may_have_arrived()
+    }
+}
+
 impl fmt::Debug for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SendError")
@@ -454,6 +461,29 @@ impl SendErrorKind {
             self,
             Self::NotConnected(_) | Self::TooManyConnections { .. } | Self::PeerFull(_)
         )
+    }
+}
+
+/// Lets a function that returns [`io::Result`] call [`open_stream`](crate::App::open_stream) with
+/// `?`. [`io::Error::downcast`] gives the reason back.
+impl From<SendErrorKind> for io::Error {
+    fn from(error: SendErrorKind) -> Self {
+        let kind = match error {
+            SendErrorKind::NotConnected(_) => io::ErrorKind::NotConnected,
+            SendErrorKind::Timeout(_) => io::ErrorKind::TimedOut,
+            SendErrorKind::TooLarge { .. } => io::ErrorKind::InvalidInput,
+            SendErrorKind::Disconnected { .. } | SendErrorKind::Stopped => {
+                io::ErrorKind::ConnectionAborted
+            }
+            SendErrorKind::NoApplication { .. } | SendErrorKind::PeerFull(_) => {
+                io::ErrorKind::ConnectionRefused
+            }
+            SendErrorKind::TooManyStreams { .. } | SendErrorKind::TooManyConnections { .. } => {
+                io::ErrorKind::ResourceBusy
+            }
+            SendErrorKind::WouldDeadlock(_) => io::ErrorKind::Deadlock,
+        };
+        Self::new(kind, error)
     }
 }
 

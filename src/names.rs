@@ -120,6 +120,24 @@ macro_rules! label_type {
             }
         }
 
+        impl AsRef<str> for $name {
+            fn as_ref(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl From<$name> for String {
+            fn from(name: $name) -> Self {
+                name.as_str().to_owned()
+            }
+        }
+
+        impl From<&$name> for String {
+            fn from(name: &$name) -> Self {
+                name.as_str().to_owned()
+            }
+        }
+
         // Only `text == name` is implemented, not `name == text`. With the latter, the compiler
         // could not infer the type in `name == text.parse().unwrap()`.
         impl PartialEq<$name> for str {

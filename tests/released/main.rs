@@ -20,6 +20,7 @@ mod v0_1_5;
 mod v0_1_6;
 mod v0_1_7;
 mod v0_1_8;
+mod v0_1_9;
 
 use std::{
     borrow::Borrow,
