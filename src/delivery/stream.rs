@@ -162,7 +162,7 @@ pub(crate) fn write_after_end() -> io::Error {
 /// | carries any number of bytes | fails once its connection has carried 549 GB in one direction, because the key is used up. New streams get a new connection at half of that, so open another one and go on. |
 /// | the kernel sends the rest after the process has exited | call `node.shutdown` first |
 /// | a crashed writer can look like a clean end | the reader gets an error |
-/// | the buffers shrink when the kernel is short of memory | they shrink when many streams of the application stall, so two ends that both write before they read can block each other sooner; see "What a program meets" in `docs/SECURITY.md` |
+/// | the buffers shrink when the kernel is short of memory | they shrink when many streams of the application stall, so two ends that both write before they read can block each other sooner; see "What a program meets" in `docs/LIMITS.md` |
 /// | survives minutes of silence | only with [`keep_streams_for`](crate::Builder::keep_streams_for) |
 /// | has a file descriptor for `poll` | has none, so give each stream a thread |
 /// | each has its own congestion window | all streams to a peer share one, and a lost packet delays only the streams in it |

@@ -1,4 +1,4 @@
-//! Fills the limits of SECURITY with the smallest items, and compares them with what the heap
+//! Fills the limits of LIMITS with the smallest items, and compares them with what the heap
 //! really holds.
 //!
 //! The allocator counts for the whole process, so each figure covers both nodes.

@@ -668,7 +668,7 @@ fn every_test_that_the_documents_name_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut sources = source_files(&src());
     sources.extend(source_files(&root.join("tests")));
-    let text = fs::read_to_string(root.join("docs/SECURITY.md")).expect("a document");
+    let text = fs::read_to_string(root.join("docs/internals/ATTACKS.md")).expect("a document");
     for quoted in text.split('`').skip(1).step_by(2) {
         let Some((file, function)) = quoted.split_once("::") else {
             continue;
@@ -681,7 +681,7 @@ fn every_test_that_the_documents_name_exists() {
                 && fs::read_to_string(source)
                     .is_ok_and(|text| text.contains(&format!("fn {function}()")))
         });
-        assert!(is_there, "SECURITY.md names {quoted}, which does not exist");
+        assert!(is_there, "ATTACKS.md names {quoted}, which does not exist");
     }
 }
 

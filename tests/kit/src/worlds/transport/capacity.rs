@@ -35,7 +35,7 @@ const MESSAGE_BYTES: usize = (16 << 20) / SCALE;
 const CONTAINER_BYTES: usize = (128 << 20) / SCALE;
 const BUDGET_BYTES: usize = CONTAINER_BYTES / 4;
 
-/// What SECURITY allows a receiver to hold, beside its inbox and what is in flight when a window
+/// What LIMITS allows a receiver to hold, beside its inbox and what is in flight when a window
 /// shrinks.
 const MAX_HELD_BYTES: usize = BUDGET_BYTES * 3 / 2;
 

@@ -39,7 +39,7 @@ const SIZES: [usize; 7] = [
     1, 70_000, 600_000, 2_000_000, 2_000_000, 4_000_000, MAX_BYTES,
 ];
 
-/// The smallest that SECURITY allows.
+/// The smallest that LIMITS allows.
 const CONTAINER_BYTES: usize = 256 << 20;
 
 /// More than the running requests of an application may take, and enough on top to make memory
@@ -215,7 +215,7 @@ fn hand_in_results(service: &Service, rng: &mut Rng) {
             }));
         }
 
-        // SECURITY allows the requests of an application two budgets.
+        // LIMITS allows the requests of an application two budgets.
         let budget = &service.budgets.unread;
         while !workers.iter().all(|it| it.is_finished()) {
             let held = budget.used();

@@ -63,7 +63,7 @@ impl Setup {
         self.paths[usize::from(peer) - 1]
     }
 
-    /// Returns what SECURITY allows the paused readers of one connection to hold.
+    /// Returns what LIMITS allows the paused readers of one connection to hold.
     pub(super) fn unread_bytes_of_connection(&self) -> usize {
         let of_process = self.container_bytes.map_or(256 << 20, |bytes| bytes / 4);
         of_process.min(self.config().connection_window as usize / 3)
