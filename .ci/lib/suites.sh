@@ -91,7 +91,7 @@ run_suites() {
     in_background library cargo test --locked --test library -- --skip hostile:: --test-threads=3
     in_background hostile cargo test --locked --test library -- hostile:: --test-threads=1
     in_background program cargo test --locked --test program -- --test-threads=5
-    in_background isolated cargo test --locked --test isolated -- --skip soak:: --test-threads=2
+    in_background isolated cargo test --locked --test isolated -- --skip ledger:: --skip soak:: --test-threads=2
     await_suites isolated
     in_background unit cargo test --locked --no-fail-fast --lib --bins --example testing -- --test-threads=2
     await_suites hostile library
@@ -106,7 +106,7 @@ run_suites() {
     # These share the machine with no other real nodes: the first starts a hundred, and the others are under constant load.
     in_background outcomes cargo test --locked --test outcomes
     await_suites outcomes
-    in_background soak cargo test --locked --test isolated soak::
+    in_background soak cargo test --locked --test isolated -- --test-threads=1 ledger:: soak::
     await_suites soak
     in_background chaos cargo test --locked --test chaos
     await_suites chaos simulation
