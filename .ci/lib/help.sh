@@ -137,8 +137,9 @@ Runs the long tests, each alone. With an option, it runs only the last part.
    dials, and a peer that is killed under load.
 2. Nodes renew certificates of one minute for ten minutes, 50 nodes enrol at
    once, and 12,400 short-lived nodes come and go.
-3. A mix of loss, eviction, aborts, timeouts and slow readers, for 5m or for
-   DURATION.
+3. A ledger of the calls of many threads, while receivers come and go. Then a
+   mix of loss, eviction, aborts, timeouts and slow readers. Each runs for 5m
+   or for DURATION.
 END
         model) cat <<'END' ;;
 usage: ./run model

@@ -14,7 +14,7 @@ use crate::chaos::{
 const VICTIM: usize = 1;
 
 /// A node accepts at most 32 handshakes from unproven addresses at the same time
-/// (docs/SECURITY.md).
+/// (docs/internals/ATTACKS.md).
 const MAX_MORE_THREADS: usize = 32;
 const MAX_MORE_BYTES: u64 = 64 << 20;
 
