@@ -8,6 +8,8 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::{self, Display},
+    sync::LazyLock,
+    time::{Duration, Instant},
 };
 
 use kit::ledger::{Arrival, Ledger, Sent};
@@ -77,11 +79,17 @@ pub(super) struct Allowance {
 #[derive(Default)]
 pub(super) struct Books(Mutex<Entries>);
 
+/// Returns the time by which faults and results are matched after a failure.
+pub(super) fn uptime() -> Duration {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed()
+}
+
 #[derive(Default)]
 struct Entries {
     ledger: Ledger<Flow>,
-    /// What each caller was told, for the text of a fault.
-    results: BTreeMap<Key, String>,
+    /// What each caller was told, and when.
+    results: BTreeMap<Key, (String, Duration)>,
     left_in_inbox: BTreeSet<Key>,
     allowances: Vec<Allowance>,
     faults: Faults,
@@ -116,7 +124,7 @@ impl Books {
     fn record(&self, key: Key, sent: Sent, result: String) {
         let mut entries = self.0.lock();
         entries.ledger.record_sent(key.0.clone(), key.1, sent);
-        entries.results.insert(key, result);
+        entries.results.insert(key, (result, uptime()));
     }
 
     pub(super) fn handled(&self, route: Route, payload: &[u8]) {
@@ -132,7 +140,9 @@ impl Books {
             Arrival::After(_) => "handled after a later one",
             Arrival::Duplicate => "handled twice",
         };
-        entries.faults.add(fault.to_owned(), (flow, number));
+        entries
+            .faults
+            .add(fault.to_owned(), (flow, number), uptime());
     }
 
     pub(super) fn left_in_inbox(&self, route: Route, payload: &[u8]) {
@@ -189,15 +199,14 @@ impl Books {
 
         for (flow, number) in entries.ledger.refused_but_arrived() {
             let key = (flow.clone(), number);
-            faults.add(
-                format!("handled despite \"{}\"", entries.results[&key]),
-                key,
-            );
+            let (error, at) = &entries.results[&key];
+            faults.add(format!("handled despite {error:?}"), key, *at);
         }
         for missing in entries.ledger.missing() {
             let key = (missing.flow.clone(), missing.number);
             if !entries.left_in_inbox.contains(&key) && !spend(&mut entries.allowances, &key.0) {
-                faults.add(format!("lost despite {}", entries.results[&key]), key);
+                let (result, at) = &entries.results[&key];
+                faults.add(format!("lost despite {result}"), key, *at);
             }
         }
 
@@ -207,11 +216,11 @@ impl Books {
 
 /// The items with which something is wrong, by the kind of fault.
 #[derive(Default)]
-struct Faults(BTreeMap<String, Vec<Key>>);
+struct Faults(BTreeMap<String, Vec<(Key, Duration)>>);
 
 impl Faults {
-    fn add(&mut self, kind: String, key: Key) {
-        self.0.entry(kind).or_default().push(key);
+    fn add(&mut self, kind: String, key: Key, at: Duration) {
+        self.0.entry(kind).or_default().push((key, at));
     }
 }
 
@@ -219,8 +228,8 @@ impl Display for Faults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (kind, keys) in &self.0 {
             writeln!(f, "{} {kind}, such as", keys.len())?;
-            for (flow, number) in keys.iter().take(MAX_EXAMPLES) {
-                writeln!(f, "    number {number} of {flow:?}")?;
+            for ((flow, number), at) in keys.iter().take(MAX_EXAMPLES) {
+                writeln!(f, "    number {number} of {flow:?}, at {at:.3?}")?;
             }
         }
         Ok(())

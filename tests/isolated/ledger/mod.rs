@@ -82,6 +82,7 @@ impl Round<'_> {
     fn inflict(&mut self, fault: Fault) {
         let index = self.rng.index(self.hosts.len());
         let path = &self.hosts[index].path;
+        eprintln!("{:.3?}: {fault:?} of {}", books::uptime(), NODES[index]);
         match fault {
             Fault::Stop => {
                 self.processes.remove(index).stop(&mut self.rng);

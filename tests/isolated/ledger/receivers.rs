@@ -101,15 +101,15 @@ impl Receiver {
         let app = node.register(INLINE)?;
 
         let receiver = Arc::clone(self);
-        let served = app.on_inline_message(move |message| {
+        let messages = app.on_inline_message(move |message| {
             receiver.take_message(INLINE, &message.payload);
             // This can take the refusal that a caller's message has caused, even on that caller's
             // own thread.
             let _ = forward.send(&next, [], Duration::ZERO);
         });
         let receiver = Arc::clone(self);
-        let served = served.and(app.on_inline_request(move |it| Ok(receiver.answer(it))));
-        let served = served.and(self.serve_streams(&app));
+        let requests = app.on_inline_request(move |it| Ok(receiver.answer(it)));
+        let streams = self.serve_streams(&app);
 
         for_a_while(lifetime(rng));
         app.close();
@@ -119,7 +119,7 @@ impl Receiver {
             self.books
                 .left_in_inbox(self.route(INLINE), &message.payload);
         }
-        served
+        messages.and(requests).and(streams)
     }
 
     /// Gives the application [`HANDLER`] its handlers.
