@@ -123,6 +123,26 @@ fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
     assert_eq!(third.flush(&app, Instant::now() + TIMEOUT), Ok(()));
 }
 
+/// After a peer has left and returned, its new connection is in this state until gossip reports the
+/// peer as a member again.
+#[test]
+fn flush_trusts_the_note_of_an_eviction_only_until_a_newer_connection_takes_messages() {
+    let nodes = connected(2);
+    let snapshot = &nodes[0].shared().snapshot;
+    let peer = nodes[1].id();
+    let sender = nodes[0].client("orders").unwrap();
+
+    snapshot.note_evicted(peer, snapshot.peer(peer).unwrap().history());
+    assert!(snapshot.evicted(peer).is_some());
+
+    snapshot.note_evicted(peer, transport::History::default());
+    let far = nodes[1].shared().snapshot.peer(nodes[0].id()).unwrap();
+    let _standstill = far.hold();
+    sender.send(peer, "sold", TIMEOUT).unwrap();
+    let outcome = sender.flush(peer, Duration::ZERO);
+    assert_eq!(outcome, Err(SendErrorKind::Timeout(peer.clone())));
+}
+
 /// A connection to a third node stands in for the successor, so nothing drains the first one.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "timeouts are real")]

@@ -62,7 +62,17 @@ impl Snapshot {
 
     /// Returns the history of the member's connections, if the last one was evicted.
     pub(crate) fn evicted(&self, node: &NodeId) -> Option<History> {
-        self.evicted.lock().get(node).cloned()
+        let past = self.evicted.lock().get(node).cloned()?;
+
+        // A connection takes messages before it is published, which can take long if its peer has
+        // left and is back. The note knows nothing of those.
+        let has_newer = self
+            .just_established(node)
+            .is_some_and(|it| !past.includes(&it));
+        if has_newer {
+            return None;
+        }
+        Some(past)
     }
 
     pub(crate) fn publish_seeds(&self, seeds: Vec<SeedInfo>) {

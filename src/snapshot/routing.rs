@@ -141,7 +141,7 @@ impl Snapshot {
     /// Returns a connection to `to` that the reactor has chosen, but has not published yet. The
     /// peer's first request can reach its handler that early, and an inline handler cannot wait for
     /// the reactor to send to the peer.
-    fn just_established(&self, to: &NodeId) -> Option<Arc<Connection>> {
+    pub(super) fn just_established(&self, to: &NodeId) -> Option<Arc<Connection>> {
         self.links
             .read()
             .values()
