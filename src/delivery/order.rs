@@ -28,21 +28,53 @@ impl StreamOrder {
     }
 }
 
-/// The newest open stream of messages from each peer to one application.
+/// The newest open stream of messages to each application, from each peer. It belongs to the node
+/// and not to an inbox, because a stream goes on if its application is closed and registered again.
 #[derive(Debug, Default)]
-pub(crate) struct NewestStreams(Mutex<BTreeMap<NodeId, Weak<AtomicBool>>>);
+pub(crate) struct NewestStreams(Mutex<BTreeMap<Arc<str>, ByPeer>>);
+
+type ByPeer = BTreeMap<NodeId, Weak<AtomicBool>>;
 
 impl NewestStreams {
-    /// Registers a new stream from `peer`, which overtakes the earlier one.
-    pub(crate) fn open(&self, peer: NodeId) -> StreamOrder {
-        let order = StreamOrder::default();
-        let mut newest = self.0.lock();
+    /// Registers a new stream from `peer` to `app`, which overtakes the earlier one.
+    pub(crate) fn open(&self, app: &Arc<str>, peer: NodeId) -> StreamOrder {
+        let mut apps = self.0.lock();
+        if !apps.contains_key(app) {
+            apps.retain(|_, streams| streams.values().any(|it| it.strong_count() > 0));
+        }
+        let newest = apps.entry(Arc::clone(app)).or_default();
         newest.retain(|_, stream| stream.strong_count() > 0);
 
+        let order = StreamOrder::default();
         let earlier = newest.insert(peer, Arc::downgrade(&order.0));
         if let Some(is_overtaken) = earlier.and_then(|stream| stream.upgrade()) {
             is_overtaken.store(true, Relaxed);
         }
         order
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_overtakes_only_that_of_the_same_peer_and_application() {
+        let streams = NewestStreams::default();
+        let open = |app: &str, peer: &str| streams.open(&app.into(), peer.parse().unwrap());
+        let earlier = [open("a", "n1"), open("a", "n2"), open("b", "n1")];
+
+        let newer = open("a", "n1");
+        assert!(!newer.is_overtaken());
+        assert_eq!(earlier.map(|it| it.is_overtaken()), [true, false, false]);
+    }
+
+    #[test]
+    fn applications_without_a_stream_are_forgotten() {
+        let streams = NewestStreams::default();
+        for number in 0..100 {
+            streams.open(&number.to_string().into(), "n1".parse().unwrap());
+        }
+        assert_eq!(streams.0.lock().len(), 1);
     }
 }

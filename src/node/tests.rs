@@ -223,8 +223,12 @@ fn a_receiver_reports_the_messages_that_it_drops_to_keep_the_order() {
     let [from, to] = [nodes[0].id(), nodes[1].id()];
     apps[0].send_confirmed(to, "first", TIMEOUT).unwrap();
 
-    let inbox = nodes[1].shared().context.registry.get("orders").unwrap();
-    let _newer = inbox.message_streams.open(from.clone());
+    // The stream outlives the inbox for which it was opened.
+    apps[1].close();
+    let successor = nodes[1].register("orders").unwrap();
+
+    let streams = &nodes[1].shared().context.registry.message_streams;
+    let _newer = streams.open(&"orders".into(), from.clone());
     apps[0].send(to, "second", TIMEOUT).unwrap();
 
     until(
@@ -232,6 +236,7 @@ fn a_receiver_reports_the_messages_that_it_drops_to_keep_the_order() {
         |kind| matches!(kind, EventKind::MessagesMissed { node, .. } if node == from),
     );
     assert_eq!(apps[1].messages().len(), 1);
+    assert!(successor.messages().is_empty());
 }
 
 #[test]

@@ -37,7 +37,6 @@ pub(crate) use self::{
 use crate::{
     delivery::{
         late::{Channel, Ticket},
-        order::NewestStreams,
         pipe::OwnStreams,
         request::{Answer, Request},
         request_queue::RequestQueue,
@@ -92,7 +91,6 @@ pub(crate) struct Inbox {
     pub(crate) message_budget: Arc<Budget>,
     /// Limits this node's own requests to an inline handler, which do not pass through `requests`.
     pub(crate) own_request_budget: Arc<Budget>,
-    pub(crate) message_streams: NewestStreams,
     messages: Mutex<Channel>,
     /// True once the program has asked for the channel. It may then read it on any thread, and have
     /// clones of it.

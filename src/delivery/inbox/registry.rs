@@ -48,6 +48,7 @@ pub(crate) struct Registry {
     /// Increases whenever a peer names its applications, or says that it is stopping.
     version_of_peers: AtomicU64,
     pub(crate) admission: SharedAdmission,
+    pub(crate) message_streams: NewestStreams,
     /// The number of the program's messages that peers have refused, or had not confirmed when a
     /// connection ended.
     pub(crate) lost_messages: AtomicU64,
@@ -142,7 +143,6 @@ impl Registry {
             owner,
             message_budget: Arc::default(),
             own_request_budget: Arc::default(),
-            message_streams: NewestStreams::default(),
             messages: Mutex::new(Channel::new(messages)),
             is_channel_lent: AtomicBool::new(false),
             removed_messages: AtomicU64::new(0),
