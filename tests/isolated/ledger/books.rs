@@ -68,10 +68,9 @@ fn key(route: Route, item: Item) -> Key {
     (Flow { caller, route }, item.number)
 }
 
-/// The messages that a process has sent to its own inline handler wait in a queue that nobody can
-/// read after the process has ended. So only their number can be checked.
+/// The messages that a process had accepted at its end, in queues that nobody can read any more,
+/// such as that of an inline handler. So only their number can be checked.
 pub(super) struct Allowance {
-    pub(super) callers: Vec<u64>,
     pub(super) route: Route,
     pub(super) messages: u64,
 }
@@ -239,10 +238,7 @@ impl Display for Faults {
 /// Returns true if an allowance covers one more lost message of `flow`.
 fn spend(allowances: &mut [Allowance], flow: &Flow) -> bool {
     for allowance in allowances {
-        if allowance.route == flow.route
-            && allowance.callers.contains(&flow.caller)
-            && allowance.messages > 0
-        {
+        if allowance.route == flow.route && allowance.messages > 0 {
             allowance.messages -= 1;
             return true;
         }

@@ -20,12 +20,13 @@ use nodosum::{
     App, Identity, Node, Profile, RegisterError,
     unversioned::{Rng, transport::Config},
 };
+use parking_lot::Mutex;
 
 use super::{
     MAX_CONNECTIONS,
     books::{Allowance, Books},
     callers::Caller,
-    receivers::{APPS, HANDLER, INLINE, Receiver},
+    receivers::{APPS, HANDLER, Receiver},
 };
 
 const CALLERS: usize = 4;
@@ -73,7 +74,6 @@ impl Host {
 pub(super) struct Process {
     node: Node,
     receiver: Arc<Receiver>,
-    callers: Vec<u64>,
     has_ended: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
     /// Returns the application [`HANDLER`], unless the node has stopped before it was registered.
@@ -86,12 +86,12 @@ impl Process {
         let receiver = Arc::new(Receiver {
             node: node.id().clone(),
             books: Arc::clone(books),
+            seen: Mutex::default(),
         });
         let mut process = Self {
             late_starter: register_late(&node, &receiver, rng),
             node,
             receiver,
-            callers: Vec::new(),
             has_ended: Arc::default(),
             threads: Vec::new(),
         };
@@ -128,7 +128,6 @@ impl Process {
     fn add_caller(&mut self, apps: Vec<App>, seed: u64) {
         let books = Arc::clone(&self.receiver.books);
         let id = books.new_caller();
-        self.callers.push(id);
 
         let mut caller = Caller::new(id, apps, books, seed);
         let has_ended = Arc::clone(&self.has_ended);
@@ -164,22 +163,29 @@ impl Process {
         });
 
         let books = &self.receiver.books;
-        let mut left = 0;
-        for message in app.iter().flat_map(App::messages) {
-            books.left_in_inbox(self.receiver.route(HANDLER), &message.payload);
-            left += 1;
-        }
+        let left = app.map_or(0, |app| self.receiver.take_leftovers(HANDLER, &app));
         assert!(
             left <= unhandled,
             "{left} messages are left, and the report counts {unhandled}"
         );
-        books.allow(Allowance {
-            callers: self.callers,
-            route: self.receiver.route(INLINE),
-            messages: unhandled - left,
-        });
 
-        let closed = self.node.stats().connections.closed;
+        let stats = self.node.stats();
+        let mut counted = unhandled - left;
+        for app in APPS {
+            let seen = self
+                .receiver
+                .seen
+                .lock()
+                .get(app)
+                .copied()
+                .unwrap_or_default();
+            let messages = counted.min(stats.apps[app].received - seen);
+            counted -= messages;
+            let route = self.receiver.route(app);
+            books.allow(Allowance { route, messages });
+        }
+
+        let closed = stats.connections.closed;
         for (what, reason) in [("evicted", "evicted"), ("replaced", "duplicate")] {
             books.count(what, closed.get(reason).copied().unwrap_or_default());
         }

@@ -1,6 +1,7 @@
 //! The three applications of each node. Each takes its messages in another way.
 
 use std::{
+    collections::BTreeMap,
     io::{self, Read as _},
     sync::Arc,
     time::{Duration, Instant},
@@ -8,6 +9,7 @@ use std::{
 
 use kit::{nodes::id, wait::for_a_while};
 use nodosum::{App, Node, NodeId, RegisterError, Request, unversioned::Rng};
+use parking_lot::Mutex;
 
 use super::{
     NODES,
@@ -27,6 +29,8 @@ pub(super) const APPS: [&str; 3] = [CHANNEL, INLINE, HANDLER];
 pub(super) struct Receiver {
     pub(super) node: NodeId,
     pub(super) books: Arc<Books>,
+    /// How many messages and datagrams of each application the program has got hold of.
+    pub(super) seen: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 impl Receiver {
@@ -35,7 +39,28 @@ impl Receiver {
     }
 
     fn take_message(&self, app: &'static str, payload: &[u8]) {
+        self.note_seen(app);
         self.books.handled(self.route(app), payload);
+    }
+
+    fn note_seen(&self, app: &'static str) {
+        *self.seen.lock().entry(app).or_default() += 1;
+    }
+
+    /// Empties the inbox of an application that has ended. Returns the number of its messages.
+    pub(super) fn take_leftovers(&self, name: &'static str, app: &App) -> u64 {
+        for datagram in app.datagrams() {
+            self.note_seen(name);
+            self.books.handled(Route::Unordered, &datagram.payload);
+        }
+
+        let mut count = 0;
+        for message in app.messages() {
+            self.note_seen(name);
+            self.books.left_in_inbox(self.route(name), &message.payload);
+            count += 1;
+        }
+        count
     }
 
     fn answer(&self, request: &Request) -> Vec<u8> {
@@ -84,9 +109,7 @@ impl Receiver {
         for message in app.messages() {
             self.take_message(CHANNEL, &message.payload);
         }
-        for datagram in app.datagrams() {
-            self.books.handled(Route::Unordered, &datagram.payload);
-        }
+        self.take_leftovers(CHANNEL, &app);
         served
     }
 
@@ -114,11 +137,8 @@ impl Receiver {
         for_a_while(lifetime(rng));
         app.close();
 
-        // These have come before the handler was set, and it gets only later ones.
-        for message in app.messages() {
-            self.books
-                .left_in_inbox(self.route(INLINE), &message.payload);
-        }
+        // Its messages have come before the handler was set, and it gets only later ones.
+        self.take_leftovers(INLINE, &app);
         messages.and(requests).and(streams)
     }
 
