@@ -16,13 +16,17 @@ use crate::{
         rows::{ClosedConnection, MemberStatus, NAME_TAKEN, Side},
     },
     reactor::{Reactor, rate_limit::Rate, sync::SyncKey},
-    transport::{Command as WorkerCommand, Notice},
+    transport::{Command as WorkerCommand, History, Notice},
     trust,
     wire::{
         close::{CloseCode, CloseReason},
         control::Control,
     },
 };
+
+/// A history is dropped when its member is forgotten. That never happens for a peer that has not
+/// become a member, so all such histories are dropped when there are this many.
+const MAX_PASTS_OF_STRANGERS: usize = 1_024;
 
 /// Limits the warnings about handshakes in which a certificate was refused, so that strangers
 /// cannot fill the log. In one minute, this node logs at most one warning for each remote address,
@@ -446,6 +450,28 @@ impl Reactor {
         self.endpoint.command(connection, command);
     }
 
+    /// Keeps the history of the last connection to `node` for the next one.
+    fn keep_past(&mut self, node: &NodeId, past: History, reason: &CloseReason) {
+        let swim = &self.cluster.swim;
+        if swim.member(node).is_some() {
+            if reason.kind() == "evicted" {
+                self.shared.snapshot.note_evicted(node, past.clone());
+            }
+            self.pasts.insert(node.clone(), past);
+            return;
+        }
+
+        // A connection takes messages before its peer's record has arrived.
+        if past.is_empty() {
+            return;
+        }
+        let strangers = self.pasts.keys().filter(|it| swim.member(it).is_none());
+        if strangers.count() >= MAX_PASTS_OF_STRANGERS {
+            self.pasts.retain(|it, _| swim.member(it).is_some());
+        }
+        self.pasts.insert(node.clone(), past);
+    }
+
     /// Handles an event of the mesh. `Disconnected` takes and reports the count `unacknowledged`.
     pub(super) fn on_peer(&mut self, now: Instant, event: mesh::Event, unacknowledged: &mut u64) {
         self.publish_seeds();
@@ -491,13 +517,8 @@ impl Reactor {
                     _ => self.departure_level(&node),
                 };
                 log::log!(target: "transport", level, peer:% = node, reason:%; "disconnected");
-                if let Some(old) = self.shared.snapshot.peer(&node)
-                    && self.cluster.swim.member(&node).is_some()
-                {
-                    if reason.kind() == "evicted" {
-                        self.shared.snapshot.note_evicted(&node, old.history());
-                    }
-                    self.pasts.insert(node.clone(), old.history());
+                if let Some(old) = self.shared.snapshot.peer(&node) {
+                    self.keep_past(&node, old.history(), &reason);
                 }
 
                 self.shared.snapshot.set_peer(&node, None);

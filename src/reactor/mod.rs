@@ -169,7 +169,7 @@ pub(crate) struct Reactor {
     /// of the application registry from which that list was copied. `None` forces a new copy.
     advertised_apps: Option<u64>,
     rekey: Rekey,
-    /// For each disconnected member, the history of its earlier connections. The next connection
+    /// For each disconnected peer, the history of its earlier connections. The next connection
     /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
     pasts: BTreeMap<NodeId, History>,
     /// The members that this node has considered dead, and that have not acknowledged this news

@@ -11,9 +11,9 @@ use ring::rand::SystemRandom;
 use crate::{
     Node,
     apps::events::EventKind,
-    cluster, membership,
+    cluster, membership, mesh,
     names::{BootId, ConnectionId, Fingerprint, NodeId},
-    observe::rows::{MemberStatus, Side},
+    observe::rows::{ConnectionState, MemberStatus, Side},
     reactor::{
         Reactor,
         commands::{Command, QUEUE_TIME},
@@ -778,4 +778,37 @@ fn a_ca_that_the_acceptor_gets_during_the_handshake_follows_it() {
 #[test]
 fn nothing_follows_a_handshake_during_which_nothing_has_changed() {
     assert_eq!(announced_after_handshake(&Authority::new(), |_| ()), []);
+}
+
+/// A connection to `n2` stands in for those to peers whose records have not arrived.
+#[test]
+fn losses_to_a_peer_that_is_no_member_yet_are_kept_within_a_limit() {
+    let nodes = nodes(2);
+    let link = nodes[0].shared().snapshot.peer(nodes[1].id()).unwrap();
+    let app = nodes[0].client("missing").unwrap();
+    app.send(nodes[1].id(), "sold", TIMEOUT).unwrap();
+    nodes[1].abort();
+    eventually("the connection has lost the message", || {
+        link.last_info().state == ConnectionState::Down
+    });
+
+    let (last, count) = on_reactor(&nodes[0], move |reactor, now| {
+        let mut last = None;
+        for number in 0..1_500 {
+            let node: NodeId = format!("stranger-{number}").parse().unwrap();
+            let snapshot = &reactor.shared.snapshot;
+            snapshot.set_peer(&node, Some(Arc::clone(&link)));
+            let event = mesh::Event::Disconnected {
+                node: node.clone(),
+                reason: CloseReason::Idle,
+            };
+            reactor.on_peer(now, event, &mut 0);
+            last = reactor.pasts.get(&node).cloned();
+        }
+        (last, reactor.pasts.len())
+    });
+
+    let past = last.expect("the next connection inherits the loss");
+    assert!(!past.is_flushed(&"missing".into(), crate::sys::waker::now()));
+    assert!(count < 1_024, "{count}");
 }

@@ -54,6 +54,13 @@ fn refusal(node: &str) -> Outcome {
     })
 }
 
+fn is_report_of_loss(kind: &EventKind) -> bool {
+    matches!(
+        kind,
+        EventKind::Disconnected { .. } | EventKind::Unacknowledged { .. }
+    )
+}
+
 /// Starts nodes whose connection outlasts a busy moment of the host.
 fn steady_cluster() -> Cluster {
     Cluster::start_with(2, |_, builder| builder.profile(Profile::Lan))
@@ -139,12 +146,7 @@ fn each_of_many_threads_hears_once_that_its_message_was_lost_in_a_crash() {
     }
     cluster.restart("n2");
     cluster.heal();
-    await_event(&events, "report of the loss", |kind| {
-        matches!(
-            kind,
-            EventKind::Disconnected { .. } | EventKind::Unacknowledged { .. }
-        )
-    });
+    await_event(&events, "report of the loss", is_report_of_loss);
     cluster.wait_converged();
 
     for thread in &threads {
@@ -195,12 +197,7 @@ fn an_error_of_flush_keeps_its_doubt_as_a_request_error() {
     let events = cluster.node("n1").events();
     cluster.restart("n2");
     cluster.heal();
-    await_event(&events, "report of the loss", |kind| {
-        matches!(
-            kind,
-            EventKind::Disconnected { .. } | EventKind::Unacknowledged { .. }
-        )
-    });
+    await_event(&events, "report of the loss", is_report_of_loss);
     cluster.wait_converged();
 
     let error = RequestError::from(flush(&app).unwrap_err());

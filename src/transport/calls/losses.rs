@@ -46,6 +46,10 @@ struct Loss {
 pub(super) struct Losses(BTreeMap<Arc<str>, Loss>);
 
 impl Losses {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     fn of(&mut self, app: &Arc<str>) -> &mut Loss {
         self.0.entry(Arc::clone(app)).or_default()
     }
