@@ -1,7 +1,11 @@
 //! `Ok` from `flush` and `send_confirmed` is true, also if the receiver closes its application, and
 //! if several threads send through one.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
+#![expect(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "tests start threads, and panic in their helpers too"
+)]
 
 use std::{thread, time::Duration};
 
@@ -212,7 +216,7 @@ fn an_inline_handler_gets_its_confirmed_messages_after_the_application_is_droppe
     let receiver = node.register("orders").unwrap();
     let (handle, handled) = bounded(0);
     receiver
-        .on_inline_message(move |message| handle.send(message.payload.clone()).unwrap())
+        .on_inline_message(move |message| handle.send(message.payload).unwrap())
         .unwrap();
     for order in ["first", "second"] {
         sender.send_confirmed(node.id(), order, TIMEOUT).unwrap();
