@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::transport::{
     session::outbox::{MAX_REFUSALS, Undelivered},
-    threads::per_thread::PerThread,
+    threads::tag::PerThread,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,16 +123,15 @@ impl Losses {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::threads::tag::ThreadTag;
 
     /// Describes one lost message of the current thread.
     fn own_message(app: &str, was_refused: bool) -> Undelivered {
-        let mut senders = PerThread::default();
-        senders.set_own(());
         Undelivered {
             app: app.into(),
             messages: 1,
             was_refused,
-            senders: senders.threads_with(|()| true),
+            senders: Vec::from_iter(ThreadTag::with_current(ThreadTag::clone)),
         }
     }
 
