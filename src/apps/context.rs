@@ -79,9 +79,10 @@ impl AppContext {
         self.snapshot.set_stage(Stage::Stopped);
         let handlers = self.snapshot.registry.close();
         self.snapshot.state.close();
-        self.loopback.close();
 
-        // These come last, because a destructor may join a thread that reads any of the above.
+        // A destructor may join a thread that reads any of the above, or finish a stream to this
+        // node.
         drop(handlers);
+        self.loopback.close();
     }
 }

@@ -313,10 +313,10 @@ impl App {
     /// expired.
     ///
     /// When the application ends, the node drops the handler, on any thread that could run it or on
-    /// the reactor. It logs a panic of the destructor. A stop first ends all channels, watches and
-    /// streams, so the destructor may then join their readers. It must not wait for a peer, or for
-    /// [`shutdown`](crate::Node::shutdown) to return. If you close or drop the application earlier,
-    /// the destructor must not wait for the node's stop either.
+    /// the reactor. It logs a panic of the destructor. A stop first ends all channels and watches,
+    /// so the destructor may then join their readers. It must not wait for a peer, for the reader
+    /// of an open stream, or for [`shutdown`](crate::Node::shutdown) to return. If you close or
+    /// drop the application earlier, the destructor must not wait for the node's stop either.
     ///
     /// # Errors
     ///

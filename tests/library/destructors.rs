@@ -5,7 +5,10 @@
     reason = "real nodes and threads run against the real clock; tests panic, in their helpers too"
 )]
 
-use std::{io::Read as _, thread};
+use std::{
+    io::{self, Write as _},
+    thread,
+};
 
 use nodosum::{
     App,
@@ -87,7 +90,7 @@ fn a_destructor_that_panics_after_its_handler_has_closed_the_application_harms_n
 }
 
 #[test]
-fn a_destructor_in_a_stop_can_join_the_readers_of_watches_channels_and_streams() {
+fn a_destructor_in_a_stop_can_join_the_readers_of_watches_and_channels() {
     let cluster = Cluster::start_with(1, |_, builder| builder.voters(["n1"]));
     let node = cluster.node("n1");
     let [cache, orders] = ["cache", "orders"].map(|name| node.register(name).unwrap());
@@ -95,23 +98,41 @@ fn a_destructor_in_a_stop_can_join_the_readers_of_watches_channels_and_streams()
     let lease = node.watch_lease("leader").unwrap();
     let events = node.events();
     let messages = orders.messages().clone();
-    let mut stream = orders.open_stream(&id("n1"), TIMEOUT).unwrap();
-    let _other_end = orders.streams().recv_timeout(TIMEOUT).unwrap();
 
     let reader = thread::spawn(move || {
         state.for_each(drop);
         lease.receiver().iter().for_each(drop);
         events.for_each(drop);
         messages.iter().for_each(drop);
-        stream.read_exact(&mut [0]).unwrap_err();
     });
     let (joined, has_joined) = bounded(1);
     serve_with_destructor(&cache, move || {
         let _ = joined.send(reader.join().is_ok());
     });
 
+    node.shutdown(TIMEOUT);
+
+    assert_eq!(has_joined.recv_timeout(TIMEOUT), Ok(true));
+}
+
+#[test]
+fn a_destructor_in_a_stop_can_finish_a_stream_to_its_own_node() {
+    let cluster = Cluster::start(1);
+    let node = cluster.node("n1");
+    let [cache, journal] = ["cache", "journal"].map(|name| node.register(name).unwrap());
+    let mut stream = journal.open_stream(&id("n1"), TIMEOUT).unwrap();
+    let other_end = journal.streams().recv_timeout(TIMEOUT).unwrap();
+    let reader = thread::spawn(move || io::read_to_string(other_end));
+    let (joined, has_joined) = bounded(1);
+    serve_with_destructor(&cache, move || {
+        stream.write_all(b"the rest").unwrap();
+        stream.finish();
+        let _ = joined.send(reader.join().unwrap());
+    });
+
     // A shutdown would first wait for the open stream.
     node.abort();
 
-    assert_eq!(has_joined.recv_timeout(TIMEOUT), Ok(true));
+    let text = has_joined.recv_timeout(TIMEOUT).unwrap();
+    assert_eq!(text.unwrap(), "the rest");
 }
