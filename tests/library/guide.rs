@@ -19,7 +19,7 @@ fn answer_orders(builder: &Builder) -> Result<App, Box<dyn Error>> {
 
 fn take_order(payload: &[u8]) -> Result<Vec<u8>, Box<dyn Error>> {
     let item = str::from_utf8(payload)?;
-    // Standard output stands for your database.
+    // Standard output stands for your database. Commit before you reply.
     writeln!(io::stdout(), "order: {item}")?;
     Ok(format!("{item} is ordered").into_bytes())
 }
