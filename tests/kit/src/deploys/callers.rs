@@ -121,7 +121,7 @@ fn send_to_any(records: &App, record: &[u8]) -> Result<(), Box<dyn Error>> {
     for replica in records.members() {
         match records.send_confirmed(&replica, record, TIMEOUT) {
             Ok(()) => return Ok(()),
-            Err(error) if error.may_have_arrived() => return Err(error.into()),
+            Err(error) if error.kind.may_have_arrived() => return Err(error.into()),
             Err(_) => {}
         }
     }
