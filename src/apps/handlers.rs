@@ -339,7 +339,8 @@ impl App {
     /// Sets a handler for messages. The handler must **never block**, because it runs on the thread
     /// that has read the message; see [`on_inline_request`](Self::on_inline_request). The handler
     /// gets the messages of each peer in order. Those that the node has accepted for it still reach
-    /// it after the application has ended.
+    /// it after the application has ended. But a stop then neither waits for those that the node
+    /// has sent to itself, nor counts them, so keep the application until the node has stopped.
     ///
     /// # Errors
     ///
