@@ -13,8 +13,9 @@ pub(super) struct Postponed {
     /// Why each run has not started, by the number of the run.
     runs: BTreeMap<u64, io::Error>,
     retry_at: Option<Deadline>,
-    /// The last warning, unless a command has run since.
-    warning: Option<String>,
+    /// The cause in the last warning, unless a command has run since. The text would not do,
+    /// because its hint depends on whether the script is back a moment after the failure.
+    warned_of: Option<io::ErrorKind>,
 }
 
 impl Postponed {
@@ -23,10 +24,11 @@ impl Postponed {
     }
 
     pub(super) fn add(&mut self, number: u64, error: io::Error) {
-        let warning = format!("warning: the command cannot be run: {error}; trying again");
-        if self.warning.as_ref() != Some(&warning) {
-            note(&warning);
-            self.warning = Some(warning);
+        if self.warned_of != Some(error.kind()) {
+            self.warned_of = Some(error.kind());
+            note(&format!(
+                "warning: the command cannot be run: {error}; trying again"
+            ));
         }
 
         self.runs.insert(number, error);
@@ -36,7 +38,7 @@ impl Postponed {
 
     /// Notes that a command has run, so that the next failure to start one is news again.
     pub(super) fn note_run(&mut self) {
-        self.warning = None;
+        self.warned_of = None;
     }
 
     pub(super) fn until_retry(&self) -> Option<Duration> {
