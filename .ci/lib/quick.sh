@@ -20,7 +20,9 @@ long_in_program="
     identities::rotation::the_manual_replaces_the_ca
     netns::a_partition_of_a_minute
     page::the_page_of_a_large_cluster
-    processes::twenty_kills"
+    processes::twenty_kills
+    topics::a_publisher_fails_if_its_stop
+    topics::topics_that_no_publisher_could_serve"
 long_in_simulation="
     campaigns::partitions_of_any_length
     campaigns::what_was_broken_once"
