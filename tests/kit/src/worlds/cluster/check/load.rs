@@ -166,14 +166,16 @@ impl Simulation {
         }
 
         // Dials to a member's former address do not count, because the node is about to end them.
-        let dials = self
-            .observed(node)
+        // Neither do those of its start, at which it asks its former members once, like seeds.
+        let process = self.observed(node);
+        let dials = process
             .open_ends
             .iter()
             .filter(|end| {
                 end.role == Role::Dialer && self.connections[**end].phase == Phase::Handshaking
             })
             .filter(|end| self.member_dialled(end.connection).is_some())
+            .filter(|end| self.connections[end.connection].started_at > process.started_at)
             .count();
 
         // The dials that bridge a silent member have slots of their own.
