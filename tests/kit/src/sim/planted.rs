@@ -63,6 +63,10 @@ impl Planted {
         if self.name.starts_with("healthy-") {
             return Some("--healthy");
         }
+        // Some of these are in the buffers of `src/schedule`, which the world of load does not use.
+        if self.name.starts_with("transport-") {
+            return Some("--transport");
+        }
         // Completeness and what a watch keeps depend on the real membership.
         if self.file.ends_with("completeness.rs") || self.file.ends_with("keeper.rs") {
             return None;
