@@ -5,6 +5,7 @@ use nodosum::{
     unversioned::wire::{
         control::{Control, Hello},
         framing::{self, Preamble, StreamKind},
+        record::PROTOCOL_VERSIONS,
     },
 };
 
@@ -14,7 +15,7 @@ pub fn hello(node: &str, cluster: &ClusterName) -> Hello {
         cluster: cluster.clone(),
         node: NodeId::new(node).unwrap(),
         boot: BootId([0xb0; 16]),
-        protocol: (1, 1),
+        protocol: PROTOCOL_VERSIONS,
         keyring_digest: Vec::new(),
     }
 }
@@ -37,12 +38,12 @@ pub fn control(frame: Control) -> Vec<u8> {
     unit(&frame.encode_to_vec())
 }
 
-/// Encodes a request.
+/// Encodes a request, which only its timeout of 10 s limits.
 pub fn request(id: u64, payload: &[u8]) -> Vec<u8> {
     let head = framing::RequestHead {
         id,
         timeout_ms: 10_000,
-        deadline_ms: None,
+        deadline_ms: Some(u64::MAX),
     };
     unit(&[head.encode(&mut Default::default()), payload].concat())
 }
