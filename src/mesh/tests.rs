@@ -2248,24 +2248,18 @@ fn connections_that_nobody_needs_make_room() {
     let (mut story, names) = crowded();
     let near = story.connect_all();
     let mut far = names.iter().filter(|name| !near.contains(name));
-    story.mesh.handle_version(&id("old"), true);
-    let old = story.accept("old", 1);
     let room = 6 - near.len();
     let first: Vec<_> = far.by_ref().take(room).collect();
     for name in &first {
         let connection = story.accept(name, 1);
         story.used(connection);
     }
-    assert!(
-        !story.actions().contains(&Action::MakeRoom),
-        "an old peer does not count"
-    );
+    assert!(!story.actions().contains(&Action::MakeRoom));
     let last = far.next().unwrap();
     story.accept(last, 1);
     assert!(story.actions().contains(&Action::MakeRoom));
     let spare: Vec<_> = story.mesh.spare().collect();
     assert_eq!(spare.len(), room + 1);
-    assert!(!spare.contains(&old));
     story.events();
 
     story.mesh.evict_link(story.now, spare[0], FULL_HERE);

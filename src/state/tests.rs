@@ -53,12 +53,8 @@ impl Members for Everybody {
         true
     }
 
-    fn announced(&self, _: &NodeId) -> Option<u64> {
-        None
-    }
-
-    fn expects_link(&self, _: &NodeId) -> bool {
-        false
+    fn announced(&self, _: &NodeId) -> u64 {
+        0
     }
 
     fn verify(&mut self, _: &NodeId, head: &Signed) -> Option<Signer> {
@@ -330,7 +326,7 @@ fn a_version_of_a_stolen_key_gives_way_to_a_lower_one_when_the_key_is_denied() {
 
 /// Only `owner` is a member. Its record announces `announced`.
 struct Owner {
-    announced: Option<u64>,
+    announced: u64,
 }
 
 impl Members for Owner {
@@ -342,12 +338,8 @@ impl Members for Owner {
         node.as_str() == "owner"
     }
 
-    fn announced(&self, _: &NodeId) -> Option<u64> {
+    fn announced(&self, _: &NodeId) -> u64 {
         self.announced
-    }
-
-    fn expects_link(&self, _: &NodeId) -> bool {
-        false
     }
 
     fn verify(&mut self, node: &NodeId, head: &Signed) -> Option<Signer> {
@@ -376,21 +368,19 @@ fn caught_up(now: Instant, members: &mut Owner) -> Replicator {
 
 #[test]
 fn a_map_is_still_missing_when_its_only_source_has_gone_away() {
-    for announced in [Some(1), None] {
-        let now = Instant::now();
-        let mut members = Owner { announced };
-        let mut node = with_two_peers(now, 1 << 20);
-        node.handle_frame(now, &mut members, FIRST, offering(1, 200));
-        node.handle_down(now, &members, FIRST);
-        assert!(!is_complete(&mut node));
-        assert_eq!(node.behind_since().len(), 1);
-    }
+    let now = Instant::now();
+    let mut members = Owner { announced: 1 };
+    let mut node = with_two_peers(now, 1 << 20);
+    node.handle_frame(now, &mut members, FIRST, offering(1, 200));
+    node.handle_down(now, &members, FIRST);
+    assert!(!is_complete(&mut node));
+    assert_eq!(node.behind_since().len(), 1);
 }
 
 #[test]
 fn a_map_is_stale_if_no_peer_offers_it_or_its_owner_announces_a_newer_one() {
     let now = Instant::now();
-    let mut members = Owner { announced: Some(1) };
+    let mut members = Owner { announced: 1 };
     let mut node = caught_up(now, &mut members);
     let mut withdrawal = offering(0, 0);
     withdrawal.offers[0].boot.clear();
@@ -399,7 +389,7 @@ fn a_map_is_stale_if_no_peer_offers_it_or_its_owner_announces_a_newer_one() {
     node.handle_frame(now, &mut members, SECOND, offering(1, 200));
     assert!(is_complete(&mut node));
 
-    members.announced = Some(2);
+    members.announced = 2;
     node.handle_member(now, &members, &id("owner"));
     assert!(!is_complete(&mut node));
 }
@@ -407,7 +397,7 @@ fn a_map_is_stale_if_no_peer_offers_it_or_its_owner_announces_a_newer_one() {
 #[test]
 fn a_newer_version_on_offer_is_ordinary_lag_only_for_a_while() {
     let now = Instant::now();
-    let mut members = Owner { announced: Some(1) };
+    let mut members = Owner { announced: 1 };
     let mut node = caught_up(now, &mut members);
     node.handle_frame(now, &mut members, FIRST, offering(2, 200));
 
@@ -422,7 +412,7 @@ fn a_newer_version_on_offer_is_ordinary_lag_only_for_a_while() {
 #[test]
 fn a_joiner_waits_for_the_owner_of_an_offered_map_to_become_a_member_but_not_for_ever() {
     let now = Instant::now();
-    let mut members = Owner { announced: Some(0) };
+    let mut members = Owner { announced: 0 };
     let mut node = with_two_peers(now, 1 << 20);
     let mut frame = offering(1, 200);
     frame.offers[0].node = "stranger".to_owned();

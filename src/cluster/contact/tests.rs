@@ -384,7 +384,7 @@ fn later_versions_of_the_state_are_announced_only_while_a_member_is_out_of_reach
     node.cluster.handle_state_published(1);
     node.cluster.handle_state_published(2);
     node.wait(ANNOUNCE_AFTER * 2);
-    assert_eq!(announced(&node), Some(1));
+    assert_eq!(announced(&node), 1);
 
     node.cluster.handle_down(
         node.now,
@@ -400,7 +400,7 @@ fn later_versions_of_the_state_are_announced_only_while_a_member_is_out_of_reach
             .handle_heard(node.now, &name(2), refutation);
         node.wait(TICK);
     }
-    assert_eq!(announced(&node), Some(2));
+    assert_eq!(announced(&node), 2);
 }
 
 #[test]

@@ -36,12 +36,8 @@ impl Members for Credulous {
         true
     }
 
-    fn announced(&self, _: &NodeId) -> Option<u64> {
-        None
-    }
-
-    fn expects_link(&self, _: &NodeId) -> bool {
-        false
+    fn announced(&self, _: &NodeId) -> u64 {
+        0
     }
 
     fn verify(&mut self, _: &NodeId, _: &Signed) -> Option<Signer> {

@@ -43,7 +43,7 @@ pub fn request(id: u64, payload: &[u8]) -> Vec<u8> {
     let head = framing::RequestHead {
         id,
         timeout_ms: 10_000,
-        deadline_ms: Some(u64::MAX),
+        deadline_ms: u64::MAX,
     };
-    unit(&[head.encode(&mut Default::default()), payload].concat())
+    unit(&[&head.encode(), payload].concat())
 }

@@ -12,8 +12,7 @@
 //! 4. They remember and dial no more members.
 //!
 //! If `remember_for` is longer than the run, the members of the churn may be listed as dead, and
-//! the fourth rule is excused. Nodes of protocol version 1 send whole lists, so their entries in
-//! syncs are not compared. All rules of [`check`](super::check) apply to both runs.
+//! the fourth rule is excused. All rules of [`check`](super::check) apply to both runs.
 
 use std::time::Duration;
 
@@ -58,12 +57,7 @@ impl World for AftermathWorld {
             (Group::Transitions, &["forgotten"]),
             (
                 Group::Applied,
-                &[
-                    "same_aftermath",
-                    "same_syncs",
-                    "all_is_forgotten",
-                    "contact_returns",
-                ],
+                &["same_aftermath", "all_is_forgotten", "contact_returns"],
             ),
         ],
     };
@@ -201,16 +195,12 @@ impl Simulation {
 
         let tolerated = expected.datagrams + expected.datagrams / 10;
         at_most("datagrams at rest", found.datagrams, tolerated)?;
-        if self.script.is_old(0) {
-            self.tally.excused("same_syncs");
-        } else {
-            self.tally.applied("same_syncs");
-            at_most(
-                "entries in syncs at rest",
-                found.sync_entries,
-                expected.sync_entries,
-            )?;
-        }
+
+        at_most(
+            "entries in syncs at rest",
+            found.sync_entries,
+            expected.sync_entries,
+        )?;
 
         if !self.forgets_in_time() {
             self.tally.excused("all_is_forgotten");

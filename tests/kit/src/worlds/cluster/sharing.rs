@@ -121,12 +121,8 @@ impl Members for Table<'_> {
         self.0.swim.member(node).is_some()
     }
 
-    fn announced(&self, node: &NodeId) -> Option<u64> {
+    fn announced(&self, node: &NodeId) -> u64 {
         self.0.announced_state(node)
-    }
-
-    fn expects_link(&self, node: &NodeId) -> bool {
-        self.0.expects_link(node)
     }
 
     fn verify(&mut self, _: &NodeId, _: &Signed) -> Option<Signer> {
@@ -138,7 +134,7 @@ impl Simulation {
     /// The writers are the first seed, and nodes spread over the rest.
     pub(super) fn is_writer(&self, node: usize) -> bool {
         let step = self.script.nodes.div_ceil(WRITERS);
-        node.is_multiple_of(step) && !self.script.is_old(node)
+        node.is_multiple_of(step)
     }
 
     /// Lets a new process write, unless it is one of those that begin without a map.
@@ -182,10 +178,7 @@ impl Simulation {
             signature: Vec::new(),
         };
         let map = Arc::new(own.clone());
-        let announces = process.cluster.swim.me().record.state_version.is_some();
-        if announces {
-            process.cluster.handle_state_published(map.version());
-        }
+        process.cluster.handle_state_published(map.version());
         process.state.core.publish(Replica { boot, map, head });
         self.tally.count("state_writes");
     }

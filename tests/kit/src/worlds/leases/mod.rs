@@ -1,14 +1,12 @@
 //! Simulates leases, with the real code that votes and asks for votes.
 //!
-//! Voters and proposers of old and new versions meet crashes, cuts, wrong and corrected wall
+//! Voters and proposers meet crashes, cuts, wrong and corrected wall
 //! clocks, very different delays and busy names.
 //!
 //! Seven seeds of eight play a `storm`, in which leases must stay safe. The eighth plays the mild
 //! faults of `steady`, under which they must also be granted quickly, and never be lost. Each seed
 //! then plays a `rollout` of new settings.
 
-// Public because it is kept whole, with the parts that the simulation does not call.
-pub mod first_version;
 mod process;
 mod rollout;
 mod steady;
@@ -33,7 +31,6 @@ const REQUIRED_COUNTS: &[&str] = &[
     "configured",
     "crashes",
     "cut",
-    "first_version",
     "frozen",
     "held",
     "lost",

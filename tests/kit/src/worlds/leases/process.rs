@@ -1,4 +1,4 @@
-//! Gives the current lease core and that of commit 052320a one interface.
+//! A process: the lease core, and what the node around it remembers of its claims.
 
 use std::time::Duration;
 
@@ -6,8 +6,6 @@ use nodosum::{
     NodeId,
     unversioned::lease::{ClaimId, Config, Core, Event, Now, Uptime},
 };
-
-use super::first_version;
 
 /// What the two clocks of a host show.
 #[derive(Debug, Clone, Copy)]
@@ -22,15 +20,6 @@ impl From<Clocks> for Now {
         Self {
             uptime: Uptime::from_micros(micros(clocks.uptime)),
             wall: clocks.wall,
-        }
-    }
-}
-
-impl From<Clocks> for first_version::Now {
-    fn from(clocks: Clocks) -> Self {
-        Self {
-            uptime: micros(clocks.uptime),
-            wall: micros(clocks.wall),
         }
     }
 }
@@ -54,89 +43,44 @@ pub(super) enum ClaimStatus {
     Lost,
 }
 
-pub(super) struct CurrentClaim {
+struct Claim {
     id: ClaimId,
     /// `None` while the claim waits.
     fence: Option<u64>,
 }
 
-pub(super) struct FirstClaim {
-    name: String,
-    /// The first version identifies a claim by its fence, which changes with each attempt.
-    fence: u64,
-    is_waiting: bool,
-}
-
-pub(super) enum Process {
-    Current(Box<Core>, Vec<CurrentClaim>),
-    First(Box<first_version::Core>, Vec<FirstClaim>),
+pub(super) struct Process {
+    core: Core,
+    claims: Vec<Claim>,
 }
 
 impl Process {
     pub(super) fn new(now: Clocks, config: Config) -> Self {
-        Self::Current(Box::new(Core::new(now.into(), config)), Vec::new())
-    }
-
-    pub(super) fn first_version(now: Clocks, config: Config) -> Self {
-        let lease_time = micros(config.lease_time);
-        let core = first_version::Core::new(now.into(), config.voters, lease_time, config.process);
-        Self::First(Box::new(core), Vec::new())
-    }
-
-    pub(super) fn is_first_version(&self) -> bool {
-        matches!(self, Self::First(..))
+        Self {
+            core: Core::new(now.into(), config),
+            claims: Vec::new(),
+        }
     }
 
     pub(super) fn claim(&mut self, now: Clocks, name: &str) -> ClaimIndex {
-        match self {
-            Self::Current(core, claims) => {
-                let id = core.claim(now.into(), name);
-                claims.push(CurrentClaim { id, fence: None });
-                ClaimIndex(claims.len() - 1)
-            }
-            Self::First(core, claims) => {
-                claims.push(FirstClaim {
-                    name: name.to_owned(),
-                    fence: core.claim(now.into(), name),
-                    is_waiting: true,
-                });
-                ClaimIndex(claims.len() - 1)
-            }
-        }
+        let id = self.core.claim(now.into(), name);
+        self.claims.push(Claim { id, fence: None });
+        ClaimIndex(self.claims.len() - 1)
     }
 
     pub(super) fn release(&mut self, now: Clocks, claim: ClaimIndex) {
-        match self {
-            Self::Current(core, claims) => core.release(now.into(), claims[claim.0].id),
-            Self::First(core, claims) => {
-                claims[claim.0].is_waiting = false;
-                core.release(now.into(), claims[claim.0].fence);
-            }
-        }
+        self.core.release(now.into(), self.claims[claim.0].id);
     }
 
     /// Returns the uptime at which the claim loses its lease, or `None` if it has none.
     pub(super) fn held_until(&self, claim: ClaimIndex) -> Option<Duration> {
-        match self {
-            Self::Current(core, claims) => {
-                let until = core.held_until(claims[claim.0].id)?;
-                Some(Duration::from_micros(until.as_micros()))
-            }
-            Self::First(core, claims) => match core.claims.get(&claims[claim.0].fence)?.until {
-                0 => None,
-                until => Some(Duration::from_micros(until)),
-            },
-        }
+        let until = self.core.held_until(self.claims[claim.0].id)?;
+        Some(Duration::from_micros(until.as_micros()))
     }
 
     /// Is up to date once [`poll_transmit`](Self::poll_transmit) has returned `None`.
     pub(super) fn status(&self, claim: ClaimIndex) -> ClaimStatus {
-        let fence = match self {
-            Self::Current(_, claims) => claims[claim.0].fence,
-            Self::First(_, claims) if claims[claim.0].is_waiting => None,
-            Self::First(_, claims) => Some(claims[claim.0].fence),
-        };
-        let Some(fence) = fence else {
+        let Some(fence) = self.claims[claim.0].fence else {
             return ClaimStatus::Waiting;
         };
 
@@ -147,58 +91,27 @@ impl Process {
     }
 
     pub(super) fn handle_message(&mut self, now: Clocks, from: &NodeId, bytes: &[u8]) {
-        match self {
-            Self::Current(core, _) => core.handle_message(now.into(), from, bytes),
-            Self::First(core, _) => core.handle_message(now.into(), from, bytes),
-        }
+        self.core.handle_message(now.into(), from, bytes);
     }
 
     pub(super) fn handle_unreachable(&mut self, now: Clocks, to: &NodeId) {
         let why = "cut off".to_owned();
-        match self {
-            Self::Current(core, _) => core.handle_unreachable(now.into(), to, why),
-            Self::First(core, _) => core.handle_unsent(now.into(), to, why),
-        }
+        self.core.handle_unreachable(now.into(), to, why);
     }
 
     /// Returns the time until the next call.
     pub(super) fn handle_timeout(&mut self, now: Clocks) -> Duration {
-        match self {
-            Self::Current(core, _) => core.handle_timeout(now.into()),
-            Self::First(core, _) => Duration::from_micros(core.handle_timeout(now.into())),
-        }
+        self.core.handle_timeout(now.into())
     }
 
     /// Does what the node around the core does, and returns the next message.
-    pub(super) fn poll_transmit(&mut self, now: Clocks) -> Option<(NodeId, Vec<u8>)> {
-        match self {
-            Self::Current(core, claims) => {
-                note_gains(core, claims);
-                core.poll_transmit()
-            }
-            Self::First(core, claims) => {
-                follow_waiting_claims(now, core, claims);
-                core.poll_transmit()
+    pub(super) fn poll_transmit(&mut self) -> Option<(NodeId, Vec<u8>)> {
+        while let Some(event) = self.core.poll_event() {
+            if let Event::Gained(id, fence) = event {
+                let claim = self.claims.iter_mut().rfind(|claim| claim.id == id);
+                claim.expect("a claim of this process").fence = Some(fence.0);
             }
         }
-    }
-}
-
-fn note_gains(core: &mut Core, claims: &mut [CurrentClaim]) {
-    while let Some(event) = core.poll_event() {
-        if let Event::Gained(id, fence) = event {
-            let claim = claims.iter_mut().rfind(|claim| claim.id == id);
-            claim.expect("a claim of this process").fence = Some(fence.0);
-        }
-    }
-}
-
-/// The first version has no events, and leaves it to its caller to repeat a claim that cannot win.
-fn follow_waiting_claims(now: Clocks, core: &mut first_version::Core, claims: &mut [FirstClaim]) {
-    for claim in claims.iter_mut().filter(|claim| claim.is_waiting) {
-        match core.claims.get(&claim.fence) {
-            Some(claimed) => claim.is_waiting = claimed.until == 0,
-            None => claim.fence = core.claim(now.into(), &claim.name),
-        }
+        self.core.poll_transmit()
     }
 }

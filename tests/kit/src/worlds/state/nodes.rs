@@ -83,12 +83,8 @@ impl Members for View {
         self.members.contains_key(node)
     }
 
-    fn announced(&self, _: &NodeId) -> Option<u64> {
-        None
-    }
-
-    fn expects_link(&self, _: &NodeId) -> bool {
-        false
+    fn announced(&self, _: &NodeId) -> u64 {
+        0
     }
 
     fn verify(&mut self, node: &NodeId, head: &Signed) -> Option<Signer> {

@@ -6,7 +6,6 @@
 //!    its own roster. A seed that a peer lists is reachable only if it answers within a second. In
 //!    a large cluster, a busy seed sends only the names of most members, which have 10 s to arrive.
 //! 2. It also holds each map that it has held before, as long as it lists that process as living.
-//!    This ends when it forgets a member that announces no state.
 //! 3. A node that declares a member dead while it is cut off from everybody has no complete view.
 //! 4. After the faults, every view becomes complete, and has the last version of each map. A node
 //!    that has lost half of its members at once needs an operator for that, who forces them out,
@@ -88,7 +87,7 @@ impl Expectations {
 impl Simulation {
     /// Notes the maps that a process must get which starts now, with the roster `image`.
     pub(crate) fn expect_maps(&mut self, node: usize, image: Option<&Image>) {
-        if self.script.has_insider() || self.script.is_old(self.identity(node)) {
+        if self.script.has_insider() {
             return;
         }
 
@@ -135,10 +134,7 @@ impl Simulation {
             if entry.status == MemberStatus::Alive
                 && let Some(saved) = self.registry.find(&entry.record)
                 && saved.record.boot == own.boot
-                && saved
-                    .record
-                    .state_version
-                    .is_some_and(|version| version > 0)
+                && saved.record.state_version > 0
             {
                 routes.push(Route::Roster);
             }
@@ -152,7 +148,7 @@ impl Simulation {
         let Some(process) = self.process(seed) else {
             return false;
         };
-        let is_announced = process.cluster.announced_state(&owner.node) != Some(0);
+        let is_announced = process.cluster.announced_state(&owner.node) > 0;
         is_announced && holds_map(process, &owner.node, owner.boot) && !self.is_taken_for_gone(seed)
     }
 
@@ -187,9 +183,6 @@ impl Simulation {
                     ..
                 },
             ) => self.expect_no_more(index_of(member)),
-            Event::Member(membership::Event::Forgotten { node: member }) => {
-                self.release_if_unannounced(node, index_of(member));
-            }
 
             Event::Peer(mesh::Event::SeedFailed { seed, .. }) => {
                 let seed = seed.parse().ok().and_then(|name| index_of(&name));
@@ -201,20 +194,6 @@ impl Simulation {
                 self.note_unreachable(node, index_of(peer));
             }
             _ => {}
-        }
-    }
-
-    /// Releases `node` from rule 2 for a forgotten member, if that member's record will not say
-    /// that it has a map.
-    fn release_if_unannounced(&mut self, node: usize, member: Option<usize>) {
-        let Some(member) = member else {
-            return;
-        };
-        let announces = self
-            .cluster(member)
-            .is_some_and(|it| it.swim.me().record.state_version.is_some());
-        if !announces && let Some(process) = &mut self.nodes[node].process {
-            process.state.expected.held.remove(&member);
         }
     }
 
@@ -319,26 +298,9 @@ impl Simulation {
         None
     }
 
-    /// Returns whether permanent blocks separate the nodes that know shared state. The others relay
-    /// none.
-    fn is_bridged_only_by_old_nodes(&self) -> bool {
-        let (old, mut unreached): (Vec<usize>, Vec<usize>) = self
-            .core()
-            .into_iter()
-            .partition(|node| self.script.is_old(*node));
-
-        let mut reached = Vec::from_iter(unreached.pop());
-        while let Some(from) = reached.pop() {
-            reached.extend(unreached.extract_if(.., |to| {
-                !self.network.is_blocked(from, *to) && !self.network.is_blocked(*to, from)
-            }));
-        }
-        !old.is_empty() && !unreached.is_empty()
-    }
-
     /// Checks rule 4, after the nodes have agreed on the members.
     pub(crate) fn await_complete_views(&mut self) {
-        if self.script.has_insider() || self.is_bridged_only_by_old_nodes() {
+        if self.script.has_insider() {
             self.tally.excused("views_become_complete");
             return;
         }
@@ -346,7 +308,6 @@ impl Simulation {
 
         let deadline = self.now() + COMPLETE_WITHIN;
         let mut waiting = self.core();
-        waiting.retain(|node| !self.script.is_old(*node));
         loop {
             for &node in &waiting {
                 self.force_out_if_outnumbered(node);

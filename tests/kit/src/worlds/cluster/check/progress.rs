@@ -130,7 +130,7 @@ impl Simulation {
         let is_linked = cluster.living_process(name) == self.process(owner).map(|it| it.boot)
             && cluster.mesh.current(name).is_some()
             && cluster.mesh.peer(name).is_some_and(|peer| peer.is_kept);
-        if !is_linked || self.script.is_old(self.identity(node)) {
+        if !is_linked {
             return false;
         }
 

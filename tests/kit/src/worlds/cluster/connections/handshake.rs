@@ -253,7 +253,6 @@ impl Simulation {
         let other = &self.connections[end.other()];
         let peer = self.identity(other.node);
         let peer_name = name_of(peer);
-        let is_old = self.script.is_old(self.identity(node)) || self.script.is_old(peer);
 
         // The peer has sent its boot id and its gossip keys in its first message. It may have ended
         // since.
@@ -276,7 +275,6 @@ impl Simulation {
         };
         let cluster = &mut process.cluster;
 
-        cluster.mesh.handle_version(&peer_name, is_old);
         let was_alive = cluster
             .swim
             .member(&peer_name)
@@ -290,9 +288,7 @@ impl Simulation {
             return false;
         }
 
-        if !is_old {
-            process.state.handle_up(cluster, id, &peer_name);
-        }
+        process.state.handle_up(cluster, id, &peer_name);
         if end.role == Role::Dialer && !was_alive && !is_leaving {
             let since = self.clock.now();
             process.owed_sync.get_or_insert(OwedSync {

@@ -52,11 +52,7 @@ impl Simulation {
             self.split_and_heal();
         }
         if !self.has_failed() {
-            // The operator of the first step does not help old nodes that have lost half of their
-            // members.
-            let mut nodes = self.core();
-            nodes.retain(|node| !self.script.is_old(*node));
-            self.await_contact(&nodes);
+            self.await_contact(&self.core());
         }
         Some(recovery)
     }

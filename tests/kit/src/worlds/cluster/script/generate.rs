@@ -175,7 +175,7 @@ fn draw_emission(rng: &mut Rng, nodes: usize, last: Duration) -> Act {
     let at = rng.millis(0..latest.as_millis() as u64 + 1);
 
     // In small clusters, a node sometimes sends so many events at once that they exceed the window
-    // of a connection, and the limit that holds beside old members. In larger ones, the nodes would
+    // of a connection. In larger ones, the nodes would
     // have to pass on too many copies.
     let count = match rng.below(10) {
         0 if nodes <= 8 => rng.within(60..100),

@@ -103,19 +103,6 @@ impl Script {
         (self.seed % 5 < 2).then_some(Duration::from_secs(25))
     }
 
-    /// Returns whether a node is like one of protocol version 1. In its syncs, it sends and gets
-    /// whole member lists. A ninth of all scripts has such nodes.
-    pub(super) fn is_old(&self, node: usize) -> bool {
-        self.seed % 9 == 2 && node.is_multiple_of(2)
-    }
-
-    /// Returns whether a node announces its shared state in its record. In a ninth of all scripts,
-    /// some do not.
-    pub(super) fn announces_state(&self, node: usize) -> bool {
-        let is_silent = self.seed % 9 == 5 && node.is_multiple_of(2);
-        !self.is_old(node) && !is_silent
-    }
-
     pub(super) fn has_insider(&self) -> bool {
         self.acts
             .iter()

@@ -118,8 +118,7 @@ impl Simulation {
     }
 
     fn transmit(&mut self, from: usize) {
-        let now = self.clocks(from);
-        while let Some((to, bytes)) = self.process(from).poll_transmit(now) {
+        while let Some((to, bytes)) = self.process(from).poll_transmit() {
             let to = host_of(&to);
             let arrival = Event::Arrival { from, to, bytes };
             if from == to {

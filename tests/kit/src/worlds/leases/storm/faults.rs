@@ -14,7 +14,7 @@ use crate::{
         network::{Effect, Hosts, Links},
     },
     worlds::{
-        leases::{EPOCH, host_of, node_name, process::Process, wrong_epoch},
+        leases::{EPOCH, host_of, node_name, wrong_epoch},
         random::Draw as _,
     },
 };
@@ -307,10 +307,6 @@ impl Simulation {
         self.next_voters.clear();
         self.network.heal();
         self.max_delay = Duration::ZERO;
-        // The first version does not recover from a wrong clock, so the operator upgrades it.
-        if self.has_wrong_clocks {
-            self.is_mixed = false;
-        }
 
         for host in 0..self.hosts.len() {
             self.repair(host);
@@ -334,12 +330,7 @@ impl Simulation {
         }
 
         let is_misconfigured = machine.voters != voters || machine.lease_time != self.lease_time;
-        let is_outdated = !self.is_mixed
-            && machine
-                .process
-                .as_ref()
-                .is_some_and(Process::is_first_version);
-        if machine.process.is_none() || is_misconfigured || is_outdated {
+        if machine.process.is_none() || is_misconfigured {
             machine.voters = voters;
             machine.lease_time = self.lease_time;
             self.crash(host);

@@ -3,8 +3,7 @@
 //! Messages get lost, or come twice, late or out of order. Processes crash, pause and restart,
 //! clocks drift apart as far as they may, whole virtual machines freeze, and one host can have
 //! wrong settings. Some seeds replace a voter as docs/LEASES.md describes, some have wrong wall
-//! clocks, some cut holders off from one voter after the other, and some mix in processes of commit
-//! 052320a.
+//! clocks, and some cut holders off from one voter after the other.
 //!
 //! - `host` is a machine with its clocks, and `nodes` runs the processes and their users.
 //! - `faults` is what happens to them.
@@ -105,8 +104,6 @@ struct Simulation {
     cuts: BTreeMap<(usize, usize), FaultId>,
     /// The lists of voters that the operator has yet to roll out, the next one last.
     next_voters: Vec<BTreeSet<NodeId>>,
-    /// True if new processes can be of commit 052320a.
-    is_mixed: bool,
     has_wrong_clocks: bool,
     has_voter_restarted: bool,
     highest_fences: BTreeMap<&'static str, u64>,
@@ -151,7 +148,6 @@ impl Simulation {
             max_delay: lease_time / rng.pick(&[1_000, 1_000, 100, 10, 1]),
             cuts: BTreeMap::new(),
             next_voters: Vec::new(),
-            is_mixed: rng.one_in(3),
             has_wrong_clocks: rng.one_in(4),
             has_voter_restarted: false,
             highest_fences: BTreeMap::new(),

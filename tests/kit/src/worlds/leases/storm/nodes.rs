@@ -41,12 +41,7 @@ impl Simulation {
             lease_time: machine.lease_time,
             process: self.rng.u64(),
         };
-        if self.is_mixed && self.rng.one_in(2) {
-            self.outcome.tally.count("first_version");
-            machine.process = Some(Process::first_version(now, config));
-        } else {
-            machine.process = Some(Process::new(now, config));
-        }
+        machine.process = Some(Process::new(now, config));
 
         machine.generation += 1;
         let generation = machine.generation;
@@ -108,9 +103,8 @@ impl Simulation {
 
     /// Sends what a host wants to send, and does what the users of its leases do.
     pub(super) fn drive(&mut self, host: usize) {
-        let now = self.clocks(host);
         loop {
-            while let Some((to, bytes)) = self.process(host).poll_transmit(now) {
+            while let Some((to, bytes)) = self.process(host).poll_transmit() {
                 self.send(Message {
                     from: host,
                     to: host_of(&to),
