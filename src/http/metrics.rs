@@ -851,9 +851,9 @@ mod tests {
     #[test]
     #[cfg(feature = "ca")]
     fn a_scrape_waits_for_no_lock_of_a_connection() {
-        use crate::{Node, Ready, ca::Authority};
+        use crate::{Node, Ready, ca::CertificateAuthority};
         let timeout = Duration::from_secs(60);
-        let authority = Authority::new(&"unit".parse().unwrap(), timeout * 60).unwrap();
+        let authority = CertificateAuthority::new(&"unit".parse().unwrap(), timeout * 60).unwrap();
         let start = |name: &str, seed: Option<String>| {
             let identity = authority.identity(&name.parse().unwrap(), timeout * 30);
             let builder = Node::builder(identity.unwrap()).seeds(seed);

@@ -9,7 +9,7 @@ use kit::wait::eventually;
 
 use crate::{
     apps::{app::PendingReply, events::EventKind, subscribers::Events},
-    ca::Authority,
+    ca::CertificateAuthority,
     error::{
         CommandError, IdentityError, NotReady, RegisterError, RequestError, SendErrorKind,
         StartError,
@@ -38,16 +38,16 @@ impl Node {
     }
 }
 
-fn authority() -> Authority {
+fn authority() -> CertificateAuthority {
     let cluster = ClusterName::new("unit").unwrap();
-    Authority::new(&cluster, Duration::from_secs(3_600)).unwrap()
+    CertificateAuthority::new(&cluster, Duration::from_secs(3_600)).unwrap()
 }
 
 fn builder() -> Builder {
     builder_of(&authority(), "n1")
 }
 
-fn builder_of(authority: &Authority, node: &str) -> Builder {
+fn builder_of(authority: &CertificateAuthority, node: &str) -> Builder {
     let node = NodeId::new(node).unwrap();
     let identity = authority.identity(&node, Duration::from_secs(600));
     Node::builder(identity.unwrap())

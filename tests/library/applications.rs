@@ -615,7 +615,7 @@ fn senders_learn_of_a_refusal_once_and_then_reach_the_application() {
     let here = nodes[0].register("orders").unwrap();
     let to = nodes[1].id();
     // An application that only sends takes no messages, and nobody is told about it.
-    let sender = nodes[1].register_sender("orders").unwrap();
+    let sender = nodes[1].client("orders").unwrap();
     thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {

@@ -304,7 +304,7 @@ fn a_certificate_that_ends_keeps_its_connections_and_gets_no_new_ones() {
         ended(&n3, "we refused the peer") && ended(&nodes[1], "peer refused us")
     });
     assert!(n3.peers().is_empty());
-    assert!(nodes[0].status().certificate_ends > SystemTime::now());
+    assert!(nodes[0].status().certificate_expires() > SystemTime::now());
 
     nodes[1].renew_identity(lab.identity("n2")).unwrap();
     n3.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();

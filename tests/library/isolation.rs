@@ -519,8 +519,8 @@ fn sixteen_mebibytes_pass_and_one_byte_more_does_not() {
     wordy.on_request(1, |_| Ok(vec![0; MAX + 1])).unwrap();
     let error = asker.request(to, "", TIMEOUT).unwrap_err();
     assert!(matches!(error, RequestError::Remote { .. }), "{error:?}");
-    // Only the released form replaces a handler.
-    wordy.on_request_inline(|_| Err("no".repeat(MAX)));
+    let [grumpy, asker] = [1, 0].map(|i| nodes[i].register("grumpy").unwrap());
+    grumpy.on_inline_request(|_| Err("no".repeat(MAX))).unwrap();
     let error = asker.request(to, "", TIMEOUT).unwrap_err();
     let is_cut = matches!(&error, RequestError::Remote { message, .. } if message.len() == MAX);
     assert!(is_cut, "{:.200}", error.to_string());

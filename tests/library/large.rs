@@ -35,7 +35,20 @@ fn start(lab: &Lab, max: usize) -> Vec<(Node, App)> {
     start_with(lab, MEMBERS, |builder| builder.max_connections(max))
 }
 
+fn start_without_handlers(lab: &Lab, max: usize) -> Vec<(Node, App)> {
+    form(lab, MEMBERS, |builder| builder.max_connections(max))
+}
+
 fn start_with(lab: &Lab, members: usize, change: impl Fn(Builder) -> Builder) -> Vec<(Node, App)> {
+    let nodes = form(lab, members, change);
+    for (_, app) in &nodes {
+        app.on_inline_request(|request| Ok(request.payload.clone()))
+            .unwrap();
+    }
+    nodes
+}
+
+fn form(lab: &Lab, members: usize, change: impl Fn(Builder) -> Builder) -> Vec<(Node, App)> {
     let mut nodes: Vec<(Node, App)> = Vec::new();
     for i in 1..=members {
         let seed = nodes
@@ -43,8 +56,6 @@ fn start_with(lab: &Lab, members: usize, change: impl Fn(Builder) -> Builder) ->
             .map(|(first, _)| first.quic_addr().to_string());
         let builder = change(lab.builder(&format!("n{i}")));
         let app = builder.register("echo").unwrap();
-        app.on_inline_request(|request| Ok(request.payload.clone()))
-            .unwrap();
         nodes.push((builder.seeds(seed).start().unwrap(), app));
     }
     for (node, _) in &nodes {
@@ -146,16 +157,16 @@ fn a_broadcast_reaches_the_members_whose_connections_give_way_meanwhile() {
 #[test]
 fn a_steady_load_loses_nothing_while_connections_give_way() {
     let lab = Lab::new("crowded");
-    let nodes = start(&lab, 6);
+    let nodes = start_without_handlers(&lab, 6);
     let stop = Arc::new(AtomicBool::new(false));
     let handled = Arc::new(AtomicUsize::new(0));
     for (_, app) in &nodes {
         let handled = Arc::clone(&handled);
-        // Only the released form replaces a handler.
-        app.on_request_inline(move |request| {
+        app.on_inline_request(move |request| {
             handled.fetch_add(1, Relaxed);
             Ok(request.payload.clone())
-        });
+        })
+        .unwrap();
     }
     let load = nodes.iter().map(|(node, app)| {
         let (app, others, stop) = (app.clone(), others(node), Arc::clone(&stop));
@@ -183,7 +194,7 @@ fn a_steady_load_loses_nothing_while_connections_give_way() {
 #[test]
 fn an_inline_handler_does_not_wait_for_a_member_without_a_connection() {
     let lab = Lab::new("inline");
-    let nodes = start(&lab, 3);
+    let nodes = start_without_handlers(&lab, 3);
     let (node, app) = &nodes[0];
     let is_far = |other: &NodeId| node.peers().iter().all(|peer| peer.node != *other);
     let far = others(node).into_iter().find(is_far).unwrap();
@@ -192,17 +203,18 @@ fn an_inline_handler_does_not_wait_for_a_member_without_a_connection() {
     // A thread that waits for a reply runs inline handlers, so the slow member must not ask.
     let asks = |other: &&(Node, App)| other.0.id() != node.id() && *other.0.id() != far;
     let asking = nodes.iter().find(asks).unwrap();
-    // Only the released form replaces a handler.
-    slow.1.on_request_inline(move |_| {
-        let _ = is_released.recv_timeout(TIMEOUT);
-        Ok(Vec::new())
-    });
+    slow.1
+        .on_inline_request(move |_| {
+            let _ = is_released.recv_timeout(TIMEOUT);
+            Ok(Vec::new())
+        })
+        .unwrap();
     let pending = Mutex::new(app.request_async(&far, "x", TIMEOUT).ok());
-    // Only the released form replaces a handler.
-    app.on_request_inline(move |_| {
+    app.on_inline_request(move |_| {
         let reply = pending.lock().unwrap().take().unwrap();
         Ok(format!("{:?}", reply.wait()).into_bytes())
-    });
+    })
+    .unwrap();
     let outcome = asking.1.request(node.id(), "go", TIMEOUT).unwrap();
     let outcome = String::from_utf8(outcome).unwrap();
     drop(release);
@@ -298,15 +310,15 @@ fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
 #[test]
 fn a_call_that_got_no_connection_in_time_ends_then_and_never_arrives() {
     let lab = Lab::new("hasty");
-    let nodes = start(&lab, 3);
+    let nodes = start_without_handlers(&lab, 3);
     let arrived = Arc::new(Mutex::new(BTreeSet::new()));
     for (_, app) in &nodes {
         let arrived = Arc::clone(&arrived);
-        // Only the released form replaces a handler.
-        app.on_request_inline(move |request| {
+        app.on_inline_request(move |request| {
             assert!(arrived.lock().unwrap().insert(request.payload.clone()));
             Ok(Vec::new())
-        });
+        })
+        .unwrap();
     }
     let (mut refused, mut answered) = (Vec::new(), Vec::new());
     for (node, app) in &nodes {

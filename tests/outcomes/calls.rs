@@ -4,7 +4,6 @@
 use std::{
     fmt::Debug,
     io::Write as _,
-    iter,
     pin::pin,
     sync::mpsc,
     task::{Context, Poll, Waker},
@@ -16,8 +15,6 @@ use nodosum::{
 };
 
 use crate::{CALL_TIMEOUT, table::Claim};
-#[allow(unused_imports, reason = "only 0.1.3 needs it")]
-use kit::deploys::MayHaveArrived as _;
 use kit::wait::{TIMEOUT, retry};
 
 /// The lease that the peer has taken, and the key that it has set, while it was healthy.
@@ -186,7 +183,7 @@ pub(crate) const LAST: &[Call] = &[
 fn by_load(it: &Caller<'_>) -> Returned {
     // The order of healthy replicas varies. So the rival is a node that cannot answer, and chance
     // decides among such.
-    let app = it.node.register_sender("unserved").unwrap();
+    let app = it.node.client("unserved").unwrap();
     let candidates = [it.node.id().clone(), it.peer.clone()];
     if (0..64).any(|_| app.by_load(&candidates) == candidates) {
         said("last")
@@ -354,7 +351,7 @@ fn list_leases(it: &Caller<'_>) -> Returned {
 /// Leaves out suspicions, which a busy host can cause at any time.
 fn member_events(it: &Caller<'_>) -> Returned {
     let mut kinds = Vec::new();
-    for event in iter::from_fn(|| it.watches.events.try_recv()) {
+    for event in it.watches.events.receiver().try_iter() {
         if let EventKind::MemberUp { node }
         | EventKind::MemberUpdated { node }
         | EventKind::MemberDead { node, .. }

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::Read as _,
-    iter,
     sync::Arc,
     thread,
     time::{Duration, Instant},
@@ -435,7 +434,7 @@ impl Scene {
         let mut events = Vec::new();
         // Work whose fate stays unknown shows in its cell.
         let _ = retry(TIMEOUT / 4, || {
-            events.extend(iter::from_fn(|| losses.try_recv()).map(|it| it.kind));
+            events.extend(losses.receiver().try_iter().map(|it| it.kind));
             events.retain(|it| it.node() == Some(self.peer.id()));
 
             let mut result = Ok(());

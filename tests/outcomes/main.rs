@@ -2,7 +2,7 @@
 //! `expected.txt`.
 //!
 //! `./run released` also builds this suite with the library of an earlier commit, and lets the two
-//! builds start each other. So it has its own `main`, and uses only the interface of 0.1.3.
+//! builds start each other. So it has its own `main`, and uses only the interface that both have.
 
 #![allow(
     clippy::disallowed_methods,

@@ -9,10 +9,6 @@ use kit::{
     processes::Site,
 };
 
-/// This version is known to lose work at each stop, so its faults are only shown. The commit
-/// follows the plus.
-const LEAVES_BEFORE_IT_DRAINS: &str = "0.1.3+";
-
 /// `from` and `to` are builds of this suite. Returns true if no call has failed, and all work has
 /// run once.
 pub(crate) fn there_and_back(from: &Path, to: &Path) -> bool {
@@ -21,11 +17,6 @@ pub(crate) fn there_and_back(from: &Path, to: &Path) -> bool {
     for _ in 0..3 {
         shop.add_replica(Command::new(from));
     }
-    let is_excused = shop
-        .client()
-        .members()
-        .iter()
-        .any(|it| it.version.starts_with(LEAVES_BEFORE_IT_DRAINS));
 
     let builds = [to, to, to, from, from, from];
     let report = shop.deploy(CONFIRMED, builds.map(Command::new));
@@ -34,9 +25,5 @@ pub(crate) fn there_and_back(from: &Path, to: &Path) -> bool {
     }
     println!("{} calls, {} faults", report.calls, report.faults.len());
 
-    if is_excused && !report.faults.is_empty() {
-        println!("That is no failure: 0.1.3 leaves before it has finished its work.");
-        return true;
-    }
     report.faults.is_empty()
 }

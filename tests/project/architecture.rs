@@ -376,7 +376,7 @@ fn every_layer_imports_only_what_stands_below_it() {
     let mut wrong = Vec::new();
     for file in source_files(&src()) {
         let layer = layer(&file);
-        if layer == "lib" {
+        if layer == "lib" || layer == "unversioned" {
             continue;
         }
         let Some(may) = allowed.get(layer.as_str()) else {
@@ -390,45 +390,6 @@ fn every_layer_imports_only_what_stands_below_it() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
-}
-
-/// Returns the hidden modules of the library that the code imports by their old paths.
-fn old_entrances(code: &str) -> BTreeSet<String> {
-    let mut modules = imports(&code.replace("crate::", "").replace("nodosum::", "crate::"));
-    modules.retain(|module| match module.as_str() {
-        "ca" | "testing" => false,
-        "program" => true,
-        module => MAY_IMPORT.iter().any(|(layer, _)| *layer == module),
-    });
-    modules
-}
-
-#[test]
-fn our_own_code_reaches_the_internals_through_one_entrance() {
-    let sample = "use nodosum::{ca, mesh::Mesh, unversioned::{lease, wire}}; use crate::state;";
-    assert_eq!(old_entrances(sample), BTreeSet::from(["mesh".to_owned()]));
-
-    // `tests/released` and `benches/peers` keep the old paths, because they stand for, or build
-    // with, earlier releases.
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    for folder in [
-        "bin",
-        "benches/sim",
-        "tests/isolated",
-        "tests/kit/src",
-        "tests/library",
-        "tests/program",
-        "tests/simulation",
-    ] {
-        for file in source_files(&root.join(folder)) {
-            let old = old_entrances(&fs::read_to_string(&file).expect("readable"));
-            assert!(
-                old.is_empty(),
-                "{} must import {old:?} through `unversioned`",
-                file.display()
-            );
-        }
-    }
 }
 
 #[test]

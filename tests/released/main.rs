@@ -1,26 +1,25 @@
-//! The public interface of each release, as a program that uses it. If this stops compiling, so
-//! does somebody's program.
+//! The documented interface, as a program that uses it. If this stops compiling, so does somebody's
+//! program: change what is here only together with a step in `docs/UPGRADING.md`.
 //!
-//! Never change what is here to make it compile. `calls`, `shapes` and `traits` have version 0.1.0.
-//! Each later release has a file with what it has added.
+//! Each type has a module in the file of its subject. A function there passes its arguments on to
+//! the call of the same name, so the compiler checks the signature. `shape` uses the fields or
+//! variants, and names all of them if the type cannot grow.
 
 #![deny(deprecated, unused_must_use)]
 #![allow(dead_code, unused_imports, reason = "compiling it is the check")]
 
-mod calls;
-mod shapes;
-#[macro_use]
+mod certificates;
+mod events;
+mod explain;
+mod leases;
+mod messaging;
+mod node;
+mod paths;
+mod state;
+mod stats;
+mod streams;
+mod testing;
 mod traits;
-
-mod v0_1_1;
-mod v0_1_2;
-mod v0_1_3;
-mod v0_1_4;
-mod v0_1_5;
-mod v0_1_6;
-mod v0_1_7;
-mod v0_1_8;
-mod v0_1_9;
 
 use std::{
     borrow::Borrow,
@@ -30,8 +29,7 @@ use std::{
     fmt::{Debug, Display},
     hash::Hash,
     io::{self, Read, Write},
-    net::SocketAddr,
-    ops::ControlFlow,
+    net::{Shutdown, SocketAddr},
     path::{Path, PathBuf},
     str::FromStr,
     sync::Arc,
@@ -39,30 +37,35 @@ use std::{
 };
 
 use nodosum::{
-    Answers, App, AppFigures, AppStats, BootId, Builder, Bytes, Campaign, CampaignEvent,
+    Answers, App, AppStats, BootId, Builder, Bytes, CaExpiry, CaId, Campaign, CampaignEvent,
     CertificateSource, CertificateStatus, CloseCode, CloseReason, ClosedConnection, ClusterName,
-    CommandError, ConnectionCounts, ConnectionFigures, ConnectionInfo, ConnectionState,
-    ConnectionStats, CredentialError, Datagram, DatagramError, Delivery, DropReason, DroppedCounts,
-    Durations, EnrollError, Enrollment, Event, EventCounts, EventError, EventKind, Events,
-    Explanation, Figures, Fingerprint, GossipFigures, GossipStats, Identity, IdentityError,
-    InboxFigures, InboxStats, InvalidFingerprint, InvalidKeyId, InvalidName, IssuerRefusal,
-    JoinToken, KeyId, KeyInfo, Keys, Lease, LeaseError, LeaseHolder, LeaseList, LeaseLoss,
-    LeaseState, LeaseWarning, LeaseWatch, LeaveReport, LostCounts, MAX_ANSWER_BYTES,
-    MAX_EVENT_BYTES, MAX_QUERY_TIMEOUT, MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS,
-    MAX_TAG_BYTES, MemberCounts, MemberInfo, MemberState, MemberStatus, Message, Moment, Node,
-    NodeId, NotReady, OTHERS, PeerFigures, PeerInfo, PeerStats, PendingReply, Profile, Query,
-    QueryFilter, QueryHandler, QueryReport, QueryResponder, QueueFigures, QueueStats, Ready,
-    RefusedCounts, RegisterError, RenewError, Request, RequestEnd, RequestError, RequestOutcome,
-    Responder, Secret, SeedInfo, SendError, SendErrorKind, ShutdownReport, Side, StartError, State,
+    CommandError, ConnectionCounts, ConnectionInfo, ConnectionState, ConnectionStats,
+    CredentialError, Datagram, DatagramError, Delivery, DropReason, DroppedCounts, Durations,
+    EnrollError, Enrollment, Event, EventCounts, EventError, EventKind, Events, Explanation,
+    Fingerprint, GossipStats, Identity, IdentityError, InboxStats, Incomplete, InvalidFingerprint,
+    InvalidKeyId, InvalidName, IssuerRefusal, JoinOutcome, JoinToken, KeyId, KeyInfo, Keys, Lease,
+    LeaseError, LeaseHolder, LeaseList, LeaseLoss, LeaseState, LeaseWarning, LeaseWatch,
+    LeaveReport, MAX_ANSWER_BYTES, MAX_EVENT_BYTES, MAX_QUERY_TIMEOUT, MAX_STATE_BYTES,
+    MAX_STATE_KEY_BYTES, MAX_STATE_KEYS, MAX_TAG_BYTES, MemberCounts, MemberInfo, MemberState,
+    MemberStatus, Message, MissingMember, Moment, NoContact, Node, NodeId, NotReady, OTHERS,
+    PeerInfo, PeerStats, PendingReply, Problem, ProblemKind, Profile, Query, QueryFilter,
+    QueryHandler, QueryReport, QueryResponder, QueueStats, Ready, RefusedCounts, RegisterError,
+    RenewError, ReplyFuture, Request, RequestError, RequestOutcome, Responder, Secret, SeedInfo,
+    SendError, SendErrorKind, Severity, ShutdownReport, Side, SomeNodes, StartError, State,
     StateChange, StateEntry, StateError, StateStats, StateUpdate, StateWatch, Stats, Status,
-    Stream, TokenScope, TransportCounts, VoterState, WeakNode,
-    ca::{Authority, CaError, CertificateAuthority, Issued},
+    Stream, StreamError, TokenScope, TransportCounts, Unfinished, VoterState, WeakNode,
+    ca::{CaError, CertificateAuthority, Issued},
     crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError},
     explain::{
-        Accusation, Accused, Case, Doubt, Ending, Evidence, FailureSign, Membership, Outcome,
-        OutcomeKind, ProbeReport, Suspicion, Verdict,
+        Accusation, Evidence, FailureSign, Membership, Outcome, OutcomeKind, ProbeReport, Suspicion,
     },
+    testing::Cluster,
 };
+
+/// Stands for a value of any type.
+fn any<T>() -> T {
+    unreachable!("nothing calls the functions that use this")
+}
 
 #[test]
 fn no_released_limit_has_shrunk() {

@@ -30,8 +30,8 @@ implement! {
 
 implement! {
     [Clone + Debug + Eq + Send + Sync]
-    Accused, Case, Ending, Event, EventKind, KeyInfo, Keys, LeaseHolder, LeaseList, MemberInfo,
-    Membership, PeerInfo, ProbeReport, StateChange, StateEntry, TokenScope, Verdict
+    Accusation, Suspicion, OutcomeKind, Event, EventKind, KeyInfo, Keys, LeaseHolder, LeaseList, MemberInfo,
+    Membership, PeerInfo, ProbeReport, StateChange, StateEntry, TokenScope, Outcome
 }
 
 implement! {
@@ -103,7 +103,7 @@ implement! {
 
 implement! {
     [Copy + Debug + Ord + Send + Sync]
-    Doubt, DropReason, RequestOutcome
+    FailureSign, DropReason, RequestOutcome
 }
 
 implement! {
@@ -135,4 +135,80 @@ implement! {
 implement! {
     [Error + Send + Sync]
     EnrollError, IdentityError, RenewError, StartError
+}
+
+implement! {
+    [Clone + Debug + Display + Eq + Send + Sync]
+    SomeNodes
+}
+
+implement! {
+    [Clone + Eq + Error + Send + Sync]
+    Incomplete
+}
+
+implement! {
+    [Copy + Debug + Display + Hash + Ord + Send + Sync]
+    CaId
+}
+
+implement! {
+    [Copy + Debug + Eq + Send + Sync]
+    CaExpiry, JoinOutcome
+}
+
+implement! {
+    [Copy + Eq + Error + Send + Sync]
+    NoContact
+}
+
+implement! {
+    [serde::Serialize + serde::de::DeserializeOwned]
+    ConnectionCounts, DroppedCounts, EventCounts, MemberCounts, RefusedCounts
+}
+
+implement! {
+    [Debug + Future<Output = Result<Vec<u8>, RequestError>> + Unpin + Send + Sync]
+    ReplyFuture
+}
+
+implement! {
+    [Debug + Sync]
+    Cluster
+}
+
+implement! {
+    [From<EnrollError> + From<io::Error> + From<IdentityError>]
+    StartError
+}
+
+implement! {
+    [From<IdentityError>]
+    EnrollError, RenewError
+}
+
+implement! {
+    [From<SendErrorKind>]
+    RequestError
+}
+
+implement! {
+    [serde::Serialize + serde::de::DeserializeOwned]
+    CertificateSource, ConnectionState, FailureSign, DropReason, IssuerRefusal, MemberStatus,
+    RequestOutcome, SeedInfo, Side
+}
+
+implement! {
+    [Clone + Debug + Eq + Send + Sync]
+    MissingMember, Problem, ProblemKind, Severity
+}
+
+implement! {
+    [Clone + Debug + Eq + Error + Send + Sync]
+    StreamError
+}
+
+implement! {
+    [Clone + Copy + Debug + Default + Eq + Send + Sync]
+    Unfinished
 }

@@ -170,7 +170,7 @@ fn a_watch_neither_wakes_for_other_prefixes_nor_keeps_their_values() {
 
     state.set("load", "low").unwrap();
     eventually("the old value is freed", || value.is_unique());
-    assert!(watch.ready().is_empty());
+    assert!(watch.receiver().is_empty());
 
     state.remove("users/ada").unwrap();
     assert_eq!(next_batch(&watch), ["-n1:users/ada"]);

@@ -21,8 +21,6 @@ use nodosum::{
 
 use super::{STOP_TIMEOUT, Stop};
 use crate::{state::State, table::Table};
-#[allow(unused_imports, reason = "only 0.1.3 needs it")]
-use kit::deploys::MayHaveArrived as _;
 use kit::wait::{TIMEOUT, eventually, for_a_while};
 
 const FIRST_BYTES: usize = 1 << 20;
@@ -263,7 +261,7 @@ fn send(app: &App, to: &NodeId, work: Work) -> Sent {
     }
 }
 
-/// The report of 0.1.3 lacks most counts, so this looks for any number but 0 in its text.
+/// Releases differ in their counts, so this looks for any number but 0 in its text.
 fn is_clean(report: &ShutdownReport) -> bool {
     !format!("{report:?}").contains(|it: char| ('1'..='9').contains(&it))
 }

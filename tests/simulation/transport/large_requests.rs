@@ -236,7 +236,10 @@ fn an_inline_handler_gets_them_all_too_and_on_long_and_lossy_paths() {
                 });
             }
             let service = Service::without_handler(6, 24 * MIB, &Config::default());
-            service.server.on_request_inline(|_| Ok(Vec::new()));
+            service
+                .server
+                .on_inline_request(|_| Ok(Vec::new()))
+                .unwrap();
             hand_in_together(&service);
         });
     });

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use nodosum::{App, Event, Events, Node, NodeId, QueryFilter, SendErrorKind, Stream, StreamError};
+use nodosum::{App, Event, Events, Node, NodeId, QueryFilter, Stream, StreamError};
 
 use crate::wait::{TIMEOUT, for_a_while};
 
@@ -87,7 +87,7 @@ impl Caller {
     /// Changes its owner only at a member event.
     fn route(&mut self, order: &[u8]) -> Result<usize, Box<dyn Error>> {
         loop {
-            while let Some(event) = self.events.try_recv() {
+            while let Ok(event) = self.events.receiver().try_recv() {
                 self.follow(&event);
             }
 
@@ -158,19 +158,4 @@ fn transfer(mut stream: Stream, file: &[u8]) -> io::Result<()> {
 fn ask_any(orders: &App, order: &[u8]) -> Result<(), Box<dyn Error>> {
     orders.request_any(&orders.members(), order, TIMEOUT)?;
     Ok(())
-}
-
-/// Stands in for the method that 0.1.3 lacks. Later libraries use their own, which takes
-/// precedence.
-pub trait MayHaveArrived {
-    fn may_have_arrived(&self) -> bool;
-}
-
-impl MayHaveArrived for SendErrorKind {
-    fn may_have_arrived(&self) -> bool {
-        matches!(
-            self,
-            Self::Timeout(_) | Self::Disconnected { .. } | Self::WouldDeadlock(_)
-        )
-    }
 }

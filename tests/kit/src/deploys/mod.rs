@@ -1,8 +1,8 @@
 //! Follows the manual's section on deploys: a client keeps calling while its replicas are replaced
 //! in turn.
 //!
-//! `./run released` also builds this module with earlier libraries, so it uses only the interface
-//! of 0.1.3.
+//! `./run released` also builds this module with the last release, so it uses only the interface
+//! that both have.
 
 mod callers;
 mod replica;
@@ -23,7 +23,7 @@ use nodosum::{App, Builder, Identity, Node, NodeId, Ready, Secret};
 use rustix::process::Signal;
 
 pub use self::{
-    callers::{CONFIRMED, Caller, Kind, MayHaveArrived, TRUSTING},
+    callers::{CONFIRMED, Caller, Kind, TRUSTING},
     replica::serve_if_replica,
 };
 use crate::{
@@ -93,7 +93,7 @@ impl Shop {
         Self {
             secret,
             journal,
-            app: client.register_sender("shop").unwrap(),
+            app: client.client("shop").unwrap(),
             client,
             replicas: VecDeque::new(),
             started: 0,
@@ -186,7 +186,7 @@ impl Shop {
     /// Keeps the replica stopping until each caller has gone on. If one waits for the replica
     /// instead, that gives its stream up in the end, and reports it as unfinished.
     fn stop_slowly(&self, replica: &Replica, progress: &[AtomicUsize]) {
-        let sessions = self.client.register_sender("session").unwrap();
+        let sessions = self.client.client("session").unwrap();
         let mut session = sessions.open_stream(&replica.name, TIMEOUT).unwrap();
         session.write_all(b"?").unwrap();
         session.read_exact(&mut [0]).unwrap();

@@ -21,7 +21,7 @@ use std::{net::SocketAddr, path::Path};
 use nodosum::{
     App, Identity, Node, NodeId, Profile, Ready,
     ca::CertificateAuthority,
-    transport::{Config, Offload},
+    unversioned::transport::{Config, Offload},
 };
 
 pub(crate) use self::{

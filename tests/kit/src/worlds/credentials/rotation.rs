@@ -4,8 +4,11 @@
 use std::{collections::BTreeMap, mem, rc::Rc, slice};
 
 use nodosum::{
-    Secret, Silence,
-    unversioned::credentials::{Round, Target, laggards},
+    Secret,
+    unversioned::{
+        Silence,
+        credentials::{Round, Target, laggards},
+    },
 };
 
 use super::{

@@ -198,7 +198,7 @@ fn hand_in_results(service: &Service, rng: &mut Rng) {
         1 => collector
             .on_request_later(1, |_, responder| responder.reply(Ok(Vec::new())))
             .unwrap(),
-        _ => collector.on_request_inline(|_| Ok(Vec::new())),
+        _ => collector.on_inline_request(|_| Ok(Vec::new())).unwrap(),
     }
 
     let timeout = service.time_for(service.clients.len());

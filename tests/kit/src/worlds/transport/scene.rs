@@ -144,7 +144,7 @@ impl Scene {
         loop {
             for member in self.members() {
                 member.check_send_queues();
-                while let Some(event) = member.subscription.try_recv() {
+                while let Ok(event) = member.subscription.receiver().try_recv() {
                     log::info!("n{}: {:?}", member.host, event.kind);
                     self.check_event(member.host, &event.kind);
                     member.events.lock().push(event.kind);

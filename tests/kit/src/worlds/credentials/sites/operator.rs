@@ -7,9 +7,9 @@ use std::{
 };
 
 use nodosum::{
-    Fingerprint, Silence, TrustReport,
+    Fingerprint,
     unversioned::{
-        Rng,
+        Rng, Silence, TrustReport,
         credentials::{Credentials, Renewal, Round, Target, laggards, relied_on},
     },
 };

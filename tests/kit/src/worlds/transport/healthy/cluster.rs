@@ -149,7 +149,7 @@ impl Cluster {
 
     fn check_reports(&self, member: &Member) {
         let id = member.node.id();
-        while let Some(event) = member.events.try_recv() {
+        while let Ok(event) = member.events.receiver().try_recv() {
             log::info!("{id}: {:?}", event.kind);
             assert!(
                 self.may_report(&event.kind),

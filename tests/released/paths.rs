@@ -1,0 +1,38 @@
+//! The groups in which the documentation lists the types. `main.rs` imports them from the root.
+
+use nodosum::{
+    certificates::{
+        CaExpiry, CaId, CertificateSource, CertificateStatus, Enrollment, Fingerprint,
+        IssuerRefusal, JoinToken, KeyId, KeyInfo, Keys, TokenScope,
+    },
+    errors::{
+        CommandError, CredentialError, DatagramError, EnrollError, EventError, IdentityError,
+        InvalidFingerprint, InvalidKeyId, InvalidName, LeaseError, NotReady, RegisterError,
+        RenewError, RequestError, SendError, SendErrorKind, StartError, StateError, StreamError,
+    },
+    events::{Event, EventKind, Events, MAX_EVENT_BYTES},
+    explain::{Explanation, Moment},
+    leases::{
+        Campaign, CampaignEvent, LeaseHolder, LeaseList, LeaseLoss, LeaseState, LeaseWarning,
+        LeaseWatch, VoterState,
+    },
+    members::{
+        BootId, ClusterName, JoinOutcome, LeaveReport, MAX_TAG_BYTES, MemberInfo, MemberStatus,
+        MissingMember, NoContact, PeerInfo, Profile, ShutdownReport, SomeNodes, Unfinished,
+        WeakNode,
+    },
+    messaging::{
+        Answers, Datagram, Delivery, MAX_ANSWER_BYTES, MAX_QUERY_TIMEOUT, PendingReply, Query,
+        QueryFilter, QueryHandler, QueryReport, QueryResponder, ReplyFuture, Responder,
+    },
+    shared_state::{
+        Incomplete, MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS, StateChange, StateEntry,
+        StateUpdate, StateWatch,
+    },
+    stats::{
+        AppStats, CloseCode, CloseReason, ClosedConnection, ConnectionCounts, ConnectionInfo,
+        ConnectionState, ConnectionStats, DropReason, DroppedCounts, Durations, EventCounts,
+        GossipStats, InboxStats, MemberCounts, MemberState, OTHERS, PeerStats, QueueStats,
+        RefusedCounts, RequestOutcome, SeedInfo, Side, StateStats, Stats, Status, TransportCounts,
+    },
+};
