@@ -22,29 +22,30 @@ use std::{
 
 use crate::{
     names::NodeId,
-    observe::rows::{Doubt, MemberStatus},
+    observe::rows::{FailureSign, MemberStatus},
 };
 
-/// The maximum number of accusations that a [`Case`] stores. `more_accusations` counts the others.
+/// The maximum number of accusations that a [`Suspicion`] stores. `more_accusations` counts the
+/// others.
 ///
 /// Sixteen are plenty. After the first accuser, only a few others can shorten the suspicion: four
 /// with the profile `wan`, and fewer with the profiles `lan` and `local`.
 pub const MAX_CASE_ACCUSATIONS: usize = 16;
 
-/// The maximum number of this node's own probes that a [`Case`] stores: the first probe and the
-/// latest ones. `more_probes` counts the others.
+/// The maximum number of this node's own probes that a [`Suspicion`] stores: the first probe and
+/// the latest ones. `more_probes` counts the others.
 ///
 /// Eight are usually enough, because this node probes a suspect about six times during the longest
 /// suspicion.
 pub const MAX_CASE_PROBES: usize = 8;
 
-/// The maximum number of members for which this node stores a [`Case`]. The data of one member
+/// The maximum number of members for which this node stores a [`Suspicion`]. The data of one member
 /// needs up to about three kilobytes of memory.
 const MAX_CASES: usize = 128;
 
 /// This node's belief about a member, and the reasons for this belief.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Explanation {
+pub struct Membership {
     /// The member.
     pub node: NodeId,
     /// The member's status in this node's table.
@@ -65,13 +66,13 @@ pub struct Explanation {
     /// Failed probes by other members are not enough.
     pub dead_at: Option<Instant>,
     /// The details of the current suspicion, or of the last one if the member is not suspect now.
-    pub case: Option<Case>,
+    pub case: Option<Suspicion>,
     /// The latest suspicion before `case` that ended in the member's death.
-    pub last_death: Option<Case>,
+    pub last_death: Option<Suspicion>,
 }
 
 /// What this node's connections to a member show: the member's last answer, and the last signs that
-/// it may be dead ([`FailureSign`](Doubt)).
+/// it may be dead ([`FailureSign`]).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Evidence {
     /// The latest time at which the member's reactor thread was certainly running. This node learns
@@ -79,12 +80,12 @@ pub struct Evidence {
     pub last_answer: Option<Instant>,
     /// The time of the last doubt of each kind. A doubt is a sign that the member may be dead.
     /// Kinds that have not occurred have no entry.
-    pub doubts: Vec<(Doubt, Instant)>,
+    pub doubts: Vec<(FailureSign, Instant)>,
 }
 
 /// One suspicion, from the first accusation to the outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Case {
+pub struct Suspicion {
     /// The incarnation (version number) of the suspect's record when the suspicion began.
     pub incarnation: u64,
     /// The time when the suspicion began.
@@ -102,7 +103,7 @@ pub struct Case {
     /// suspect.
     pub wanted: usize,
     /// The first accusations, at most 16. The accusation at index 0 began the suspicion.
-    pub accusations: Vec<Accused>,
+    pub accusations: Vec<Accusation>,
     /// The number of accusations that were left out of `accusations`, because the list was full.
     pub more_accusations: u64,
     /// This node's own probes of the suspect that ended during the suspicion. If there were more
@@ -114,12 +115,12 @@ pub struct Case {
     /// suspect has just answered over its connection.
     pub vetoes: u64,
     /// The outcome of the suspicion. `None` until the suspicion ends.
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<Outcome>,
 }
 
 /// One accusation against the suspect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Accused {
+pub struct Accusation {
     /// The member that made the accusation. It can be this node itself.
     pub by: NodeId,
     /// The time when this node received the accusation.
@@ -157,11 +158,11 @@ pub struct ProbeReport {
 
 /// The outcome of a suspicion, and what this node knew when the suspicion ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
+pub struct Outcome {
     /// The time when the suspicion ended.
     pub at: Instant,
     /// The outcome.
-    pub ending: Ending,
+    pub ending: OutcomeKind,
     /// This node's own health score when the suspicion ended. 0 is healthy, and a higher score is
     /// worse.
     pub health_score: u32,
@@ -172,7 +173,7 @@ pub struct Verdict {
 
 /// The way in which a suspicion ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ending {
+pub enum OutcomeKind {
     /// The suspect refuted the suspicion.
     Refuted,
     /// The suspect left the cluster.
@@ -190,8 +191,8 @@ pub enum Ending {
     },
 }
 
-impl Case {
-    pub(super) fn accuse(&mut self, accused: Accused) {
+impl Suspicion {
+    pub(super) fn accuse(&mut self, accused: Accusation) {
         if self.accusations.len() < MAX_CASE_ACCUSATIONS {
             self.accusations.push(accused);
         } else {
@@ -211,16 +212,16 @@ impl Case {
 /// The cases that this node keeps for one member.
 #[derive(Debug)]
 pub(super) struct History {
-    pub(super) latest: Case,
+    pub(super) latest: Suspicion,
     /// The most recent earlier case that ended in death.
-    pub(super) last_death: Option<Case>,
+    pub(super) last_death: Option<Suspicion>,
 }
 
 impl History {
-    fn into_last_death(self) -> Option<Case> {
+    fn into_last_death(self) -> Option<Suspicion> {
         match &self.latest.verdict {
-            Some(Verdict {
-                ending: Ending::Dead { .. },
+            Some(Outcome {
+                ending: OutcomeKind::Dead { .. },
                 ..
             }) => Some(self.latest),
             Some(_) | None => self.last_death,
@@ -235,7 +236,7 @@ pub(super) struct Cases(BTreeMap<NodeId, History>);
 impl Cases {
     /// Stores the case of a new suspicion. Of the member's earlier cases, keeps only the latest one
     /// that ended in death.
-    pub(super) fn open(&mut self, node: NodeId, case: Case) {
+    pub(super) fn open(&mut self, node: NodeId, case: Suspicion) {
         let last_death = self.0.remove(&node).and_then(History::into_last_death);
         if self.0.len() >= MAX_CASES
             && let Some((oldest, _)) = self
@@ -257,7 +258,7 @@ impl Cases {
     }
 
     /// Returns the case of the member's current suspicion. Returns `None` if there is no such case.
-    pub(super) fn running(&mut self, node: &NodeId) -> Option<&mut Case> {
+    pub(super) fn running(&mut self, node: &NodeId) -> Option<&mut Suspicion> {
         let case = &mut self.0.get_mut(node)?.latest;
         case.verdict.is_none().then_some(case)
     }
@@ -279,8 +280,8 @@ mod tests {
         name.parse().unwrap()
     }
 
-    fn case(now: Instant) -> Case {
-        Case {
+    fn case(now: Instant) -> Suspicion {
+        Suspicion {
             incarnation: 1,
             began: now,
             members: 5,
@@ -296,8 +297,8 @@ mod tests {
         }
     }
 
-    fn verdict(at: Instant, ending: Ending) -> Verdict {
-        Verdict {
+    fn verdict(at: Instant, ending: OutcomeKind) -> Outcome {
+        Outcome {
             at,
             ending,
             health_score: 0,
@@ -314,7 +315,7 @@ mod tests {
         let now = Instant::now();
         let mut cases = Cases::default();
         cases.open(id("a"), case(now));
-        let dead = verdict(now, Ending::Dead { fast: false });
+        let dead = verdict(now, OutcomeKind::Dead { fast: false });
         cases.running(&id("a")).unwrap().verdict = Some(dead.clone());
         assert!(cases.running(&id("a")).is_none());
         for _ in 0..2 {
@@ -325,7 +326,7 @@ mod tests {
                 history.last_death.clone().unwrap().verdict,
                 Some(dead.clone())
             );
-            cases.running(&id("a")).unwrap().verdict = Some(verdict(now, Ending::Refuted));
+            cases.running(&id("a")).unwrap().verdict = Some(verdict(now, OutcomeKind::Refuted));
         }
         cases.forget(&id("a"));
         assert!(cases.of(&id("a")).is_none());
@@ -348,7 +349,7 @@ mod tests {
         assert!(cases.of(&id("n9")).is_none(), "the oldest went");
         let case = cases.running(&id("n10")).unwrap();
         for i in 0..100 {
-            case.accuse(Accused {
+            case.accuse(Accusation {
                 by: id("x"),
                 at: now,
                 first_hand: true,

@@ -10,7 +10,7 @@ use crate::{
         announce::ANNOUNCE_AFTER,
         tests::{addr, first_of_two, name, record},
     },
-    membership::{self, Doubt, SyncEntry},
+    membership::{self, FailureSign, SyncEntry},
     mesh,
     names::{BootId, ConnectionId},
     observe::rows::{MemberStatus, Side},
@@ -152,7 +152,7 @@ impl Transcript {
     fn silence(&mut self, connection: ConnectionId) {
         self.answering.retain(|it| *it != connection);
         self.cluster
-            .handle_doubted(self.now, connection, Doubt::Stalled);
+            .handle_doubted(self.now, connection, FailureSign::Stalled);
     }
 
     /// Returns a node that has joined a cluster of `size` members, and its connections.

@@ -12,7 +12,7 @@ use nodosum::{
     unversioned::{
         ConnectionId,
         cluster::{Action, Cluster, Event},
-        membership::{self, Doubt, Message},
+        membership::{self, FailureSign, Message},
         mesh,
         wire::control::{Control, Known},
     },
@@ -43,11 +43,11 @@ const CLOSE_REASONS: [CloseReason; 6] = [
     CloseReason::Local(CloseCode::Denied),
 ];
 
-const DOUBTS: [Doubt; 4] = [
-    Doubt::Refused,
-    Doubt::Lost,
-    Doubt::Stalled,
-    Doubt::Unanswered,
+const DOUBTS: [FailureSign; 4] = [
+    FailureSign::Refused,
+    FailureSign::Lost,
+    FailureSign::Stalled,
+    FailureSign::Unanswered,
 ];
 
 /// Gives arbitrary events in any order to a `Cluster`.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use nodosum::{CloseReason, Side, unversioned::membership::Doubt};
+use nodosum::{CloseReason, Side, unversioned::membership::FailureSign};
 
 use super::{
     Arena, LATENCY,
@@ -160,7 +160,7 @@ impl Arena {
         let state = &mut self.ends[end];
         state.missed_pings = state.missed_pings.saturating_add(1);
         if state.missed_pings == MAX_MISSED {
-            self.report_doubt(end, Doubt::Unanswered);
+            self.report_doubt(end, FailureSign::Unanswered);
         }
     }
 
@@ -168,25 +168,25 @@ impl Arena {
         let state = &mut self.ends[end];
         if state.phase == Phase::Up && state.heard_at == silent_since && !state.is_stalled {
             state.is_stalled = true;
-            self.report_doubt(end, Doubt::Stalled);
+            self.report_doubt(end, FailureSign::Stalled);
         }
     }
 
     pub(super) fn handle_reset(&mut self, end: EndId) {
         if self.is_up(end) {
-            self.report_doubt(end, Doubt::Refused);
+            self.report_doubt(end, FailureSign::Refused);
             self.handle_down(end, &CloseReason::Reset);
         }
     }
 
     pub(super) fn handle_refused(&mut self, end: EndId) {
         if self.is_up(end) {
-            self.report_doubt(end, Doubt::Refused);
+            self.report_doubt(end, FailureSign::Refused);
             self.schedule_down(REFUSED_TIMEOUT, end, CloseReason::Refused);
         }
     }
 
-    fn report_doubt(&mut self, end: EndId, doubt: Doubt) {
+    fn report_doubt(&mut self, end: EndId, doubt: FailureSign) {
         let End { node, id, .. } = self.ends[end];
         let now = self.clock.instant();
         self.running_cluster(node).handle_doubted(now, id, doubt);

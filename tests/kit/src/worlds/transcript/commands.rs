@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use nodosum::{
     NodeId,
-    unversioned::membership::{Accusation, Config, Doubt, ForcedLeave, Statement},
+    unversioned::membership::{Accusation, Config, FailureSign, ForcedLeave, Statement},
 };
 
 use super::{Simulation, Verdict, expectations::Condition, nodes::SIGNATURE};
@@ -195,12 +195,12 @@ fn parse_duration(word: &str) -> Result<Duration, String> {
     }
 }
 
-fn parse_doubt(word: &str) -> Result<Doubt, String> {
+fn parse_doubt(word: &str) -> Result<FailureSign, String> {
     match word {
-        "refused" => Ok(Doubt::Refused),
-        "lost" => Ok(Doubt::Lost),
-        "stalled" => Ok(Doubt::Stalled),
-        "unanswered" => Ok(Doubt::Unanswered),
+        "refused" => Ok(FailureSign::Refused),
+        "lost" => Ok(FailureSign::Lost),
+        "stalled" => Ok(FailureSign::Stalled),
+        "unanswered" => Ok(FailureSign::Unanswered),
         _ => Err("no such doubt".to_owned()),
     }
 }

@@ -4,7 +4,7 @@ use std::{mem, time::Duration};
 
 use nodosum::{
     NodeId,
-    unversioned::membership::{Body, Doubt, Message, Statement},
+    unversioned::membership::{Body, FailureSign, Message, Statement},
 };
 
 use super::{Simulation, Verdict, messages::Payload, nodes::Status};
@@ -88,7 +88,7 @@ impl Simulation {
     }
 
     /// Lets the connection to `peer` report a sign that the peer may be dead.
-    pub(super) fn doubt(&mut self, name: &NodeId, peer: &NodeId, doubt: Doubt) -> Verdict {
+    pub(super) fn doubt(&mut self, name: &NodeId, peer: &NodeId, doubt: FailureSign) -> Verdict {
         let now = self.clock.instant();
         self.core(name).handle_peer_doubted(now, peer, doubt);
         self.drive(name)

@@ -9,7 +9,7 @@ use std::{
 use nodosum::{
     BootId, NodeId,
     unversioned::{
-        membership::{Doubt, ForcedLeave, Message, Swim, SyncEntry, Transmit},
+        membership::{FailureSign, ForcedLeave, Message, Swim, SyncEntry, Transmit},
         wire::record::{Record, VerifiedRecord},
     },
 };
@@ -168,7 +168,7 @@ impl Simulation {
                 core.handle_peer_answered(now, from, at);
                 self.node(name).missed_pings.remove(from);
             }
-            Payload::PortClosed(peer) => core.handle_peer_doubted(now, &peer, Doubt::Refused),
+            Payload::PortClosed(peer) => core.handle_peer_doubted(now, &peer, FailureSign::Refused),
         }
         Ok(())
     }

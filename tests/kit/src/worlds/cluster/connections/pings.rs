@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use nodosum::{CloseReason, unversioned::membership::Doubt};
+use nodosum::{CloseReason, unversioned::membership::FailureSign};
 
 use super::{End, EndId, IDLE_TIMEOUT, Phase, Role};
 use crate::worlds::cluster::{event::Event, simulation::Simulation};
@@ -147,7 +147,7 @@ impl Simulation {
         self.connections[end].pings_missed += 1;
         if self.connections[end].pings_missed == MAX_PINGS_MISSED {
             self.tally.count("pings_missed");
-            self.report_doubt(end, Doubt::Unanswered);
+            self.report_doubt(end, FailureSign::Unanswered);
         }
     }
 
@@ -167,7 +167,7 @@ impl Simulation {
 
         state.is_stalled = true;
         if self.is_current(end) {
-            self.report_doubt(end, Doubt::Stalled);
+            self.report_doubt(end, FailureSign::Stalled);
         }
     }
 
@@ -192,7 +192,7 @@ impl Simulation {
             Refusal::PortClosed => "refusals",
             Refusal::StatelessReset => "resets",
         });
-        self.report_doubt(end, Doubt::Refused);
+        self.report_doubt(end, FailureSign::Refused);
         if !self.is_up(end) {
             return;
         }
@@ -205,19 +205,19 @@ impl Simulation {
         }
     }
 
-    fn report_doubt(&mut self, end: EndId, doubt: Doubt) {
+    fn report_doubt(&mut self, end: EndId, doubt: FailureSign) {
         self.tally.count(match doubt {
-            Doubt::Refused => "doubts_refused",
-            Doubt::Lost => "doubts_lost",
-            Doubt::Stalled => "doubts_stalled",
-            Doubt::Unanswered => "doubts_unanswered",
+            FailureSign::Refused => "doubts_refused",
+            FailureSign::Lost => "doubts_lost",
+            FailureSign::Stalled => "doubts_stalled",
+            FailureSign::Unanswered => "doubts_unanswered",
         });
 
         let End { node, id, .. } = self.connections[end];
         let peer = self.identity(self.connections[end.other()].node);
         let now = self.local_now(node);
         if let Some(process) = &mut self.nodes[node].process {
-            if doubt == Doubt::Refused {
+            if doubt == FailureSign::Refused {
                 process.observer.members.on_refused(peer, self.clock.now());
             }
             process.cluster.handle_doubted(now, id, doubt);
