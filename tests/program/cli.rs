@@ -210,11 +210,13 @@ fn a_bare_call_shows_the_first_steps_and_is_a_usage_error() {
 
 #[test]
 fn what_makes_no_sense_exits_with_2_and_prints_no_data() {
-    let wrong: [&[&str]; 20] = [
+    let wrong: [&[&str]; 22] = [
         &["query"],
+        &["query", "echo"],
+        &["members", "--watch"],
         &["query", "--app", "echo", "one", "two"],
         &["answer", "--", "true"],
-        &["receive", "mail", "--app", "mail"],
+        &["receive", "mail"],
         &["dance"],
         &["run", "--bind", "nowhere"],
         &["run", "--tag", "novalue"],
@@ -222,7 +224,7 @@ fn what_makes_no_sense_exits_with_2_and_prints_no_data() {
         &["wait", "--timeout", "5"],
         &["members", "-o", "xml"],
         &["members", "--name", "("],
-        &["members", "--watch=0"],
+        &["members", "--follow=0"],
         &["send", "--app", "echo"],
         &["request", "--to", "n2"],
         &["tls", "ca", "create", "--cluster", "UPPER", "--out", "x"],

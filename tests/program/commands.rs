@@ -93,7 +93,7 @@ fn every_member_is_reached(nodes: &[Node<'_>]) {
     let sent = ask(here, &["broadcast", "--app", "echo", "hi"]);
     assert_eq!(count(&sent["ok"]), nodes.len() - 1, "{sent}");
 
-    let answers = ask(here, &["query", "echo", "hi"]);
+    let answers = ask(here, &["query", "--app", "echo", "hi"]);
     assert_eq!(count(&answers["answers"]), nodes.len(), "{answers}");
 
     here.text(&["event", "deploy", "v2"]);
@@ -108,7 +108,15 @@ fn every_member_is_reached(nodes: &[Node<'_>]) {
 
 fn every_member_can_act(nodes: &[Node<'_>]) {
     let (here, there) = (&nodes[0], &nodes[3]);
-    let _answer = Process(there.follow(&["answer", "job", "--from-tag", "zone=a", "--", "cat"]));
+    let _answer = Process(there.follow(&[
+        "answer",
+        "--app",
+        "job",
+        "--from-tag",
+        "zone=a",
+        "--",
+        "cat",
+    ]));
     let _hold = Process(there.follow(&["state", "hold", "services/job", "up"]));
 
     for node in nodes {
@@ -121,7 +129,7 @@ fn every_member_can_act(nodes: &[Node<'_>]) {
         here.client(&request).stdout == b"hi"
     });
     assert_eq!(
-        ask(here, &["query", "job", "hi"])["answers"],
+        ask(here, &["query", "--app", "job", "hi"])["answers"],
         json!([{"node": "n4", "payload": "hi"}])
     );
 
@@ -142,7 +150,6 @@ fn every_voter_counts(nodes: &[Node<'_>]) {
     let doctor = here.client(&["doctor"]);
     let findings = String::from_utf8_lossy(&doctor.stdout);
     assert!(!findings.contains("[fail]"), "{findings}");
-    assert!(findings.contains("none lacks a feature"), "{findings}");
     assert_eq!(here.json(&["members"])["members"][1]["protocol"], 6);
 }
 

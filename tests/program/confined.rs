@@ -122,7 +122,7 @@ fn a_message_waits_while_the_limit_on_threads_leaves_no_room_for_its_command() {
 
     // A run takes two threads and a process, and each of them can be the one too many.
     for room in 0..3 {
-        let command = node.command_within(&as_user, &["receive", "mail", "--", "cat"]);
+        let command = node.command_within(&as_user, &["receive", "--app", "mail", "--", "cat"]);
         let mut receive = Running::start(command).ready();
         let pid = receive.child.id();
         let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().count();

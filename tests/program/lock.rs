@@ -4,7 +4,7 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Read, Write as _},
+    io::{BufRead as _, BufReader, Write as _},
     os::unix::{
         fs::PermissionsExt as _,
         net::{UnixListener, UnixStream},
@@ -610,7 +610,7 @@ fn as_process_1_every_command_that_waits_exits_at_sigterm() {
         &["wait", "--members", "9", "--timeout", "1h"],
         &["events", "--follow"],
         &["leases", "job", "--follow"],
-        &["state", "list", "--watch"],
+        &["state", "list", "--follow"],
     ];
     for args in commands {
         await_clients(&node, 1);
@@ -823,51 +823,6 @@ fn accept(listener: &UnixListener) -> (UnixStream, Value) {
 }
 
 #[test]
-fn lock_works_with_a_node_of_an_earlier_version() {
-    let site = Site::new(crate::PROGRAM, "lock-old-node");
-    let listener = UnixListener::bind(site.short_path("n1.sock")).unwrap();
-    let mut running = Running::job(site.node("n1").command(&lock("echo $NODOSUM_FENCE; cat")));
-    let (mut stream, request) = accept(&listener);
-    assert_eq!(request["command"], "lock");
-
-    eventually("the command starts", || {
-        let report = json!({ "reply": "lease", "fence": 7, "until_seconds": uptime() + 2.0 });
-        stream.write_all(format!("{report}\n").as_bytes()).unwrap();
-        !running.stdout.is_empty()
-    });
-    assert_eq!(running.line(), "7");
-
-    assert_eq!(running.exit_code(), Some(69));
-    // Such a node would take any byte for the release of the lease.
-    assert_eq!(stream.read(&mut [0]).unwrap(), 0);
-}
-
-#[test]
-fn a_lock_of_an_earlier_version_works_with_the_node() {
-    let site = Site::new(crate::PROGRAM, "lock-old-client");
-    let mut node = lone_voter(&site);
-    node.start();
-    let mut stream = UnixStream::connect(site.short_path("n1.sock")).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let request = json!({ "version": 1, "command": "lock", "name": "job", "timeout_seconds": 60 });
-    stream.write_all(format!("{request}\n").as_bytes()).unwrap();
-
-    // Such a client takes its first reply for the grant, and then waits for later expiry times.
-    let mut reader = BufReader::new(&stream);
-    let grant = read_json(&mut reader);
-    assert!(grant["fence"].is_u64(), "{grant}");
-    let expiry = grant["until_seconds"].as_f64().unwrap();
-    (&stream).write_all(b"starting\n").unwrap();
-    eventually("the lease is renewed", || {
-        read_json(&mut reader)["until_seconds"].as_f64().unwrap() > expiry + 0.1
-    });
-    assert!(is_held(&node));
-
-    drop(stream);
-    assert_eq!(node.exit_code(&lock("true")), 0);
-}
-
-#[test]
 fn leases_prints_the_holder_and_follows_it() {
     let site = Site::new(crate::PROGRAM, "lock-holder");
     let [n1, mut n2, mut n3] = site.three("local").map(|node| {
@@ -909,9 +864,13 @@ fn the_log_has_the_gain_of_a_lease_and_the_reason_for_its_loss() {
     // it.
     let mut stream = UnixStream::connect(site.short_path("n1.sock")).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let request = json!({ "version": 1, "command": "lock", "name": "job", "timeout_seconds": 60 });
-    stream.write_all(format!("{request}\n").as_bytes()).unwrap();
-    read_json(&mut BufReader::new(&stream));
+    let request = json!({
+        "version": 1, "command": "lock", "name": "job", "dialogue": true, "timeout_seconds": 60
+    });
+    writeln!(stream, "{request}").unwrap();
+    let mut reader = BufReader::new(&stream);
+    while read_json(&mut reader)["reply"] != "granted" {}
+    writeln!(&stream, "{}", json!({ "request": "accept" })).unwrap();
     n2.kill();
     n3.kill();
 

@@ -191,7 +191,7 @@ fn the_others_carry_out_what_was_asked(nodes: &[Node<'_>; 3]) {
     let unknown: [&[&str]; 5] = [
         &["request", "--to", "n9", "--app", "echo"],
         &["ping", "n9"],
-        &["query", "echo", "--node", "n9"],
+        &["query", "--app", "echo", "--node", "n9"],
         &["members", "n9", "--explain"],
         &["force-leave", "n9"],
     ];
@@ -247,21 +247,29 @@ fn events_queries_and_tags_reach_every_process() {
     assert_eq!(n1.exit_code(&["event", "no spaces"]), 2);
     assert_eq!(n1.exit_code(&["event", "a", &"x".repeat(512)]), 2);
 
-    let all = n3.json(&["query", "echo", "hi"]);
+    let all = n3.json(&["query", "--app", "echo", "hi"]);
     let answer = |node: &str| json!({"node": node, "payload": "hi"});
     assert_eq!(
         all,
         json!({"schema": 1, "answers": [answer("n1"), answer("n2"), answer("n3")],
                "refused": [], "missing": []})
     );
-    let some = n1.json(&["query", "echo", "hi", "--tag", "role=worker"]);
+    let some = n1.json(&["query", "--app", "echo", "hi", "--tag", "role=worker"]);
     assert_eq!(some["answers"], json!([answer("n2"), answer("n3")]));
-    let one = n1.text(&["query", "echo", "hi", "--node", "n2", "--no-header"]);
+    let one = n1.text(&[
+        "query",
+        "--app",
+        "echo",
+        "hi",
+        "--node",
+        "n2",
+        "--no-header",
+    ]);
     assert_eq!(
         one.split_whitespace().collect::<Vec<_>>(),
         ["n2", "ok", "hi"]
     );
-    let nobody = n1.client(&["query", "unheard-of", "-o", "json"]);
+    let nobody = n1.client(&["query", "--app", "unheard-of", "-o", "json"]);
     assert_eq!(nobody.status.code(), Some(4));
     let nobody: Value = serde_json::from_slice(&nobody.stdout).unwrap();
     assert_eq!(

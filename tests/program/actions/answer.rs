@@ -31,7 +31,7 @@ fn ask(node: &Node<'_>, to: &str, payload: &str) -> Output {
 }
 
 fn answer(node: &Node<'_>, flags: &[&str], script: &str) -> Running {
-    Running::script(node, &[&["answer", "job"], flags].concat(), script).ready()
+    Running::script(node, &[&["answer", "--app", "job"], flags].concat(), script).ready()
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn requests_and_queries_get_the_output_of_the_command() {
     let output = with_input(n1.command(&request("n2", "-")), &large);
     assert!(output.stdout == [b"request job n1 0\n", &large[..]].concat());
 
-    let query = [&["query", "job", "second line"][..], &LONG].concat();
+    let query = [&["query", "--app", "job", "second line"][..], &LONG].concat();
     assert_eq!(
         n1.text(&query),
         "NODE  OUTCOME     ANSWER\n\
@@ -88,7 +88,7 @@ fn a_failure_reaches_the_sender_with_the_end_of_standard_error() {
     n1.text(&[&["send", "--to", "n1", "--app", "job"][..], &LONG].concat());
     answer.await_note("dropped a message from n1");
 
-    let report = n1.client(&[&["query", "job", "-o", "json"][..], &LONG].concat());
+    let report = n1.client(&[&["query", "--app", "job", "-o", "json"][..], &LONG].concat());
     let report: serde_json::Value = serde_json::from_slice(&report.stdout).unwrap();
     let error = "the command exited with 3: \u{1b}[31mbroken";
     assert_eq!(report["refused"], json!([{"node": "n1", "error": error}]));
@@ -246,7 +246,10 @@ fn only_the_allowed_nodes_make_the_command_run() {
         assert!(error.contains("is not allowed to ask \"job\""), "{error}");
         answer.await_note(&format!("refused {}", node.name));
     }
-    assert_eq!(n2.exit_code(&[&["query", "job"][..], &LONG].concat()), 4);
+    assert_eq!(
+        n2.exit_code(&[&["query", "--app", "job"][..], &LONG].concat()),
+        4
+    );
 
     n2.text(&["tags", "--set", "role=ci"]);
     eventually("the tag is seen", || {
@@ -290,7 +293,11 @@ fn an_expired_request_is_not_run_even_before_the_node_cancels_it() {
     let site = Site::new(crate::PROGRAM, "answer-late");
     let mock = site.node("mock");
     let listener = UnixListener::bind(site.short_path("mock.sock")).unwrap();
-    let _answer = Running::script(&mock, &["answer", "job", "--parallel", "1"], "true");
+    let _answer = Running::script(
+        &mock,
+        &["answer", "--app", "job", "--parallel", "1"],
+        "true",
+    );
     let (mut stream, _) = listener.accept().unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
@@ -335,7 +342,7 @@ fn sigterm_frees_the_name_and_lets_a_running_command_finish() {
     let caller = Running::start(n1.command(&request("n1", "")));
     await_file(&site, "started");
 
-    let taken = n1.client(&["answer", "job", "--", "true"]);
+    let taken = n1.client(&["answer", "--app", "job", "--", "true"]);
     assert!(error_of(&taken, 5).contains("already registered"));
 
     old.signal(Signal::TERM);
@@ -380,7 +387,7 @@ fn a_killed_client_leaves_nothing_registered() {
     open_gate(&site);
     await_exit_of(&pid);
     eventually("the application and the query are gone", || {
-        let query = n1.client(&["query", "job"]).stdout;
+        let query = n1.client(&["query", "--app", "job"]).stdout;
         n1.member("n1")["apps"] == json!(["echo"])
             && String::from_utf8_lossy(&query).contains("no handler")
     });
@@ -390,7 +397,7 @@ fn a_killed_client_leaves_nothing_registered() {
 fn it_waits_for_the_node_and_outlives_its_restarts() {
     let site = Site::new(crate::PROGRAM, "answer-restart");
     let mut n1 = site.node("n1");
-    let answer = Running::script(&n1, &["answer", "job"], "cat");
+    let answer = Running::script(&n1, &["answer", "--app", "job"], "cat");
     answer.await_note("warning: cannot reach a node at n1.sock: not found; trying again");
 
     n1.start();
@@ -453,8 +460,8 @@ fn no_child_gets_the_secrets_of_the_cluster() {
         &["lock", "job"],
         &["watch"],
         &["state", "hold", "key", "value"],
-        &["answer", "job"],
-        &["receive", "mail"],
+        &["answer", "--app", "job"],
+        &["receive", "--app", "mail"],
         &["events"],
     ];
     let mut running = Vec::new();
@@ -498,7 +505,7 @@ fn what_can_never_work_fails_at_once() {
         ),
         (&["events", "--event", "a b"], 2, "1 to 64 letters"),
         (
-            &["answer", "job", "--", "no-such-program"],
+            &["answer", "--app", "job", "--", "no-such-program"],
             127,
             "not found in PATH",
         ),
@@ -508,11 +515,15 @@ fn what_can_never_work_fails_at_once() {
             "cannot run ./n1/ca.pem",
         ),
         (
-            &["answer", "a b", "--", "true"],
+            &["answer", "--app", "a b", "--", "true"],
             2,
             "is not an application name",
         ),
-        (&["answer", "clock", "--", "true"], 5, "already registered"),
+        (
+            &["answer", "--app", "clock", "--", "true"],
+            5,
+            "already registered",
+        ),
         (&["watch", "--lease", "job"], 5, "voter"),
         (&["state", "hold", "a\nb", "value"], 2, "key"),
         (&["events", "--from", "n1"], 2, "COMMAND"),
@@ -531,8 +542,8 @@ fn a_node_that_is_too_old_is_named_as_the_cause() {
     let listener = UnixListener::bind(site.short_path("old.sock")).unwrap();
     let commands: [&[&str]; 7] = [
         &["watch"],
-        &["answer", "job", "--", "true"],
-        &["receive", "mail"],
+        &["answer", "--app", "job", "--", "true"],
+        &["receive", "--app", "mail"],
         &["events", "--", "true"],
         &["state", "list"],
         &["state", "delete", "key"],

@@ -23,7 +23,8 @@ fn messages_are_printed_as_a_table_or_as_json() {
     let site = Site::new(crate::PROGRAM, "receive-print");
     let [n1, n2] = cluster(&site, ["n1", "n2"]);
 
-    let mut table = Running::start(n1.command(&["receive", "mail", "--from", "n2"])).ready();
+    let mut table =
+        Running::start(n1.command(&["receive", "--app", "mail", "--from", "n2"])).ready();
     send(&n1, b"not allowed");
     table.await_note("refused n1");
     send(&n2, b"red\x1b[31m\n");
@@ -31,7 +32,7 @@ fn messages_are_printed_as_a_table_or_as_json() {
     assert_eq!(table.line(), "n2            red\\u{1b}[31m");
     assert_eq!(table.stop(), Some(0));
 
-    let lines = Running::start(n1.command(&["receive", "mail", "-o", "jsonl"])).ready();
+    let lines = Running::start(n1.command(&["receive", "--app", "mail", "-o", "jsonl"])).ready();
     send(&n2, &[0, 255]);
     assert_eq!(
         lines.json(),
@@ -44,7 +45,12 @@ fn a_slow_command_makes_its_own_senders_wait_and_loses_nothing() {
     let site = Site::new(crate::PROGRAM, "receive-slow");
     let [n1] = cluster(&site, ["n1"]);
     let script = format!("{GATE}; head -n 1");
-    let receive = Running::script(&n1, &["receive", "mail", "--timeout", "10m"], &script).ready();
+    let receive = Running::script(
+        &n1,
+        &["receive", "--app", "mail", "--timeout", "10m"],
+        &script,
+    )
+    .ready();
     let sender = program(&site, "sender", &n1);
     let mail = sender.register("mail").unwrap();
     let to = "n1".parse().unwrap();
@@ -72,7 +78,7 @@ fn a_slow_command_makes_its_own_senders_wait_and_loses_nothing() {
 fn sigterm_waits_for_the_messages_that_the_node_has_acknowledged() {
     let site = Site::new(crate::PROGRAM, "receive-drain");
     let [n1] = cluster(&site, ["n1"]);
-    let args = ["receive", "mail", "--stop-timeout", "60s"];
+    let args = ["receive", "--app", "mail", "--stop-timeout", "60s"];
     let mut receive = Running::script(&n1, &args, &format!("cat; {GATE}; false")).ready();
     let numbers: Vec<String> = (0..10).map(|number| number.to_string()).collect();
     for number in &numbers {
@@ -94,6 +100,7 @@ fn it_reconnects_during_a_run_and_drains_the_new_connection() {
     let [mut n1] = cluster(&site, ["n1"]);
     let args = [
         "receive",
+        "--app",
         "mail",
         "--timeout",
         "10m",
@@ -126,7 +133,7 @@ fn an_earlier_refusal_does_not_fail_the_next_message() {
     let early = [&["send", "--to", "n1", "--app", "mail", "early"][..], &LONG].concat();
     assert_ne!(n2.exit_code(&early), 0);
 
-    let receive = Running::script(&n1, &["receive", "mail"], "cat").ready();
+    let receive = Running::script(&n1, &["receive", "--app", "mail"], "cat").ready();
     send(&n2, b"hello\n");
     assert_eq!(receive.line(), "hello");
 }
@@ -135,7 +142,7 @@ fn an_earlier_refusal_does_not_fail_the_next_message() {
 fn messages_that_are_left_at_the_stop_timeout_are_a_failure() {
     let site = Site::new(crate::PROGRAM, "receive-abandon");
     let [n1] = cluster(&site, ["n1"]);
-    let args = ["receive", "mail", "--stop-timeout", "100ms"];
+    let args = ["receive", "--app", "mail", "--stop-timeout", "100ms"];
     let mut receive = Running::script(&n1, &args, "cat; exec sleep 600").ready();
     send(&n1, b"first\n");
     send(&n1, b"second\n");
@@ -166,7 +173,7 @@ fn start_without_script(site: &Site, node: &Node<'_>, args: &[&str]) -> Running 
 fn messages_wait_in_order_for_a_command_that_cannot_start() {
     let site = Site::new(crate::PROGRAM, "receive-unstarted");
     let [n1] = cluster(&site, ["n1"]);
-    let mut receive = start_without_script(&site, &n1, &["receive", "mail"]);
+    let mut receive = start_without_script(&site, &n1, &["receive", "--app", "mail"]);
     for number in 0..5 {
         send(&n1, format!("{number}\n").as_bytes());
     }
@@ -189,7 +196,7 @@ fn messages_wait_in_order_for_a_command_that_cannot_start() {
 fn a_stop_fails_if_a_command_has_not_started_by_its_timeout() {
     let site = Site::new(crate::PROGRAM, "receive-unstarted-stop");
     let [mut n1] = cluster(&site, ["n1"]);
-    let args = ["receive", "mail", "--stop-timeout", "100ms"];
+    let args = ["receive", "--app", "mail", "--stop-timeout", "100ms"];
 
     // Without its node, the command has no rest to fetch, and only its own message is left.
     for has_node in [true, false] {
@@ -211,6 +218,7 @@ fn a_stop_still_handles_the_messages_if_their_command_can_start_in_time() {
     let [n1] = cluster(&site, ["n1"]);
     let args = [
         "receive",
+        "--app",
         "mail",
         "--parallel",
         "2",

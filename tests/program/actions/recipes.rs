@@ -700,7 +700,9 @@ fn the_python_example_of_the_socket_works() {
     let snippet = Running::start(command);
     assert_eq!(snippet.line(), "b'hello'");
     eventually("it answers a query", || {
-        let table = n2.client(&["query", "upper", "hi", "--node", "n1"]).stdout;
+        let table = n2
+            .client(&["query", "--app", "upper", "hi", "--node", "n1"])
+            .stdout;
         table.ends_with(b"HI\n")
     });
 }

@@ -90,8 +90,8 @@ fn a_refused_update_changes_nothing() {
 fn watching_prints_each_change_whole_until_the_node_stops() {
     let site = Site::new(crate::PROGRAM, "state-watch");
     let [mut n1] = cluster(&site, ["n1"]);
-    let mut list = Running::start(n1.command(&["state", "list", "--watch", "-o", "json"]));
-    let get = Running::start(n1.command(&["state", "get", "a", "--watch"]));
+    let mut list = Running::start(n1.command(&["state", "list", "--follow", "-o", "json"]));
+    let get = Running::start(n1.command(&["state", "get", "a", "--follow"]));
     assert_eq!(list.json()["entries"], json!([]));
     assert_eq!(get.line(), "");
 

@@ -115,7 +115,12 @@ fn a_worker_has_a_full_member_until_it_has_answered() {
     let lock = format!("'{PROGRAM}' lock account --");
     let orphan = format!("( (sleep 1; {lock} echo done) & ) | cat");
     let script = format!("echo begun > begun; {GATE}; NODOSUM_WORKER_PID= {lock} true && {orphan}");
-    let _answer = Running::script(&n1, &["answer", "job", "--timeout", "10m"], &script).ready();
+    let _answer = Running::script(
+        &n1,
+        &["answer", "--app", "job", "--timeout", "10m"],
+        &script,
+    )
+    .ready();
     let caller = program(&site, "caller", &n1);
     let jobs = caller.client("job").unwrap();
     let reply = jobs.request_async(&id("n1"), "", TIMEOUT).unwrap();
@@ -148,7 +153,12 @@ fn a_busy_node_fails_its_probe_and_ends_only_the_jobs_that_are_not_its_workers()
     let mut n1 = start(&site, &flags);
     fs::write(site.path("job"), job("mailbox")).unwrap();
     let script = format!("'{PROGRAM}' lock mailbox -- sh job");
-    let _receive = Running::script(&n1, &["receive", "mail", "--timeout", "10m"], &script).ready();
+    let _receive = Running::script(
+        &n1,
+        &["receive", "--app", "mail", "--timeout", "10m"],
+        &script,
+    )
+    .ready();
     let _standalone = Running::script(&n1, &["lock", "backup"], &job("backup"));
     await_file(&site, "backup");
     n1.text(&["send", "--to", "n1", "--app", "mail", "hello"]);
@@ -188,7 +198,12 @@ fn patient_voter(site: &Site) -> Node<'_> {
 /// Gives the node work that lasts until the gate opens, and then runs `script`.
 fn keep_busy(site: &Site, node: &Node<'_>, script: &str) -> Running {
     let script = format!("echo > busy; {GATE}; {script}");
-    let receive = Running::script(node, &["receive", "mail", "--timeout", "10m"], &script).ready();
+    let receive = Running::script(
+        node,
+        &["receive", "--app", "mail", "--timeout", "10m"],
+        &script,
+    )
+    .ready();
     node.text(&["send", "--to", "n1", "--app", "mail", "hello"]);
     await_file(site, "busy");
     receive
@@ -203,7 +218,7 @@ fn a_running_job_counts_as_a_workers_by_the_time_of_its_call_and_not_by_its_ance
     let wait = GATE.replace("gate", "answered");
     let script =
         format!("({wait}; '{PROGRAM}' lock service -- sh job) </dev/null >/dev/null 2>&1 &");
-    let _answer = Running::script(&n1, &["answer", "deploy"], "setsid sh deploy").ready();
+    let _answer = Running::script(&n1, &["answer", "--app", "deploy"], "setsid sh deploy").ready();
     fs::write(site.path("deploy"), script).unwrap();
     n1.text(&[
         "request",
@@ -372,7 +387,8 @@ fn accepted_work_withdraws_held_keys_and_a_job_does_not() {
 fn a_node_stays_until_the_command_for_its_last_message_has_exited() {
     let site = Site::new(crate::PROGRAM, "stopping-command");
     let mut n1 = start(&site, &["--leave-timeout", "2m"]);
-    let _receive = Running::script(&n1, &["receive", "mail", "--timeout", "10m"], GATE).ready();
+    let _receive =
+        Running::script(&n1, &["receive", "--app", "mail", "--timeout", "10m"], GATE).ready();
     n1.text(&["send", "--to", "n1", "--app", "mail", "hello"]);
 
     terminate(&n1);
@@ -392,8 +408,12 @@ fn a_slow_worker_gets_all_confirmed_messages_or_the_log_counts_them() {
             &["--leave-timeout", if has_time { "2m" } else { "1s" }],
         );
         let script = format!("{GATE}; head -n 1");
-        let receive =
-            Running::script(&n1, &["receive", "mail", "--timeout", "10m"], &script).ready();
+        let receive = Running::script(
+            &n1,
+            &["receive", "--app", "mail", "--timeout", "10m"],
+            &script,
+        )
+        .ready();
         let sender = program(&site, "sender", &n1);
         let mail = sender.client("mail").unwrap();
         for number in 0..14 {
@@ -428,6 +448,7 @@ fn a_worker_that_stops_with_its_node_confirms_the_late_message_that_it_handles()
     let script = format!("read id; if [ $id -lt 3 ]; then {first_gate}; else {GATE}; fi; echo $id");
     let flags = [
         "receive",
+        "--app",
         "mail",
         "--timeout",
         "10m",
