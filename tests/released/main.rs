@@ -7,6 +7,10 @@
 
 #![deny(deprecated, unused_must_use)]
 #![allow(dead_code, unused_imports, reason = "compiling it is the check")]
+#![allow(
+    clippy::module_inception,
+    reason = "a subject is named after its main type"
+)]
 
 mod certificates;
 mod events;
