@@ -227,3 +227,26 @@ fn an_inline_handler_gets_its_confirmed_messages_after_the_application_is_droppe
     assert_eq!(error.map_err(|it| it.kind), refusal("n1"));
     assert_eq!(Vec::from_iter(handled), [&b"first"[..], b"second"]);
 }
+
+#[test]
+fn an_application_with_a_filter_confirms_only_the_messages_of_senders_that_it_accepts() {
+    let cluster = steady_cluster();
+    let node = cluster.node("n2");
+    let receiver = node
+        .register_with_sender_filter("orders", |_, member| {
+            member.is_some_and(|it| it.tags.contains_key("trusted"))
+        })
+        .unwrap();
+
+    for sender in cluster.nodes() {
+        let app = sender.client("orders").unwrap();
+        let send = |order| app.send_confirmed(node.id(), order, TIMEOUT);
+        assert_eq!(send("early").map_err(|it| it.kind), refusal("n2"));
+
+        let tags = [("trusted".to_owned(), String::new())];
+        sender.set_tags(tags.into()).unwrap();
+        eventually("the tag opens the way", || send("late").is_ok());
+        assert_eq!(receiver.messages().try_recv().unwrap().payload, b"late");
+    }
+    assert!(receiver.messages().is_empty());
+}
