@@ -53,6 +53,9 @@ fn main() -> ExitCode {
         print::set_colour(colour);
         return finish(lock::run_helper(role));
     }
+    if act::input::is_feeder() {
+        return finish(act::input::feed());
+    }
     if init::is_needed() {
         return finish(init::run());
     }

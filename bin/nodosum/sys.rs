@@ -1,6 +1,7 @@
 //! What the program does differently on Linux and on macOS.
 
 use std::{
+    env,
     ffi::CStr,
     io,
     os::{fd::OwnedFd, unix::net::SocketAddr},
@@ -39,6 +40,16 @@ pub(crate) fn forwarded_signals() -> io::Result<Vec<i32>> {
         }
     }
     Ok(forwarded)
+}
+
+/// Returns a path by which this program can start itself. The one in `/proc` is right even after an
+/// upgrade has replaced the file.
+pub(crate) fn own_program() -> PathBuf {
+    let running = PathBuf::from("/proc/self/exe");
+    if running.exists() {
+        return running;
+    }
+    env::args_os().next().unwrap_or_default().into()
 }
 
 /// Returns true if this process ignores SIGHUP, as it does under `nohup`.

@@ -55,6 +55,12 @@ impl Connection {
             .and_then(|()| stream.write_all(payload));
     }
 
+    /// Takes no further replies. The link still delivers those that have arrived, and then ends.
+    pub(super) fn stop_receiving(&self) {
+        // This fails only if the connection has ended.
+        let _ = self.0.shutdown(Shutdown::Read);
+    }
+
     /// Ends the request, and waits up to `timeout` until the node has handled that.
     pub(super) fn finish(&self, timeout: Duration) {
         let mut stream = &*self.0;

@@ -5,7 +5,7 @@
 //! [`event_loop`]. That module merges three sources, which have threads of their own:
 //!
 //! - [`link`] stays connected to the node, also across its restarts.
-//! - [`child`] runs a program within limits.
+//! - [`child`] runs a program within limits, and [`input`] makes its standard input.
 //! - [`stop`] handles the signals that end this process.
 //!
 //! Text from peers reaches a program only on standard input, and names also as values of
@@ -17,6 +17,7 @@ mod environment;
 mod event_loop;
 pub(crate) mod events;
 mod hold;
+pub(crate) mod input;
 mod link;
 mod postponed;
 mod receive;
@@ -24,7 +25,10 @@ mod stop;
 mod view;
 mod watch;
 
-pub(crate) use self::environment::{SECRET_PREFIXES, command_without_secrets, pass_socket_on};
+pub(crate) use self::{
+    answer::NOT_RUN_WHILE_STOPPING,
+    environment::{SECRET_PREFIXES, command_without_secrets, keep_exit_codes, pass_socket_on},
+};
 use crate::{
     admin::protocol,
     args::act::{Act, Senders, State},

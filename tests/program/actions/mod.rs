@@ -8,6 +8,7 @@
 )]
 
 mod answer;
+mod children;
 mod receive;
 mod recipes;
 mod running;

@@ -239,7 +239,7 @@ fn a_stop_still_handles_the_messages_if_their_command_can_start_in_time() {
 }
 
 #[test]
-fn events_wait_for_a_command_that_cannot_start_but_do_not_delay_a_stop() {
+fn events_wait_for_a_command_that_cannot_start_also_during_a_stop() {
     let site = Site::new(crate::PROGRAM, "events-unstarted");
     let [n1] = cluster(&site, ["n1"]);
     let mut events = start_without_script(&site, &n1, &["events", "--stop-timeout", "10m"]);
@@ -252,8 +252,74 @@ fn events_wait_for_a_command_that_cannot_start_but_do_not_delay_a_stop() {
     fs::remove_file(site.path("handle")).unwrap();
     n1.text(&["event", "deploy", "third\n"]);
     events.await_note("cannot be run");
-    assert_eq!(events.stop(), Some(0));
-    events.await_note("warning: event deploy from n1: the command cannot be run");
+    events.signal(Signal::TERM);
+    events.await_note("stopping: waiting");
+    install_script(&site);
+    assert_eq!(events.exit_code(), Some(0));
+    assert_eq!(events.rest(), ["third"]);
+}
+
+/// Starts `events` with a command that waits at the gate, and gives it five events.
+fn five_waiting_events(node: &Node<'_>, stop_timeout: &str) -> Running {
+    let args = ["events", "--from", "n1", "--stop-timeout", stop_timeout];
+    let events = Running::script(node, &args, &format!("cat; {GATE}")).ready();
+    for number in 0..5 {
+        node.text(&["event", "job", &format!("{number}\n")]);
+    }
+    assert_eq!(events.line(), "0");
+    events
+}
+
+#[test]
+fn a_stop_handles_the_events_that_wait_and_takes_no_new_ones() {
+    let site = Site::new(crate::PROGRAM, "events-drain");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    let mut events = five_waiting_events(&n1, "10m");
+    // The warning shows that the earlier events have arrived.
+    n2.text(&["event", "job"]);
+    events.await_note("refused n2");
+
+    events.signal(Signal::TERM);
+    events.await_note("stopping: waiting");
+    n1.text(&["event", "job", "late\n"]);
+    open_gate(&site);
+
+    assert_eq!(events.exit_code(), Some(0));
+    assert_eq!(events.rest(), ["1", "2", "3", "4"]);
+}
+
+#[test]
+fn events_that_are_left_at_the_stop_timeout_are_a_failure() {
+    let site = Site::new(crate::PROGRAM, "events-abandon");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    let mut events = five_waiting_events(&n1, "100ms");
+    n2.text(&["event", "job"]);
+    events.await_note("refused n2");
+
+    assert_eq!(events.stop(), Some(1));
+    events.await_note("error: stopped with 5 unhandled events");
+
+    let mut idle = Running::script(&n1, &["events", "--stop-timeout", "0s"], "true").ready();
+    assert_eq!(idle.stop(), Some(0));
+}
+
+#[test]
+fn a_stop_fails_if_it_terminates_the_command_for_the_last_message() {
+    let site = Site::new(crate::PROGRAM, "receive-terminated");
+    let [n1] = cluster(&site, ["n1"]);
+    let args = [
+        "receive",
+        "--app",
+        "mail",
+        "--parallel=2",
+        "--stop-timeout=1s",
+    ];
+    let mut receive = Running::script(&n1, &args, "cat; exec sleep 600").ready();
+    send(&n1, b"only\n");
+    assert_eq!(receive.line(), "only");
+
+    assert_eq!(receive.stop(), Some(1));
+    receive.await_note("error: stopped before all messages were handled");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use nodosum::unversioned::json;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::host::text;
-use crate::act::command_without_secrets;
+use crate::act::{command_without_secrets, keep_exit_codes};
 
 /// Returns the command `nodosum bench`.
 pub(super) fn bench_command() -> Result<Command, String> {
@@ -30,6 +30,7 @@ pub(super) struct Child {
 
 impl Child {
     pub(super) fn spawn(command: &mut Command) -> Result<Self, String> {
+        keep_exit_codes().map_err(text)?;
         let mut process = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
