@@ -11,14 +11,17 @@ use std::{
 
 use nodosum::{
     NodeId,
-    unversioned::json::{SCHEMA, Seconds},
+    unversioned::json::{Payload, SCHEMA, Seconds},
 };
 use serde::Serialize;
 
 use crate::{
     admin::{Client, Command, Reply, protocol::MAX_PAYLOAD, replies::Delivery, unexpected},
     args::{Event, Message, Ping, Read, Request, Send},
-    print::{Cell, Column, Exit, Failure, cannot, cell, is_terminal, print, render, render_one},
+    print::{
+        Cell, Column, Exit, Failure, cannot, cell, clean, is_terminal, join, print, render,
+        render_one,
+    },
 };
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -134,14 +137,23 @@ pub(crate) fn request(args: &Request) -> Result<Exit, Failure> {
     let Reply::Payload { payload_bytes } = client.reply()? else {
         return Err(unexpected());
     };
-    let mut answer = client.payload(payload_bytes)?;
+    let answer = client.payload(payload_bytes)?;
 
-    // On a terminal, prints a newline after the reply, so that the prompt starts on a new line. If
-    // the output is a file or a pipe, it contains exactly the bytes of the reply.
-    if is_terminal() && answer.last().is_some_and(|last| *last != b'\n') {
-        answer.push(b'\n');
+    if is_terminal() {
+        return print(&for_terminal(&Payload::new(&answer)));
     }
     print(&answer)
+}
+
+/// Returns the payload as whole lines, without the characters by which a peer could control the
+/// terminal.
+pub(super) fn for_terminal(payload: &Payload) -> String {
+    let mut text = String::new();
+    for line in payload.to_string().lines() {
+        text += &join(line.split('\t').map(clean), "\t");
+        text.push('\n');
+    }
+    text
 }
 
 /// Sends a small event to every node of the cluster.

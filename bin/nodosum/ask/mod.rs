@@ -21,7 +21,20 @@ pub(crate) mod top;
 pub(crate) mod trust;
 pub(crate) mod wait;
 
-use std::cmp::Ordering;
+use std::{
+    cmp::Ordering,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use crate::{print::Failure, values::check_tags};
+
+/// Returns the tags that a member must have. Fails if a key has two values, because no member could
+/// match.
+fn wanted_tags(tags: &[(String, String)]) -> Result<BTreeMap<String, String>, Failure> {
+    let distinct = Vec::from_iter(BTreeSet::from_iter(tags.iter().cloned()));
+    check_tags(&distinct)?;
+    Ok(BTreeMap::from_iter(distinct))
+}
 
 /// Compares two values for a table in ascending order. An unknown value comes last.
 fn unknown_last<T: Ord>(a: Option<T>, b: Option<T>) -> Ordering {

@@ -4,7 +4,7 @@ use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},
     os::unix::net::{SocketAddr, UnixListener},
-    process::Output,
+    process::{Command, Output},
     time::Duration,
 };
 
@@ -85,9 +85,6 @@ fn a_failure_reaches_the_sender_with_the_end_of_standard_error() {
     assert!(error.len() < 8_000);
     answer.await_note("warning: request job from n1: the command exited with 3");
 
-    n1.text(&[&["send", "--to", "n1", "--app", "job"][..], &LONG].concat());
-    answer.await_note("dropped a message from n1");
-
     let report = n1.client(&[&["query", "--app", "job", "-o", "json"][..], &LONG].concat());
     let report: serde_json::Value = serde_json::from_slice(&report.stdout).unwrap();
     let error = "the command exited with 3: \u{1b}[31mbroken";
@@ -109,7 +106,10 @@ fn a_query_fails_with_a_node_that_is_named_or_that_strict_demands() {
     });
     let query = |words: &[&str]| ci.client(&[&["query", "--app", "job"], words, &LONG].concat());
 
-    assert!(query(&["bad"]).status.success());
+    // `ci` does not have the application.
+    assert!(query(&["good"]).status.success());
+    let error = error_of(&query(&["bad"]), 1);
+    assert_eq!(error, "error: the query failed on web2\n");
     assert!(
         query(&["good", "--tag=role=web", "--strict"])
             .status
@@ -140,6 +140,98 @@ fn a_query_fails_with_a_node_that_is_named_or_that_strict_demands() {
     assert!(query(&["good", "--tag=role=web"]).status.success());
     let error = error_of(&query(&["good", "--tag=role=web", "--strict"]), 1);
     assert_eq!(error, "error: the query failed on web1\n");
+}
+
+#[test]
+fn a_handler_that_declines_fails_no_query_but_one_that_panics_does() {
+    let site = Site::new(crate::PROGRAM, "answer-declines");
+    let [n1] = cluster(&site, ["n1"]);
+    let _answer = answer(&n1, &[], "cat");
+    let rust = program(&site, "rust", &n1);
+    rust.on_query("job", |query| {
+        assert!(query.payload != b"poison", "on purpose");
+        None
+    })
+    .unwrap();
+    n1.wait(2, 1, TIMEOUT);
+    let query = |words: &[&str]| n1.client(&[&["query", "--app", "job"], words, &LONG].concat());
+
+    let declined = query(&[]);
+    assert!(String::from_utf8_lossy(&declined.stdout).contains("rust  no answer"));
+    error_of(&declined, 0);
+    for words in ["--strict", "poison"] {
+        let error = error_of(&query(&[words]), 1);
+        assert_eq!(error, "error: the query failed on rust\n");
+    }
+}
+
+#[test]
+fn a_query_fails_if_its_worker_is_killed_in_the_middle() {
+    let site = Site::new(crate::PROGRAM, "answer-query-killed");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    let _good = answer(&n1, &[], "true");
+    let doomed = answer(&n2, &[], &format!("echo $$ > pid; {GATE}"));
+    let mut query = Running::start(n1.command(&[&["query", "--app", "job"][..], &LONG].concat()));
+    let pid = await_file(&site, "pid");
+
+    doomed.signal(Signal::KILL);
+
+    assert_eq!(query.exit_code(), Some(1));
+    let table = query.rest().join("\n");
+    assert!(table.contains("the application gave no reply"), "{table}");
+    open_gate(&site);
+    await_exit_of(&pid);
+}
+
+#[test]
+fn a_message_to_the_name_of_an_answer_is_refused() {
+    let site = Site::new(crate::PROGRAM, "answer-message");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    let mut answer = answer(&n1, &[], "cat");
+    let send = [&["send", "--to", "n1", "--app", "job", "sent\n"][..], &LONG].concat();
+
+    for node in [&n1, &n2, &n2] {
+        assert_eq!(node.exit_code(&send), 1);
+        assert_eq!(node.text(&request("n1", "asked")), "asked");
+    }
+
+    assert_eq!(answer.stop(), Some(0));
+    let receive = Running::script(&n1, &["receive", "--app", "job"], "cat").ready();
+    n2.text(&send);
+    assert_eq!(receive.line(), "sent");
+}
+
+#[test]
+fn a_terminal_gets_no_control_characters_of_a_reply_and_a_pipe_gets_all() {
+    let site = Site::new(crate::PROGRAM, "answer-terminal");
+    let [n1] = cluster(&site, ["n1"]);
+    let _answer = answer(&n1, &[], r"printf 'a\tb\n\033[2Jc'");
+    assert_eq!(n1.text(&request("n1", "")), "a\tb\n\x1b[2Jc");
+
+    let line = "\"$NODOSUM\" request --admin n1.sock --to n1 --app job --timeout 60s";
+    let terminal = Command::new("script")
+        .args(["-qec", line, "/dev/null"])
+        .env("NODOSUM", crate::PROGRAM.path)
+        .current_dir(site.path("."))
+        .output();
+    let Ok(terminal) = terminal else {
+        return kit::skip("there is no script(1) to make a terminal");
+    };
+    let shown = String::from_utf8_lossy(&terminal.stdout);
+    assert_eq!(shown, "a\tb\r\n\\u{1b}[2Jc\r\n");
+}
+
+#[test]
+fn a_filter_with_two_values_for_one_tag_is_refused() {
+    let site = Site::new(crate::PROGRAM, "two-tags");
+    let [n1] = cluster(&site, ["n1"]);
+    n1.text(&["tags", "--set", "a=1"]);
+
+    for command in [&["members"][..], &["owners", "key"]] {
+        let output = n1.client(&[command, &["--tag=a=2", "--tag=a=1"]].concat());
+        assert_eq!(error_of(&output, 2), "error: tag \"a\" is given twice\n");
+        n1.text(&[command, &["--tag=a=1", "--tag=a=1"]].concat());
+    }
 }
 
 #[test]
@@ -225,7 +317,7 @@ fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
         with_input(n1.command(&request("n1", "-")), &unread).stdout,
         b"deaf\n"
     );
-    // The server keeps the pipes open, but neither delays the reply nor is ended by it.
+    // The server keeps the pipes open, but neither prevents the reply nor is ended by it.
     assert_eq!(n1.text(&request("n1", "server")), "server\n");
 
     open_gate(&site);
