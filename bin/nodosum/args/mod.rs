@@ -147,7 +147,8 @@ Example:
   nodosum run --tls-dir n2 --bind 127.0.0.1:8946 --seed 127.0.0.1:7946
 
 Across hosts, --bind needs an address that the others can reach. Flags override environment \
-variables such as NODOSUM_BIND, which override --config. SIGTERM leaves gracefully, SIGHUP reloads.")]
+variables such as NODOSUM_BIND, which override --config. SIGHUP reloads. SIGTERM leaves gracefully, \
+and gives the exit code 6 if messages are left unhandled.")]
     Run(Box<Run>),
 
     /// Run a cluster in this process and check that it works
@@ -222,7 +223,7 @@ Example:
 
 Prints the last 1,024 events at most, and with -f all later ones. An event `lagged` reports events \
 that were dropped. With COMMAND, runs it for each new user event instead, with the payload on \
-standard input.")]
+standard input, and exits with 1 if its stop leaves events unhandled.")]
     Events(Events),
 
     /// Wait until the node sees enough of the cluster
@@ -290,8 +291,9 @@ Example:
 Every node of `nodosum run` answers the query `echo`; programs register their own. PAYLOAD `-` \
 reads standard input.
 
-Exits with 1 when a node times out, and otherwise with 4 when no node has an answer. An error \
-instead of an answer gives 1 only with --strict, or from a node that --node names.")]
+Exits with 1 when a node times out, otherwise with 4 when no node has an answer, and otherwise with \
+1 when the query has failed on a node. A node that lacks the application or declines counts as \
+failed only with --strict or --node.")]
     Query(Query),
 
     /// Show or change the node's tags
@@ -352,7 +354,7 @@ Example:
   nodosum leave
 
 The node ends its jobs and finishes its work, as after SIGTERM. But the process keeps running, and \
-you see which members confirm the leave.")]
+you see which members confirm the leave. Exits with 6 if messages are still unhandled.")]
     Leave {
         /// How long to wait for accepted work, and for others to confirm
         #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]

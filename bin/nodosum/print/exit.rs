@@ -31,6 +31,9 @@ pub(crate) enum Exit {
 }
 
 impl Exit {
+    /// The node has left the cluster before its applications had handled all messages. The code is
+    /// not 1, because a supervisor must not restart such a node.
+    pub(crate) const UNHANDLED_MESSAGES: Self = Self::Command(6);
     /// The voters have no quorum, or the lease was lost (`EX_UNAVAILABLE`).
     pub(crate) const LEASE_UNAVAILABLE: Self = Self::Command(69);
     /// Another node holds the lease (`EX_TEMPFAIL`).

@@ -10,7 +10,7 @@ use std::{
 
 use nodosum::RequestError;
 use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::actions::running::{GATE, await_file, error_of, open_gate, program};
 use kit::{
@@ -302,7 +302,8 @@ fn a_stopping_node_with_a_busy_worker_passes_the_wait_of_a_client_that_names_no_
 
     let mut client = UnixStream::connect(site.short_path("n1.sock")).unwrap();
     let request = json!({
-        "version": 1, "command": "wait", "timeout_seconds": 5, "ready": false, "voting": true
+        "version": 1, "command": "wait", "timeout_seconds": 5,
+        "ready": false, "voting": true, "in_contact": false, "joined": false, "quorum": false
     });
     writeln!(client, "{request}").unwrap();
     let reply = io::read_to_string(client).unwrap();
@@ -323,7 +324,8 @@ fn a_stopping_node_fails_the_wait_of_a_client_whose_ancestors_it_cannot_know() {
     // These are the process ids of another container.
     let mut client = UnixStream::connect(site.path("n1.sock")).unwrap();
     let request = json!({
-        "version": 1, "command": "wait", "timeout_seconds": 0.1, "ready": false, "voting": true, "lineage": [0]
+        "version": 1, "command": "wait", "timeout_seconds": 0.1, "lineage": [0],
+        "ready": false, "voting": true, "in_contact": false, "joined": false, "quorum": false
     });
     writeln!(client, "{request}").unwrap();
     let reply = io::read_to_string(client).unwrap();
@@ -400,7 +402,7 @@ fn a_node_stays_until_the_command_for_its_last_message_has_exited() {
 }
 
 #[test]
-fn a_slow_worker_gets_all_confirmed_messages_or_the_log_counts_them() {
+fn a_slow_worker_gets_all_confirmed_messages_or_the_node_fails_and_counts_them() {
     for has_time in [true, false] {
         let site = Site::new(crate::PROGRAM, "stopping-receive");
         let mut n1 = start(
@@ -430,13 +432,58 @@ fn a_slow_worker_gets_all_confirmed_messages_or_the_log_counts_them() {
             }
         }
 
-        assert!(n1.ended(TIMEOUT).success());
+        let code = n1.ended(TIMEOUT).code();
+        assert_eq!(code, Some(if has_time { 0 } else { 6 }));
         open_gate(&site);
         let mut warnings = n1.log();
         warnings.retain(|it| it["level"] == "WARN" && it.to_string().contains("messages"));
         let counts = Vec::from_iter(warnings.iter().map(|it| it["unhandled_messages"].as_u64()));
         assert_eq!(counts, if has_time { vec![] } else { vec![Some(14)] });
     }
+}
+
+#[test]
+fn systemd_does_not_restart_a_node_that_has_left_messages_unhandled() {
+    let unit = include_str!("../../../docs/deployment/nodosum.service");
+    assert!(unit.contains("\nRestartPreventExitStatus=6\n"));
+}
+
+#[test]
+fn leave_fails_while_messages_are_unhandled_and_their_worker_goes_on() {
+    let site = Site::new(crate::PROGRAM, "leave-unhandled");
+    let mut n1 = start(&site, &["--leave-timeout", "2m"]);
+    let receive = keep_busy(&site, &n1, "echo handled");
+
+    let left = n1.client(&["leave", "--timeout", "1s"]);
+    assert!(left.stdout.starts_with(b"left"), "{left:?}");
+    let error = error_of(&left, 6);
+    assert!(error.contains("left with 1 unhandled message"), "{error}");
+
+    open_gate(&site);
+    assert_eq!(receive.line(), "handled");
+    n1.signal(Signal::TERM);
+    assert!(n1.ended(TIMEOUT).success());
+}
+
+#[test]
+fn the_messages_of_a_worker_that_was_killed_earlier_do_not_fail_a_stop() {
+    let site = Site::new(crate::PROGRAM, "stopping-earlier");
+    let mut n1 = start(&site, &[]);
+    let receive = Running::script(&n1, &["receive", "--app", "mail"], "true").ready();
+    receive.signal(Signal::STOP);
+    // This is more than the socket holds, so some stay in the inbox.
+    let letter = "x".repeat(100_000);
+    for _ in 0..8 {
+        n1.text(&["send", "--to", "n1", "--app", "mail", &letter]);
+    }
+    receive.signal(Signal::KILL);
+    eventually("the node has dropped the messages", || {
+        let is_loss = |line: &Value| line.to_string().contains("unread messages are dropped");
+        n1.log().iter().any(is_loss)
+    });
+
+    n1.signal(Signal::TERM);
+    assert!(n1.ended(TIMEOUT).success());
 }
 
 #[test]
