@@ -36,6 +36,7 @@ pub(crate) mod counts;
 pub(crate) mod diagnosis;
 pub(crate) mod episodes;
 pub(crate) mod problem;
+pub(crate) mod protocol;
 pub(crate) mod rows;
 pub(crate) mod state;
 pub(crate) mod words;

@@ -140,8 +140,8 @@ impl Reactor {
         self.cluster.swim.renew_record();
         self.execute_all(now);
 
-        // Only a handshake brings intermediate certificates to peers before protocol version 4, and
-        // an older certificate than the known ones to those before version 3.
+        // Only a handshake renews the chain that a peer has noted for a connection, by which it
+        // closes that connection when a CA is removed.
         let needs_handshake = self.identity.not_before() < before.not_before()
             || !self.identity.shares_intermediates_with(before);
 

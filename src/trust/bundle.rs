@@ -130,8 +130,7 @@ impl Identity {
     }
 
     /// Returns what the node shows in a handshake: its certificate, and the intermediate ones above
-    /// it. Of a CA's copies, the one that expires last comes first, because nodes of 0.1.1 try only
-    /// the first.
+    /// it. Of a CA's copies, the one that expires last comes first.
     pub(crate) fn presented(&self) -> Vec<X509> {
         let mut candidates = self.chain()[1..].to_vec();
         candidates.sort_by_key(|ca| Reverse(not_after(ca)));

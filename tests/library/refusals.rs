@@ -24,8 +24,8 @@ use std::{
 };
 
 use nodosum::{
-    App, ClusterName, ConnectionState, EventKind, Events, Identity, IdentityError, Node, Profile,
-    Ready, StartError,
+    App, CloseCode, ClusterName, ConnectionState, EventKind, Events, Identity, IdentityError, Node,
+    Profile, Ready, StartError,
     ca::CertificateAuthority,
     unversioned::{
         transport,
@@ -704,7 +704,15 @@ fn a_dialler_that_lies_in_its_hello_is_refused() {
                 protocol: (1_000, 2_000),
                 ..honest.clone()
             }),
-            PROTOCOL,
+            CloseCode::OLDER_PROTOCOL.to_wire(),
+        ),
+        (
+            "a version of the past",
+            say(Hello {
+                protocol: (1, 5),
+                ..honest.clone()
+            }),
+            CloseCode::NEWER_PROTOCOL.to_wire(),
         ),
         (
             "READY first",
@@ -821,6 +829,30 @@ fn an_acceptor_that_lies_in_its_hello_is_refused() {
     let seed = witness.node.quic_addr().to_string();
     let honest = lab.builder("n9").seed(seed).start().unwrap();
     witness.assert_heard_nobody_but(&honest);
+}
+
+#[test]
+fn a_seed_without_a_common_protocol_is_a_problem_that_names_the_end_to_upgrade() {
+    let lab = Lab::new("outdated");
+    let certificate = issue(&lab.authority, "n2", |_| ());
+    for (code, remedy) in [
+        (PROTOCOL, "upgrade that node to 0.1.9 first"),
+        (CloseCode::NEWER_PROTOCOL.to_wire(), "upgrade this node"),
+    ] {
+        let mut server = RawServer::bind(config(Some(&certificate), &[ALPN]));
+        let builder = lab.builder("n1").seed(server.addr().to_string());
+        let node = builder.start().unwrap();
+
+        let mut raw = server.accept();
+        raw.until("the HELLO", |raw| !raw.control_frames().is_empty());
+        raw.quic.close(true, code, b"").unwrap();
+        raw.cycle();
+
+        eventually(remedy, || {
+            let problems = node.problems();
+            problems.iter().any(|it| it.remedy.starts_with(remedy))
+        });
+    }
 }
 
 #[test]

@@ -309,7 +309,7 @@ impl Drop for Worker<'_> {
     }
 }
 
-/// An older client names no lineage, and the process ids of another container mean nothing here.
+/// The process ids of another container mean nothing here.
 fn is_lineage_of(client: &UnixStream, lineage: &[i32]) -> bool {
     pid_of(client).is_some_and(|pid| lineage.first() == Some(&pid))
 }

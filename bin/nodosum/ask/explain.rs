@@ -328,6 +328,7 @@ mod tests {
         };
         json!({
             "schema": 1, "node": "n1", "member": "n3", "status": "dead", "since": at(9),
+            "on_demand": false,
             "incarnation": 4, "health_score": 0, "evidence": evidence, "dead_at": null,
             "case": {
                 "incarnation": 4, "began": at(5), "members": 3,

@@ -64,7 +64,7 @@ mod samples {
         let row = json!({
             "status": "alive", "quic_addr": "127.0.0.1:7946", "gossip_addr": "127.0.0.1:7947",
             "incarnation": 1, "tags": {}, "self": false, "connected": false, "version": "0.1.0",
-            "fingerprint_sha256": "",
+            "fingerprint_sha256": "", "on_demand": false, "stopping": false, "protocol": 6,
         });
         changed(row, changes)
     }

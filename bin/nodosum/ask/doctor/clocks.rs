@@ -49,12 +49,7 @@ pub(super) fn check(admin: &Admin, this_node: &NodeId) -> Result<Finding, Failur
         .iter()
         .max_by_key(|(_, offset)| (offset.at_least(), offset.estimate));
     let Some((name, offset)) = worst else {
-        // An older node sends queries only in gossip datagrams, so something may block the gossip
-        // port. All connections can still work, because they use a different port.
-        let hint = format!(
-            "{}; only nodes of 'nodosum run' answer",
-            super::node::GOSSIP_PORT
-        );
+        let hint = "only nodes of 'nodosum run' answer";
         return Ok(warn("clocks", "no other node reports its time", hint));
     };
 

@@ -11,8 +11,8 @@
 
 use std::time::{Duration, Instant};
 
-/// The copies are this many ping intervals apart. An older peer takes each for a sign of life, and
-/// needs two intervals of silence to give up a node that does not hear it.
+/// The copies are this many ping intervals apart. One that arrives is enough, and an outage can
+/// last for minutes.
 const INTERVALS_BETWEEN_COPIES: u32 = 3;
 
 #[derive(Debug, Default)]

@@ -1,0 +1,36 @@
+//! The protocol versions that this build speaks, and what an operator does about a peer that speaks
+//! none of them.
+
+/// The lowest and the highest protocol version that this build speaks. Stored records can have
+/// lower ones.
+pub const PROTOCOL_VERSIONS: (u32, u32) = (6, 6);
+
+/// The end of a connection whose protocol versions the other end no longer speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outdated {
+    Peer,
+    ThisNode,
+}
+
+impl Outdated {
+    /// Returns the end that a message calls outdated.
+    pub(crate) fn named_in(message: &str) -> Option<Self> {
+        [Self::Peer, Self::ThisNode]
+            .into_iter()
+            .find(|it| message.contains(it.cause()))
+    }
+
+    pub(crate) fn cause(self) -> &'static str {
+        match self {
+            Self::Peer => "the peer's protocol version is too old",
+            Self::ThisNode => "this node's protocol version is too old for the peer",
+        }
+    }
+
+    pub(crate) fn remedy(self) -> &'static str {
+        match self {
+            Self::Peer => "upgrade that node to 0.1.9 first, and only then to a later release",
+            Self::ThisNode => "upgrade this node, one release at a time",
+        }
+    }
+}
