@@ -9,6 +9,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    thread,
     time::{Duration, Instant},
 };
 
@@ -38,6 +39,11 @@ const REFUSAL_CAPACITY: usize = 1_024;
 
 /// The reason that the asking node gets from a handler that could not have answered in time.
 const OVERLOADED: &str = "overloaded";
+
+/// The reason from a handler that has chosen not to answer. `nodosum query` knows this text.
+const DECLINED: &str = "no answer";
+
+const PANICKED: &str = "the handler panicked";
 
 /// The maximum number of query handlers. Each handler needs a thread.
 const MAX_HANDLERS: usize = 32;
@@ -135,7 +141,13 @@ impl Drop for QueryResponder {
         if now() >= self.question.deadline {
             self.queries.counters.unanswered.fetch_add(1, Relaxed);
         } else {
-            let refusal = Outcome::Refusal("no answer".to_owned());
+            // A panic must not pass for a handler that declines.
+            let reason = if thread::panicking() {
+                PANICKED
+            } else {
+                DECLINED
+            };
+            let refusal = Outcome::Refusal(reason.to_owned());
             self.queries.answer(&self.question, refusal);
         }
     }
@@ -409,13 +421,13 @@ impl Queries {
 fn run_handler(handler: &Handler, query: &Query) -> Outcome {
     match catch_handler(|| handler(query)) {
         Ok(Some(answer)) => Outcome::of_answer(answer),
-        Ok(None) => Outcome::Refusal("no answer".to_owned()),
+        Ok(None) => Outcome::Refusal(DECLINED.to_owned()),
         Err(why) => {
             log_safely(|| {
                 log::error!(target: "node", query = query.name.as_str(), panic = why.as_str();
                     "a query handler panicked");
             });
-            Outcome::Refusal("the handler panicked".to_owned())
+            Outcome::Refusal(PANICKED.to_owned())
         }
     }
 }
