@@ -125,3 +125,27 @@ tests:
       - expr: 'count by (alertname, instance, severity) (ALERTS{alertname=~".*Problem", alertstate="firing"})'
         eval_time: 40m
         exp_samples: [{labels: '{alertname="NodosumLastingProblem", instance="n1", severity="warning"}', value: 1}]
+  # The targets have the labels `app` and `cluster`, and the job lacks honor_labels. All requests of a quiet application
+  # fail beside a busy one, leases repeat their messages, and two whole clusters differ in size.
+  - interval: 1m
+    input_series:
+      - {series: 'nodosum_request_duration_seconds_count{job="nodosum",instance="n1",app="web",exported_app="search",outcome="ok"}', values: '0+6000x20'}
+      - {series: 'nodosum_request_duration_seconds_count{job="nodosum",instance="n1",app="web",exported_app="billing",outcome="timeout"}', values: '0+60x20'}
+      - {series: 'nodosum_messages_dropped_total{job="nodosum",instance="n1",app="web",exported_app="nodosum.lease",reason="no_application"}', values: '0+5x20'}
+      - {series: 'nodosum_messages_dropped_total{job="nodosum",instance="n1",app="web",exported_app="mail",reason="inbox_full"}', values: '0+5x20'}
+      - {series: 'nodosum_members{job="nodosum",instance="n1",cluster="eu",state="alive"}', values: '3x20'}
+      - {series: 'nodosum_node_info{job="nodosum",instance="n1",cluster="eu",exported_cluster="shop"}', values: '1x20'}
+      - {series: 'nodosum_members{job="nodosum",instance="m1",cluster="eu",state="alive"}', values: '5x20'}
+      - {series: 'nodosum_node_info{job="nodosum",instance="m1",cluster="eu",exported_cluster="mail"}', values: '1x20'}
+    promql_expr_test:
+      - expr: 'count by (alertname, exported_app) (ALERTS{alertname=~"NodosumNotDelivered|NodosumPartition", alertstate="firing"})'
+        eval_time: 18m
+        exp_samples: [{labels: '{alertname="NodosumNotDelivered", exported_app="mail"}', value: 1}]
+    alert_rule_test:
+      - alertname: NodosumRequestsFail
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {job: nodosum, instance: n1, app: web, exported_app: billing, severity: warning}
+            exp_annotations:
+              summary: "n1: 100% of the requests of billing fail"
+              description: "The label outcome shows how: timeout, error, disconnected, abandoned."

@@ -1,5 +1,8 @@
 # Alert rules for Prometheus. Checked by `promtool check rules`, and by a test that every metric they name
 # exists on a running node. Times are for the `lan` profile of membership; with `wan` double them.
+#
+# If a target has a label `app` or `cluster`, as pods often do, Prometheus stores the node's own as `exported_app` or
+# `exported_cluster`, unless the job has honor_labels. The rules work with both.
 groups:
   - name: nodosum
     rules:
@@ -42,13 +45,13 @@ groups:
         # Only nodes of one cluster have to agree. One job can watch several. Nodes are scraped at different moments, so their
         # counts differ while members come and go. In a partition, one node's lowest count exceeds another's highest.
         expr: |
-          max by (job, cluster) (min_over_time(nodosum_members{state="alive"}[5m]) * on (job, instance) group_left (cluster) nodosum_node_info)
-            - min by (job, cluster) (max_over_time(nodosum_members{state="alive"}[5m]) * on (job, instance) group_left (cluster) nodosum_node_info) > 0
+          max by (job, cluster, exported_cluster) (min_over_time(nodosum_members{state="alive"}[5m]) * on (job, instance) group_left (cluster, exported_cluster) nodosum_node_info)
+            - min by (job, cluster, exported_cluster) (max_over_time(nodosum_members{state="alive"}[5m]) * on (job, instance) group_left (cluster, exported_cluster) nodosum_node_info) > 0
         for: 2m
         labels:
           severity: critical
         annotations:
-          summary: "nodes of {{ $labels.cluster }} disagree on who is alive"
+          summary: "nodes of {{ or $labels.exported_cluster $labels.cluster }} disagree on who is alive"
           description: "Some see {{ $value }} members more than others, for longer than membership needs to agree: a partition, or a link that works in one direction."
 
       - alert: NodosumFlapping
@@ -80,22 +83,22 @@ groups:
 
       - alert: NodosumNotDelivered
         # Leases repeat their messages, and also send some to members that have no voters.
-        expr: sum by (job, instance, app, reason) (increase(nodosum_messages_dropped_total{app!="nodosum.lease",reason!~"overloaded|stopping"}[10m])) > 0
+        expr: sum by (job, instance, app, exported_app, reason) (increase(nodosum_messages_dropped_total{app!="nodosum.lease",exported_app!="nodosum.lease",reason!~"overloaded|stopping"}[10m])) > 0
         labels:
           severity: info
         annotations:
-          summary: "{{ $labels.instance }}: {{ $labels.app }} lost messages ({{ $labels.reason }})"
+          summary: "{{ $labels.instance }}: {{ or $labels.exported_app $labels.app }} lost messages ({{ $labels.reason }})"
           description: "inbox_full: nobody takes datagrams in time. unacknowledged: a connection closed with messages or streams in flight. no_application: the receiver has not registered this name. timeout: a peer reads too slowly, and calls have failed."
 
       - alert: NodosumRequestsFail
         expr: |
-          sum by (job, instance, app) (rate(nodosum_request_duration_seconds_count{outcome!="ok"}[5m]))
-            / (sum by (job, instance, app) (rate(nodosum_request_duration_seconds_count[5m])) > 0) > 0.05
+          sum by (job, instance, app, exported_app) (rate(nodosum_request_duration_seconds_count{outcome!="ok"}[5m]))
+            / (sum by (job, instance, app, exported_app) (rate(nodosum_request_duration_seconds_count[5m])) > 0) > 0.05
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the requests of {{ $labels.app }} fail"
+          summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the requests of {{ or $labels.exported_app $labels.app }} fail"
           description: "The label outcome shows how: timeout, error, disconnected, abandoned."
 
       - alert: NodosumCertificatesRefused
