@@ -114,5 +114,6 @@ fn print_delivery(from: &NodeId, delivery: Delivery) {
         Delivery::Message { topic, text } => println!("{from} {topic}: {text}"),
         Delivery::Missed { at_most } => println!("{from} gap of up to {at_most} messages"),
         Delivery::Restarted => println!("{from} restarted, messages may be missing"),
+        Delivery::Refused => println!("{from} has no room for this subscription yet"),
     }
 }

@@ -1,10 +1,10 @@
 //! Publish and subscribe, with catch-up after a gap. Copy this file unchanged into your program. It
 //! needs the crates `nodosum` and `log`. `docs/TOPICS.md` shows how to use it.
 //!
-//! A publisher numbers its messages, and keeps the latest in a history. A subscriber keeps a stream
-//! open to each publisher, and opens a new one whenever it breaks. It sends one line, with its
-//! cursor and its topics. The publisher then sends its history from that cursor on, and each new
-//! message. So catching up needs no code of its own, and depends on no event.
+//! A publisher numbers its messages, and keeps the latest in a history. A subscription keeps a
+//! stream open to each publisher, and opens a new one whenever it breaks. It sends one line, with
+//! its cursor and its topics. The publisher then sends its history from that cursor on, and each
+//! new message. So catching up needs no code of its own, and depends on no event.
 //!
 //! A cursor is `ID:NEXT`, the publisher's random id and the number of its next message. Each line
 //! from the publisher begins with the cursor at which to resume after that line:
@@ -15,6 +15,11 @@
 //! CURSOR restarted
 //! CURSOR heartbeat
 //! ```
+//!
+//! Two lines can come first, and carry no cursor. `none:0 refused` ends the stream of a
+//! subscription for which the publisher has no room. `none:0 age` answers one that has `from now`
+//! among its topics. The subscriber replies with the microseconds since it subscribed, and the
+//! publisher skips all older messages. So the clocks of the hosts need not agree.
 
 #![allow(dead_code, reason = "a program may only publish, or only subscribe")]
 
@@ -23,20 +28,25 @@ use std::{
     error::Error,
     hash::{BuildHasher as _, RandomState},
     io::{self, BufRead, BufReader, Read as _, Write as _},
-    sync::{Arc, Condvar, Mutex, MutexGuard},
+    sync::{
+        Arc, Condvar, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
     time::{Duration, Instant},
 };
 
 use nodosum::{
     App, EventKind, Events, Node, NodeId, Stream, StreamError,
-    crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, select, tick},
+    crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, select},
 };
 
 const APPLICATION: &str = "topics";
 
-/// Each takes a thread. Further subscribers time out, log a warning and try again.
-const MAX_SUBSCRIBERS: usize = 64;
+/// The subscriptions of all nodes that a publisher serves at once. Each takes a thread.
+const MAX_SUBSCRIPTIONS: usize = 250;
+/// The rest are there to refuse further subscriptions. `on_stream` gives at most 256.
+const THREADS: usize = MAX_SUBSCRIPTIONS + 6;
 
 /// Serves the messages of this node to its subscribers. Keep it until after `Node::shutdown`.
 pub(crate) struct Publisher {
@@ -67,7 +77,7 @@ impl Publisher {
                 server.close();
             }
         })?;
-        app.on_stream(MAX_SUBSCRIBERS, {
+        app.on_stream(THREADS, {
             let server = Arc::clone(&server);
             move |stream| server.serve(stream)
         })?;
@@ -99,6 +109,7 @@ impl Publisher {
         history.messages.push_back(Message {
             topic: topic.to_owned(),
             text: text.to_owned(),
+            published_at: Instant::now(),
         });
         self.server.changed.notify_all();
         Ok(())
@@ -107,7 +118,8 @@ impl Publisher {
     /// Returns the subscribers that may lack the last messages, because the stop has cut off their
     /// streams. It leaves out those that had no open stream. Call it after `Node::shutdown`.
     pub(crate) fn cut_off(&self) -> Vec<NodeId> {
-        self.server.served().clone()
+        let subscribers: BTreeSet<NodeId> = self.server.served().iter().cloned().collect();
+        subscribers.into_iter().collect()
     }
 }
 
@@ -124,6 +136,8 @@ pub(crate) enum Delivery {
     },
     /// The publisher has restarted since this subscriber last reached it.
     Restarted,
+    /// The publisher has no room for this subscription. It keeps trying, and then catches up.
+    Refused,
 }
 
 /// How soon a subscriber notices a new publisher, or replaces a broken stream.
@@ -131,57 +145,103 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Evens out short delays of the program. While the queue is full, no stream is read.
 const QUEUE_CAPACITY: usize = 256;
 /// A publisher that is gone may only be cut off, so its thread stays and keeps the cursor.
-/// `subscribe` fails beyond this many names, before the process runs out of threads.
+/// A subscription fails beyond this many names, before the process runs out of threads.
 const MAX_PUBLISHERS: usize = 1_000;
 /// What `MAX_LINE_BYTES` leaves beside the longest cursor.
 const MAX_TOPIC_LIST_BYTES: usize = 4_040;
 
-/// Calls `handle` on this thread with the deliveries of all publishers, until the node begins to
-/// stop. It fails at once if no publisher could serve these topics.
+/// Calls `handle` on this thread with the history and the new messages of all publishers, until the
+/// node begins to stop. A [`Subscription`] can begin later, and end sooner.
 pub(crate) fn subscribe(
     node: &Node,
     topics: &[&str],
-    mut handle: impl FnMut(&NodeId, Delivery),
+    handle: impl FnMut(&NodeId, Delivery),
 ) -> Result<(), Box<dyn Error>> {
-    let topics = join_topics(topics)?;
-    // Unlike a registered application, a client draws no streams from other subscribers.
-    let app = node.client(APPLICATION)?;
-    let (sender, deliveries) = bounded(QUEUE_CAPACITY);
-    let (_alive, ended) = bounded(0);
-    let ticks = tick(RETRY_INTERVAL);
-    let mut followed = BTreeSet::new();
+    Subscription::new(node, topics, Start::History)?.run(handle)
+}
 
-    loop {
-        select! {
-            recv(deliveries) -> received => {
-                let (from, delivery) = received?;
-                handle(&from, delivery);
-                continue;
-            }
-            recv(ticks) -> _ => {}
-        }
+/// The first message that a subscription gets from each publisher.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// The oldest one in the history.
+    History,
+    /// The first one after `Subscription::new`, however late the publisher is reached. Those of
+    /// about one round trip before that call can come too.
+    Now,
+}
+
+pub(crate) struct Subscription {
+    node: Node,
+    app: App,
+    topics: String,
+    /// `None` if the whole history is wanted.
+    since: Option<Instant>,
+    has_ended: AtomicBool,
+}
+
+impl Subscription {
+    /// Fails if no publisher could serve these topics.
+    pub(crate) fn new(node: &Node, topics: &[&str], start: Start) -> Result<Self, Box<dyn Error>> {
+        Ok(Self {
+            node: node.clone(),
+            // Unlike a registered application, a client draws no streams from other subscribers.
+            app: node.client(APPLICATION)?,
+            topics: join_topics(topics)?,
+            since: (start == Start::Now).then(Instant::now),
+            has_ended: AtomicBool::new(false),
+        })
+    }
+
+    /// Calls `handle` on this thread with the deliveries of all publishers, until `end` is called
+    /// or the node begins to stop.
+    pub(crate) fn run(
+        &self,
+        mut handle: impl FnMut(&NodeId, Delivery),
+    ) -> Result<(), Box<dyn Error>> {
+        let (sender, deliveries) = bounded(QUEUE_CAPACITY);
+        let (_alive, ended) = bounded(0);
+        let mut followed = BTreeSet::new();
+
         // Behind a slow `handle`, the event `Leaving` could be dropped.
-        if node.status().leaving {
-            return Ok(());
-        }
+        while !self.node.status().leaving {
+            for from in self.app.members() {
+                if !followed.insert(from.clone()) {
+                    continue;
+                }
+                if followed.len() > MAX_PUBLISHERS {
+                    return Err("too many names of publishers".into());
+                }
+                let follower = Follower {
+                    app: self.app.clone(),
+                    from,
+                    topics: self.topics.clone(),
+                    since: self.since,
+                    cursor: NO_CURSOR.to_owned(),
+                    is_refused: false,
+                    deliveries: sender.clone(),
+                    ended: ended.clone(),
+                };
+                thread::Builder::new().spawn(move || follower.run())?;
+            }
 
-        for from in app.members() {
-            if !followed.insert(from.clone()) {
-                continue;
+            let deadline = Instant::now() + RETRY_INTERVAL;
+            while Instant::now() < deadline {
+                let received = deliveries.recv_deadline(deadline);
+                if self.has_ended.load(Ordering::SeqCst) {
+                    return Ok(());
+                }
+                if let Ok((from, delivery)) = received {
+                    handle(&from, delivery);
+                }
             }
-            if followed.len() > MAX_PUBLISHERS {
-                return Err("too many names of publishers".into());
-            }
-            let follower = Follower {
-                app: app.clone(),
-                from,
-                topics: topics.clone(),
-                cursor: NO_CURSOR.to_owned(),
-                deliveries: sender.clone(),
-                ended: ended.clone(),
-            };
-            thread::Builder::new().spawn(move || follower.run())?;
         }
+        Ok(())
+    }
+
+    /// Lets `run` return. Any thread may call it, also from `handle`. The publishers notice within
+    /// a few heartbeats.
+    pub(crate) fn end(&self) {
+        self.has_ended.store(true, Ordering::SeqCst);
     }
 }
 
@@ -233,6 +293,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The cursor of a subscriber that has had no line from this publisher.
 const NO_CURSOR: &str = "none:0";
+/// No topic has a space, so a publisher that does not know this mark just sends its whole history.
+const FROM_NOW: &str = "from now";
 
 /// The part of a publisher that its threads share.
 struct Server {
@@ -255,6 +317,7 @@ struct History {
 struct Message {
     topic: String,
     text: String,
+    published_at: Instant,
 }
 
 /// What the history has under a number.
@@ -273,9 +336,15 @@ impl Server {
     }
 
     fn serve(&self, stream: &mut Stream) -> io::Result<()> {
+        stream.set_read_timeout(Some(READ_TIMEOUT));
+        stream.set_write_timeout(Some(WRITE_TIMEOUT));
+        let request = read_line(&mut BufReader::new(&*stream))?.ok_or_else(malformed)?;
+
         let subscriber = stream.peer().clone();
-        self.served().push(subscriber.clone());
-        let outcome = self.send_history(stream);
+        if !self.admit(&subscriber) {
+            return stream.write_all(format!("{NO_CURSOR} refused\n").as_bytes());
+        }
+        let outcome = self.send_history(stream, &request);
 
         // Before the stop, the subscriber can resume. `NotRead` means that it has hung up itself.
         match &outcome {
@@ -294,10 +363,16 @@ impl Server {
         outcome
     }
 
-    fn send_history(&self, stream: &mut Stream) -> io::Result<()> {
-        stream.set_read_timeout(Some(READ_TIMEOUT));
-        stream.set_write_timeout(Some(WRITE_TIMEOUT));
-        let request = read_line(&mut BufReader::new(&*stream))?.ok_or_else(malformed)?;
+    fn admit(&self, subscriber: &NodeId) -> bool {
+        let mut served = self.served();
+        if served.len() >= MAX_SUBSCRIPTIONS {
+            return false;
+        }
+        served.push(subscriber.clone());
+        true
+    }
+
+    fn send_history(&self, stream: &mut Stream, request: &str) -> io::Result<()> {
         let (cursor, topics) = request.split_once(' ').ok_or_else(malformed)?;
         let (id, next) = cursor.split_once(':').ok_or_else(malformed)?;
         let topics: BTreeSet<&str> = topics.split(',').map(str::trim).collect();
@@ -307,6 +382,9 @@ impl Server {
             next = 0;
             self.send(stream, next, "restarted")?;
         }
+        if topics.contains(FROM_NOW) {
+            next = self.first_since_subscription(stream)?;
+        }
 
         let mut heartbeat_at = Instant::now();
         loop {
@@ -315,7 +393,7 @@ impl Server {
                 heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
             }
             match self.wait_for(next, heartbeat_at) {
-                Lookup::Found(Message { topic, text }) => {
+                Lookup::Found(Message { topic, text, .. }) => {
                     next += 1;
                     if topics.contains(topic.as_str()) {
                         self.send(stream, next, &format!("message {topic} {text}"))?;
@@ -332,6 +410,25 @@ impl Server {
                 Lookup::Closed => return stream.finish_confirmed(WRITE_TIMEOUT),
             }
         }
+    }
+
+    /// Returns the number of the first message that is not older than the subscription.
+    fn first_since_subscription(&self, stream: &mut Stream) -> io::Result<u64> {
+        // The subscriber measures after this moment, so a delay can add messages, but lose none.
+        let asked_at = Instant::now();
+        stream.write_all(format!("{NO_CURSOR} age\n").as_bytes())?;
+        let reply = read_line(&mut BufReader::new(&*stream))?.ok_or_else(malformed)?;
+        let age = Duration::from_micros(reply.parse().map_err(|_| malformed())?);
+
+        let history = self.history();
+        let older = history
+            .messages
+            .partition_point(|it| asked_at.saturating_duration_since(it.published_at) > age);
+        if older == 0 {
+            // Evicted messages may be wanted too, so the subscriber must hear of them.
+            return Ok(0);
+        }
+        Ok(history.first + older as u64)
     }
 
     fn wait_for(&self, number: u64, deadline: Instant) -> Lookup {
@@ -372,9 +469,12 @@ struct Follower {
     app: App,
     from: NodeId,
     topics: String,
+    since: Option<Instant>,
     cursor: String,
+    /// True from a refusal until a stream is served, so that the program hears of it only once.
+    is_refused: bool,
     deliveries: Sender<(NodeId, Delivery)>,
-    /// It disconnects when `subscribe` returns.
+    /// It disconnects when `Subscription::run` returns.
     ended: Receiver<()>,
 }
 
@@ -402,7 +502,11 @@ impl Follower {
         let mut stream = self.app.open_stream(&self.from, READ_TIMEOUT)?;
         stream.set_read_timeout(Some(READ_TIMEOUT));
         stream.set_write_timeout(Some(WRITE_TIMEOUT));
-        stream.write_all(format!("{} {}\n", self.cursor, self.topics).as_bytes())?;
+        let mut request = format!("{} {}", self.cursor, self.topics);
+        if self.since.is_some() && self.cursor == NO_CURSOR {
+            request += &format!(",{FROM_NOW}");
+        }
+        stream.write_all(format!("{request}\n").as_bytes())?;
 
         let mut reader = BufReader::new(stream);
         while self.is_wanted() {
@@ -410,13 +514,27 @@ impl Follower {
                 break;
             };
             let (cursor, body) = line.split_once(' ').ok_or_else(malformed)?;
-            if body != "heartbeat" {
-                let delivery = parse(body).ok_or_else(malformed)?;
-                self.deliveries.send((self.from.clone(), delivery))?;
+            match body {
+                "refused" if self.is_refused => break,
+                "refused" => {
+                    self.is_refused = true;
+                    return self.deliver(Delivery::Refused);
+                }
+                "age" => {
+                    let age = self.since.ok_or_else(malformed)?.elapsed().as_micros();
+                    reader.get_mut().write_all(format!("{age}\n").as_bytes())?;
+                }
+                "heartbeat" => {}
+                _ => self.deliver(parse(body).ok_or_else(malformed)?)?,
             }
             self.cursor = cursor.to_owned();
+            self.is_refused = false;
         }
         Ok(())
+    }
+
+    fn deliver(&self, delivery: Delivery) -> Result<(), Box<dyn Error>> {
+        Ok(self.deliveries.send((self.from.clone(), delivery))?)
     }
 }
 

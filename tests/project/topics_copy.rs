@@ -14,13 +14,15 @@ use kit::{
 };
 
 const MAIN: &str = r#"
-use std::error::Error;
+use std::{error::Error, sync::Arc, thread};
 
 use nodosum::{Identity, Node, Secret};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let secret = Secret::generate(&"demo".parse()?)?;
-    run(&Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?)
+    let node = &Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?;
+    ROOM
+    run(node)
 }
 "#;
 
@@ -31,8 +33,14 @@ fn an_unchanged_copy_needs_only_nodosum_and_log() {
     let (_, rest) = include_str!("../../docs/TOPICS.md")
         .split_once("```rust\n")
         .unwrap();
-    let (shown, _) = rest.split_once("```").unwrap();
-    fs::write(dir.join("main.rs"), [shown, MAIN].concat()).unwrap();
+    let (shown, rest) = rest.split_once("```").unwrap();
+    let (_, rest) = rest.split_once("```rust\n").unwrap();
+    let (room, _) = rest.split_once("```").unwrap();
+    fs::write(
+        dir.join("main.rs"),
+        [shown, &MAIN.replace("ROOM", room)].concat(),
+    )
+    .unwrap();
     let module = include_str!("../../examples/topics/topics.rs");
     fs::write(dir.join("topics.rs"), module).unwrap();
 

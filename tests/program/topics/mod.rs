@@ -11,6 +11,7 @@
 
 mod checker;
 mod cluster;
+mod subscriptions;
 
 use std::{
     fs,
