@@ -595,6 +595,19 @@ fn top_takes_keys_on_a_terminal_and_gives_it_back_when_it_is_ended() {
     shown(&mut output, &mut seen, "order peer");
     terminal.stdin.as_mut().unwrap().write_all(b"o").unwrap();
     shown(&mut output, &mut seen, "order state");
+
+    // The keys work while the node hangs, and the screen recovers with the node.
+    n1.signal(Signal::STOP);
+    shown(
+        &mut output,
+        &mut String::new(),
+        "old: the node does not answer",
+    );
+    terminal.stdin.as_mut().unwrap().write_all(b"/n7").unwrap();
+    shown(&mut output, &mut String::new(), "filter: n7_");
+    n1.signal(Signal::CONT);
+    shown(&mut output, &mut String::new(), "ready");
+
     let mut lines = seen.split("\r\n");
     let (before, pid) = (lines.next().unwrap().to_owned(), lines.next().unwrap());
     let pid = Pid::from_raw(pid.parse().unwrap()).unwrap();

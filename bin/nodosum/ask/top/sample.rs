@@ -2,20 +2,73 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
 };
 
 use nodosum::{
     ConnectionState, MemberStatus, NodeId,
+    crossbeam_channel::{Receiver, RecvTimeoutError, bounded},
     unversioned::{
         cpu_time,
         json::{Connection, Event, Member, Status},
     },
 };
 
-use crate::{admin::client, args::Admin, print::Failure};
+use crate::{
+    admin::client,
+    args::Admin,
+    print::{Deadline, Failure, cannot, clock},
+};
+
+/// A node answers within milliseconds, unless it is stopped, hangs, or gets no CPU time.
+const OVERDUE_AFTER: Duration = Duration::from_secs(3);
+
+/// A sample that another thread takes, so that a node that hangs freezes neither screen nor keys.
+pub(super) struct Pending {
+    outcome: Receiver<Result<Sample, Failure>>,
+    deadline: Deadline,
+}
+
+impl Pending {
+    pub(super) fn start(
+        admin: &Admin,
+        with_events: bool,
+        previous: &Arc<Sample>,
+    ) -> Result<Self, Failure> {
+        let (sender, outcome) = bounded(1);
+        let admin = admin.clone();
+        let previous = Arc::clone(previous);
+        thread::Builder::new()
+            .spawn(move || {
+                // The user may have quit meanwhile.
+                let _ = sender.send(Sample::take(&admin, with_events, Some(&previous)));
+            })
+            .map_err(cannot("start a thread"))?;
+
+        Ok(Self {
+            outcome,
+            deadline: Deadline::after(OVERDUE_AFTER),
+        })
+    }
+
+    /// Returns `None` if the node has not answered within `timeout`.
+    pub(super) fn wait(&self, timeout: Duration) -> Option<Result<Sample, Failure>> {
+        match self.outcome.recv_timeout(timeout) {
+            Ok(outcome) => Some(outcome),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => panic!("taking a sample has panicked"),
+        }
+    }
+
+    pub(super) fn is_overdue(&self) -> bool {
+        self.deadline.is_over()
+    }
+}
 
 pub(super) struct Sample {
+    pub(super) taken_at: Instant,
     pub(super) status: Status,
     /// The CPU time that the node has used since its start.
     pub(super) cpu_time: Option<Duration>,
@@ -55,6 +108,7 @@ impl Sample {
 
         let earlier_peers = previous.map_or(&[][..], |previous| &previous.peers);
         let mut sample = Self {
+            taken_at: clock::now(),
             cpu_time: cpu_time(&status.pid.to_string()),
             cpu_share: None,
             status,
