@@ -174,6 +174,21 @@ fn a_lost_voter_stays_a_problem_and_the_steps_of_the_manual_replace_it_under_a_r
 }
 
 #[test]
+fn a_voter_that_has_just_started_is_one_warning_with_a_remedy_that_waits_for_its_vote() {
+    let site = Site::new(crate::PROGRAM, "voters-starting");
+    let mut n1 = site
+        .node("n1")
+        .flags(&["--voter", "n1", "--lease-time", "10m"]);
+    n1.start();
+
+    eventually("n1 reports its own wait", || {
+        names(&n1, "voter_missing", "n1 does not vote yet")
+    });
+    assert_eq!(findings_about(&n1, "voter n1"), ["warn"]);
+    assert!(n1.text(&["doctor"]).contains("nodosum wait --voting"));
+}
+
+#[test]
 fn lock_gives_up_at_its_timeout_while_the_voters_hang() {
     let site = Site::new(crate::PROGRAM, "voters-frozen");
     let [n1, n2, n3] = voting_three(&site);
