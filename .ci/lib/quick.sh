@@ -19,8 +19,10 @@ long_in_program="
     http::the_filter_finds_members_beyond_the_rows
     identities::rotation::the_manual_replaces_the_ca
     netns::a_partition_of_a_minute
+    page::open::
     page::the_page_of_a_large_cluster
     processes::twenty_kills
+    topics::subscriptions::a_refused_subscription
     topics::a_publisher_fails_if_its_stop
     topics::topics_that_no_publisher_could_serve"
 long_in_simulation="

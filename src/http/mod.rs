@@ -15,6 +15,7 @@
 //! The thread `nd-http` serves all sockets, creates the answers, and samples the node's statistics,
 //! so that the page can show the last minute. More clients do not need more threads.
 
+mod filter;
 pub mod head;
 mod health;
 #[doc(hidden)]
@@ -24,6 +25,7 @@ mod metrics;
 mod page;
 mod routes;
 mod server;
+mod sparkline;
 mod tables;
 pub(crate) mod text;
 

@@ -4,9 +4,9 @@
 //!
 //! The node writes the complete HTML. So people can read the page without scripts, in a text
 //! browser or from a file. While the page is visible, a short script requests new data every second
-//! and updates the page. The page loads nothing from other servers. The content security policy
-//! allows only the script and the style of the page, by their hashes. The page shows each state by
-//! a word and a shape, not only by a colour.
+//! and updates the page, or says that the node does not answer. The page loads nothing from other
+//! servers. The content security policy allows only the script and the style of the page, by their
+//! hashes. The page shows each state by a word and a shape, not only by a colour.
 //!
 //! The templates escape all text as HTML. Afterwards, [`clean`] escapes control characters and
 //! invisible Unicode characters in all parts of the page. So text from another node cannot use them
@@ -26,6 +26,7 @@ use std::{
 use maud::{Markup, Render, html};
 
 use super::{
+    filter::Filter,
     health::{Level, Sentence},
     text::{bytes, clean, clock, count, duration},
     watch::{Memory, Watch},
@@ -34,7 +35,7 @@ use crate::{
     apps::events::Event,
     observe::{
         counts::{AppStats, Durations, Stats},
-        problem::Problem,
+        problem::{Problem, Severity},
         rows::{ClosedConnection, ConnectionInfo, MemberInfo, Status, by_peer},
     },
     snapshot::Stage,
@@ -77,13 +78,12 @@ pub(crate) struct Page<'a> {
     /// what happened in the last minute.
     pub(super) before: &'a Stats,
     pub(super) memory: &'a Memory,
-    /// The words in the page's search filter, separated by `+`. If a table has too many rows, the
-    /// page contains only the rows with all these words.
-    pub(super) wanted: &'a str,
+    /// If a table has too many rows, the page contains only those that match.
+    pub(super) filter: Filter,
 }
 
 impl<'a> Page<'a> {
-    pub(crate) fn of(watch: &'a Watch, wanted: &'a str) -> Self {
+    pub(crate) fn of(watch: &'a Watch, filter: Filter) -> Self {
         let shared = &watch.shared;
         let memory = &watch.memory;
         let before = &memory
@@ -105,7 +105,7 @@ impl<'a> Page<'a> {
             stats: shared.stats(),
             before,
             memory,
-            wanted,
+            filter,
         }
     }
 
@@ -129,15 +129,29 @@ impl<'a> Page<'a> {
     }
 
     fn parts(&self) -> Markup {
+        let leases = self.leases();
+        let state = self.shared_state();
         html! {
+            nav id="jump" class="wide jump" data-part aria-label="Parts of this page" {
+                (link("connections", "Connections"))
+                (link("matrix", "Round-trip times"))
+                (link("gossip", "Gossip"))
+                (link("applications", "Applications"))
+                @if leases.is_some() { (link("leases", "Leases")) }
+                @if state.is_some() { (link("state", "Shared state")) }
+                (link("events", "Events"))
+                (link("threads", "Threads"))
+                (link("members", "Members"))
+                (link("closed", "Closed connections"))
+            }
             (self.health())
             (self.overview())
             (self.connections())
             (self.matrix())
             (self.gossip())
             (self.applications())
-            (self.leases())
-            (self.shared_state())
+            (leases.unwrap_or_default())
+            (state.unwrap_or_default())
             (self.events())
             (self.threads())
             (self.members())
@@ -146,7 +160,14 @@ impl<'a> Page<'a> {
     }
 
     fn title(&self) -> Markup {
+        let is_critical = self
+            .problems
+            .iter()
+            .any(|problem| problem.severity() == Severity::Critical);
         let (mark, word, class) = match &self.stage {
+            // A node counts as ready after its first attempt to join, even if that has failed.
+            Stage::Started if is_critical => ("✕", "critical", "bad"),
+            Stage::Started if self.status.contact.is_err() => ("▲", "no contact", "warn"),
             Stage::Started => ("●", "ready", "good"),
             Stage::Joining => ("◌", "joining", "warn"),
             Stage::Draining => ("○", "leaving", "warn"),
@@ -218,7 +239,7 @@ impl<'a> Page<'a> {
                     (tile(format!("{} / {wanted}", status.connections.established), "peers connected"))
                     (tile(rate(rates().map(|rates| rates.sent).sum()), "sent to peers"))
                     (tile(rate(rates().map(|rates| rates.received).sum()), "received from peers"))
-                    (tile(self.per_second(requests.count()), format!("requests sent a second{p99}")))
+                    (tile(self.per_second(requests.count()), format!("requests sent{p99}")))
                     (tile(status.health_score, "gossip health score (0 is healthy)"))
                     (tile(status.threads, "threads of this node"))
                     @if let Some(memory) = process::resident_bytes() {
@@ -232,10 +253,10 @@ impl<'a> Page<'a> {
     /// Converts a total over the last minute to an average per second, as text.
     pub(super) fn per_second(&self, number: u64) -> String {
         match self.rate_of(number) {
-            0.0 => "0".to_owned(),
-            rate if rate < 0.095 => "< 0.1".to_owned(),
-            rate if rate < 9.95 => format!("{rate:.1}"),
-            rate => count(rate.round() as u64),
+            0.0 => "0/s".to_owned(),
+            rate if rate < 0.095 => "< 0.1/s".to_owned(),
+            rate if rate < 9.95 => format!("{rate:.1}/s"),
+            rate => count(rate.round() as u64) + "/s",
         }
     }
 
@@ -271,13 +292,19 @@ pub(super) fn also(numbers: &[(usize, &str)]) -> String {
 /// Returns a part of the page with its heading. `remark` is a remark in small print beside the
 /// title.
 pub(super) fn section(id: &str, title: &str, remark: &str, content: &Markup) -> Markup {
-    let is_wide = matches!(id, "connections" | "applications" | "members" | "closed");
+    // These form two pairs. A section that comes and goes would leave a hole beside its partner.
+    let is_wide = !matches!(id, "matrix" | "gossip" | "events" | "threads");
     html! {
         section id=(id) class=[is_wide.then_some("wide")] data-part {
             h2 { (title) " " small { (remark) } }
             (content)
         }
     }
+}
+
+/// Returns a link to a section. The space separates the links in a browser without styles.
+fn link(id: &str, title: &str) -> Markup {
+    html! { a href={ "#" (id) } { (title) } " " }
 }
 
 pub(super) fn tile(value: impl Render, what: impl Render) -> Markup {

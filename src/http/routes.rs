@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::{
+    filter::Filter,
     head::Head,
     json, metrics,
     page::{self, Page},
@@ -110,7 +111,8 @@ impl Watch {
         }
 
         self.refresh();
-        let page = Page::of(self, head.value("find").unwrap_or_default());
+        let filter = Filter::parse(head.value("find").unwrap_or_default());
+        let page = Page::of(self, filter);
         let is_part = head.value("part").is_some();
         let body = if is_part { page.part() } else { page.whole() };
         let policy = page::policy();

@@ -6,12 +6,14 @@ use maud::{Markup, PreEscaped, html};
 
 use super::{
     health::{dials, reasons},
+    json::rfc3339,
     page::{Page, all_requests, also, pill, rate, section, tile},
+    sparkline::sparkline,
     text::{bytes, clock, count, duration, maybe, natural, plural},
-    watch::MINUTE,
 };
 use crate::{
     apps::events::EventKind,
+    lease::VoterState,
     names::NodeId,
     observe::{
         counts::{AppStats, RequestOutcome},
@@ -24,15 +26,12 @@ use crate::{
 /// that the limit does not hide them. `/debug/quic?format=json` lists all connections.
 const MAX_ROWS: usize = 200;
 
-/// The page's search filter uses at most this many words, because each word costs a pass over all
-/// rows.
-const MAX_WORDS: usize = 8;
-
+/// The maximum number of rows in the table of events. The filter searches all that the node
+/// remembers.
 const MAX_EVENTS: usize = 60;
 
-/// The width and the height of a sparkline, which is a small line chart, in SVG units.
-const SPARK_WIDTH: f64 = 96.0;
-const SPARK_HEIGHT: f64 = 22.0;
+/// An event's row shows this much of its payload. `/debug/events` has all of it.
+const MAX_PAYLOAD_CHARS: usize = 120;
 
 /// The title of a column, as HTML.
 enum Heading {
@@ -255,39 +254,54 @@ impl Page<'_> {
         section("applications", "Applications", remark, &table)
     }
 
-    /// Returns the section with the leases that nodes hold. The result is empty if this node knows
-    /// no voters.
-    pub(super) fn leases(&self) -> Markup {
-        let Some(leases) = &self.memory.leases else {
-            return html! {};
-        };
+    /// Returns the section with the leases that nodes hold, unless this node knows no voters.
+    pub(super) fn leases(&self) -> Option<Markup> {
+        let list = self.memory.leases.as_ref()?;
 
-        let rows = leases.leases.iter().map(|lease| {
+        let rows = list.leases.iter().map(|(lease, holder)| {
+            // The holder's clock may be ahead of this one.
+            let held_for = self.wall.duration_since(holder.since).unwrap_or_default();
             html! {
-                th scope="row" { (lease.lease) }
-                td { (lease.node) }
-                td { (lease.since) }
-                td class="n" data-l="Fencing token" { (lease.fencing_token) }
+                th scope="row" { (lease) }
+                td { (holder.node) }
+                td data-l="Held for" title={ "since " (rfc3339(holder.since)) } { (duration(held_for)) }
+                td class="n full" data-l="Fencing token" { (holder.fencing_token) }
             }
         });
-
         let columns = [
             Text("Lease"),
             Text("Node"),
-            Text("Since"),
+            Text("Held for"),
             Number("Fencing token"),
         ];
-        let table = self.table(&columns, rows, "Nobody holds a lease.");
-        let remark = format!("{} of {} voters vote", leases.voting(), leases.voters.len());
-        section("leases", "Leases", &remark, &table)
+
+        let mut not_voting: Vec<_> = list.voters.iter().collect();
+        not_voting.retain(|(_, state)| **state != VoterState::Voting);
+        let voting = list.voters.len() - not_voting.len();
+        let remark = format!("{voting} of {} voters vote", list.voters.len());
+
+        let content = html! {
+            @if list.has_quorum || !list.leases.is_empty() {
+                (self.table(&columns, rows, "Nobody holds a lease."))
+            }
+            @if !list.has_quorum {
+                p class="none warn" {
+                    "The voters have no quorum, so this node cannot know who holds a lease."
+                }
+            }
+            @for (voter, state) in not_voting {
+                p class="none" { "Voter " (voter) " does not vote: " (state) "." }
+            }
+        };
+        Some(section("leases", "Leases", &remark, &content))
     }
 
-    /// Returns the section with the sizes of shared state. The result is empty if no member has
-    /// any.
-    pub(super) fn shared_state(&self) -> Markup {
+    /// Returns the section with the sizes of shared state, unless no member has any.
+    pub(super) fn shared_state(&self) -> Option<Markup> {
         let state = &self.stats.state;
-        if state.members.is_empty() && state.omitted.is_empty() && state.behind == 0 {
-            return html! {};
+        let has_keys = state.members.values().any(|of| of.keys > 0);
+        if !has_keys && state.omitted.is_empty() && state.behind == 0 {
+            return None;
         }
 
         let mut members: Vec<_> = state.members.iter().collect();
@@ -311,6 +325,7 @@ impl Page<'_> {
         let held = bytes(state.held_bytes as u64);
         let capacity = bytes(state.capacity_bytes as u64);
         let lag = match state.behind {
+            0 if self.status.state_incomplete.is_some() => "possibly out of date".to_owned(),
             0 => "up to date".to_owned(),
             behind => format!(
                 "{} behind by up to {}",
@@ -319,7 +334,7 @@ impl Page<'_> {
             ),
         };
         let remark = format!("others use {held} of {capacity}, {lag}");
-        section("state", "Shared state", &remark, &table)
+        Some(section("state", "Shared state", &remark, &table))
     }
 
     fn application(&self, app: &str, of: &AppStats) -> Markup {
@@ -421,7 +436,7 @@ impl Page<'_> {
     }
 
     pub(super) fn events(&self) -> Markup {
-        let events = self.events.iter().rev().take(MAX_EVENTS);
+        let events = self.events.iter().rev();
         let evicted = CloseCode::EVICTED.to_string();
 
         let rows = events.map(|event| {
@@ -445,8 +460,7 @@ impl Page<'_> {
             };
             let what = match &event.kind {
                 EventKind::UserEvent { name, payload, .. } => {
-                    let text: String = String::from_utf8_lossy(payload).chars().take(120).collect();
-                    format!("{name}: {text}")
+                    format!("{name}: {}", excerpt(payload))
                 }
                 EventKind::Lagged { missed } => plural(*missed, "missed event"),
                 other => other.reason().unwrap_or_default().to_owned(),
@@ -460,9 +474,10 @@ impl Page<'_> {
         });
 
         let columns = [Text("At"), Text("Event"), Text("Node"), Text("Details")];
-        let table = self.table(&columns, rows, "Nothing has happened yet.");
-        let remark = "times in UTC, the latest first";
-        section("events", "Recent events", remark, &table)
+        let table = self.table_of_at_most(MAX_EVENTS, &columns, rows, "Nothing has happened yet.");
+        let remembered = count(self.events.len() as u64);
+        let remark = format!("the last {remembered}, the latest first; times in UTC");
+        section("events", "Recent events", &remark, &table)
     }
 
     pub(super) fn closed(&self) -> Markup {
@@ -500,10 +515,20 @@ impl Page<'_> {
         section("closed", "Closed connections", remark, &table)
     }
 
-    /// Returns an HTML table, which looks like a list on narrow screens. If there are no rows,
-    /// returns the text in `none` instead.
     fn table(
         &self,
+        columns: &[Heading],
+        rows: impl ExactSizeIterator<Item = Markup>,
+        none: &str,
+    ) -> Markup {
+        self.table_of_at_most(MAX_ROWS, columns, rows, none)
+    }
+
+    /// Returns an HTML table, which looks like a list on narrow screens. If there are no rows,
+    /// returns the text in `none` instead.
+    fn table_of_at_most(
+        &self,
+        max_rows: usize,
         columns: &[Heading],
         rows: impl ExactSizeIterator<Item = Markup>,
         none: &str,
@@ -512,19 +537,12 @@ impl Page<'_> {
             return html! { p class="none" { (none) } };
         }
 
-        let is_long = rows.len() > MAX_ROWS;
-        // Keeps a row if its HTML contains every word that the user searches for. A word can also
-        // match an HTML tag by accident. That does no harm, because the browser filters the rows
-        // again by their visible text.
-        let is_wanted = |row: &Markup| {
-            let row = row.0.to_lowercase();
-            self.wanted
-                .split('+')
-                .take(MAX_WORDS)
-                .all(|word| row.contains(word))
-        };
-        let rows: Vec<Markup> = rows.filter(|row| !is_long || is_wanted(row)).collect();
-        let more = rows.len().saturating_sub(MAX_ROWS);
+        // The browser filters a short table by itself, which also works while the page is paused.
+        let is_long = rows.len() > max_rows;
+        let rows: Vec<Markup> = rows
+            .filter(|row| !is_long || self.filter.matches(row))
+            .collect();
+        let more = rows.len().saturating_sub(max_rows);
 
         html! {
             div class="scroll" {
@@ -539,7 +557,7 @@ impl Page<'_> {
                             }
                         }
                     }
-                    tbody { @for row in rows.iter().take(MAX_ROWS) { tr data-row { (row) } } }
+                    tbody { @for row in rows.iter().take(max_rows) { tr data-row { (row) } } }
                 }
             }
             @if more > 0 { p class="none" { (more) " more are not shown; the filter finds them" } }
@@ -618,6 +636,14 @@ fn status_pill(status: MemberStatus) -> Markup {
     pill(class, mark, status.as_str())
 }
 
+fn excerpt(payload: &[u8]) -> String {
+    let text = String::from_utf8_lossy(payload);
+    match text.char_indices().nth(MAX_PAYLOAD_CHARS) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.into_owned(),
+    }
+}
+
 /// Formats a fraction as a percentage, such as `2.5 %` for 0.025. Returns `–` for `None`.
 fn percent(share: Option<f64>) -> String {
     match share.map(|share| share * 100.0) {
@@ -628,50 +654,14 @@ fn percent(share: Option<f64>) -> String {
     }
 }
 
-/// Draws the round-trip times of the last minute as a line. The scale starts at zero. A red block
-/// marks the time without a connection.
-fn sparkline(rtts: &[Option<Duration>]) -> Markup {
-    let highest = rtts.iter().flatten().max().copied().unwrap_or_default();
-    let top = highest.as_secs_f64().max(1e-6);
-    let step = SPARK_WIDTH / (MINUTE as f64 - 1.0);
-    let first = MINUTE.saturating_sub(rtts.len());
-    let x = |i: usize| (first + i) as f64 * step;
-    let y = |rtt: Duration| SPARK_HEIGHT - 2.0 - rtt.as_secs_f64() / top * (SPARK_HEIGHT - 4.0);
-
-    let places: Vec<(usize, Option<Duration>)> = rtts.iter().copied().enumerate().collect();
-    let stretches = places.chunk_by(|(_, a), (_, b)| a.is_some() == b.is_some());
-    let highest = duration(highest);
-
-    html! {
-        svg class="spark" viewBox={ "0 0 " (SPARK_WIDTH) " " (SPARK_HEIGHT) } role="img"
-            aria-label={ "round-trip time of the last minute, at most " (highest) } {
-            title { "at most " (highest) }
-            @for stretch in stretches {
-                @let points = stretch.iter().filter_map(|(i, rtt)| Some((x(*i), y((*rtt)?))));
-                @let points: Vec<_> = points.map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
-                @if points.is_empty() {
-                    rect x=(format!("{:.1}", x(stretch[0].0))) y="0"
-                        width=(format!("{:.1}", stretch.len() as f64 * step)) height=(SPARK_HEIGHT) {}
-                } @else {
-                    polyline points=(points.join(" ")) {}
-                }
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_sparkline_has_a_line_for_each_stretch_and_a_block_for_each_gap() {
-        let rtts = [Some(1), Some(2), None, None, Some(4)].map(|ms| ms.map(Duration::from_millis));
-        let out = sparkline(&rtts).into_string();
-        assert_eq!(out.matches("<polyline").count(), 2);
-        assert_eq!(out.matches("<rect").count(), 1);
-        assert!(out.contains("at most 4.00 ms"), "{out}");
-        let empty = sparkline(&[]).into_string();
-        assert!(!empty.contains("<polyline"));
+    fn only_a_payload_that_is_cut_ends_with_a_mark() {
+        let longest = "é".repeat(MAX_PAYLOAD_CHARS);
+        assert_eq!(excerpt(longest.as_bytes()), longest);
+        assert_eq!(excerpt(format!("{longest}x").as_bytes()), longest + "…");
     }
 }

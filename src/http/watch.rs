@@ -18,9 +18,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{json, text::natural};
+use super::text::natural;
 use crate::{
-    apps::rtts::Row,
+    apps::{leases::LeaseList, rtts::Row},
     names::NodeId,
     observe::{
         counts::{PeerStats, Stats},
@@ -76,6 +76,15 @@ impl Sample {
     }
 }
 
+/// What a sample says about the connection to one peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reading {
+    Rtt(Duration),
+    Down,
+    /// No connection was wanted, for example because the peer had left.
+    Absent,
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Rates {
     /// The number of sent and received bytes per second. Both are averages over the last
@@ -126,8 +135,8 @@ pub(crate) struct Memory {
     /// outage.
     pub(crate) down_since: BTreeMap<NodeId, Instant>,
     pub(crate) matrix: Matrix,
-    /// The voters and the held leases. `None` if this node knows no voters.
-    pub(crate) leases: Option<json::Leases>,
+    /// The voters and the held leases. `None` if this node knows no voters, or has stopped.
+    pub(crate) leases: Option<LeaseList>,
     pub(crate) explained: Vec<Explanation>,
     /// The threads, keyed by the operating system's thread id.
     pub(crate) threads: BTreeMap<u32, Busy>,
@@ -155,12 +164,16 @@ impl Memory {
         self.samples.push_back(Sample { at, stats, rtts });
     }
 
-    /// Returns the round-trip times to a peer in the last minute, the oldest first. `None` stands
-    /// for a time without a connection.
-    pub(crate) fn rtts(&self, peer: &NodeId) -> Vec<Option<Duration>> {
+    /// Returns the round-trip times to a peer in the last minute, the oldest first.
+    pub(crate) fn rtts(&self, peer: &NodeId) -> Vec<Reading> {
         self.samples
             .iter()
-            .filter_map(|sample| sample.rtts.get(peer).copied())
+            .map(|sample| match sample.rtts.get(peer) {
+                Some(Some(rtt)) => Reading::Rtt(*rtt),
+                Some(None) => Reading::Down,
+                None => Reading::Absent,
+            })
+            .skip_while(|reading| *reading == Reading::Absent)
             .collect()
     }
 
@@ -243,10 +256,8 @@ impl Watch {
         if self.matrix_at.is_none_or(|at| now >= at + MATRIX_INTERVAL) {
             self.matrix_at = Some(now);
             self.memory.matrix = self.matrix(&members);
-            if let Some(leases) = &self.shared.leases
-                && let Ok(list) = leases.list(MATRIX_BUDGET)
-            {
-                self.memory.leases = Some(json::leases(&self.shared.node, &list));
+            if let Some(leases) = &self.shared.leases {
+                self.memory.leases = leases.list(MATRIX_BUDGET).ok();
             }
         }
     }
@@ -360,13 +371,30 @@ mod tests {
         }
         let rtts = memory.rtts(&peer);
         assert_eq!(rtts.len(), MINUTE);
-        assert_eq!(rtts[0], Some(Duration::from_millis(140)));
-        assert_eq!(rtts[MINUTE - 1], None);
+        assert_eq!(rtts[0], Reading::Rtt(Duration::from_millis(140)));
+        assert_eq!(rtts[MINUTE - 1], Reading::Down);
         let since = start + Duration::from_secs(198);
         assert_eq!(memory.down_since.get(&peer), Some(&since));
         let rates = memory.rates(&peer);
         assert!((rates.sent - 1_000.0).abs() < 1e-6, "{rates:?}");
         assert!((rates.received - 500.0).abs() < 1e-6, "{rates:?}");
         assert!((rates.loss.unwrap() - 0.1).abs() < 1e-6, "{rates:?}");
+    }
+
+    #[test]
+    fn the_time_for_which_a_peer_had_left_keeps_its_place_among_the_readings() {
+        let peer: NodeId = "n2".parse().unwrap();
+        let up = [ConnectionInfo {
+            peer: Some(peer.clone()),
+            rtt: Some(SECOND),
+            ..ConnectionInfo::empty("127.0.0.1:1".parse().unwrap(), ConnectionState::Established)
+        }];
+
+        let mut memory = Memory::default();
+        for rows in [&[][..], &up, &[], &up] {
+            memory.sample(waker::now(), Stats::default(), rows);
+        }
+        let rtt = Reading::Rtt(SECOND);
+        assert_eq!(memory.rtts(&peer), [rtt, Reading::Absent, rtt]);
     }
 }
