@@ -17,7 +17,7 @@ use crate::{
     roster,
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, Process, Processes},
+        control::{Control, Count, Process, Processes},
         record::VerifiedRecord,
     },
 };
@@ -137,6 +137,17 @@ impl Transcript {
     }
 
     fn sync(&mut self, connection: ConnectionId, members: &[(u8, MemberStatus)]) -> Standing {
+        self.sync_counting(connection, members, &[], false)
+    }
+
+    /// Plays the response of a peer that still counts the members in `vanished`.
+    fn sync_counting(
+        &mut self,
+        connection: ConnectionId,
+        members: &[(u8, MemberStatus)],
+        vanished: &[u8],
+        has_majority: bool,
+    ) -> Standing {
         let entries = members.iter().map(|&(number, status)| SyncEntry {
             record: record(number, 1, number),
             status,
@@ -145,6 +156,11 @@ impl Transcript {
         });
         self.cluster
             .handle_entries(self.now, connection, entries.collect());
+        let count = Count {
+            vanished: vanished.iter().map(|number| name(*number)).collect(),
+            has_majority,
+        };
+        self.cluster.handle_count(self.now, connection, &count);
         self.cluster.handle_sync_response(self.now, connection);
         self.standing()
     }
@@ -759,4 +775,62 @@ fn a_new_member_makes_the_node_ping_the_other_new_ones_unless_they_are_many() {
         node.connect(number, 1);
     }
     assert!(node.pinged.len() < 40);
+}
+
+/// Returns a node that has joined `n2`, which counts `n3` to `n5`, and has an entry only for `n3`.
+fn late_joiner() -> (Transcript, ConnectionId) {
+    let mut node = Transcript::new(&[], &[2]);
+    let seed = node.connect(2, 1);
+    let standing = node.sync_counting(seed, &[(3, MemberStatus::Dead)], &[3, 4, 5], false);
+    assert_eq!(standing.contact, minority(2, 5));
+    (node, seed)
+}
+
+#[test]
+fn a_node_that_joins_a_minority_has_no_contact_until_the_others_return() {
+    let (mut node, seed) = late_joiner();
+    assert_eq!(node.wait(3 * RECOVERY).contact, minority(2, 5));
+    assert_eq!(node.sync(seed, &[]).contact, minority(2, 5));
+    assert_eq!(node.cluster.count().vanished, [3, 4, 5].map(name));
+
+    node.connect(3, 2);
+    node.connect(4, 2);
+    assert!(matches!(
+        node.standing().incomplete(),
+        Some(Incomplete::Unaccounted(_))
+    ));
+    node.connect(5, 2);
+    assert_eq!(node.standing().incomplete(), None);
+}
+
+#[test]
+fn a_late_joiner_asks_again_and_follows_a_peer_that_has_regained_its_majority() {
+    let (mut node, seed) = late_joiner();
+    node.wait(Duration::from_secs(1));
+    assert!(node.cluster.syncs.is_in_flight(seed));
+    assert_eq!(node.sync_counting(seed, &[], &[], true).incomplete(), None);
+    assert_eq!(node.cluster.contact.last_counted_by, None);
+}
+
+#[test]
+fn an_operator_can_force_out_a_member_that_a_late_joiner_knows_only_by_name() {
+    let (mut node, _) = late_joiner();
+    for number in [4, 5] {
+        node.cluster.force_leave(node.now, &name(number)).unwrap();
+    }
+    assert_eq!(node.standing().contact, Ok(()));
+}
+
+#[test]
+fn the_long_dead_do_not_delay_a_joiner_and_a_member_inherits_nobody() {
+    let mut node = Transcript::new(&[], &[2]);
+    let seed = node.connect(2, 1);
+    let dead = [3, 4, 5].map(|number| (number, MemberStatus::Dead));
+    assert_eq!(
+        node.sync_counting(seed, &dead, &[], true).incomplete(),
+        None
+    );
+
+    let standing = node.sync_counting(seed, &[], &[3, 4, 5], false);
+    assert_eq!(standing.incomplete(), None);
 }

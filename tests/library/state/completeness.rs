@@ -25,6 +25,21 @@ fn is_minority(node: &Node) -> bool {
 }
 
 #[test]
+fn a_node_that_joins_a_minority_has_a_complete_view_only_after_the_partition() {
+    let mut cluster = named(5);
+    cluster.partition(&["n1", "n2", "n3"]);
+    cluster.wait_converged();
+
+    let joiner = cluster.add().clone();
+    joiner.wait_ready(Ready::Joined, TIMEOUT).unwrap();
+    assert!(is_minority(&joiner), "{:?}", joiner.contact());
+
+    cluster.heal();
+    joiner.state().wait_synced(TIMEOUT).unwrap();
+    assert_eq!(joiner.state().scan("name").len(), 6);
+}
+
+#[test]
 fn a_node_that_is_cut_off_calls_no_view_complete_that_lacks_a_member() {
     let cluster = named(4);
     let node = cluster.node("n1");

@@ -18,6 +18,7 @@ const RULES: &[&str] = &[
     "dead_are_dropped",
     "doubt_ends_in_a_minority",
     "first_view_has_map",
+    "late_joiner_has_no_contact",
     "missing_are_kept",
     "partition_heals",
 ];

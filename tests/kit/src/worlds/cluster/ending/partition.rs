@@ -1,5 +1,6 @@
 //! Splits a healthy cluster in two, and checks that it heals as soon as
-//! docs/internals/RELIABILITY.md promises.
+//! docs/internals/RELIABILITY.md promises. A node that joins the smaller side meanwhile must not be
+//! in contact.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use crate::{
     sim::network::{Hosts, below},
     worlds::cluster::{
         event::Event,
-        script::{Act, Kind, LinkFault, Profile},
+        script::{Act, Kind, LinkFault, Memory, Profile},
         simulation::Simulation,
     },
 };
@@ -17,6 +18,9 @@ const HEALS_WITHIN: Duration = Duration::from_secs(52);
 
 /// After this long, the pauses between the dials of dead members are at their maximum.
 const MAX_PARTITION: Duration = Duration::from_secs(90);
+
+/// Longer than a node with a majority waits for missing members.
+const JOINER_WATCHED_FOR: Duration = Duration::from_secs(15);
 
 /// One run in so many has a partition, which takes as long to play as the rest of the run.
 const ONE_IN: u64 = 4;
@@ -46,6 +50,44 @@ impl Simulation {
         } else {
             self.heal(left, right, length);
         }
+
+        if !self.has_failed() {
+            self.join_a_minority(&core);
+        }
+    }
+
+    /// Cuts two nodes off, of which one then restarts without its roster.
+    fn join_a_minority(&mut self, core: &[usize]) {
+        let [seed, joiner, majority @ ..] = core else {
+            return;
+        };
+        self.await_contact(core);
+        if majority.len() < 3 || self.script.give_up_after().is_some() || self.script.has_insider()
+        {
+            self.tally.excused("late_joiner_has_no_contact");
+            return;
+        }
+        self.tally.applied("late_joiner_has_no_contact");
+
+        let minority = [*seed, *joiner];
+        let until = self.now() + MAX_PARTITION + JOINER_WATCHED_FOR;
+        self.block(&minority, majority, until);
+        self.block(majority, &minority, until);
+        self.run_for(MAX_PARTITION);
+
+        self.kill(*joiner);
+        self.start(*joiner, Hosts::of([*seed]), Memory::Lost);
+        while !self.has_failed() && self.now() + POLL < until {
+            self.run_for(POLL);
+            let now = self.local_now(*joiner);
+            let cluster = self.cluster_mut(*joiner).expect("it runs");
+            if cluster.standing(now).contact.is_ok() {
+                self.violate(*joiner, "is in contact, although it has joined a minority");
+            }
+        }
+
+        self.run_until(until);
+        self.await_healing();
     }
 
     /// Like [`heal`](Self::heal), while no seed can be found.
@@ -66,11 +108,15 @@ impl Simulation {
         self.block(right, left, until);
         self.run_until(until);
 
+        self.await_healing();
+        self.now().saturating_sub(until)
+    }
+
+    fn await_healing(&mut self) {
         self.run_while(POLL, HEALS_WITHIN, |it| it.check_agreement().is_err());
         if let Err(why) = self.check_agreement() {
             self.fail(format!("{HEALS_WITHIN:?} after a partition: {why}"));
         }
-        self.now().saturating_sub(until)
     }
 
     fn block(&mut self, from: &[usize], to: &[usize], until: Duration) {
