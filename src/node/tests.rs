@@ -85,14 +85,14 @@ fn connected_with(count: usize, config: &transport::Config) -> Vec<Node> {
 }
 
 /// A second connection replaces the first one, and a third connection replaces the second one. The
-/// second connection ends, but the first one still has an unacknowledged message. `flush` on the
-/// third connection must wait until the peer has acknowledged this message.
+/// second connection ends, but the first one still has an unacknowledged message. Its receipt, and
+/// the messages on the third connection, must wait until the peer has acknowledged it.
 ///
 /// In a cluster, this can happen after a reconnect. The test simulates it with connections to three
 /// different peers.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "timeouts are real")]
-fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
+fn messages_wait_for_a_replaced_connection_that_outlives_its_successor() {
     let nodes = connected(4);
     let link = |from: usize, to: usize| {
         nodes[from]
@@ -108,7 +108,7 @@ fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
     let (first, second, third) = (link(0, 1), link(0, 2), link(0, 3));
     let far = link(1, 0);
     let standstill = far.hold();
-    assert!(first.send(&app, b"sold", soon()).is_ok());
+    let receipt = first.send_async(&app, b"sold", soon()).ok().unwrap();
     second.take_over(first.history());
     third.take_over(second.history());
     let successor = Arc::downgrade(&second);
@@ -117,30 +117,16 @@ fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
     eventually("the second connection is dropped", || {
         successor.strong_count() == 0
     });
-    let early = third.flush(&app, soon());
+    let early = receipt.wait(Duration::ZERO);
     assert!(matches!(early, Err(SendErrorKind::Timeout(_))), "{early:?}");
+    assert!(matches!(
+        third.send(&app, b"paid", soon()),
+        Err(transport::Rejected::Failed(SendErrorKind::Timeout(_)))
+    ));
+
     drop(standstill);
-    assert_eq!(third.flush(&app, Instant::now() + TIMEOUT), Ok(()));
-}
-
-/// After a peer has left and returned, its new connection is in this state until gossip reports the
-/// peer as a member again.
-#[test]
-fn flush_trusts_the_note_of_an_eviction_only_until_a_newer_connection_takes_messages() {
-    let nodes = connected(2);
-    let snapshot = &nodes[0].shared().snapshot;
-    let peer = nodes[1].id();
-    let sender = nodes[0].client("orders").unwrap();
-
-    snapshot.note_evicted(peer, snapshot.peer(peer).unwrap().history());
-    assert!(snapshot.evicted(peer).is_some());
-
-    snapshot.note_evicted(peer, transport::History::default());
-    let far = nodes[1].shared().snapshot.peer(nodes[0].id()).unwrap();
-    let _standstill = far.hold();
-    sender.send(peer, "sold", TIMEOUT).unwrap();
-    let outcome = sender.flush(peer, Duration::ZERO);
-    assert_eq!(outcome, Err(SendErrorKind::Timeout(peer.clone())));
+    assert_eq!(receipt.wait(TIMEOUT), Ok(()));
+    assert!(third.send(&app, b"paid", Instant::now() + TIMEOUT).is_ok());
 }
 
 /// A connection to a third node stands in for the successor, so nothing drains the first one.
@@ -496,7 +482,7 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
                 failure(asked.and_then(|()| outcome.recv().unwrap()))
             },
             &|| failure(here.send_confirmed(to, "x", TIMEOUT)),
-            &|| failure(here.flush(to, TIMEOUT)),
+            &|| failure(here.send_async(to, "x", TIMEOUT).unwrap().wait(TIMEOUT)),
             &|| {
                 let pong = nodes[asking].ping(to, TIMEOUT);
                 assert!(!matches!(pong, Err(RequestError::Timeout { .. })));

@@ -309,11 +309,10 @@ fn a_member_that_hangs_is_disconnected_once_it_is_dead_and_callers_are_told() {
         for path in &paths {
             path.set_cut(true);
         }
-        app.send(to, "lost", TIMEOUT).unwrap();
-        let flushed = app.flush(to, TIMEOUT);
+        let outcome = app.send_async(to, "lost", TIMEOUT).unwrap().wait(TIMEOUT);
         assert!(
-            matches!(flushed, Err(SendErrorKind::Disconnected { .. })),
-            "{flushed:?}"
+            matches!(outcome, Err(SendErrorKind::Disconnected { .. })),
+            "{outcome:?}"
         );
         await_event(&events, "end", |kind| {
             matches!(kind, EventKind::Disconnected { .. })

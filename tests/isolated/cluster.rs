@@ -195,10 +195,10 @@ fn messages_arrive_in_order_and_are_acknowledged() {
     let sender = nodes[0].register("log").unwrap();
     let receiver = nodes[1].register("log").unwrap();
     let to = nodes[1].id();
-    for i in 0..1_000_u32 {
-        sender.send(to, i.to_be_bytes(), 10 * SECOND).unwrap();
+    let send = |i: u32| sender.send_async(to, i.to_be_bytes(), 10 * SECOND).unwrap();
+    for receipt in Vec::from_iter((0..1_000).map(send)) {
+        receipt.wait(10 * SECOND).unwrap();
     }
-    sender.flush(to, 10 * SECOND).unwrap();
     for i in 0..1_000_u32 {
         let message = receiver.messages().recv_timeout(10 * SECOND).unwrap();
         assert_eq!(message.from, id("n1"));
@@ -212,29 +212,27 @@ fn what_was_lost_with_a_killed_peer_is_not_acknowledged_by_its_next_life() {
     let mut nodes = lab.start(2);
     let seed = nodes[0].quic_addr().to_string();
     let sender = nodes[0].register("orders").unwrap();
-    let (receiver, peer) = loop {
+    let (receiver, peer, receipt) = loop {
         let killed = nodes.pop().unwrap();
         killed.abort();
         let to = killed.id();
         // The sender accepts the message unless it has already noticed that the peer is gone.
-        let is_taken = sender.send(to, "lost", 10 * SECOND).is_ok();
+        let sent = sender.send_async(to, "lost", 10 * SECOND);
         nodes.push(lab.builder("n2").seed(&seed).start().unwrap());
         let receiver = nodes[1].register("orders").unwrap();
         receiver.on_request(1, |_| Ok(Vec::new())).unwrap();
         eventually("a reply of the next life", || {
             sender.request(to, "", SECOND).is_ok()
         });
-        if is_taken {
-            break (receiver, to.clone());
+        if let Ok(receipt) = sent {
+            break (receiver, to.clone(), receipt);
         }
     };
+    sender.send_confirmed(&peer, "found", 10 * SECOND).unwrap();
     assert!(matches!(
-        sender.flush(&peer, 10 * SECOND),
+        receipt.wait(10 * SECOND),
         Err(SendErrorKind::Disconnected { .. })
     ));
-    // `flush` has reported the lost message. After that, new messages must arrive again.
-    sender.send(&peer, "found", 10 * SECOND).unwrap();
-    sender.flush(&peer, 10 * SECOND).unwrap();
     let message = receiver.messages().recv_timeout(10 * SECOND).unwrap();
     assert_eq!(message.payload, b"found");
 }

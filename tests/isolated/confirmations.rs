@@ -31,8 +31,8 @@ fn a_stop_logs_why_it_confirms_a_message_early() {
         thread::scope(|scope| {
             scope.spawn(|| nodes[1].shutdown(10 * TIMEOUT));
             await_event(&events, "leaving", |kind| *kind == EventKind::Leaving);
-            caller.send(to, "during", TIMEOUT).unwrap();
-            caller.flush(to, TIMEOUT).unwrap();
+            let receipt = caller.send_async(to, "during", TIMEOUT).unwrap();
+            receipt.wait(TIMEOUT).unwrap();
 
             assert_eq!(service.messages().try_iter().count(), 2);
             responder.reply(Ok(Vec::new()));

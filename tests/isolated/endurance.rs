@@ -245,8 +245,9 @@ fn the_requests_of_sixteen_threads_are_each_answered_once_and_soon() {
             began.elapsed()
         );
         assert!(longest < LONGEST_REQUEST + by_others(), "{longest:?}");
-        here.flush(to, TIMEOUT).unwrap();
-        assert!(order.try_iter().eq(0..messages), "messages out of order");
+        for number in 0..messages {
+            assert_eq!(order.recv_timeout(TIMEOUT), Ok(number));
+        }
         assert_eq!(asked.0.load(Relaxed), each * THREADS);
         let numbers =
             (0..THREADS).flat_map(|thread| (0..each).map(move |round| thread << 32 | round));

@@ -31,8 +31,8 @@ use kit::{
 use log::{LevelFilter, Log, Metadata, Record};
 use nodosum::{
     Answers, App, Campaign, Events, Lease, LeaseWatch, Message, Node, NodeId, PendingReply,
-    QueryFilter, QueryHandler, QueryResponder, Ready, ReplyFuture, Request, Responder, StartError,
-    State, StateWatch, Stream,
+    QueryFilter, QueryHandler, QueryResponder, Ready, Receipt, ReplyFuture, Request, Responder,
+    StartError, State, StateWatch, Stream,
 };
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use seccompiler::SeccompAction;
@@ -126,12 +126,15 @@ struct Handles {
     query_handler: QueryHandler,
     query_responder: QueryResponder,
     answers: Answers,
+    /// The receipts of a message that has arrived, and of one that waits for room in its inbox.
+    receipts: [Receipt; 2],
 }
 
 /// The other ends of that work.
 struct Peer {
     node: Node,
     app: App,
+    bulk: App,
     stream: Stream,
     pending: PendingReply,
     responders: [Responder; 2],
@@ -181,9 +184,18 @@ fn set_up(lab: &Lab) -> (Handles, Peer) {
         .query("load", "", filter, nodosum::MAX_QUERY_TIMEOUT)
         .unwrap();
 
+    let bulk = other.register("bulk").unwrap();
+    let client = node.client("bulk").unwrap();
+    let receipts = [(); 2].map(|()| {
+        let sent = client.send_async(other.id(), vec![0; 600_000], TIMEOUT);
+        sent.unwrap()
+    });
+    receipts[0].wait(TIMEOUT).unwrap();
+
     let state = node.state();
     state.set("key", "value").unwrap();
     let handles = Handles {
+        receipts,
         state_watch: state.watch(""),
         state,
         events: node.events(),
@@ -205,6 +217,7 @@ fn set_up(lab: &Lab) -> (Handles, Peer) {
     let peer = Peer {
         node: other,
         app: other_app,
+        bulk,
         stream: other_stream,
         pending: other_pending,
         responders,
@@ -257,7 +270,7 @@ fn use_app(app: &App, own: &NodeId, peer: &NodeId) {
     for to in [own, peer] {
         names_the_fork(app.send(to, "", FOREVER));
         names_the_fork(app.send_confirmed(to, "", FOREVER));
-        names_the_fork(app.flush(to, FOREVER));
+        names_the_fork(app.send_async(to, "", FOREVER));
         names_the_fork(app.request(to, "", FOREVER));
         names_the_fork(app.request_async(to, "", FOREVER));
         names_the_fork(app.request_then(to, "", FOREVER, drop));
@@ -314,6 +327,11 @@ impl Handles {
         self.query_responder.reply(Ok(b"of the child".to_vec()));
         assert_eq!(self.answers.next(), None);
 
+        assert_eq!(self.receipts[0].wait(FOREVER), Ok(()));
+        let error = self.receipts[1].wait(FOREVER).unwrap_err();
+        assert!(error.may_have_arrived(), "the parent is sending it");
+        names_the_fork(Err::<(), _>(error));
+
         assert!(self.pending.wait_ready(FOREVER));
         let error = self.pending.wait().unwrap_err();
         assert!(error.may_have_run(), "the parent has sent it");
@@ -325,6 +343,9 @@ impl Handles {
     fn finish_in_parent(mut self, mut peer: Peer) {
         assert!(self.lease.is_held());
         assert!(peer.node.lease("leader", Duration::ZERO).is_err());
+
+        drop(peer.bulk.messages().recv_timeout(TIMEOUT).unwrap());
+        assert_eq!(self.receipts[1].wait(TIMEOUT), Ok(()));
 
         self.stream.write_all(b"whole").unwrap();
         self.stream.finish();

@@ -267,8 +267,8 @@ fn talk(app: &App, to: &NodeId) {
     for number in 0..100_u8 {
         app.send(to, [number], TIMEOUT).unwrap();
     }
-    app.send_confirmed(to, "last", TIMEOUT).unwrap();
-    app.flush(to, TIMEOUT).unwrap();
+    let receipt = app.send_async(to, "last", TIMEOUT).unwrap();
+    receipt.wait(TIMEOUT).unwrap();
     let messages = app.messages();
     assert_eq!(messages.len(), 101, "all have arrived");
     let received = messages.try_iter().map(|message| {
@@ -630,22 +630,21 @@ fn senders_learn_of_a_refusal_once_and_then_reach_the_application() {
     let there = nodes[1].register("orders").unwrap();
     here.send_confirmed(to, "x", TIMEOUT).unwrap();
     assert_eq!(there.messages().len(), 1);
-    // The refusal of an earlier message is no answer to a later one. `flush` tells it.
+    // The refusal of an earlier message is no answer to a later one. Its receipt tells it.
     there.close();
     let refused = nodes[1].status().transport.messages_for_nobody;
-    here.send(to, "early", TIMEOUT).unwrap();
+    let early = here.send_async(to, "early", TIMEOUT).unwrap();
     eventually("n2 has refused it", || {
         nodes[1].status().transport.messages_for_nobody > refused
     });
     let there = nodes[1].register("orders").unwrap();
     here.send_confirmed(to, "y", TIMEOUT).unwrap();
     assert_eq!(there.messages().len(), 1);
-    let error = here.flush(to, TIMEOUT).unwrap_err();
+    let error = early.wait(TIMEOUT).unwrap_err();
     assert!(
         matches!(error, SendErrorKind::NoApplication { .. }),
         "{error}"
     );
-    here.flush(to, TIMEOUT).unwrap();
     shut_down(&nodes);
 }
 
@@ -687,8 +686,8 @@ fn a_confirmed_message_is_in_the_inbox_or_its_sender_learns_why_not() {
 }
 
 #[test]
-fn flush_waits_for_earlier_messages_and_not_for_those_that_others_send_meanwhile() {
-    let nodes = Lab::new("flush").start(2);
+fn a_receipt_waits_for_its_message_and_not_for_those_that_others_send_meanwhile() {
+    let nodes = Lab::new("receipt").start(2);
     let [here, there] = [0, 1].map(|i| nodes[i].register("orders").unwrap());
     there.on_message(1, drop).unwrap();
     let to = nodes[1].id();
@@ -706,8 +705,8 @@ fn flush_waits_for_earlier_messages_and_not_for_those_that_others_send_meanwhile
         }
         let _sending = sending;
         for _ in 0..5 {
-            here.send(to, "x", TIMEOUT).unwrap();
-            here.flush(to, TIMEOUT / 6).unwrap();
+            let receipt = here.send_async(to, "x", TIMEOUT).unwrap();
+            receipt.wait(TIMEOUT / 6).unwrap();
         }
     });
     shut_down(&nodes);

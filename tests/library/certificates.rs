@@ -441,7 +441,7 @@ fn a_node_of_a_replaced_ca_is_removed_everywhere_and_gets_no_new_key() {
 }
 
 #[test]
-fn the_removal_of_a_ca_fails_no_flush_that_waits_for_a_stopping_node() {
+fn the_removal_of_a_ca_fails_no_receipt_that_waits_for_a_stopping_node() {
     let lab = Lab::new("stale-stop");
     let old = &lab.authority;
     let new = CertificateAuthority::new(lab.cluster(), 24 * HOUR).unwrap();
@@ -457,9 +457,9 @@ fn the_removal_of_a_ca_fails_no_flush_that_waits_for_a_stopping_node() {
     let [producer, consumer] = [0, 1].map(|it| nodes[it].register("work").unwrap());
     let (n2, large) = (nodes[1].id(), vec![0; 1_000_000]);
     producer.send_confirmed(n2, large.clone(), TIMEOUT).unwrap();
-    producer.send(n2, large, TIMEOUT).unwrap();
+    let receipt = producer.send_async(n2, large, TIMEOUT).unwrap();
 
-    let flushed = thread::scope(|scope| {
+    let outcome = thread::scope(|scope| {
         scope.spawn(|| nodes[1].shutdown(HOUR));
         eventually("it is stopping", || nodes[1].status().leaving);
         consumer.messages().recv().unwrap();
@@ -467,12 +467,12 @@ fn the_removal_of_a_ca_fails_no_flush_that_waits_for_a_stopping_node() {
 
         let without_old = issued_by(&new, "n1", &[&new]);
         nodes[0].renew_identity(without_old).unwrap();
-        let flushed = producer.flush(n2, TIMEOUT);
+        let outcome = receipt.wait(TIMEOUT);
         consumer.messages().recv().unwrap();
-        flushed
+        outcome
     });
 
-    assert_eq!(flushed, Ok(()));
+    assert_eq!(outcome, Ok(()));
 }
 
 #[test]

@@ -1,54 +1,25 @@
-//! `Ok` from `flush` and `send_confirmed` is true, also if the receiver closes its application, and
-//! if several threads send through one.
+//! The results of receipts and of `send_confirmed` are true, also if the receiver closes its
+//! application, and if several threads send through one.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "tests start threads, and panic in their helpers too"
-)]
+#![expect(clippy::unwrap_used, reason = "tests panic in their helpers too")]
 
-use std::{thread, time::Duration};
+use std::{
+    panic::{RefUnwindSafe, UnwindSafe},
+    thread,
+    time::Duration,
+};
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::bounded;
 use kit::nodes::{await_event, id};
 use nodosum::{
-    App, DropReason, EventKind, Profile, RequestError, SendErrorKind,
+    App, Delivery, EventKind, Profile, Receipt, RequestError, SendErrorKind,
     testing::{Cluster, TIMEOUT, eventually},
 };
 
 type Outcome = Result<(), SendErrorKind>;
 
-/// A thread of the program on `n1`, which makes one call to `n2` at a time.
-struct Thread {
-    calls: Sender<fn(&App) -> Outcome>,
-    outcomes: Receiver<Outcome>,
-}
-
-impl Thread {
-    fn start(app: &App) -> Self {
-        let (calls, next_calls) = bounded::<fn(&App) -> Outcome>(0);
-        let (done, outcomes) = bounded(1);
-        let app = app.clone();
-        thread::spawn(move || {
-            for call in next_calls {
-                done.send(call(&app)).unwrap();
-            }
-        });
-        Self { calls, outcomes }
-    }
-
-    fn run(&self, call: fn(&App) -> Outcome) -> Outcome {
-        self.calls.send(call).unwrap();
-        self.outcomes.recv().unwrap()
-    }
-}
-
-fn send(app: &App) -> Outcome {
-    app.send(&id("n2"), "order", TIMEOUT).map_err(|it| it.kind)
-}
-
-fn flush(app: &App) -> Outcome {
-    app.flush(&id("n2"), TIMEOUT)
+fn send(app: &App) -> Receipt {
+    app.send_async(&id("n2"), "order", TIMEOUT).unwrap()
 }
 
 fn refusal(node: &str) -> Outcome {
@@ -70,98 +41,127 @@ fn steady_cluster() -> Cluster {
     Cluster::start_with(2, |_, builder| builder.profile(Profile::Lan))
 }
 
-/// Waits until `n1` knows that so many of its messages were refused. Only a call reports that.
-fn await_refusals(cluster: &Cluster, count: u64) {
-    eventually("the messages are refused", || {
-        let dropped = &cluster.node("n1").stats().apps["orders"].dropped;
-        dropped.get(&DropReason::NoApplication) == Some(&count)
+#[test]
+fn each_receipt_answers_for_its_own_message_on_any_thread_and_again() {
+    let cluster = steady_cluster();
+    let app = cluster.node("n1").client("orders").unwrap();
+
+    let receiver = cluster.node("n2").register("orders").unwrap();
+    let before = send(&app);
+    receiver.messages().recv_timeout(TIMEOUT).unwrap();
+    receiver.close();
+    let refused = send(&app);
+    assert_eq!(refused.wait(TIMEOUT), refusal("n2"));
+
+    let _receiver = cluster.node("n2").register("orders").unwrap();
+    let after = send(&app);
+    thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(|| {
+                let outcomes = [&after, &refused, &before].map(|it| it.wait(TIMEOUT));
+                assert_eq!(outcomes, [Ok(()), refusal("n2"), Ok(())]);
+            });
+        }
     });
 }
 
 #[test]
-fn each_thread_hears_once_of_its_own_refused_message_and_others_hear_nothing() {
-    let cluster = steady_cluster();
-    let app = cluster.node("n1").client("orders").unwrap();
-    let [lucky, unlucky] = [(); 2].map(|()| Thread::start(&app));
-
-    let receiver = cluster.node("n2").register("orders").unwrap();
-    lucky.run(send).unwrap();
-    flush(&app).unwrap();
-    receiver.close();
-    unlucky.run(send).unwrap();
-    await_refusals(&cluster, 1);
-
-    let _receiver = cluster.node("n2").register("orders").unwrap();
-    assert_eq!(send(&app), refusal("n2"));
-    assert_eq!(send(&app).and_then(|()| flush(&app)), Ok(()));
-
-    assert_eq!(lucky.run(flush), Ok(()));
-    assert_eq!(unlucky.run(flush), refusal("n2"));
-    assert_eq!(unlucky.run(flush), Ok(()));
-}
-
-#[test]
-fn a_refusal_that_send_has_reported_does_not_fail_the_next_flush_of_that_thread() {
-    let cluster = steady_cluster();
-    let app = cluster.node("n1").client("orders").unwrap();
-    send(&app).unwrap();
-    await_refusals(&cluster, 1);
-
-    let _receiver = cluster.node("n2").register("orders").unwrap();
-    assert_eq!(send(&app), refusal("n2"));
-    assert_eq!(send(&app).and_then(|()| flush(&app)), Ok(()));
-}
-
-#[test]
-fn a_refusal_that_an_inline_handler_takes_still_reaches_the_sending_thread() {
-    let cluster = steady_cluster();
-    let app = cluster.node("n1").client("orders").unwrap();
-    send(&app).unwrap();
-    await_refusals(&cluster, 1);
-
-    let forwarder = cluster.node("n1").register("forwarder").unwrap();
-    let (done, outcomes) = bounded(1);
-    let next = app.clone();
-    forwarder
-        .on_inline_message(move |_| done.send(send(&next)).unwrap())
-        .unwrap();
-    let trigger = cluster.node("n2").client("forwarder").unwrap();
-    trigger.send(&id("n1"), "", TIMEOUT).unwrap();
-    assert_eq!(outcomes.recv_timeout(TIMEOUT).unwrap(), refusal("n2"));
-
-    assert_eq!(flush(&app), refusal("n2"));
-    assert_eq!(flush(&app), Ok(()));
-}
-
-#[test]
-fn each_of_many_threads_hears_once_that_its_message_was_lost_in_a_crash() {
+fn receipts_report_a_crash_after_later_messages_have_arrived_and_their_node_is_gone() {
     let mut cluster = steady_cluster();
     let app = cluster.node("n1").client("orders").unwrap();
-    let _receiver = cluster.node("n2").register("orders").unwrap();
-    let lucky = Thread::start(&app);
-    lucky.run(send).unwrap();
-    flush(&app).unwrap();
+    let receiver = cluster.node("n2").register("orders").unwrap();
+    let arrived = send(&app);
+    arrived.wait(TIMEOUT).unwrap();
 
-    let threads: Vec<Thread> = (0..200).map(|_| Thread::start(&app)).collect();
     let events = cluster.node("n1").events();
     cluster.cut("n1", "n2");
-    for thread in &threads {
-        thread.run(send).unwrap();
-    }
+    let lost = Vec::from_iter((0..200).map(|_| send(&app)));
     cluster.restart("n2");
     cluster.heal();
     await_event(&events, "report of the loss", is_report_of_loss);
     cluster.wait_converged();
+    let successor = cluster.node("n2").register("orders").unwrap();
+    send(&app).wait(TIMEOUT).unwrap();
+    drop((app, receiver, successor, events, cluster));
 
-    for thread in &threads {
-        let outcome = thread.run(flush);
+    assert_eq!(arrived.wait(Duration::ZERO), Ok(()));
+    for receipt in lost {
+        let outcome = receipt.wait(Duration::ZERO);
         assert!(
             matches!(outcome, Err(SendErrorKind::Disconnected { .. })),
             "{outcome:?}"
         );
-        assert_eq!(thread.run(flush), Ok(()));
     }
-    assert_eq!(lucky.run(flush), Ok(()));
+}
+
+#[test]
+fn polling_a_receipt_without_a_timeout_finds_its_outcome() {
+    let cluster = steady_cluster();
+    let app = cluster.node("n1").client("orders").unwrap();
+    let receiver = cluster.node("n2").register("orders").unwrap();
+    app.send_confirmed(&id("n2"), vec![0; 1 << 20], TIMEOUT)
+        .unwrap();
+
+    let receipt = send(&app);
+    let in_flight = Err(SendErrorKind::Timeout(id("n2")));
+    assert_eq!(receipt.wait(Duration::ZERO), in_flight);
+
+    drop(receiver.messages().recv().unwrap());
+    eventually("it arrives", || receipt.wait(Duration::ZERO) != in_flight);
+    assert_eq!(receipt.wait(Duration::ZERO), Ok(()));
+}
+
+#[test]
+fn a_delivery_has_the_receipt_of_each_peer() {
+    fn crosses_threads_and_panics(_: &(impl Send + Sync + UnwindSafe + RefUnwindSafe)) {}
+
+    let cluster = steady_cluster();
+    let app = cluster.node("n1").register("orders").unwrap();
+    let delivery = app.send_many(&["n2", "n9", "n1"].map(id), b"order", TIMEOUT);
+    crosses_threads_and_panics(&delivery);
+
+    assert_eq!(delivery.ok, ["n2", "n1"].map(id));
+    let outcomes = delivery.receipts.iter().map(|it| it.wait(TIMEOUT));
+    assert_eq!(Vec::from_iter(outcomes), [refusal("n2"), Ok(())]);
+
+    let mut expected = Delivery::default();
+    expected.ok.clone_from(&delivery.ok);
+    expected.failed.clone_from(&delivery.failed);
+    assert_eq!(delivery, expected);
+}
+
+#[test]
+fn broadcasts_fail_for_a_member_that_has_refused_one_until_it_registers() {
+    let cluster = steady_cluster();
+    let app = cluster.node("n1").client("orders").unwrap();
+
+    let first = app.broadcast(b"first", TIMEOUT);
+    assert_eq!(first.receipts[0].wait(TIMEOUT), refusal("n2"));
+    for _ in 0..3 {
+        let delivery = app.broadcast(b"early", TIMEOUT);
+        assert_eq!(delivery.failed, [(id("n2"), refusal("n2").unwrap_err())]);
+    }
+
+    let receiver = cluster.node("n2").register("orders").unwrap();
+    app.wait_for_members(1, TIMEOUT).unwrap();
+    assert_eq!(app.broadcast(b"late", TIMEOUT).ok, [id("n2")]);
+    let message = receiver.messages().recv_timeout(TIMEOUT).unwrap();
+    assert_eq!(message.payload, b"late");
+}
+
+#[test]
+fn a_send_reports_the_refusal_of_an_announced_application_and_the_next_one_tries_again() {
+    let cluster = steady_cluster();
+    let app = cluster.node("n1").client("orders").unwrap();
+    let _receiver = cluster
+        .node("n2")
+        .register_with_sender_filter("orders", |_, _| false)
+        .unwrap();
+    app.wait_for_members(1, TIMEOUT).unwrap();
+    assert_eq!(send(&app).wait(TIMEOUT), refusal("n2"));
+
+    let send = || app.send(&id("n2"), "", TIMEOUT).map_err(|it| it.kind);
+    assert_eq!([send(), send()], [refusal("n2"), Ok(())]);
 }
 
 #[test]
@@ -190,12 +190,12 @@ fn a_sender_that_waits_for_room_in_its_own_node_is_refused_at_a_close() {
 }
 
 #[test]
-fn an_error_of_flush_keeps_its_doubt_as_a_request_error() {
+fn an_error_of_a_receipt_keeps_its_doubt_as_a_request_error() {
     let mut cluster = steady_cluster();
     let app = cluster.node("n1").client("orders").unwrap();
     let receiver = cluster.node("n2").register("orders").unwrap();
     cluster.cut("n2", "n1");
-    send(&app).unwrap();
+    let receipt = send(&app);
     receiver.messages().recv_timeout(TIMEOUT).unwrap();
 
     let events = cluster.node("n1").events();
@@ -204,7 +204,7 @@ fn an_error_of_flush_keeps_its_doubt_as_a_request_error() {
     await_event(&events, "report of the loss", is_report_of_loss);
     cluster.wait_converged();
 
-    let error = RequestError::from(flush(&app).unwrap_err());
+    let error = RequestError::from(receipt.wait(TIMEOUT).unwrap_err());
     assert!(error.may_have_run(), "{error}");
 }
 

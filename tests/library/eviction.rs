@@ -220,17 +220,16 @@ fn beyond_the_hard_limit_the_caller_learns_the_limit() {
 }
 
 #[test]
-fn a_flush_after_an_eviction_needs_no_connection_and_still_reports_a_refusal() {
-    let members = start("flushes", 8, 3);
+fn a_receipt_after_an_eviction_needs_no_connection_and_still_reports_a_refusal() {
+    let members = start("receipts", 8, 3);
     let here = &members[0];
     let far = on_demand(here, &members);
     let [willing, unwilling, first, second, ..] = far[..] else {
         panic!("too few members are on demand");
     };
     unwilling.work.close();
-    for to in [willing, unwilling] {
-        here.work.send(to.id(), "x", TIMEOUT).unwrap();
-    }
+    let [taken, refused] =
+        [willing, unwilling].map(|to| here.work.send_async(to.id(), "x", TIMEOUT).unwrap());
     eventually("both connections are evicted", || {
         for other in [first, second] {
             here.echo.request(other.id(), "", TIMEOUT).unwrap();
@@ -238,8 +237,8 @@ fn a_flush_after_an_eviction_needs_no_connection_and_still_reports_a_refusal() {
         !is_connected(here, willing) && !is_connected(here, unwilling)
     });
 
-    assert_eq!(here.work.flush(willing.id(), Duration::ZERO), Ok(()));
-    let error = here.work.flush(unwilling.id(), TIMEOUT).unwrap_err();
+    assert_eq!(taken.wait(Duration::ZERO), Ok(()));
+    let error = refused.wait(Duration::ZERO).unwrap_err();
     assert!(
         matches!(error, SendErrorKind::NoApplication { .. }),
         "{error}"

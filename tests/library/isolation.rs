@@ -267,12 +267,14 @@ fn an_application_that_never_reads_stops_only_its_own_senders_and_loses_nothing(
     };
     // n1 and n3 send messages to n2, where nobody reads them. So `send` must fail at some point.
     let mut accepted = [0_u32; 2];
+    let mut receipts = Vec::new();
     for (sender, accepted) in [0, 2].into_iter().zip(&mut accepted) {
         let error = loop {
-            match stalled[sender].send(to, payload(*accepted), SECOND) {
-                Ok(()) => *accepted += 1,
+            match stalled[sender].send_async(to, payload(*accepted), SECOND) {
+                Ok(receipt) => receipts.push(receipt),
                 Err(error) => break error,
             }
+            *accepted += 1;
             assert!(*accepted < 2_000, "40 MB and still no limit");
         };
         assert_eq!(error.kind, SendErrorKind::Timeout(to.clone()));
@@ -280,21 +282,20 @@ fn an_application_that_never_reads_stops_only_its_own_senders_and_loses_nothing(
         assert!(*accepted > 0);
     }
     assert!(stalled[1].inbox_bytes() <= 1 << 20);
-    // `flush` must give up in time, because the receiver never reads.
-    let error = stalled[0]
-        .flush(to, Duration::from_millis(200))
-        .unwrap_err();
+    // The wait must end in time, because the receiver never reads.
+    let last = receipts.last().unwrap();
+    let error = last.wait(Duration::from_millis(200)).unwrap_err();
     assert_eq!(error, SendErrorKind::Timeout(to.clone()));
     the_rest_works(&nodes, &other);
     // The stalled application can still send requests, and messages to other nodes.
     let answer = stalled[0].request(to, "and you?", 10 * SECOND);
     assert_eq!(answer.unwrap(), b"and you?");
-    stalled[0]
-        .send(nodes[2].id(), "hello", 10 * SECOND)
+    let receipt = stalled[0]
+        .send_async(nodes[2].id(), "hello", 10 * SECOND)
         .unwrap();
-    stalled[0].flush(nodes[2].id(), 10 * SECOND).unwrap();
-    other[0].send(to, "one message", 10 * SECOND).unwrap();
-    other[0].flush(to, 10 * SECOND).unwrap();
+    receipt.wait(10 * SECOND).unwrap();
+    let receipt = other[0].send_async(to, "one message", 10 * SECOND).unwrap();
+    receipt.wait(10 * SECOND).unwrap();
     while let Ok(event) = events.receiver().try_recv() {
         assert!(
             !matches!(event.kind, EventKind::Disconnected { .. }),
@@ -312,8 +313,9 @@ fn an_application_that_never_reads_stops_only_its_own_senders_and_loses_nothing(
         assert_eq!(message.payload, payload(received[index]));
         received[index] += 1;
     }
-    stalled[0].flush(to, TIMEOUT).unwrap();
-    stalled[2].flush(to, TIMEOUT).unwrap();
+    for receipt in receipts {
+        receipt.wait(TIMEOUT).unwrap();
+    }
     assert!(stalled[1].messages().try_recv().is_err());
     assert_eq!(stalled[1].inbox_bytes(), 0);
     stalled[0].send(to, "again", 10 * SECOND).unwrap();
@@ -366,9 +368,9 @@ fn handlers_may_call_whatever_they_like_even_the_end_of_their_own_node() {
         let answer = app
             .request(&third, &request.payload, 10 * SECOND)
             .map_err(|error| error.to_string())?;
-        app.send(&third, "by the way", 10 * SECOND)
-            .map_err(|error| error.to_string())?;
-        app.flush(&third, 10 * SECOND)
+        app.send_async(&third, "by the way", 10 * SECOND)
+            .map_err(|error| error.to_string())?
+            .wait(10 * SECOND)
             .map_err(|error| error.to_string())?;
         app.broadcast(b"to all", 10 * SECOND);
         node.ping(&third, 10 * SECOND)
@@ -443,34 +445,22 @@ fn what_is_sent_to_an_application_that_is_not_there_comes_back_as_an_error() {
     // Each refused message uses a stream. A connection cannot have 300 open streams at the same
     // time. So the loop works only if each refusal frees its stream.
     for round in 0..300 {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match sender.send(to, "anybody?", 10 * SECOND) {
-                Ok(()) => assert!(Instant::now() < deadline, "round {round}: never told"),
-                Err(error) => {
-                    assert_eq!(error.kind, nobody, "round {round}");
-                    assert_eq!(error.payload, b"anybody?");
-                    break;
-                }
-            }
-            // `flush` either reports the missing application, or it has nothing to wait for.
-            match sender.flush(to, 10 * SECOND) {
-                Ok(()) => {}
-                Err(kind) => assert_eq!(kind, nobody, "round {round}"),
-            }
-        }
+        let receipt = sender.send_async(to, "anybody?", 10 * SECOND).unwrap();
+        assert_eq!(receipt.wait(TIMEOUT), Err(nobody.clone()), "round {round}");
     }
+    let error = sender.send(to, "anybody?", 10 * SECOND).unwrap_err();
+    assert_eq!(error.kind, nobody);
+    assert_eq!(error.payload, b"anybody?");
     let no_handler = |error: RequestError| {
         assert!(matches!(error, RequestError::NoHandler { .. }), "{error:?}");
     };
     no_handler(sender.request(to, "", 10 * SECOND).unwrap_err());
     let late = nodes[1].register("late").unwrap();
     no_handler(sender.request(to, "", 10 * SECOND).unwrap_err());
-    // The application exists now, but `send` may still report an earlier refusal once.
-    if let Err(error) = sender.send(to, "hello", 10 * SECOND) {
-        assert_eq!(error.kind, nobody);
-        sender.send(to, "hello", 10 * SECOND).unwrap();
-    }
+    eventually("the application is announced", || {
+        sender.members().contains(to)
+    });
+    sender.send(to, "hello", 10 * SECOND).unwrap();
     let message = late.messages().recv_timeout(TIMEOUT).unwrap();
     assert_eq!(message.payload, b"hello");
     let stranger = id("n9");
@@ -637,7 +627,8 @@ fn after_shutdown_every_call_answers_at_once_that_the_node_is_stopped() {
         (SendErrorKind::Stopped, b"late".to_vec())
     );
     assert_eq!(app.request(peer, "", TIMEOUT), Err(RequestError::Stopped));
-    assert_eq!(app.flush(peer, TIMEOUT), Err(SendErrorKind::Stopped));
+    let error = app.send_async(peer, "late", TIMEOUT).unwrap_err();
+    assert_eq!(error.kind, SendErrorKind::Stopped);
     let delivery = app.send_many(std::slice::from_ref(peer), b"", TIMEOUT);
     assert_eq!(delivery.failed, [(peer.clone(), SendErrorKind::Stopped)]);
     assert_eq!(app.broadcast(b"", TIMEOUT), delivery);
@@ -738,7 +729,6 @@ fn eight_applications_that_never_read_stop_neither_a_ninth_nor_requests() {
         asking.send(to, i.to_be_bytes(), 10 * SECOND).unwrap();
         nodes[0].ping(to, 10 * SECOND).unwrap();
     }
-    asking.flush(to, 10 * SECOND).unwrap();
-    assert_eq!(answering.messages().len(), 100);
+    eventually("all messages arrive", || answering.messages().len() == 100);
     assert_eq!(nodes[0].peers().len(), 1, "the connection was lost");
 }

@@ -149,8 +149,8 @@ fn applications_come_and_go_without_end_on_one_connection() {
             .on_inline_request(|request| square(&request.payload))
             .unwrap();
         check(number, asks.request(peer, number.to_be_bytes(), TIMEOUT));
-        asks.send(peer, "done", TIMEOUT).unwrap();
-        asks.flush(peer, TIMEOUT).unwrap();
+        let receipt = asks.send_async(peer, "done", TIMEOUT).unwrap();
+        receipt.wait(TIMEOUT).unwrap();
         assert_eq!(answers.messages().recv().unwrap().payload, b"done");
         drop(answers);
         let refused = asks.request(peer, "anybody?", TIMEOUT);
@@ -343,9 +343,9 @@ fn a_wait_for_acknowledgements_or_for_a_pong_is_refused_there_too() {
     let node = nodes[1].clone();
     there
         .on_inline_request(move |_| {
-            asking.send(&asker, "first", TIMEOUT).unwrap();
+            let receipt = asking.send_async(&asker, "first", TIMEOUT).unwrap();
             let errors = [
-                asking.flush(&asker, TIMEOUT).unwrap_err().to_string(),
+                receipt.wait(TIMEOUT).unwrap_err().to_string(),
                 asking
                     .send_confirmed(&asker, "second", TIMEOUT)
                     .unwrap_err()
@@ -405,7 +405,6 @@ fn inline_handlers_that_panic_are_contained_and_messages_keep_their_order() {
         }
         asking.join().unwrap();
     });
-    here.flush(to, TIMEOUT).unwrap();
     let got: Vec<u64> = (0..5_000)
         .map(|_| numbers.recv_timeout(TIMEOUT).unwrap())
         .collect();

@@ -13,8 +13,8 @@ use std::{
 };
 
 use nodosum::{
-    App, EventKind, LeaseError, MemberStatus, Message, Node, Profile, QueryFilter, RequestError,
-    SendErrorKind, ShutdownReport,
+    App, EventKind, LeaseError, MemberStatus, Message, Node, Profile, QueryFilter, Receipt,
+    RequestError, SendErrorKind, ShutdownReport,
     crossbeam_channel::{Receiver, Sender, bounded, unbounded},
     stats::DropReason,
     testing::Cluster,
@@ -95,10 +95,18 @@ fn await_sole_owner(observer: &Node) {
 }
 
 /// Sends 15 messages, of which the peer's inbox takes 10.
-fn overfill(app: &App, to: &str) {
-    for _ in 0..15 {
-        app.send(&id(to), vec![0; 100_000], TIMEOUT).unwrap();
-    }
+fn overfill(app: &App, to: &str) -> Vec<Receipt> {
+    send_all(app, to, vec![vec![0; 100_000]; 15])
+}
+
+fn send_all(app: &App, to: &str, payloads: impl IntoIterator<Item = Vec<u8>>) -> Vec<Receipt> {
+    let send = |payload| app.send_async(&id(to), payload, TIMEOUT).unwrap();
+    payloads.into_iter().map(send).collect()
+}
+
+/// Returns the error of the first message that is not confirmed.
+fn await_all(receipts: &[Receipt], timeout: Duration) -> Result<(), SendErrorKind> {
+    receipts.iter().try_for_each(|it| it.wait(timeout))
 }
 
 /// A message of this size leaves an inbox no room for a [`record`]. That stays on its way until
@@ -502,7 +510,7 @@ fn a_sender_whose_messages_find_no_room_in_time_is_counted() {
 #[test]
 fn a_stop_refuses_the_backlog_that_it_has_no_time_to_handle() {
     let (cluster, [producer, consumer]) = pair();
-    overfill(&producer, "n2");
+    let receipts = overfill(&producer, "n2");
     let (note, handled) = unbounded();
 
     // The stop has 9 seconds, and the backlog would take 12.
@@ -512,10 +520,10 @@ fn a_stop_refuses_the_backlog_that_it_has_no_time_to_handle() {
             for_a_while(8 * SECOND / 10);
         })
         .unwrap();
-    let flush = thread::spawn(move || producer.flush(&id("n2"), AMPLE));
+    let sender = thread::spawn(move || await_all(&receipts, AMPLE));
     let unfinished = cluster.node("n2").shutdown(10 * SECOND).unfinished;
 
-    assert!(!flush.join().unwrap().unwrap_err().may_have_arrived());
+    assert!(!sender.join().unwrap().unwrap_err().may_have_arrived());
     assert_eq!(unfinished.interrupted_senders, 1);
     let refused = cluster.node("n1").stats().apps["work"].dropped[&DropReason::NoApplication];
     assert_eq!(handled.len() as u64 + refused, 15);
@@ -527,18 +535,18 @@ fn a_message_that_arrives_during_a_stop_is_confirmed_when_it_is_taken() {
     let (cluster, [producer, consumer]) = pair();
     let n2 = id("n2");
     let blocker = block(&producer, &consumer);
-    producer.send(&n2, record(1), TIMEOUT).unwrap();
+    let receipt = producer.send_async(&n2, record(1), TIMEOUT).unwrap();
 
     stop_cleanly(cluster.node("n2"), || {
         drop(blocker);
         eventually("it gets in", || consumer.messages().len() == 1);
-        let early = producer.flush(&n2, SECOND / 2);
+        let early = receipt.wait(SECOND / 2);
         assert_eq!(early, Err(SendErrorKind::Timeout(id("n2"))));
 
         // A message of the node itself must not hide that the one before it is taken.
         consumer.send(&n2, [2], TIMEOUT).unwrap();
         let taken = consumer.messages().recv().unwrap();
-        producer.flush(&n2, TIMEOUT).unwrap();
+        receipt.wait(TIMEOUT).unwrap();
         drop(taken);
         assert_eq!(marks_left_in(&consumer), [2]);
     });
@@ -546,12 +554,12 @@ fn a_message_that_arrives_during_a_stop_is_confirmed_when_it_is_taken() {
 
 #[test]
 fn a_message_that_a_stop_never_takes_stays_readable_and_is_not_confirmed() {
-    for is_flushed in [true, false] {
+    for is_awaited in [true, false] {
         let (cluster, [producer, consumer]) = pair();
         let n2 = &id("n2");
         let blocker = block(&producer, &consumer);
         producer.send_confirmed(n2, [1], TIMEOUT).unwrap();
-        producer.send(n2, record(2), TIMEOUT).unwrap();
+        let receipt = producer.send_async(n2, record(2), TIMEOUT).unwrap();
 
         let report = thread::scope(|scope| {
             let stop = scope.spawn(|| stop_before_the_deadline(cluster.node("n2")));
@@ -559,8 +567,8 @@ fn a_message_that_a_stop_never_takes_stays_readable_and_is_not_confirmed() {
             drop(blocker);
             eventually("it gets in", || consumer.messages().len() == 2);
             consumer.send(n2, [3], TIMEOUT).unwrap();
-            if is_flushed {
-                let error = producer.flush(n2, TIMEOUT).unwrap_err();
+            if is_awaited {
+                let error = receipt.wait(TIMEOUT).unwrap_err();
                 assert!(error.may_have_arrived(), "{error}");
             }
             stop.join().unwrap()
@@ -572,7 +580,7 @@ fn a_message_that_a_stop_never_takes_stays_readable_and_is_not_confirmed() {
 }
 
 #[test]
-fn the_end_of_a_long_backlog_gets_in_and_its_flush_waits_for_the_program() {
+fn the_end_of_a_long_backlog_gets_in_and_its_receipt_waits_for_the_program() {
     for is_read in [true, false] {
         let (cluster, [producer, consumer]) = pair();
         let (node, n2) = (cluster.node("n2"), &id("n2"));
@@ -582,9 +590,9 @@ fn the_end_of_a_long_backlog_gets_in_and_its_flush_waits_for_the_program() {
         }
         // With so many unconfirmed messages, the sender holds a single one back.
         for_a_while(SECOND / 5);
-        producer.send(n2, [2], TIMEOUT).unwrap();
+        let receipt = producer.send_async(n2, [2], TIMEOUT).unwrap();
 
-        let flushed = thread::scope(|scope| {
+        let outcome = thread::scope(|scope| {
             scope.spawn(|| node.shutdown(if is_read { AMPLE } else { SHORT }));
             await_stopping(node);
             drop(blocker);
@@ -592,10 +600,10 @@ fn the_end_of_a_long_backlog_gets_in_and_its_flush_waits_for_the_program() {
                 eventually("all get in", || consumer.messages().len() == 2_501);
                 assert_eq!(marks_left_in(&consumer).last(), Some(&2));
             }
-            producer.flush(n2, TIMEOUT)
+            receipt.wait(TIMEOUT)
         });
 
-        assert_eq!(flushed.is_ok(), is_read);
+        assert_eq!(outcome.is_ok(), is_read);
     }
 }
 
@@ -697,7 +705,7 @@ fn the_messages_of_a_sender_that_stops_too_stay_readable() {
 }
 
 #[test]
-fn a_reply_that_waits_for_its_callers_flush_comes() {
+fn a_reply_that_waits_for_its_callers_receipt_comes() {
     let (cluster, [caller, service]) = pair();
     let (hand_over, requests) = unbounded();
     service
@@ -707,8 +715,8 @@ fn a_reply_that_waits_for_its_callers_flush_comes() {
     let responder = requests.recv_timeout(TIMEOUT).unwrap();
 
     stop_cleanly(cluster.node("n2"), || {
-        caller.send(&id("n2"), [7], TIMEOUT).unwrap();
-        caller.flush(&id("n2"), TIMEOUT).unwrap();
+        let receipt = caller.send_async(&id("n2"), [7], TIMEOUT).unwrap();
+        receipt.wait(TIMEOUT).unwrap();
         responder.reply(Ok(marks_left_in(&service)));
     });
 
@@ -716,12 +724,12 @@ fn a_reply_that_waits_for_its_callers_flush_comes() {
 }
 
 #[test]
-fn a_handler_can_ask_a_sender_that_answers_only_after_its_flush() {
+fn a_handler_can_ask_a_sender_that_answers_only_after_its_receipts() {
     let (cluster, [producer, consumer]) = pair();
-    let (flushed, after_the_flush) = gate();
+    let (confirmed, after_the_receipts) = gate();
     producer
         .on_request(1, move |_| {
-            let _ = after_the_flush.recv();
+            let _ = after_the_receipts.recv();
             Ok(Vec::new())
         })
         .unwrap();
@@ -733,14 +741,12 @@ fn a_handler_can_ask_a_sender_that_answers_only_after_its_flush() {
             note.send(data.request(&id("n1"), "", TIMEOUT)).unwrap();
         })
         .unwrap();
-    for mark in [1, 2] {
-        producer.send(&id("n2"), record(mark), TIMEOUT).unwrap();
-    }
+    let receipts = send_all(&producer, "n2", [1, 2].map(record));
 
     stop_cleanly(cluster.node("n2"), || {
         drop(blocker);
-        producer.flush(&id("n2"), TIMEOUT).unwrap();
-        drop(flushed);
+        await_all(&receipts, TIMEOUT).unwrap();
+        drop(confirmed);
     });
 
     assert_eq!(Vec::from_iter(fetched.try_iter()), [Ok(vec![]), Ok(vec![])]);
@@ -750,19 +756,17 @@ fn a_handler_can_ask_a_sender_that_answers_only_after_its_flush() {
 fn a_handler_that_asks_its_sender_gets_no_backlog_that_it_has_no_time_for() {
     const JOBS: u64 = 125;
     let (cluster, [producer, consumer]) = pair();
-    let (flushed, after_the_flush) = gate();
+    let (confirmed, after_the_receipts) = gate();
     producer
         .on_request(1, move |_| {
-            let _ = after_the_flush.recv_timeout(SECOND / 2);
+            let _ = after_the_receipts.recv_timeout(SECOND / 2);
             Ok(Vec::new())
         })
         .unwrap();
 
     // The inbox takes about 100 jobs. At two a second, the others could get in, but not be handled
     // within the minute.
-    for _ in 0..JOBS {
-        producer.send(&id("n2"), vec![0; 10_000], TIMEOUT).unwrap();
-    }
+    let receipts = send_all(&producer, "n2", (0..JOBS).map(|_| vec![0; 10_000]));
     let node = cluster.node("n2");
     let data = node.client("work").unwrap();
     let (note, handled) = unbounded();
@@ -775,8 +779,8 @@ fn a_handler_that_asks_its_sender_gets_no_backlog_that_it_has_no_time_for() {
 
     let (result, report) = thread::scope(|scope| {
         let stop = scope.spawn(|| node.shutdown(60 * SECOND));
-        let result = producer.flush(&id("n2"), AMPLE);
-        drop(flushed);
+        let result = await_all(&receipts, AMPLE);
+        drop(confirmed);
         (result, stop.join().unwrap())
     });
 
@@ -787,8 +791,8 @@ fn a_handler_that_asks_its_sender_gets_no_backlog_that_it_has_no_time_for() {
 }
 
 /// Stops `n2` with two messages in flight, for each of which `fetch` must succeed. `n1` calls
-/// `unlock` after its flush.
-fn flush_under_a_lock(
+/// `unlock` after both are confirmed.
+fn confirm_under_a_lock(
     pair: &(Cluster, [App; 2]),
     fetch: impl Fn() -> bool + Send + Sync + 'static,
     unlock: impl FnOnce(),
@@ -799,30 +803,28 @@ fn flush_under_a_lock(
             .on_message(1, move |_| note.send(fetch()).unwrap())
             .unwrap();
     };
-    flush_during_a_stop(pair, read, unlock);
+    confirm_during_a_stop(pair, read, unlock);
     assert_eq!(Vec::from_iter(fetched.try_iter()), [true, true]);
 }
 
-fn flush_during_a_stop(
+fn confirm_during_a_stop(
     (cluster, [producer, consumer]): &(Cluster, [App; 2]),
     begin_reading: impl FnOnce(&App),
-    after_the_flush: impl FnOnce(),
+    after_the_receipts: impl FnOnce(),
 ) {
     let blocker = block(producer, consumer);
     begin_reading(consumer);
-    for mark in [1, 2] {
-        producer.send(&id("n2"), record(mark), TIMEOUT).unwrap();
-    }
+    let receipts = send_all(producer, "n2", [1, 2].map(record));
 
     stop_cleanly(cluster.node("n2"), || {
         drop(blocker);
-        producer.flush(&id("n2"), TIMEOUT / 2).unwrap();
-        after_the_flush();
+        await_all(&receipts, TIMEOUT / 2).unwrap();
+        after_the_receipts();
     });
 }
 
 #[test]
-fn a_handler_can_take_the_lease_under_which_its_sender_flushes() {
+fn a_handler_can_take_the_lease_under_which_its_sender_awaits_receipts() {
     let ways: [fn(&Node) -> bool; 3] = [
         |node| node.lease("table", TIMEOUT).is_ok(),
         |node| {
@@ -841,7 +843,7 @@ fn a_handler_can_take_the_lease_under_which_its_sender_flushes() {
         let pair = pair();
         let lease = pair.0.node("n1").lease("table", TIMEOUT).unwrap();
         let node = pair.0.node("n2").clone();
-        flush_under_a_lock(&pair, move || take(&node), || drop(lease));
+        confirm_under_a_lock(&pair, move || take(&node), || drop(lease));
     }
 }
 
@@ -859,20 +861,17 @@ fn a_reader_that_keeps_only_payloads_can_take_the_lease_of_its_sender() {
             messages.iter().take(2).for_each(drop);
         });
     };
-    flush_during_a_stop(&pair, read, || drop(lease));
+    confirm_during_a_stop(&pair, read, || drop(lease));
     assert_eq!(taken.recv(), Ok(true));
 }
 
 #[test]
-fn a_handler_can_send_results_that_its_sender_reads_only_after_its_flush() {
+fn a_handler_can_send_results_that_its_sender_reads_only_after_its_receipts() {
     let pair = pair();
     let results = pair.0.node("n1").register("results").unwrap();
     let client = pair.0.node("n2").client("results").unwrap();
-    let send_results = move || {
-        overfill(&client, "n1");
-        client.flush(&id("n1"), TIMEOUT).is_ok()
-    };
-    flush_under_a_lock(&pair, send_results, || {
+    let send_results = move || await_all(&overfill(&client, "n1"), TIMEOUT).is_ok();
+    confirm_under_a_lock(&pair, send_results, || {
         for _ in 0..30 {
             results.messages().recv_timeout(TIMEOUT).unwrap();
         }
@@ -880,7 +879,7 @@ fn a_handler_can_send_results_that_its_sender_reads_only_after_its_flush() {
 }
 
 #[test]
-fn a_handler_can_write_streams_that_its_sender_reads_only_after_its_flush() {
+fn a_handler_can_write_streams_that_its_sender_reads_only_after_its_receipts() {
     // The small stream waits for its confirmation, and the large one for room.
     for bytes in [1, 40_000_000] {
         let pair = pair();
@@ -892,7 +891,7 @@ fn a_handler_can_write_streams_that_its_sender_reads_only_after_its_flush() {
             stream.write_all(&vec![0; bytes]).unwrap();
             stream.finish_confirmed(TIMEOUT).is_ok()
         };
-        flush_under_a_lock(&pair, upload, || {
+        confirm_under_a_lock(&pair, upload, || {
             for _ in 0..2 {
                 let mut stream = results.streams().recv_timeout(TIMEOUT).unwrap();
                 assert_eq!(stream.read_to_end(&mut Vec::new()).unwrap(), bytes);
@@ -924,28 +923,26 @@ fn results_that_their_receiver_reads_confirm_no_message_that_the_program_leaves(
         }
     };
     consumer.on_message(1, report_progress).unwrap();
-    for mark in [1, 2] {
-        producer.send(&id("n2"), record(mark), TIMEOUT).unwrap();
-    }
+    let receipts = send_all(&producer, "n2", [1, 2].map(record));
 
     let events = node.events();
-    let flushed = thread::scope(|scope| {
+    let outcome = thread::scope(|scope| {
         scope.spawn(|| node.shutdown(SHORT / 2));
         await_event(&events, "leaving", |kind| *kind == EventKind::Leaving);
         drop(blocker);
-        producer.flush(&id("n2"), TIMEOUT)
+        await_all(&receipts, TIMEOUT)
     });
 
     // On a busy host, a result can really stay unread for a second.
-    assert!(flushed.is_err() || waits.try_iter().any(|it| it >= SECOND));
+    assert!(outcome.is_err() || waits.try_iter().any(|it| it >= SECOND));
 }
 
 #[test]
-fn a_handler_can_query_a_sender_that_answers_only_after_its_flush() {
+fn a_handler_can_query_a_sender_that_answers_only_after_its_receipts() {
     let pair = pair();
-    let (flushed, after_the_flush) = gate();
+    let (confirmed, after_the_receipts) = gate();
     let answer = move |_: &_| {
-        let _ = after_the_flush.recv();
+        let _ = after_the_receipts.recv();
         Some(Vec::new())
     };
     pair.0.node("n1").on_query("data", answer).unwrap();
@@ -956,17 +953,17 @@ fn a_handler_can_query_a_sender_that_answers_only_after_its_flush() {
         let answers = node.query("data", "", filter, TIMEOUT).unwrap();
         answers.recv_timeout(TIMEOUT).is_ok()
     };
-    flush_under_a_lock(&pair, fetch, || drop(flushed));
+    confirm_under_a_lock(&pair, fetch, || drop(confirmed));
 }
 
 #[test]
-fn a_handler_can_read_a_stream_of_a_sender_that_writes_only_after_its_flush() {
+fn a_handler_can_read_a_stream_of_a_sender_that_writes_only_after_its_receipts() {
     let pair = pair();
-    let (flushed, after_the_flush) = gate();
+    let (confirmed, after_the_receipts) = gate();
     let data = pair.0.node("n1").register("data").unwrap();
     data.on_stream(1, move |stream| {
         stream.read_exact(&mut [0])?;
-        let _ = after_the_flush.recv();
+        let _ = after_the_receipts.recv();
         stream.write_all(b"!")
     })
     .unwrap();
@@ -978,7 +975,7 @@ fn a_handler_can_read_a_stream_of_a_sender_that_writes_only_after_its_flush() {
         stream.finish();
         stream.read_to_end(&mut Vec::new()).is_ok()
     };
-    flush_under_a_lock(&pair, fetch, || drop(flushed));
+    confirm_under_a_lock(&pair, fetch, || drop(confirmed));
 }
 
 #[test]
@@ -989,7 +986,7 @@ fn a_standby_and_a_feed_of_the_sender_confirm_no_message_that_the_program_leaves
     let _standby = node.campaign("table").unwrap();
     let _feed = consumer.open_stream(&id("n1"), TIMEOUT).unwrap();
     let blocker = block(&producer, &consumer);
-    producer.send(&id("n2"), record(1), TIMEOUT).unwrap();
+    let receipt = producer.send_async(&id("n2"), record(1), TIMEOUT).unwrap();
 
     let events = node.events();
     thread::scope(|scope| {
@@ -997,7 +994,7 @@ fn a_standby_and_a_feed_of_the_sender_confirm_no_message_that_the_program_leaves
         await_event(&events, "leaving", |kind| *kind == EventKind::Leaving);
         drop(blocker);
 
-        assert!(producer.flush(&id("n2"), TIMEOUT).is_err());
+        assert!(receipt.wait(TIMEOUT).is_err());
     });
 }
 
@@ -1005,20 +1002,18 @@ fn a_standby_and_a_feed_of_the_sender_confirm_no_message_that_the_program_leaves
 fn two_stopping_handlers_do_not_wait_for_each_others_confirmation() {
     let (cluster, apps) = pair();
     let (open, gate) = gate();
-    for (app, [own, other]) in apps.iter().zip([["n1", "n2"], ["n2", "n1"]]) {
-        let gate = gate.clone();
-        let forward = cluster.node(own).client("work").unwrap();
-        app.on_message(1, move |message| {
-            let _ = gate.recv();
-            drop(message);
-            let _ = forward.flush(&id(other), AMPLE);
-        })
-        .unwrap();
-    }
     for (app, other) in apps.iter().zip(["n2", "n1"]) {
         let blocker = vec![0; BLOCKER_BYTES];
         app.send_confirmed(&id(other), blocker, TIMEOUT).unwrap();
-        app.send(&id(other), record(1), TIMEOUT).unwrap();
+        let receipt = app.send_async(&id(other), record(1), TIMEOUT).unwrap();
+
+        let gate = gate.clone();
+        app.on_message(1, move |message| {
+            let _ = gate.recv();
+            drop(message);
+            let _ = receipt.wait(AMPLE);
+        })
+        .unwrap();
     }
 
     thread::scope(|scope| {
@@ -1031,15 +1026,15 @@ fn two_stopping_handlers_do_not_wait_for_each_others_confirmation() {
 }
 
 #[test]
-fn a_reply_that_follows_a_flush_comes_before_the_messages_are_taken() {
+fn a_reply_that_follows_a_receipt_comes_before_the_messages_are_taken() {
     let (cluster, [store, worker]) = pair();
     let (open, gate) = gate();
     let rows = cluster.node("n1").client("work").unwrap();
     store
         .on_request(1, move |request| {
             let _ = gate.recv();
-            rows.send(&request.from, [7], TIMEOUT).unwrap();
-            rows.flush(&request.from, TIMEOUT).unwrap();
+            let receipt = rows.send_async(&request.from, [7], TIMEOUT).unwrap();
+            receipt.wait(TIMEOUT).unwrap();
             Ok(Vec::new())
         })
         .unwrap();

@@ -14,7 +14,7 @@ use nodosum::{
     RequestError, SendErrorKind, StateWatch, StreamError,
 };
 
-use crate::{CALL_TIMEOUT, table::Claim};
+use crate::{CALL_TIMEOUT, batch::send_batch, table::Claim};
 use kit::wait::{TIMEOUT, retry};
 
 /// The lease that the peer has taken, and the key that it has set, while it was healthy.
@@ -83,13 +83,15 @@ pub(crate) const MESSAGES: &[Call] = &[
     ("broadcast", |it| {
         it.delivered(&it.app.broadcast(it.name.as_bytes(), CALL_TIMEOUT))
     }),
-    ("flush", flush),
     ("send", |it| {
         sent(
             it.app
                 .send(it.peer, it.name, CALL_TIMEOUT)
                 .map_err(|error| error.kind),
         )
+    }),
+    ("send_async", |it| {
+        sent(send_batch(it.app, it.peer, it.name, 1, CALL_TIMEOUT))
     }),
     ("send_confirmed", |it| {
         sent(
@@ -207,17 +209,6 @@ fn members(it: &Caller<'_>) -> Returned {
 
 fn send_datagram(it: &Caller<'_>) -> Returned {
     best_effort(it.app.send_datagram(it.peer, it.name.as_bytes()))
-}
-
-/// A failed flush reports a loss, but does not say that nothing has arrived.
-fn flush(it: &Caller<'_>) -> Returned {
-    if let Err(error) = it.app.send(it.peer, it.name, CALL_TIMEOUT) {
-        return sent(Err(error.kind));
-    }
-    match it.app.flush(it.peer, CALL_TIMEOUT) {
-        Ok(()) => returned("Ok", Claim::Accepted),
-        Err(error) => failed(error, Claim::Unsure),
-    }
 }
 
 fn request_any_idempotent(it: &Caller<'_>) -> Returned {

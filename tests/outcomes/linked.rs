@@ -10,7 +10,7 @@ use std::{
 
 use nodosum::{
     App, Builder, EventKind, Events, MemberInfo, MemberStatus, Node, NodeId, Profile, Ready,
-    SendErrorKind, Stream, crossbeam_channel::select, stats::DropReason, testing::Cluster,
+    Stream, crossbeam_channel::select, stats::DropReason, testing::Cluster,
 };
 use parking_lot::{Condvar, Mutex};
 
@@ -410,12 +410,9 @@ impl Scene {
         }
     }
 
+    /// A plain send returns before the refusal comes, so the counter reports it.
     fn reports_refusal(&self, call: &str) -> bool {
-        is_message(call)
-            && matches!(
-                self.app(call).flush(self.peer.id(), Duration::ZERO),
-                Err(SendErrorKind::NoApplication { .. })
-            )
+        is_message(call) && self.has_dropped(call, DropReason::NoApplication)
     }
 
     /// Lets everything run that the state has held back.
@@ -465,11 +462,14 @@ impl Scene {
 
     /// An event names no application, so it could be about the message of another call.
     fn has_lost_messages(&self, app: &str) -> bool {
+        self.has_dropped(app, DropReason::Unacknowledged)
+            || self.has_dropped(app, DropReason::NoApplication)
+    }
+
+    fn has_dropped(&self, app: &str, reason: DropReason) -> bool {
         let stats = self.caller().stats();
         let dropped = &stats.apps[app].dropped;
-        [DropReason::Unacknowledged, DropReason::NoApplication]
-            .iter()
-            .any(|reason| dropped.get(reason).is_some_and(|count| *count > 0))
+        dropped.get(&reason).is_some_and(|count| *count > 0)
     }
 }
 

@@ -11,6 +11,7 @@
 )]
 #![expect(clippy::print_stdout, reason = "the differences are its result")]
 
+mod batch;
 mod calls;
 mod commands;
 mod linked;

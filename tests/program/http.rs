@@ -629,12 +629,10 @@ fn busy_cluster(lab: &Lab) -> (Vec<Node>, SocketAddr) {
     let n2 = id("n2");
     for i in 0..50_u8 {
         assert_eq!(apps[0].request(&n2, [i], TIMEOUT).unwrap(), [i]);
-        apps[0].send(&n2, [i], TIMEOUT).unwrap();
-        apps[1].send(&id("n1"), [i], TIMEOUT).unwrap();
+        apps[0].send_confirmed(&n2, [i], TIMEOUT).unwrap();
+        apps[1].send_confirmed(&id("n1"), [i], TIMEOUT).unwrap();
     }
     apps[1].request(&id("n1"), "", TIMEOUT).unwrap();
-    apps[0].flush(&n2, TIMEOUT).unwrap();
-    apps[1].flush(&id("n1"), TIMEOUT).unwrap();
     let stranger = nodes[1].register("stranger").unwrap();
     stranger.send(&id("n1"), [1], TIMEOUT).unwrap();
     let events = nodes[0].events();
@@ -791,8 +789,7 @@ fn no_counter_runs_backwards_when_connections_are_replaced() {
             app.send(&id("n2"), vec![7; 10_000], TIMEOUT).unwrap();
             look("while sending");
         }
-        app.flush(&id("n2"), TIMEOUT).unwrap();
-        assert_eq!(other.messages().len(), 20);
+        eventually("all messages arrive", || other.messages().len() == 20);
         let events = nodes[0].events();
         if life % 2 == 0 {
             nodes[1].abort();

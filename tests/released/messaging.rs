@@ -35,10 +35,6 @@ mod app {
         App::send_confirmed(this, to, payload, timeout)
     }
 
-    fn flush(this: &App, to: &NodeId, timeout: Duration) -> Result<(), SendErrorKind> {
-        App::flush(this, to, timeout)
-    }
-
     fn request(
         this: &App,
         to: &NodeId,

@@ -94,9 +94,9 @@ fn bursts_and_their_handler_lose_few_time_slices_to_a_computation() {
     });
 }
 
-/// The handler blocks the worker, so only the flushing thread can read the confirmations.
+/// The handler blocks the worker, so only the waiting thread can read the confirmations.
 #[test]
-fn flush_reads_its_confirmation_itself_but_runs_no_inline_handler() {
+fn a_wait_for_a_receipt_reads_its_confirmation_itself_but_runs_no_inline_handler() {
     const MESSAGES: usize = 3;
     kit::alone(|| {
         with_pair(|here, there, to| {
@@ -107,10 +107,10 @@ fn flush_reads_its_confirmation_itself_but_runs_no_inline_handler() {
 
             let lock = Arc::new(Mutex::new(()));
             let shared = Arc::clone(&lock);
-            let flusher = thread::current().id();
+            let waiter = thread::current().id();
             let (report, handled) = bounded(MESSAGES);
             here.on_inline_message(move |_| {
-                assert_ne!(thread::current().id(), flusher);
+                assert_ne!(thread::current().id(), waiter);
                 drop(shared.lock());
                 report.send(()).unwrap();
             })
@@ -118,8 +118,8 @@ fn flush_reads_its_confirmation_itself_but_runs_no_inline_handler() {
 
             let guard = lock.lock();
             for _ in 0..MESSAGES {
-                here.send(to, "call", LONG).unwrap();
-                here.flush(to, Duration::from_secs(1)).unwrap();
+                let receipt = here.send_async(to, "call", LONG).unwrap();
+                receipt.wait(Duration::from_secs(1)).unwrap();
             }
             drop(guard);
 
@@ -131,28 +131,28 @@ fn flush_reads_its_confirmation_itself_but_runs_no_inline_handler() {
 }
 
 #[test]
-fn flush_ends_at_its_timeout_and_later_reports_an_arrival_and_a_refusal() {
+fn a_wait_for_a_receipt_ends_at_its_timeout_and_later_reports_an_arrival_and_a_refusal() {
     kit::alone(|| {
         with_pair(|here, there, to| {
             network::change_both(0, 1, |link| link.is_down = true);
-            here.send(to, "late", LONG).unwrap();
+            let receipt = here.send_async(to, "late", LONG).unwrap();
             for timeout in [0, 5, 30, 100].map(Duration::from_millis) {
                 let deadline = now() + timeout;
                 assert!(matches!(
-                    here.flush(to, timeout),
+                    receipt.wait(timeout),
                     Err(SendErrorKind::Timeout(_))
                 ));
                 assert!(now().abs_diff(deadline) < Duration::from_millis(1));
             }
 
             network::change_both(0, 1, |link| link.is_down = false);
-            here.flush(to, LONG).unwrap();
+            receipt.wait(LONG).unwrap();
             assert_eq!(there.messages().try_recv().unwrap().payload, b"late");
 
             there.close();
-            here.send(to, "unwanted", LONG).unwrap();
+            let receipt = here.send_async(to, "unwanted", LONG).unwrap();
             assert!(matches!(
-                here.flush(to, LONG),
+                receipt.wait(LONG),
                 Err(SendErrorKind::NoApplication { .. })
             ));
         });

@@ -162,7 +162,8 @@ impl Books {
     pub(super) fn lacking(&self) -> Option<&'static str> {
         let entries = self.0.lock();
         [
-            "flush",
+            "receipt",
+            "receipt of another thread",
             "send_confirmed",
             "request",
             "request_async",
@@ -173,8 +174,8 @@ impl Books {
             "admin send",
             "admin request",
             "refused",
-            "flush has reported a refusal",
-            "flush has reported a broken connection",
+            "receipt with a refusal",
+            "receipt with a broken connection",
             "evicted",
             "replaced",
         ]

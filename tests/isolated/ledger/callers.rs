@@ -1,19 +1,19 @@
 //! A thread of a program, which makes random calls and books their results.
 
 use std::{
-    collections::BTreeMap,
     io::{self, Write as _},
     sync::Arc,
     time::Duration,
 };
 
-use crossbeam_channel::bounded;
+use crossbeam_channel::{Receiver, Sender, bounded};
 use kit::{
     nodes::id,
     wait::{TIMEOUT, for_a_while},
 };
 use nodosum::{
-    App, Delivery, NodeId, RequestError, SendErrorKind, Stream, StreamError, unversioned::Rng,
+    App, Delivery, NodeId, Receipt, RequestError, SendErrorKind, Stream, StreamError,
+    unversioned::Rng,
 };
 
 use super::{
@@ -28,14 +28,36 @@ const LARGE_BYTES: usize = 100_000;
 /// Calls to a node that is gone take their whole timeout, so most are short.
 const TIMEOUTS_MS: [u64; 8] = [0, 2, 5, 10, 10, 20, 20, 200];
 
+/// Further receipts are dropped, as a program may do.
+const MAX_RECEIPTS: usize = 1_024;
+
 pub(super) struct Caller {
     /// The clients of [`APPS`], which all threads of the process share.
     apps: Vec<App>,
     books: Arc<Books>,
     rng: Rng,
     last: Item,
-    /// The messages that the next successful `flush` of this thread confirms.
-    unflushed: BTreeMap<Route, Vec<Item>>,
+    receipts: Receipts,
+}
+
+/// The receipts of a process that nobody has asked yet. Any of its threads may take the next.
+#[derive(Clone)]
+pub(super) struct Receipts {
+    sender: Sender<Pending>,
+    receiver: Receiver<Pending>,
+}
+
+impl Default for Receipts {
+    fn default() -> Self {
+        let (sender, receiver) = bounded(MAX_RECEIPTS);
+        Self { sender, receiver }
+    }
+}
+
+struct Pending {
+    route: Route,
+    item: Item,
+    receipt: Receipt,
 }
 
 /// What is the same for all kinds of calls.
@@ -55,25 +77,28 @@ impl Call {
 }
 
 impl Caller {
-    pub(super) fn new(caller: u64, apps: Vec<App>, books: Arc<Books>, seed: u64) -> Self {
+    pub(super) fn new(
+        caller: u64,
+        apps: Vec<App>,
+        receipts: Receipts,
+        books: Arc<Books>,
+        seed: u64,
+    ) -> Self {
         Self {
             apps,
             books,
             rng: Rng::new(seed),
             last: Item { caller, number: 0 },
-            unflushed: BTreeMap::new(),
+            receipts,
         }
     }
 
     pub(super) fn make_a_call(&mut self) {
         let call = self.draw();
         match self.rng.below(20) {
-            0..=3 => self.send(&call),
-            4..=6 => {
-                self.send(&call);
-                self.flush(&call);
-            }
-            7..=9 => self.flush(&call),
+            0 | 1 => self.send(&call),
+            2..=6 => self.send_async(&call),
+            7..=9 => self.await_receipts(call.timeout),
             10..=13 => self.send_confirmed(&call),
             14 => {
                 let to = NODES.map(id);
@@ -112,52 +137,67 @@ impl Caller {
         }
     }
 
-    fn send(&mut self, call: &Call) {
-        let outcome = call.app.send(&call.to, &call.payload[..], call.timeout);
-        self.book_send(call, &call.to, outcome.map_err(|error| error.kind));
+    fn send(&self, call: &Call) {
+        if let Err(error) = call.app.send(&call.to, &call.payload[..], call.timeout) {
+            self.books.refused(call.route(&call.to), call.item, &error);
+        }
     }
 
-    fn book_delivery(&mut self, call: &Call, delivery: Delivery) {
-        for to in delivery.ok {
-            self.book_send(call, &to, Ok(()));
+    fn send_async(&self, call: &Call) {
+        match call
+            .app
+            .send_async(&call.to, &call.payload[..], call.timeout)
+        {
+            Ok(receipt) => self.share(call, &call.to, receipt),
+            Err(error) => self.books.refused(call.route(&call.to), call.item, &error),
+        }
+    }
+
+    fn book_delivery(&self, call: &Call, delivery: Delivery) {
+        assert_eq!(delivery.ok.len(), delivery.receipts.len());
+        for (to, receipt) in delivery.ok.iter().zip(delivery.receipts) {
+            self.share(call, to, receipt);
         }
         for (to, error) in delivery.failed {
-            self.book_send(call, &to, Err(error));
+            self.books.refused(call.route(&to), call.item, &error);
         }
     }
 
-    fn book_send(&mut self, call: &Call, to: &NodeId, outcome: Result<(), SendErrorKind>) {
-        let unflushed = self.unflushed.entry(call.route(to)).or_default();
-        let Err(error) = outcome else {
-            unflushed.push(call.item);
-            return;
-        };
-
-        // This error also reports the refusal of earlier messages.
-        if let SendErrorKind::NoApplication { .. } = error {
-            unflushed.clear();
-        }
-        self.books.refused(call.route(to), call.item, &error);
+    fn share(&self, call: &Call, to: &NodeId, receipt: Receipt) {
+        let _ = self.receipts.sender.try_send(Pending {
+            route: call.route(to),
+            item: call.item,
+            receipt,
+        });
     }
 
-    fn flush(&mut self, call: &Call) {
-        let route = call.route(&call.to);
-        let report = match call.app.flush(&call.to, call.timeout) {
-            Ok(()) => {
-                for item in self.unflushed.remove(&route).unwrap_or_default() {
-                    self.books.confirmed(route.clone(), item, "flush");
-                }
+    /// Books the receipts of all threads, until one stays unanswered for `timeout`.
+    fn await_receipts(&self, timeout: Duration) {
+        for pending in self.receipts.receiver.try_iter() {
+            let outcome = pending.receipt.wait(timeout);
+            if let Err(SendErrorKind::Timeout(_)) = outcome {
+                let _ = self.receipts.sender.try_send(pending);
                 return;
             }
-            Err(SendErrorKind::NoApplication { .. }) => "flush has reported a refusal",
-            Err(SendErrorKind::Disconnected { .. }) => "flush has reported a broken connection",
-            // No other error reports a loss, so the next `flush` answers for these messages.
-            Err(_) => return,
-        };
+            assert_eq!(pending.receipt.wait(Duration::ZERO), outcome);
 
-        // Some messages of the batch may have arrived.
-        self.unflushed.remove(&route);
-        self.books.count(report, 1);
+            let Pending { route, item, .. } = pending;
+            match outcome {
+                Ok(()) if item.caller == self.last.caller => {
+                    self.books.confirmed(route, item, "receipt");
+                }
+                Ok(()) => self
+                    .books
+                    .confirmed(route, item, "receipt of another thread"),
+                Err(error) if error.may_have_arrived() => {
+                    self.books.count("receipt with a broken connection", 1);
+                }
+                Err(error) => {
+                    self.books.count("receipt with a refusal", 1);
+                    self.books.refused(route, item, &error);
+                }
+            }
+        }
     }
 
     fn send_confirmed(&self, call: &Call) {

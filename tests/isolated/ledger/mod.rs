@@ -1,9 +1,10 @@
 //! Checks that the result of each call is true, while many threads share each application.
 //!
 //! Several threads on each node make every kind of call, also to their own node, and parallel
-//! clients use the admin socket of one more node. Each message and request has a number. Meanwhile,
-//! the receivers close and register their applications, stop, crash and restart. Connections are
-//! cut, replaced and evicted. At the end of a round, the [books](books) must balance.
+//! clients use the admin socket of one more node. Each message and request has a number, and
+//! receipts pass between the threads. Meanwhile, the receivers close and register their
+//! applications, stop, crash and restart. Connections are cut, replaced and evicted. At the end of
+//! a round, the [books](books) must balance.
 //!
 //! `NODOSUM_SEED` chooses the faults and the calls of the first round, though not the timing of the
 //! threads. Each further round takes the next seed, until `NODOSUM_SOAK_SECONDS` have passed.

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use super::{
     MAX_CONNECTIONS,
     books::{Allowance, Books},
-    callers::Caller,
+    callers::{Caller, Receipts},
     receivers::{APPS, HANDLER, Receiver},
 };
 
@@ -99,8 +99,9 @@ impl Process {
         process.repeat(Receiver::read_channel_once, rng.u64());
         process.repeat(Receiver::serve_inline_once, rng.u64());
         let apps = APPS.map(|name| process.node.client(name).unwrap());
+        let receipts = Receipts::default();
         for _ in 0..CALLERS {
-            process.add_caller(apps.to_vec(), rng.u64());
+            process.add_caller(apps.to_vec(), receipts.clone(), rng.u64());
         }
         process
     }
@@ -125,11 +126,11 @@ impl Process {
         }));
     }
 
-    fn add_caller(&mut self, apps: Vec<App>, seed: u64) {
+    fn add_caller(&mut self, apps: Vec<App>, receipts: Receipts, seed: u64) {
         let books = Arc::clone(&self.receiver.books);
         let id = books.new_caller();
 
-        let mut caller = Caller::new(id, apps, books, seed);
+        let mut caller = Caller::new(id, apps, receipts, books, seed);
         let has_ended = Arc::clone(&self.has_ended);
         self.threads.push(thread::spawn(move || {
             while !has_ended.load(Relaxed) {

@@ -126,15 +126,16 @@ fn a_cut_drops_the_datagrams_of_one_direction() {
     let n2 = cluster.program("n2");
 
     cluster.cut("n1", "n2");
-    n1.send(cluster.node("n2").id(), "held up", TIMEOUT)
+    let receipt = n1
+        .send_async(cluster.node("n2").id(), "held up", TIMEOUT)
         .unwrap();
     n2.send(cluster.node("n1").id(), "passes", TIMEOUT).unwrap();
     assert_eq!(
         n1.messages().recv_timeout(TIMEOUT).unwrap().payload,
         b"passes"
     );
-    let flushed = n1.flush(cluster.node("n2").id(), Duration::from_millis(200));
-    assert!(flushed.is_err() && n2.messages().is_empty());
+    let outcome = receipt.wait(Duration::from_millis(200));
+    assert!(outcome.is_err() && n2.messages().is_empty());
 
     cluster.heal();
     assert_eq!(

@@ -20,7 +20,7 @@ use nodosum::{
 };
 
 use super::{STOP_TIMEOUT, Stop};
-use crate::{state::State, table::Table};
+use crate::{batch::send_batch, state::State, table::Table};
 use kit::wait::{TIMEOUT, eventually, for_a_while};
 
 const FIRST_BYTES: usize = 1 << 20;
@@ -32,7 +32,7 @@ const HEAD_START: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Work {
     Plain,
-    Flushed,
+    Batch,
     Confirmed,
     Request,
     Stream,
@@ -52,7 +52,7 @@ const ROWS: [(&str, Work, &[State]); 5] = [
         Work::Plain,
         &[State::InHandler, State::InThread, State::InMain],
     ),
-    ("stop under flushed messages", Work::Flushed, OF_MESSAGES),
+    ("stop under a batch", Work::Batch, OF_MESSAGES),
     (
         "stop under a confirmed message",
         Work::Confirmed,
@@ -230,18 +230,17 @@ impl Sent {
 }
 
 fn send(app: &App, to: &NodeId, work: Work) -> Sent {
-    if matches!(work, Work::Plain | Work::Flushed) {
-        for _ in 0..RECORDS {
-            app.send(to, "record", TIMEOUT).unwrap();
-        }
-    }
-
     match work {
-        Work::Plain => Sent {
-            confirmed: 0,
-            ..Sent::confirmed(RECORDS)
-        },
-        Work::Flushed => Sent::of(app.flush(to, TIMEOUT), RECORDS),
+        Work::Plain => {
+            for _ in 0..RECORDS {
+                app.send(to, "record", TIMEOUT).unwrap();
+            }
+            Sent {
+                confirmed: 0,
+                ..Sent::confirmed(RECORDS)
+            }
+        }
+        Work::Batch => Sent::of(send_batch(app, to, "record", RECORDS, TIMEOUT), RECORDS),
         Work::Confirmed => {
             let outcome = app.send_confirmed(to, "record", TIMEOUT);
             Sent::of(outcome.map_err(|error| error.kind), 1)

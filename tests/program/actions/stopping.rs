@@ -513,7 +513,9 @@ fn a_worker_that_stops_with_its_node_confirms_the_late_message_that_it_handles()
         mail.send_confirmed(&id("n1"), letter(number, 100_000), TIMEOUT)
             .unwrap();
     }
-    mail.send(&id("n1"), letter(14, 250_000), TIMEOUT).unwrap();
+    let receipt = mail
+        .send_async(&id("n1"), letter(14, 250_000), TIMEOUT)
+        .unwrap();
 
     terminate(&n1);
     fs::write(site.path("first"), "").unwrap();
@@ -525,7 +527,7 @@ fn a_worker_that_stops_with_its_node_confirms_the_late_message_that_it_handles()
     receive.await_note("stopping");
     open_gate(&site);
 
-    assert_eq!(mail.flush(&id("n1"), TIMEOUT), Ok(()));
+    assert_eq!(receipt.wait(TIMEOUT), Ok(()));
     for number in 0..15 {
         assert_eq!(receive.line(), number.to_string());
     }

@@ -69,9 +69,10 @@ fn a_slow_sender_with_a_turn_leaves_the_rest_of_the_budget_to_others() {
             let to = nodes[0].id();
             let [receiver, slow, near] = register(&nodes, "reports");
             receiver.on_message(1, drop).unwrap();
-            slow.send(to, vec![1; BYTES], LONG).unwrap();
+            let receipt = slow.send_async(to, vec![1; BYTES], LONG).unwrap();
 
-            while slow.flush(to, SECOND).is_err() {
+            while let Err(error) = receipt.wait(SECOND) {
+                assert_eq!(error, nodosum::SendErrorKind::Timeout(to.clone()));
                 near.send_confirmed(to, vec![2; 800_000], SECOND / 2)
                     .unwrap();
             }

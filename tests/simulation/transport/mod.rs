@@ -256,9 +256,11 @@ fn messages_join_their_backlog_however_often_the_connection_is_replaced() {
             bulk[1].on_request(1, |_| Ok(Vec::new())).unwrap();
 
             // The requests wear out the keys of the later connections.
+            let mut receipts = Vec::new();
             for number in 1_200..1_230 {
                 bulk[0].request(&pair.to, vec![0; 200_000], LONG).unwrap();
-                pair.sender.send(&pair.to, message(number), SECOND).unwrap();
+                let sent = pair.sender.send_async(&pair.to, message(number), SECOND);
+                receipts.push(sent.unwrap());
                 thread::sleep(SECOND);
             }
             assert!(
@@ -282,7 +284,9 @@ fn messages_join_their_backlog_however_often_the_connection_is_replaced() {
                     );
                 }
             });
-            pair.sender.flush(&pair.to, SECOND).unwrap();
+            for receipt in receipts {
+                receipt.wait(SECOND).unwrap();
+            }
         });
     });
 }

@@ -87,7 +87,7 @@ fn a_stop_tells_the_senders_of_an_application_that_is_closed_meanwhile_what_it_h
     kit::alone(|| {
         kernel::run(1, || {
             let orders = Orders {
-                call: Call::Flush,
+                call: Call::SendAsync,
                 ..confirmed_behind(6, Reader::ClosesAtLeaving)
             };
             let outcome = orders.play(far());
@@ -109,7 +109,7 @@ fn a_message_is_confirmed_although_its_application_is_dropped_right_after_the_ta
             for backlog in 200..210 {
                 let orders = Orders {
                     reader: Reader::ClosesAtLeaving,
-                    call: Call::Flush,
+                    call: Call::SendAsync,
                     backlog,
                     job: Duration::from_millis(2),
                 };
@@ -123,7 +123,7 @@ fn a_message_is_confirmed_although_its_application_is_dropped_right_after_the_ta
 
 /// Three threads wait behind a full inbox. The reader makes room for one order, and then closes.
 #[test]
-fn a_flush_confirms_a_handled_order_although_later_ones_are_refused_with_it() {
+fn a_receipt_confirms_a_handled_order_although_later_ones_are_refused_with_it() {
     kit::alone(|| {
         kernel::run(1, || {
             let pair = &Pair::start(Link::default());
@@ -134,11 +134,11 @@ fn a_flush_confirms_a_handled_order_although_later_ones_are_refused_with_it() {
             }
 
             thread::scope(|scope| {
-                let flushes = [1, 2, 3].map(|number| {
+                let senders = [1, 2, 3].map(|number| {
                     thread::sleep(JOB);
                     scope.spawn(move || {
-                        pair.client.send(to, order(number), LONG).unwrap();
-                        pair.client.flush(to, LONG)
+                        let receipt = pair.client.send_async(to, order(number), LONG).unwrap();
+                        receipt.wait(LONG)
                     })
                 });
                 let job = pair.server.messages().recv().unwrap();
@@ -156,7 +156,7 @@ fn a_flush_confirms_a_handled_order_although_later_ones_are_refused_with_it() {
                 }
                 assert_eq!(last_handled, 1);
 
-                let [first, later @ ..] = flushes.map(|it| it.join().unwrap());
+                let [first, later @ ..] = senders.map(|it| it.join().unwrap());
                 assert_eq!(first, Ok(()));
                 for outcome in later {
                     assert!(matches!(outcome, Err(SendErrorKind::NoApplication { .. })));

@@ -90,8 +90,7 @@ impl Client for Connected {
         let app = self.app.clone();
         let server = self.server.clone();
         Ok(Box::new(move || {
-            app.send(&server, [1; SMALL_REQUEST_BYTES], TIMEOUT)?;
-            Ok(app.flush(&server, TIMEOUT)?)
+            Ok(app.send_confirmed(&server, [1; SMALL_REQUEST_BYTES], TIMEOUT)?)
         }))
     }
 

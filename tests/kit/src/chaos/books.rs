@@ -1,6 +1,6 @@
 //! Records what the members report about their traffic, and judges it.
 //!
-//! A reply acknowledges a request, and a successful `flush` acknowledges messages. Everything
+//! A reply acknowledges a request, and a receipt acknowledges a message. Everything
 //! acknowledged must arrive, and nothing may arrive twice. An acknowledged message is in the
 //! receiver's inbox, but the receiver may not have read it yet. If the receiver is then killed, the
 //! message does not count as lost.

@@ -103,6 +103,6 @@ fn talk(app: &App, to: &NodeId, stop: &AtomicBool) -> usize {
         sent += 1;
     }
 
-    app.flush(to, TIMEOUT).unwrap();
-    sent
+    app.send_confirmed(to, "the last message", TIMEOUT).unwrap();
+    sent + 1
 }

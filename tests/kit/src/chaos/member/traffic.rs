@@ -19,10 +19,10 @@ const LONG_EVERY: u64 = 7;
 const LONG_BYTES: usize = 30_000;
 
 /// After every third message, the sender pauses before it asks for the acknowledgement. The peer
-/// may restart during this pause. If its old process did not receive the message, `flush` must then
-/// fail.
-const LATE_FLUSH_EVERY: u64 = 3;
-const LATE_FLUSH_PAUSE: Duration = Duration::from_secs(1);
+/// may restart during this pause. If its old process did not receive the message, the receipt must
+/// then fail.
+const LATE_WAIT_EVERY: u64 = 3;
+const LATE_WAIT_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Traffic {
     requests: App,
@@ -93,18 +93,15 @@ impl Traffic {
     }
 
     fn send(&self, peer: &NodeId, number: u64) {
-        if self
-            .messages
-            .send(peer, payload(self.life, number), TIMEOUT)
-            .is_err()
-        {
+        let payload = payload(self.life, number);
+        let Ok(receipt) = self.messages.send_async(peer, payload, TIMEOUT) else {
             return;
-        }
+        };
 
-        if number.is_multiple_of(LATE_FLUSH_EVERY) {
-            thread::sleep(LATE_FLUSH_PAUSE);
+        if number.is_multiple_of(LATE_WAIT_EVERY) {
+            thread::sleep(LATE_WAIT_PAUSE);
         }
-        if self.messages.flush(peer, TIMEOUT).is_ok() {
+        if receipt.wait(TIMEOUT).is_ok() {
             print_line(format_args!("acknowledged message {peer} {number}"));
         }
     }

@@ -53,7 +53,7 @@ pub(super) fn check(mut path: Link, rng: &mut Rng) {
             Reader::ClosesAtLeaving,
             Reader::Absent,
         ]),
-        call: rng.pick(&[Call::SendConfirmed, Call::Flush]),
+        call: rng.pick(&[Call::SendConfirmed, Call::SendAsync]),
         backlog: rng.pick(&[0, 1, 2, 3, 40]),
         job: rng.millis(1..200),
     };
@@ -161,7 +161,7 @@ pub enum Reader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
     SendConfirmed,
-    Flush,
+    SendAsync,
 }
 
 /// The server has confirmed a `backlog` of orders, and begins to stop just when the client sends
@@ -233,7 +233,7 @@ impl Orders {
             // The stop waits only a second for the reader of a closed application.
             (Reader::ClosesAtLeaving, _) => self.work() > Duration::from_millis(900),
             (Reader::Absent, Call::SendConfirmed) => false,
-            (Reader::Absent, Call::Flush) => true,
+            (Reader::Absent, Call::SendAsync) => true,
         }
     }
 
@@ -243,10 +243,10 @@ impl Orders {
             server,
             nodes: [_client_node, node],
         } = Pair::start(path);
-        for _ in 0..self.backlog {
-            client.send(node.id(), "earlier", LONG).unwrap();
+        let send = |_| client.send_async(node.id(), "earlier", LONG).unwrap();
+        for receipt in Vec::from_iter((0..self.backlog).map(send)) {
+            receipt.wait(LONG).unwrap();
         }
-        client.flush(node.id(), LONG).unwrap();
 
         let handled = Arc::new(Mutex::new(Vec::new()));
         let job = self.job;
@@ -305,12 +305,10 @@ impl Orders {
             Call::SendConfirmed => client
                 .send_confirmed(to, LAST_ORDER, timeout)
                 .map_err(|error| error.kind),
-            Call::Flush => {
-                client
-                    .send(to, LAST_ORDER, LONG)
-                    .map_err(|error| error.kind)?;
-                client.flush(to, LONG)
-            }
+            Call::SendAsync => client
+                .send_async(to, LAST_ORDER, LONG)
+                .map_err(|error| error.kind)?
+                .wait(LONG),
         }
     }
 }

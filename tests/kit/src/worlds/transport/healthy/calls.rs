@@ -47,7 +47,7 @@ impl Call {
     const ALL: [Self; 17] = [
         Self::PING,
         Self::new("send", send),
-        Self::new("flush", flush),
+        Self::new("send_async", send_async),
         Self::new("send_confirmed", send_confirmed),
         Self::new("send_many", send_many),
         Self::new("broadcast", broadcast),
@@ -77,7 +77,7 @@ impl Call {
         rng.pick(&[
             Self::PING,
             Self::PING,
-            Self::new("flush", flush),
+            Self::new("send_async", send_async),
             Self::new("request", request),
         ])
     }
@@ -110,9 +110,10 @@ fn send(cluster: &Cluster, from: &Member, to: &NodeId) -> Checked {
     Ok(())
 }
 
-fn flush(cluster: &Cluster, from: &Member, to: &NodeId) -> Checked {
-    send(cluster, from, to)?;
-    Ok(from.app.flush(to, TIMEOUT)?)
+fn send_async(cluster: &Cluster, from: &Member, to: &NodeId) -> Checked {
+    let receipt = from.app.send_async(to, PAYLOAD, TIMEOUT)?;
+    cluster.sent.fetch_add(1, Relaxed);
+    Ok(receipt.wait(TIMEOUT)?)
 }
 
 fn send_confirmed(cluster: &Cluster, from: &Member, to: &NodeId) -> Checked {

@@ -66,6 +66,7 @@ fn send_all(program: &Program<'_>, steps: &[Step], pause: Duration) {
     let mut accepted = BTreeSet::<usize>::new();
     let mut confirmed = BTreeSet::new();
     let mut refused = BTreeSet::new();
+    let mut receipts = Vec::new();
     let sure_room_bytes = match program.scene.setup.container_bytes {
         Some(_) => INBOX_BYTES,
         None => SURE_ROOM_BYTES,
@@ -93,16 +94,27 @@ fn send_all(program: &Program<'_>, steps: &[Step], pause: Duration) {
             .sum::<usize>()
             <= sure_room_bytes;
         let began_at = now();
-        match program.expect(app.send(program.to(), message, LONG)) {
-            Some(()) => accepted.insert(number),
-            None => refused.insert(number),
-        };
+        if let Some(receipt) = program.expect(app.send_async(program.to(), message, LONG)) {
+            accepted.insert(number);
+            receipts.push((number, receipt));
+        } else {
+            refused.insert(number);
+        }
         if has_room {
             program.expect_prompt("a message that fits is taken", began_at);
         }
     }
 
-    let is_flushed = program.expect(app.flush(program.to(), LONG)).is_some();
+    let deadline = now() + LONG;
+    for (number, receipt) in receipts {
+        let outcome = receipt.wait(deadline.saturating_sub(now()));
+        if outcome.as_ref().is_err_and(|it| !it.may_have_arrived()) {
+            refused.insert(number);
+        }
+        if program.expect(outcome).is_some() {
+            confirmed.insert(number);
+        }
+    }
     if program
         .scene
         .faults_of(program.peer)
@@ -110,9 +122,6 @@ fn send_all(program: &Program<'_>, steps: &[Step], pause: Duration) {
     {
         // An inbox dies with its node, and a node that has stopped reports nothing.
         return;
-    }
-    if is_flushed {
-        confirmed.extend(&accepted);
     }
     program.eventually("a confirmed message is missing", || {
         confirmed.is_subset(&arrived.lock())
@@ -211,5 +220,5 @@ pub(super) fn large_among_small(program: &Program<'_>, _: &mut Rng) {
             program.name()
         );
     }
-    program.expect(app.flush(program.to(), LONG));
+    program.expect(app.send_confirmed(program.to(), small, LONG));
 }
