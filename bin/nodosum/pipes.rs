@@ -27,12 +27,12 @@ pub(crate) fn is_pipe(path: &Path) -> bool {
 }
 
 /// Like [`text_file::read`].
-pub(crate) fn read_text(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
-    let read = || text_file::read(File::open(path)?, max_bytes);
+pub(crate) fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
     if !is_pipe(path) {
-        return read();
+        return text_file::read(File::open(path)?, max_bytes);
     }
-    once(path, read).map_err(io::Error::other)
+    let bytes = once(path, || text_file::read_bytes(File::open(path)?, max_bytes));
+    text_file::read(&bytes.map_err(io::Error::other)?[..], max_bytes)
 }
 
 /// Like [`read_file`].

@@ -18,7 +18,7 @@ pub(super) fn load(state_dir: Option<&Path>) -> io::Result<Denials> {
     };
 
     let read = File::open(dir.join(DENIED_KEYS))
-        .and_then(|file| text_file::read(file, LINE_BYTES * MAX_DENIED as u64));
+        .and_then(|file| text_file::read_bytes(file, LINE_BYTES * MAX_DENIED as u64));
     match read {
         Ok(text) => Ok(Denials::from_notes(&String::from_utf8_lossy(&text))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Denials::from_notes("")),

@@ -4,7 +4,7 @@
 //! If the file contains a mistake, nodosum refuses the whole file. The error message shows the
 //! mistakes with their line numbers.
 
-use std::{fmt::Write as _, io, path::Path};
+use std::{fmt::Write as _, path::Path};
 
 use clap::Arg;
 use log::Level;
@@ -22,7 +22,7 @@ use crate::{
 
 /// The maximum size of a configuration file, in bytes. It limits the memory use if the user gives
 /// the path of a huge file by mistake.
-const MAX_FILE_BYTES: u64 = 1024 * 1024;
+pub(crate) const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// The maximum number of mistakes in one error message.
 const MAX_MISTAKES: usize = 20;
@@ -31,18 +31,8 @@ const MAX_MISTAKES: usize = 20;
 /// is the Jaro-Winkler similarity: 0 for completely different keys, 1 for equal keys.
 const ALIKE: f64 = 0.75;
 
-/// Returns the text in a file. Returns an error if the file has more than `most` bytes.
-pub(crate) fn read_text(path: &Path, most: u64) -> io::Result<String> {
-    let bytes = pipes::read_text(path, most)?;
-    let text = String::from_utf8(bytes).ok();
-    // Refuses text with NUL characters, because it is probably UTF-16. The UTF-8 check alone is not
-    // enough: UTF-16 without a byte order mark can pass it.
-    text.filter(|text| !text.contains('\0'))
-        .ok_or_else(|| io::Error::other("it is not saved as UTF-8 text"))
-}
-
 pub(crate) fn read(path: &Path) -> Result<Vec<Setting>, Failure> {
-    let text = read_text(path, MAX_FILE_BYTES).map_err(|error| {
+    let text = pipes::read_text(path, MAX_FILE_BYTES).map_err(|error| {
         Failure::configuration(format!("cannot read {}: {error}", path.display()))
             .hint("'nodosum config init' writes one to begin with")
     })?;
