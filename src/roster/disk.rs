@@ -14,9 +14,9 @@
 //!
 //! The users in such a group can replace the roster. So they can give the node false addresses, or
 //! prevent its start. A false roster adds no members, because each member must prove its identity.
-//! But a node that has joined by token can keep its trusted CAs here too. So these users can make
-//! it trust another CA, and so can all who can write to a directory above this one. The node
-//! follows no symbolic links, and it does not write to files that another user has created.
+//! A node that has joined by token can keep its trusted CAs here too, and refuses that file if
+//! another user owns it. The node follows no symbolic links, and it does not write to files that
+//! another user has created.
 
 use std::{
     fs,

@@ -2,7 +2,8 @@
 
 use std::{
     cmp::Reverse,
-    fs::File,
+    fs::{self, File},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -13,6 +14,7 @@ use boring::{
 };
 
 use super::{
+    Identity,
     chain::{longest_chain, not_after},
     pem,
 };
@@ -58,6 +60,48 @@ impl IdentityFiles {
             key: dir.join("tls.key"),
             authority: dir.join(if has("ca.pem") { "ca.pem" } else { "ca.crt" }),
         }
+    }
+
+    /// Reads an identity that a node has saved in `dir`. The files there must belong to root or to
+    /// `user`, which by default is the user of this process. A file elsewhere is the operator's.
+    ///
+    /// # Errors
+    ///
+    /// [`IdentityError::ForeignOwner`], and the errors of [`Identity::from_files`].
+    pub fn load_own(&self, dir: &Path, user: Option<u32>) -> Result<Identity, IdentityError> {
+        self.load(|path, is_key| {
+            if path.starts_with(dir) {
+                read_own_file(path, is_key, user)
+            } else {
+                read_file(path, is_key)
+            }
+        })
+    }
+
+    /// Reads the identity with a function like [`read_file`].
+    pub(super) fn load(
+        &self,
+        read: impl Fn(&Path, bool) -> Result<Vec<u8>, IdentityError>,
+    ) -> Result<Identity, IdentityError> {
+        let identity = Identity::from_pem(
+            &read(&self.certificate, false)?,
+            &read(&self.key, true)?,
+            &read(&self.authority, false)?,
+        );
+        let (what, why) = match identity {
+            Ok(identity) if self.certificate == self.authority => return Ok(identity),
+            Ok(identity) => return Ok(identity.read_from(&self.certificate)),
+            Err(IdentityError::Malformed { what, why }) => (what, why),
+            Err(error) => return Err(error),
+        };
+
+        let path = match what {
+            "certificate" => &self.certificate,
+            "key" => &self.key,
+            _ => &self.authority,
+        };
+        let why = format!("{}: {why}", path.display());
+        Err(IdentityError::Malformed { what, why })
     }
 }
 
@@ -163,15 +207,38 @@ fn unreadable(error: &ErrorStack) -> String {
 ///
 /// Returns [`IdentityError::Read`] or [`IdentityError::KeyReadable`].
 pub fn read_file(path: &Path, is_key: bool) -> Result<Vec<u8>, IdentityError> {
-    let read_error = |source| IdentityError::Read {
-        path: path.display().to_string(),
-        source,
-    };
-    let file = File::open(path).map_err(read_error)?;
+    let file = File::open(path).map_err(read_error(path))?;
+    read_open_file(file, path, is_key)
+}
 
+/// Like [`read_file`], for a file that a node keeps for itself. Whoever may write to a directory
+/// above it can replace it, but cannot make the new file belong to root or to the node's `user`. By
+/// default, that is the user of this process.
+///
+/// # Errors
+///
+/// Also returns [`IdentityError::ForeignOwner`].
+pub fn read_own_file(
+    path: &Path,
+    is_key: bool,
+    user: Option<u32>,
+) -> Result<Vec<u8>, IdentityError> {
+    let file = File::open(path).map_err(read_error(path))?;
+
+    // A link counts too, because anybody can make one to a file of root.
+    for metadata in [file.metadata(), fs::symlink_metadata(path)] {
+        if let Some(owner) = files::foreign_owner(&metadata.map_err(read_error(path))?, user) {
+            let path = path.display().to_string();
+            return Err(IdentityError::ForeignOwner { path, owner });
+        }
+    }
+    read_open_file(file, path, is_key)
+}
+
+fn read_open_file(file: File, path: &Path, is_key: bool) -> Result<Vec<u8>, IdentityError> {
     // Reads the permissions from the open file, not by its path. Someone may have replaced the file
     // since `open`.
-    let metadata = file.metadata().map_err(read_error)?;
+    let metadata = file.metadata().map_err(read_error(path))?;
     if is_key && !files::is_secret(&metadata) {
         return Err(IdentityError::KeyReadable {
             path: path.display().to_string(),
@@ -179,5 +246,12 @@ pub fn read_file(path: &Path, is_key: bool) -> Result<Vec<u8>, IdentityError> {
         });
     }
 
-    text_file::read_bytes(file, MAX_PEM_BYTES).map_err(read_error)
+    text_file::read_bytes(file, MAX_PEM_BYTES).map_err(read_error(path))
+}
+
+fn read_error(path: &Path) -> impl FnOnce(io::Error) -> IdentityError {
+    |source| IdentityError::Read {
+        path: path.display().to_string(),
+        source,
+    }
 }

@@ -36,6 +36,9 @@ pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
         IdentityError::Read { .. } | IdentityError::KeyReadable { .. } => {
             "give the files to the node's user, and node.key the mode 0600"
         }
+        IdentityError::ForeignOwner { .. } => {
+            "keep state_dir where no other user can write, neither to it nor to a directory above it"
+        }
         IdentityError::Validity { .. } => {
             "set the clock, or create a new one with 'nodosum tls cert create --ca DIR --node NODE --out DIR'"
         }

@@ -161,6 +161,13 @@ pub(crate) fn mode(file: &Metadata) -> u32 {
     file.mode() & 0o7777
 }
 
+/// Returns the owner of a file, unless that is root or `user`, which by default is the user of this
+/// process.
+pub(crate) fn foreign_owner(file: &Metadata, user: Option<u32>) -> Option<u32> {
+    let user = user.unwrap_or_else(|| geteuid().as_raw());
+    Some(file.uid()).filter(|owner| ![0, user].contains(owner))
+}
+
 /// Returns true if the permissions of a file keep it secret. Normally, only the owner may have
 /// access.
 ///

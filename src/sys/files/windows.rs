@@ -76,6 +76,11 @@ pub(crate) fn mode(_file: &Metadata) -> u32 {
     0
 }
 
+/// Returns `None`. Owners are not checked.
+pub(crate) fn foreign_owner(_file: &Metadata, _user: Option<u32>) -> Option<u32> {
+    None
+}
+
 /// Returns true. Access control lists are not checked.
 pub fn is_secret(_file: &Metadata) -> bool {
     true
