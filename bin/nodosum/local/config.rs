@@ -16,6 +16,7 @@ use crate::{
     serve::{
         access, config_file, configure,
         credentials::{self, Concern},
+        deny_list,
         flags::Setting,
         hints, lists, settings,
     },
@@ -49,7 +50,7 @@ fn check(file: &Path) -> Result<Exit, Failure> {
     }
     let run = settings.run;
 
-    let invalid = lists::seeds_of(&run)
+    let invalid = lists::seeds_of(&run, None)
         .map_err(Failure::configuration)?
         .invalid;
     if !invalid.is_empty() {
@@ -60,6 +61,8 @@ fn check(file: &Path) -> Result<Exit, Failure> {
     }
     configure::check_settings(&run)?;
     report(access::unreadable(&run, Some(file)))?;
+    let (_, kept_deny_list) = deny_list::at_start(&run)?;
+    report(Vec::from_iter(kept_deny_list))?;
 
     let whose = describe_identity(&run)?;
     print(&format!("{} is good: {whose}\n", file.display()))

@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod config_file;
 pub(crate) mod configure;
 pub(crate) mod credentials;
+pub(crate) mod deny_list;
 pub(crate) mod flags;
 pub(crate) mod hints;
 pub(crate) mod limits;

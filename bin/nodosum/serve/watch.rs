@@ -1,7 +1,7 @@
 //! Notices when files that a running node depends on have changed, and decides when to load them.
 //!
 //! Files are loaded once they have stayed the same for one check. Otherwise, the node could load a
-//! new certificate before its key is written, or a deny-list that is still empty. After a failure,
+//! new certificate before its key is written. After a failure,
 //! every check tries again, because the cause can pass without a change to the files: a certificate
 //! becomes valid, or a file descriptor becomes free.
 
@@ -123,7 +123,11 @@ impl Watches {
     pub(crate) fn new(run: &Run) -> Self {
         Self {
             certificates: Watch::new(Stamps::of_certificates(run)),
-            deny_list: Watch::new(Stamps::of_deny_list(run)),
+            // The first check loads it again, because a node can start with its last list instead.
+            deny_list: Watch {
+                seen: Stamps::of_deny_list(run),
+                ..Watch::new(Stamps::default())
+            },
         }
     }
 }

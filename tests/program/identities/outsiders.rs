@@ -154,7 +154,7 @@ fn doctor_points_a_denied_node_to_the_deny_list_until_it_is_let_in() {
     // A member that dials has asked for no certificate.
     assert_eq!(n1.json(&["status"])["certificate_requests_refused"], 0);
 
-    write(&site, "denied", "");
+    write(&site, "denied", "# nobody\n");
     eventually("the hint is gone", || !has_hint(&n2));
 }
 
