@@ -6,10 +6,14 @@ use std::{
     collections::BTreeSet,
     convert::Infallible,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _},
+    path::PathBuf,
     time::Duration,
 };
 
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{
+    Arg, Command,
+    builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser, ValueParser},
+};
 use jiff::{Span, SpanRelativeTo};
 use log::LevelFilter;
 use nodosum::{ConnectionState, MemberStatus, NodeId, Profile};
@@ -174,9 +178,68 @@ fn one_of<T: Copy + Send + Sync + 'static>(
     })
 }
 
+/// The quotes of shells, and those that word processors make of them.
+const QUOTES: [char; 7] = ['"', '\'', '“', '”', '„', '‘', '’'];
+
+const QUOTES_STAY: &str = "remove the quotes; only a shell or systemd does that by itself, and 'docker run --env-file' does not";
+
+/// Refuses text that begins with a quote. No setting does, so nobody has removed it on the way.
+pub(crate) fn check_unquoted(text: &str) -> Result<(), String> {
+    if text.trim_start().starts_with(QUOTES) {
+        return Err(QUOTES_STAY.to_owned());
+    }
+    Ok(())
+}
+
+/// Refuses a tag such as `role="web"`. That is for environment variables, in which a shell would
+/// have removed these quotes. Elsewhere, they can be meant.
+pub(crate) fn check_unquoted_value(text: &str) -> Result<(), String> {
+    let (_, value) = tag(text)?;
+    if value.starts_with(QUOTES) && value.ends_with(QUOTES) {
+        return Err(QUOTES_STAY.to_owned());
+    }
+    Ok(())
+}
+
+/// Makes each path in `command` and its subcommands refuse what a shell would have replaced.
+pub(crate) fn check_paths(command: Command) -> Command {
+    command
+        .mut_args(|arg| {
+            if is_path(&arg) {
+                arg.value_parser(PathBufValueParser::new().try_map(path))
+            } else {
+                arg
+            }
+        })
+        .mut_subcommands(check_paths)
+}
+
+pub(crate) fn is_path(arg: &Arg) -> bool {
+    arg.get_value_parser().type_id() == ValueParser::path_buf().type_id()
+}
+
+fn path(path: PathBuf) -> Result<PathBuf, String> {
+    let text = path.to_string_lossy();
+    check_unquoted(&text)?;
+    if text.starts_with('~') {
+        return Err(
+            "only a shell replaces '~'; write the whole path, or './~' for a file of that name"
+                .to_owned(),
+        );
+    }
+    if text.trim() != text {
+        return Err("remove the space or line end around the path".to_owned());
+    }
+    Ok(path)
+}
+
+/// Parses `KEY=VALUE`. Spaces around the key and the value mean nothing.
 pub(crate) fn tag(text: &str) -> Result<(String, String), String> {
+    check_unquoted(text)?;
     match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        Some((key, value)) if !key.trim().is_empty() => {
+            Ok((key.trim().to_owned(), value.trim().to_owned()))
+        }
         Some(_) | None => Err("not KEY=VALUE".to_owned()),
     }
 }
@@ -341,6 +404,43 @@ mod tests {
             "info,node2",
         ] {
             assert!(log_filter(bad).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn a_tag_loses_its_outer_spaces_and_keeps_apostrophes_and_json() {
+        for value in [
+            "web",
+            "it's 5' high",
+            "'s-Hertogenbosch",
+            r#"{"a": "b"}"#,
+            r#"["a"]"#,
+        ] {
+            let text = format!(" role = {value}\r");
+            assert_eq!(tag(&text), Ok(("role".into(), value.into())));
+            assert_eq!(check_unquoted_value(&text), Ok(()));
+        }
+        for quoted in [r#""role=web""#, "'role=web'", "“role=web”", r#""role"=web"#] {
+            assert_eq!(tag(quoted), Err(QUOTES_STAY.to_owned()));
+        }
+        assert!(tag(" =web").is_err());
+    }
+
+    #[test]
+    fn a_path_is_refused_if_a_shell_would_have_changed_it() {
+        for bad in [
+            "~",
+            "~/state",
+            "~ann/state",
+            "\"/srv\"",
+            "'/srv'",
+            " /srv",
+            "/srv\r",
+        ] {
+            assert!(path(bad.into()).is_err(), "{bad:?} was taken");
+        }
+        for good in ["./~", "secret~", "/srv/ann's files", "-"] {
+            assert_eq!(path(good.into()), Ok(good.into()));
         }
     }
 }

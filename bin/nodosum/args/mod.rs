@@ -89,6 +89,7 @@ pub(crate) fn early<T: ValueEnum>(flag: &str) -> Option<T> {
 
 pub(crate) fn command() -> clap::Command {
     let command = ignore_empty_variables(accept_json_flag(Cli::command()));
+    let command = crate::values::check_paths(command);
     let template = overview::template(&command);
     command.help_template(template)
 }

@@ -221,8 +221,8 @@ pub(crate) fn to_toml(rows: &[Setting], origin: bool) -> String {
         // belong to that table.
         tags = format!("\n[tags]{from}\n");
         for tag in &row.values {
-            let (key, value) = tag.split_once('=').unwrap_or((tag, ""));
-            let _ = writeln!(tags, "{} = {}", toml_text(key), toml_text(value));
+            let (key, value) = crate::values::tag(tag).unwrap_or_default();
+            let _ = writeln!(tags, "{} = {}", toml_text(&key), toml_text(&value));
         }
     }
     lines + &tags
