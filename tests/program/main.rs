@@ -11,6 +11,7 @@ mod deploys;
 mod documents;
 mod enrollment;
 mod examples;
+mod files;
 mod guide;
 mod http;
 mod identities;
