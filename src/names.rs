@@ -11,6 +11,8 @@ use std::{
     sync::Arc,
 };
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+
 /// The maximum length of a DNS label in bytes (RFC 1035 §2.3.4).
 pub(crate) const MAX_LABEL_BYTES: usize = 63;
 
@@ -301,23 +303,13 @@ impl fmt::Display for ConnectionId {
 debug_as_display!(ConnectionId);
 
 fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    for byte in bytes {
-        write!(f, "{byte:02x}")?;
-    }
-    Ok(())
+    HEXLOWER.encode_write(bytes, f)
 }
 
 /// Reads `N` bytes from text with exactly `2 * N` hexadecimal digits.
 fn read_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    if text.len() != 2 * N || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return None;
-    }
-
-    let mut bytes = [0; N];
-    for (index, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).ok()?;
-    }
-    Some(bytes)
+    let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?;
+    bytes.try_into().ok()
 }
 
 #[cfg(test)]
