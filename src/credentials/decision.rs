@@ -19,7 +19,9 @@ use crate::{
     error::{EnrollError, IdentityError},
     names::{CaId, ClusterName, Fingerprint, NodeId},
     observe::certificates::{CaExpiry, CertificateSource, IssuerRefusal},
-    trust::{Bundle, Identity, Issuer, JoinToken, Policy, Secret, Setback, TokenScope},
+    trust::{
+        Applicant, Bundle, Flaw, Identity, Issuer, JoinToken, Policy, Secret, Setback, TokenScope,
+    },
 };
 
 /// All that the decision depends on, apart from the time.
@@ -154,14 +156,9 @@ pub enum Warning {
     /// A CA above the node's certificate expires soon.
     #[error("a CA above the certificate expires soon")]
     CaExpires(CaExpiry),
-    /// Nodes do not hold a trusted CA to its own limits, but other software does.
-    #[error("the trusted CA {ca} forbids the chain of this node's certificate: {why}")]
-    Overstepped {
-        /// The CA.
-        ca: CaId,
-        /// The limit.
-        why: &'static str,
-    },
+    /// The node refuses the members that have their certificates from this CA.
+    #[error("the node refuses what the trusted CA {0} has signed, because its certificate {1}")]
+    FlawedCa(CaId, Flaw),
 }
 
 /// Decides what a node with these settings and files does at `now`. Changes nothing.
@@ -270,6 +267,8 @@ fn check_token(inputs: &Inputs, token: &JoinToken, now: SystemTime) -> Result<()
         return Err(EnrollError::Refused(IssuerRefusal::Denied).into());
     }
 
+    Applicant::join(token, inputs.trusted.as_ref(), None)?;
+
     let cluster = token.cluster();
     for secret in &inputs.secrets {
         check_cluster("secret", secret.cluster(), Some(cluster))?;
@@ -368,7 +367,9 @@ fn step_of(inputs: &Inputs, credentials: &Credentials, now: SystemTime) -> Resul
                 .sign_own(inputs.policy, &inputs.denied, now)
                 .map_err(Conflict::SignOwn)?;
         }
-        Step::AwaitRenewal | Step::TryRenewal => {}
+        Step::AwaitRenewal | Step::TryRenewal => {
+            Applicant::renew(identity)?;
+        }
     }
     Ok(step)
 }
@@ -404,8 +405,8 @@ fn warnings(
         || identity.source() == CertificateSource::Issuer;
     warnings.extend(deny_list_warning(inputs, has_issuers));
 
-    if let Some((ca, why)) = identity.overstepped_ca(now) {
-        warnings.push(Warning::Overstepped { ca, why });
+    if let Some((ca, flaw)) = identity.flawed_ca() {
+        warnings.push(Warning::FlawedCa(ca, flaw));
     }
     if let Some(expiry) = credentials.ca_expiry()
         && now >= expiry.due_at

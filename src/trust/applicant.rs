@@ -89,7 +89,8 @@ impl Applicant {
     ///
     /// # Errors
     ///
-    /// [`IdentityError::Malformed`] if BoringSSL fails.
+    /// [`IdentityError::Untrusted`] if the token's chain is unsafe. [`IdentityError::Malformed`] if
+    /// BoringSSL fails.
     pub fn join(
         token: &JoinToken,
         trusted: Option<&Bundle>,
@@ -99,6 +100,7 @@ impl Applicant {
         if let Some(trusted) = trusted {
             proof.authority.clone_from(&trusted.0);
         }
+        proof.check_flaws("the token".to_owned())?;
 
         let key = keys::generate().map_err(unusable_key)?;
         Ok(Self {
@@ -117,10 +119,12 @@ impl Applicant {
     ///
     /// # Errors
     ///
-    /// [`IdentityError::Malformed`] if BoringSSL fails.
+    /// The same as for [`join`](Self::join).
     pub fn renew(identity: &Identity) -> Result<Self, IdentityError> {
+        let proof = identity.proof();
+        proof.check_flaws(identity.certificate_name())?;
         Ok(Self {
-            proof: identity.proof(),
+            proof,
             request: identity.renewal_request()?,
             purpose: Purpose::Renew(identity.clone()),
         })

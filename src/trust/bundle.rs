@@ -11,7 +11,8 @@ use boring::x509::X509;
 use super::{
     Identity,
     chain::{Chain, contains, contains_all, is_root, is_signer, longest_chain, not_after},
-    leaf::{exceeded_limit, is_ca, is_denied, validity_of},
+    flaws::{Flaw, check_anchor},
+    leaf::{is_ca, is_denied, is_of_a_node, validity_of},
     load::{Malformed, certificates},
     marks,
 };
@@ -159,12 +160,18 @@ impl Identity {
         !contains_all(&before.presented(), &self.presented())
     }
 
-    /// Returns a CA above the certificate whose own limits forbid the chain, and which limit that
-    /// is. It can only be a trusted CA, because BoringSSL holds all others to their limits.
-    pub(crate) fn overstepped_ca(&self, now: SystemTime) -> Option<(CaId, &'static str)> {
-        let chain = self.chain_at(Some(now))?;
-        let mut cas = chain.cas.iter().enumerate();
-        cas.find_map(|(below, ca)| Some((ca_id(ca)?, exceeded_limit(ca, below)?)))
+    /// Returns a trusted CA whose certificates this node refuses, and why. A sound copy of the CA
+    /// makes up for a flawed one.
+    pub(crate) fn flawed_ca(&self) -> Option<(CaId, Flaw)> {
+        let mut cas = self.authority().to_vec();
+        cas.retain(|ca| !is_of_a_node(ca));
+
+        let mut sound = cas.clone();
+        sound.retain(|ca| check_anchor(ca, 0).is_ok());
+
+        cas.iter()
+            .filter(|ca| !sound.iter().any(|it| has_same_key(it, ca)))
+            .find_map(|ca| Some((ca_id(ca)?, check_anchor(ca, 0).err()?)))
     }
 
     /// Returns a CA on the deny-list that this identity trusts or depends on.

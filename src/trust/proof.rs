@@ -11,7 +11,7 @@ use boring::{
 
 use super::{
     Identity,
-    chain::verify_handshake,
+    chain::{longest_chain, verify_handshake},
     keys,
     load::{Malformed, unusable_key},
     sha256,
@@ -45,6 +45,18 @@ impl Proof {
         request.proof_signature = keys::sign(&self.key, &signed)?;
         request.key_signature = keys::sign(key, &signed)?;
         Ok(request)
+    }
+
+    /// Checks that members will not refuse the chain for a flaw, whatever its dates are. They may
+    /// trust other CAs than the holder, so a missing chain is no error.
+    pub(super) fn check_flaws(&self, name: String) -> Result<(), IdentityError> {
+        match longest_chain(&self.authority, &self.chain[0], &self.chain[1..], None) {
+            Err(error) if error.is_flaw() => {
+                let why = error.to_string();
+                Err(IdentityError::Untrusted { name, why })
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Returns the day and the time at which the certificate expires, for people.

@@ -120,14 +120,14 @@ fn a_node_whose_certificate_another_node_has_signed_is_told_so() {
 }
 
 #[test]
-fn a_trusted_ca_signs_even_if_its_certificate_does_not_say_that_it_is_one() {
+fn a_trusted_certificate_signs_nothing_unless_it_says_that_it_is_a_ca() {
     for is_ca in [IsCa::NoCa, IsCa::ExplicitNoCa] {
         let mut params = plain("ca", vec!["signers.nodosum".to_owned()]);
         params.is_ca = is_ca;
         let ca = self_signed(params);
 
-        let node = identity(&signed_by(&ca, of_node("a")), &[&ca]);
-        node.check(SystemTime::now()).unwrap();
+        let error = why_untrusted(&identity(&signed_by(&ca, of_node("a")), &[&ca]));
+        assert!(error.contains("lacks CA:TRUE"), "{error}");
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use jiff::Timestamp;
-use nodosum::{IdentityError, StartError};
+use nodosum::{IdentityError, StartError, unversioned::trust::UNSAFE_CHAIN};
 use rustix::process::geteuid;
 
 use crate::print::Failure;
@@ -42,7 +42,7 @@ pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
         IdentityError::Validity { .. } => {
             "set the clock, or create a new one with 'nodosum tls cert create --ca DIR --node NODE --out DIR'"
         }
-        IdentityError::Untrusted { .. } => {
+        IdentityError::Untrusted { why, .. } if !why.starts_with(UNSAFE_CHAIN) => {
             "ca.pem needs the CA, and node.pem the intermediate certificates after its own; 'nodosum tls inspect FILE' \
              shows the ids of the CAs; if the CA has been replaced, the node needs a new certificate"
         }

@@ -247,22 +247,6 @@ fn the_denial_of_a_ca_that_is_too_large_to_be_remembered_removes_its_nodes() {
 }
 
 #[test]
-fn a_root_that_forbids_the_chain_below_it_gets_a_warning_and_one_that_allows_it_none() {
-    let site = Site::new(crate::PROGRAM, "path-length");
-    write(&site, "n1.toml", "tls_dir = 'n1'\n");
-
-    for (path_length, is_warned) in [(0, true), (1, false)] {
-        let [mut root, ca] = ["root", "shop"].map(Ca::new);
-        root.params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_length));
-        let trusted = root.valid_for(&root, 900 * DAY);
-        ca.install(&site, "n1", &ca.valid_for(&root, 900 * DAY), &trusted);
-
-        let said = exited(0, &run(&site, "config check n1.toml"));
-        assert_eq!(said.contains("its path length"), is_warned, "{said}");
-    }
-}
-
-#[test]
 fn a_root_is_replaced_by_cross_signing_without_the_loss_of_a_member() {
     let site = Site::new(crate::PROGRAM, "cross-signed");
     let [old, new] = ["old", "new"].map(Ca::new);

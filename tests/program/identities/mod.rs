@@ -3,6 +3,7 @@
 //! - `outsiders`: who is locked out stays out.
 //! - `insiders`: who belongs to the cluster starts again, or is warned in time.
 //! - `company` and `hierarchies`: roots, intermediate CAs, and their extended copies.
+//! - `openssl`: nodes and OpenSSL agree on which chains are safe.
 //! - `operator`: reloads, checks and the list of problems say what the node really does.
 //! - `rotation`: the operator sees and drives the replacement of a CA or a secret.
 #![allow(
@@ -15,6 +16,7 @@
 mod company;
 mod hierarchies;
 mod insiders;
+mod openssl;
 mod operator;
 mod outsiders;
 mod rotation;

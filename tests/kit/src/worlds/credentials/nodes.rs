@@ -75,7 +75,7 @@ impl Simulation {
                 Warning::NeedsRenewal(_)
                 | Warning::Leftover(_)
                 | Warning::UnusedToken(_)
-                | Warning::Overstepped { .. }
+                | Warning::FlawedCa(..)
                 | Warning::BareFingerprints(_) => {}
             }
         }
