@@ -19,9 +19,7 @@ use crate::{
     error::{EnrollError, IdentityError},
     names::{CaId, ClusterName, Fingerprint, NodeId},
     observe::certificates::{CaExpiry, CertificateSource, IssuerRefusal},
-    trust::{
-        Applicant, Bundle, Flaw, Identity, Issuer, JoinToken, Policy, Secret, Setback, TokenScope,
-    },
+    trust::{Applicant, Bundle, Flaw, Identity, Issuer, JoinToken, Secret, Setback, TokenScope},
 };
 
 /// All that the decision depends on, apart from the time.
@@ -37,10 +35,8 @@ pub struct Inputs {
     pub secrets: Vec<Secret>,
     /// The join token, or why it is unreadable. That matters only to a node without a certificate.
     pub token: Option<Result<JoinToken, String>>,
-    /// The CA of an issuer.
+    /// The CA and the settings of an issuer.
     pub issuer: Option<Issuer>,
-    /// The settings of an issuer.
-    pub policy: Policy,
     /// The operator's `ca.pem`.
     pub trusted: Option<Bundle>,
     /// The stored certificate and key, with the CAs beside them.
@@ -151,7 +147,7 @@ pub enum Warning {
     )]
     BareFingerprints(usize),
     /// The start will wait for an issuer, which alone knows whether it renews the certificate.
-    #[error("{0}; the node starts when an issuer has renewed it")]
+    #[error("{0}; the node starts only if an issuer renews it")]
     NeedsRenewal(String),
     /// A CA above the node's certificate expires soon.
     #[error("a CA above the certificate expires soon")]
@@ -238,7 +234,7 @@ fn plan_first_start(inputs: &Inputs, now: SystemTime) -> Result<Plan, Conflict> 
             Ok(Plan::Join(Box::new(token.clone())))
         }
         (None, Some(issuer)) => {
-            let mut identity = issuer.first_identity(name_of(inputs)?, inputs.policy, now)?;
+            let mut identity = issuer.first_identity(name_of(inputs)?, now)?;
             if let Some(trusted) = &inputs.trusted {
                 identity = identity.trusting_only(trusted.clone());
             }
@@ -364,7 +360,7 @@ fn step_of(inputs: &Inputs, credentials: &Credentials, now: SystemTime) -> Resul
         Step::Ready => identity.check(now)?,
         Step::SignOwn => {
             credentials
-                .sign_own(inputs.policy, &inputs.denied, now)
+                .sign_own(&inputs.denied, now)
                 .map_err(Conflict::SignOwn)?;
         }
         Step::AwaitRenewal | Step::TryRenewal => {

@@ -10,7 +10,7 @@ use crate::{
     error::IdentityError,
     names::{CaId, Fingerprint},
     observe::certificates::{CaExpiry, CertificateSource, IssuerRefusal},
-    trust::{Identity, Issuer, Policy, Setback},
+    trust::{Identity, Issuer, Setback},
 };
 
 /// The identity of a node, and what follows from it for the node's CA.
@@ -225,7 +225,6 @@ impl Credentials {
     /// no time.
     pub fn sign_own(
         &self,
-        policy: Policy,
         denied: &BTreeSet<Fingerprint>,
         now: SystemTime,
     ) -> Result<Identity, Setback> {
@@ -238,7 +237,7 @@ impl Credentials {
 
         let grant = issuer
             .approve_own(&self.identity, denied, now)
-            .and_then(|approval| issuer.issue(&approval, policy, denied, now))
+            .and_then(|approval| issuer.issue(&approval, denied, now))
             .map_err(Setback::Refused)?;
         self.identity
             .with_issued(&grant.chain)

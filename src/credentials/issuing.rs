@@ -10,7 +10,7 @@ use super::Credentials;
 use crate::{
     names::{Fingerprint, NodeId},
     observe::certificates::IssuerRefusal,
-    trust::{self, Policy, Setback},
+    trust::{self, Setback},
     wire::enrollment::{Grant, Request},
 };
 
@@ -25,9 +25,8 @@ const MAX_PER_NODE: u32 = 10;
 const MAX_QUOTAS: usize = 4_096;
 
 /// The place where an issuer serves requests.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Counter {
-    policy: Policy,
     quotas: Quotas,
 }
 
@@ -52,14 +51,6 @@ pub struct TokenEntries {
 }
 
 impl Counter {
-    /// Opens a counter with these settings.
-    pub fn new(policy: Policy) -> Self {
-        Self {
-            policy,
-            quotas: Quotas::default(),
-        }
-    }
-
     /// Judges and signs a request.
     ///
     /// # Errors
@@ -74,12 +65,12 @@ impl Counter {
         request: &Request,
     ) -> Result<Issued, IssuerRefusal> {
         let issuer = own.issuer().ok_or(IssuerRefusal::NoIssuer)?;
-        let approval = issuer.approve(request, self.policy, denied, wall)?;
+        let approval = issuer.approve(request, denied, wall)?;
         if !self.quotas.try_acquire(now, &approval.node, approval.token) {
             return Err(IssuerRefusal::Busy);
         }
 
-        let grant = issuer.issue(&approval, self.policy, denied, wall)?;
+        let grant = issuer.issue(&approval, denied, wall)?;
         let token = approval.token.and_then(|certificate| {
             let key = trust::ids_of(&request.proof)?.key;
             Some(TokenEntries { certificate, key })

@@ -13,7 +13,7 @@ use crate::{
     ca::CertificateAuthority,
     names::{CaId, Fingerprint},
     observe::certificates::{IssuerRefusal, TrustReport},
-    trust::{Applicant, Policy, Secret, Setback, TokenScope},
+    trust::{Applicant, Secret, Setback, TokenScope},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -180,7 +180,7 @@ fn no_reply_of_an_issuer_with_a_wrong_clock_ends_a_join() {
     let now = SystemTime::now();
 
     let ask_at = |wall| {
-        let mut counter = Counter::new(Policy::default());
+        let mut counter = Counter::default();
         let request = applicant.request();
         let issued = counter.answer(Instant::now(), wall, &issuer, &BTreeSet::new(), request);
         applicant.accept(issued.map(|it| it.grant), now)
@@ -248,9 +248,7 @@ fn a_renewal_beats_its_origin_whatever_their_dates() {
     .unwrap();
     let now = SystemTime::now();
     let behind = now - 2 * MINUTE;
-    let renewed = issuer
-        .sign_own(Policy::default(), &BTreeSet::new(), behind)
-        .unwrap();
+    let renewed = issuer.sign_own(&BTreeSet::new(), behind).unwrap();
     assert!(renewed.not_before() < own.identity().not_before());
 
     let inputs = Inputs {
@@ -277,7 +275,7 @@ fn a_certificate_from_the_future_waits_for_an_issuer_like_an_expired_one() {
     )
     .unwrap();
     let now = SystemTime::now();
-    let signed = issuer.sign_own(Policy::default(), &BTreeSet::new(), now + 100 * DAY);
+    let signed = issuer.sign_own(&BTreeSet::new(), now + 100 * DAY);
     let inputs = Inputs {
         stored: signed.ok(),
         ..Inputs::default()

@@ -34,7 +34,7 @@ use crate::{
     snapshot::Stage,
     sys::{random_bytes, threads::log_safely},
     transport::{Command as WorkerCommand, ask_for_certificate, quic_config},
-    trust::{self, Applicant, Identity, Policy, Setback},
+    trust::{self, Applicant, Identity, Setback},
     wire::{
         control::Control,
         enrollment::{Reply, Request, decode_reply, encode_reply},
@@ -65,9 +65,15 @@ const DENIAL_LINES: Rate = Rate {
     period: Duration::from_secs(60),
 };
 
+/// The rate limit for the warning about an expired certificate. Its node asks every few seconds,
+/// and gets one line in this period.
+const EXPIRY_LINES: Rate = Rate {
+    max: 100,
+    period: Duration::from_secs(3_600),
+};
+
 /// What the threads of a node share about certificates.
 pub(crate) struct Issuing {
-    policy: Policy,
     pub(super) state_dir: Option<PathBuf>,
     /// The application that answers members, once this node has had a CA.
     server: Mutex<Option<App>>,
@@ -88,21 +94,21 @@ struct State {
     issued: u64,
     refused: BTreeMap<IssuerRefusal, u64>,
     denial_lines: RateLimiter,
+    expiry_lines: RateLimiter<NodeId>,
     /// Why the program does not use its files as they are now.
     reload_error: Option<String>,
 }
 
 impl Issuing {
-    pub(crate) fn new(own: Credentials, policy: Policy, state_dir: Option<PathBuf>) -> Self {
+    pub(crate) fn new(own: Credentials, state_dir: Option<PathBuf>) -> Self {
         let [share] = random_bytes().unwrap_or_default();
         let renewal = Renewal::new(Instant::now(), share);
         warn_if_idle(&own);
 
         Self {
-            policy,
             state_dir,
             server: Mutex::new(None),
-            counter: Mutex::new(Counter::new(policy)),
+            counter: Mutex::new(Counter::default()),
             state: Mutex::new(State {
                 own: Arc::new(own),
                 renewal,
@@ -113,6 +119,7 @@ impl Issuing {
                 issued: 0,
                 refused: BTreeMap::new(),
                 denial_lines: RateLimiter::new(DENIAL_LINES),
+                expiry_lines: RateLimiter::new(EXPIRY_LINES),
                 reload_error: None,
             }),
         }
@@ -180,13 +187,15 @@ impl Issuing {
         let request = Request::from_bytes(request).map_err(|_| IssuerRefusal::Invalid)?;
         let denied = Arc::clone(&shared.context.denied.lock());
         let own = self.credentials();
-        let Issued { grant, node, token } = self.counter.lock().answer(
-            Instant::now(),
-            SystemTime::now(),
-            &own,
-            &denied,
-            &request,
-        )?;
+        let wall = SystemTime::now();
+        let answer = self
+            .counter
+            .lock()
+            .answer(Instant::now(), wall, &own, &denied, &request);
+        if matches!(answer, Err(IssuerRefusal::Expired)) {
+            self.warn_of_expired(&request.proof, wall);
+        }
+        let Issued { grant, node, token } = answer?;
 
         self.state.lock().issued += 1;
         let certificate = Fingerprint(trust::fingerprint(&grant.chain[0]));
@@ -197,6 +206,28 @@ impl Issuing {
             None => log::info!(target: "node", node:%, certificate:%; "certificate issued"),
         }
         Ok(grant)
+    }
+
+    /// Warns that a node stays out because its certificate has expired. Only an operator knows
+    /// whether that host was retired, or only off for too long.
+    fn warn_of_expired(&self, proof: &[u8], wall: SystemTime) {
+        // The proof can also be a token, or a certificate that is not valid yet.
+        let Some((node, not_after)) = trust::node_and_expiry(proof) else {
+            return;
+        };
+        let Ok(since) = wall.duration_since(not_after) else {
+            return;
+        };
+
+        let mut state = self.state.lock();
+        if !state.expiry_lines.try_acquire_for(Instant::now(), &node) {
+            return;
+        }
+        drop(state);
+
+        let expired_days_ago = since.as_secs() / 86_400;
+        log::warn!(target: "node", node:%, expired_days_ago;
+            "expired certificate not renewed; if the node may come back, give it a new certificate or token, or raise renewal_grace");
     }
 
     /// Counts a reply if it is a refusal.
@@ -271,7 +302,7 @@ impl Issuing {
             Action::Ask => self.obtain(shared, own.identity(), members),
             Action::SignOwn => {
                 let denied = Arc::clone(&shared.context.denied.lock());
-                own.sign_own(self.policy, &denied, SystemTime::now())
+                own.sign_own(&denied, SystemTime::now())
             }
         };
 

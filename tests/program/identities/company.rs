@@ -320,7 +320,7 @@ fn a_running_node_whose_certificate_has_expired_asks_a_seed_that_has_become_an_i
     eventually("the certificate expires", is_expired);
 
     n1.kill();
-    n1.add_flags(&["--ca", "ca"]);
+    n1.add_flags(&["--ca", "ca", "--renewal-grace", "1h"]);
     n1.start();
     eventually("the certificate is renewed", || !is_expired());
     n1.wait(2, 1, 2 * TIMEOUT);

@@ -267,7 +267,8 @@ fn a_token_that_a_stored_identity_beats_is_named() {
 fn one_odd_issuer_ends_no_join_and_no_renewal_beside_a_healthy_one() {
     let [old, new] = [new_ca(), new_ca()];
     let both = accepting(&old, &new);
-    let healthy = member(&both, "healthy").issuer(&old).start().unwrap();
+    let healthy = member(&both, "healthy").issuer(&old).renewal_grace(DAY);
+    let healthy = healthy.start().unwrap();
     let seed = healthy.quic_addr().to_string();
     let odd = member(&both, "odd")
         .issuer(&accepting(&new, &old))

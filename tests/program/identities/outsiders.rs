@@ -83,6 +83,7 @@ fn a_denied_certificate_denies_its_key_also_if_the_list_is_set_after_the_start()
     let start = || {
         member(&ca, "n1")
             .issuer(&ca)
+            .renewal_grace(DAY)
             .state_dir(site.path("state"))
             .start()
     };
@@ -106,6 +107,67 @@ fn a_denied_certificate_denies_its_key_also_if_the_list_is_set_after_the_start()
     let issuer = restarted.unwrap();
     issuer.set_denied(list).unwrap();
     assert!(is_denied(&earlier, &issuer.quic_addr().to_string()));
+}
+
+#[test]
+fn an_issuer_of_the_library_renews_no_expired_certificate_by_default() {
+    let ca = new_ca();
+    let issuer = member(&ca, "n1").issuer(&ca).start().unwrap();
+    let key = kit::certificates::p256_key();
+    let expired = identity(&ca, "n2", &key, SystemTime::now() - Duration::from_secs(1));
+
+    let builder = nodosum::Node::builder(expired).seed(issuer.quic_addr().to_string());
+    let error = builder.start().unwrap_err();
+    assert!(
+        matches!(
+            error,
+            StartError::Enroll(EnrollError::Refused(IssuerRefusal::Expired))
+        ),
+        "{error}"
+    );
+}
+
+#[test]
+fn an_expired_host_stays_out_and_both_ends_say_why_until_a_reload_grants_it_grace() {
+    let site = Site::new(crate::PROGRAM, "retired");
+    let ca = ca_in(&site, "ca");
+    let key = kit::certificates::p256_key();
+    let expired = certify(&ca, "n2", &key, SystemTime::now() - 300 * DAY - HOUR);
+    write(&site, "n2/node.pem", &expired);
+    write(&site, "n2/node.key", key.serialize_pem());
+    write(&site, "n2/ca.pem", ca.certificate_pem());
+    write(&site, "n1.toml", "ca = 'ca'\n");
+    let issuer = started(site.node("n1").flags(&["--config", "n1.toml"]));
+    let reload = |settings: &str| {
+        write(&site, "n1.toml", format!("ca = 'ca'\n{settings}\n"));
+        issuer.client(&["reload"])
+    };
+    let ask = || refusal(&site, &format!("--tls-dir n2 --seed {}", issuer.quic));
+
+    let said = ask();
+    assert!(
+        said.contains("has expired") && said.contains("renewal_grace"),
+        "{said}"
+    );
+    await_logged(&site, &issuer, r#""node":"n2","expired_days_ago":300"#);
+
+    exited(0, &reload("renewal_grace = '300d'"));
+    ask();
+    // A reload that the node refuses changes none of the issuer's settings.
+    exited(5, &reload("renewal_grace = '301d'\ncert_lifetime = '1s'"));
+    ask();
+
+    exited(0, &reload("renewal_grace = '301d'\ncert_lifetime = '2d'"));
+    let mut n2 = started(site.node("n2").flags(&["--seed", &issuer.quic]));
+    issuer.wait(2, 1, TIMEOUT);
+    let renewed = Identity::from_dir(site.path("n2")).unwrap();
+    assert!(renewed.not_after() <= SystemTime::now() + 2 * DAY);
+    n2.kill();
+
+    exited(0, &reload(""));
+    write(&site, "n2/node.pem", &expired);
+    ask();
+    assert_eq!(read(&site, "n1.log").matches("expired_days_ago").count(), 1);
 }
 
 #[test]

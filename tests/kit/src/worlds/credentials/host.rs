@@ -122,8 +122,10 @@ impl Host {
             host: Some(self.name.clone()),
             secrets: disk.secrets.clone(),
             token: disk.token.clone().map(Ok),
-            issuer: disk.ca.as_ref().map(|dir| dir.issuer.clone()),
-            policy,
+            issuer: disk
+                .ca
+                .as_ref()
+                .map(|dir| dir.issuer.clone().with_policy(policy)),
             trusted: disk.trusted.clone(),
             stored: disk.stored.clone(),
             renewed: disk.renewed.clone(),

@@ -152,10 +152,13 @@ impl Simulation {
     fn new(seed: u64, verbose: bool) -> Self {
         let mut rng = Rng::new(seed);
         let time = Time::new(seed);
-        let policy = Policy {
+        let mut policy = Policy {
             lifetime: DAY * (240 + rng.below(125) as u32),
             grace: DAY * (100 + rng.below(265) as u32),
         };
+        if seed.is_multiple_of(4) {
+            policy.grace = Policy::default().grace;
+        }
 
         let root = if rng.one_in(5) {
             Root::Secret(Secret::generate(&pki::cluster()).unwrap())

@@ -101,7 +101,7 @@ impl Simulation {
         let own = process.own.clone();
         let obtained = match process.renewal.poll(self.time.instant(), wall, &own, true) {
             None => return,
-            Some(Action::SignOwn) => own.sign_own(self.policy, &process.denied, wall),
+            Some(Action::SignOwn) => own.sign_own(&process.denied, wall),
             Some(Action::Ask) if issuers.is_empty() => {
                 Err(Setback::Refused(IssuerRefusal::NoIssuer))
             }

@@ -93,7 +93,7 @@ impl Simulation {
         let wall = self.hosts[index].wall(self.time.now());
         let renewed = match step {
             Step::Ready => None,
-            Step::SignOwn => Some(own.sign_own(self.policy, &self.list.entries, wall).unwrap()),
+            Step::SignOwn => Some(own.sign_own(&self.list.entries, wall).unwrap()),
             Step::AwaitRenewal | Step::TryRenewal => {
                 let Some(ca) = own.chain().first() else {
                     return Err(Refusal::Conflict("it does not trust itself".to_owned()));
@@ -123,7 +123,7 @@ impl Simulation {
         host.process = Some(Process {
             own,
             renewal,
-            counter: Counter::new(self.policy),
+            counter: Counter::default(),
             denials: Denials::from_notes(&host.disk.denied_keys),
             denied: DenyList::default(),
             warnings,
