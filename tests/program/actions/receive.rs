@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::actions::running::{GATE, LONG, cluster, open_gate, program, restart, with_input};
 use kit::{
     processes::{Node, Running, Site},
-    wait::{TIMEOUT, for_a_while},
+    wait::{TIMEOUT, eventually, for_a_while},
 };
 
 fn send(from: &Node<'_>, payload: &[u8]) {
@@ -25,8 +25,6 @@ fn messages_are_printed_as_a_table_or_as_json() {
 
     let mut table =
         Running::start(n1.command(&["receive", "--app", "mail", "--from", "n2"])).ready();
-    send(&n1, b"not allowed");
-    table.await_note("refused n1");
     send(&n2, b"red\x1b[31m\n");
     assert_eq!(table.line(), "FROM          PAYLOAD");
     assert_eq!(table.line(), "n2            red\\u{1b}[31m");
@@ -38,6 +36,29 @@ fn messages_are_printed_as_a_table_or_as_json() {
         lines.json(),
         json!({"schema": 1, "from": "n2", "payload": null, "payload_hex": "00ff"})
     );
+}
+
+#[test]
+fn a_sender_that_is_not_allowed_gets_an_error_until_it_is() {
+    let site = Site::new(crate::PROGRAM, "receive-from");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    let args = ["receive", "--app=mail", "--from=n2", "--from-tag=role=ci"];
+    let mut receive = Running::script(&n1, &args, "cat").ready();
+    n1.text(&["tags", "--set", "role=ci"]);
+
+    for node in [&n1, &n2] {
+        let args = ["send", "--to", "n1", "--app", "mail", "refused\n"];
+        assert_eq!(node.exit_code(&[&args[..], &LONG].concat()), 1);
+        receive.await_note(&format!("refused {}", node.name));
+    }
+
+    n2.text(&["tags", "--set", "role=ci"]);
+    eventually("the tag is seen", || {
+        n1.member("n2")["tags"]["role"] == "ci"
+    });
+    send(&n2, b"allowed\n");
+    assert_eq!(receive.stop(), Some(0));
+    assert_eq!(receive.rest(), ["allowed"]);
 }
 
 #[test]
