@@ -48,6 +48,7 @@ pub(super) fn run(args: &Hold) -> Result<Exit, Failure> {
         stop_timeout: Duration::ZERO,
         reading: Reading::Always,
         unstarted: Unstarted::Fails,
+        printer: None,
     })?;
 
     let mut holder = Holder {

@@ -3,7 +3,7 @@
 //! because that would not change.
 
 use std::{
-    convert::Infallible, io, io::Write as _, mem, net::Shutdown, os::unix::net::UnixStream,
+    convert::Infallible, io, io::Write as _, iter, mem, net::Shutdown, os::unix::net::UnixStream,
     sync::Arc, thread, time::Duration,
 };
 
@@ -12,6 +12,7 @@ use nodosum::unversioned::{json, spawn_for_app};
 use parking_lot::Mutex;
 use serde::Serialize;
 
+use super::printer::Printer;
 use crate::{
     admin::{Client, Command, Reply, protocol::MAX_PAYLOAD},
     args::Admin,
@@ -38,7 +39,7 @@ pub(super) enum Update {
     Disconnected,
     /// Nothing more comes after [`Handle::close`].
     Ended,
-    /// The thread has given up.
+    /// The thread has given up, or cannot print.
     Failed(Failure),
 }
 
@@ -114,6 +115,7 @@ pub(super) fn open(
     admin: &Admin,
     request: Command,
     handle: Handle,
+    printer: Option<Arc<Printer>>,
 ) -> io::Result<Receiver<Update>> {
     let (sender, updates) = bounded(READ_AHEAD);
     let keeps_entries = matches!(&request, Command::State(selection) if selection.keep_missing);
@@ -122,6 +124,7 @@ pub(super) fn open(
         admin: admin.clone(),
         request,
         handle,
+        printer,
         updates: sender,
         backoff: MIN_BACKOFF,
         reported: None,
@@ -136,6 +139,7 @@ struct Link {
     admin: Admin,
     request: Command,
     handle: Handle,
+    printer: Option<Arc<Printer>>,
     updates: Sender<Update>,
     backoff: Duration,
     /// The failure that the user knows about. `None` while there is a connection.
@@ -198,7 +202,16 @@ impl Link {
             if let Some(entries) = &mut self.entries {
                 entries.apply_quietly(&reply);
             }
-            self.send(Update::Reply(Box::new(reply), payload));
+            match (reply, &self.printer) {
+                (Reply::Message { from, .. }, Some(printer)) => {
+                    let arrived = iter::from_fn(|| client.buffered_message());
+                    if let Err(failure) = printer.print(iter::once((from, payload)).chain(arrived))
+                    {
+                        self.send(Update::Failed(failure));
+                    }
+                }
+                (reply, _) => self.send(Update::Reply(Box::new(reply), payload)),
+            }
             reply = client.reply()?;
         }
     }

@@ -20,6 +20,7 @@ mod hold;
 pub(crate) mod input;
 mod link;
 mod postponed;
+mod printer;
 mod receive;
 mod stop;
 mod view;

@@ -40,6 +40,7 @@ pub(super) fn run(args: &Watch) -> Result<Exit, Failure> {
         stop_timeout: args.timeouts.stop_timeout,
         reading: Reading::Always,
         unstarted: Unstarted::Fails,
+        printer: None,
     })?;
 
     let mut watcher = Watcher {

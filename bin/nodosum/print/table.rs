@@ -6,7 +6,7 @@
 //! Text from other nodes can contain characters that control the terminal. Therefore all formats
 //! except JSON use [`clean`] to escape these characters.
 
-use std::{fmt::Display, slice};
+use std::{cell::LazyCell, fmt::Display, iter, slice};
 
 use nodosum::unversioned::{
     bytes, clean,
@@ -258,14 +258,19 @@ pub(crate) fn table<T>(layout: Layout, columns: &[Column<T>], rows: &[T]) -> Str
         .iter()
         .map(|row| columns.iter().map(|column| column.text_of(row)).collect());
 
-    let mut lines = align(&columns, cells);
-    if layout.no_header {
-        lines.remove(0);
+    let lines = align(&columns, cells);
+    let shown = if layout.no_header {
+        &lines[1..]
+    } else {
+        &lines
+    };
+
+    let mut text = String::with_capacity(shown.iter().map(String::len).sum());
+    for line in shown {
+        text += line.trim_end();
+        text.push('\n');
     }
-    lines
-        .iter()
-        .map(|line| format!("{}\n", line.trim_end()))
-        .collect()
+    text
 }
 
 fn tsv<T>(layout: Layout, columns: &[Column<T>], rows: &[T]) -> String {
@@ -284,6 +289,9 @@ fn tsv<T>(layout: Layout, columns: &[Column<T>], rows: &[T]) -> String {
     text
 }
 
+/// What separates two columns.
+const GAP: &str = "  ";
+
 /// Returns the lines of a table with aligned columns. The first line contains the titles.
 ///
 /// The lines can end with spaces. If a row has fewer cells than the table has columns, its line
@@ -293,8 +301,7 @@ pub(crate) fn align<T>(
     rows: impl Iterator<Item = Vec<String>>,
 ) -> Vec<String> {
     let titles = columns.iter().map(|column| column.title.to_owned());
-    let mut lines: Vec<Vec<String>> = vec![titles.collect()];
-    lines.extend(rows);
+    let lines: Vec<Vec<String>> = iter::once(titles.collect()).chain(rows).collect();
 
     let mut widths: Vec<usize> = columns.iter().map(|column| column.min_width).collect();
     for line in &lines {
@@ -303,22 +310,27 @@ pub(crate) fn align<T>(
         }
     }
 
-    let paint = Paint::stdout();
+    // This asks the system, which a command that prints row by row would do for each.
+    let paint = LazyCell::new(Paint::stdout);
+    let line_width = widths.iter().map(|width| width + GAP.len()).sum();
     let mut aligned = Vec::new();
     for line in lines {
-        let mut text = String::new();
+        let mut text = String::with_capacity(line_width);
         for ((cell, column), width) in line.into_iter().zip(columns).zip(&widths) {
-            let pad = " ".repeat(width - cell.chars().count());
+            let pad = iter::repeat_n(' ', width - cell.chars().count());
             let cell = if column.is_state {
                 paint.state(&cell)
             } else {
                 cell
             };
             if column.is_number {
-                text += &format!("{pad}{cell}  ");
+                text.extend(pad);
+                text += &cell;
             } else {
-                text += &format!("{cell}{pad}  ");
+                text += &cell;
+                text.extend(pad);
             }
+            text += GAP;
         }
         aligned.push(text);
     }

@@ -1,6 +1,6 @@
 //! `nodosum receive`, and `nodosum events` with a command.
 
-use std::{fs, process::Command, time::Duration};
+use std::{fs, io::Write as _, os::unix::net::UnixListener, process::Command, time::Duration};
 
 use nodosum::SendErrorKind;
 use rustix::process::Signal;
@@ -36,6 +36,57 @@ fn messages_are_printed_as_a_table_or_as_json() {
         lines.json(),
         json!({"schema": 1, "from": "n2", "payload": null, "payload_hex": "00ff"})
     );
+}
+
+#[test]
+fn each_whole_message_is_printed_at_once_wherever_the_stream_pauses() {
+    let site = Site::new(crate::PROGRAM, "receive-pauses");
+    let mock = site.node("mock");
+    let listener = UnixListener::bind(site.short_path("mock.sock")).unwrap();
+    let receive = Running::start(mock.command(&["receive", "--app", "mail", "-o", "jsonl"]));
+    let (mut stream, _) = listener.accept().unwrap();
+    writeln!(stream, "{}", json!({"reply": "done"})).unwrap();
+
+    let message = |payload: &str| {
+        let line = json!({"reply": "message", "from": "n2", "payload_bytes": payload.len()});
+        format!("{line}\n{payload}")
+    };
+    let refusal = format!("{}\n", json!({"reply": "refused", "from": "n3"}));
+    // A payload can look like a reply.
+    let inner = message("inner");
+    let last = message(&inner);
+    for cut in 0..last.len() {
+        let (begun, rest) = last.split_at(cut);
+        let burst = [&message("a"), &refusal, &message(""), &message("b"), begun].concat();
+        stream.write_all(burst.as_bytes()).unwrap();
+        for payload in ["a", "", "b"] {
+            assert_eq!(receive.json()["payload"], payload);
+        }
+        receive.await_note("refused n3");
+
+        stream.write_all(rest.as_bytes()).unwrap();
+        assert_eq!(receive.json()["payload"], inner);
+    }
+}
+
+#[test]
+fn a_stop_prints_all_of_a_flood_that_the_node_has_confirmed() {
+    let site = Site::new(crate::PROGRAM, "receive-flood");
+    let [n1] = cluster(&site, ["n1"]);
+    let args = ["receive", "--app=mail", "--no-header", "--stop-timeout=1m"];
+    let mut receive = Running::start(n1.command(&args)).ready();
+    let sender = program(&site, "sender", &n1);
+    let mail = sender.client("mail").unwrap();
+    let to = "n1".parse().unwrap();
+
+    for number in 0..5_000 {
+        mail.send(&to, number.to_string(), TIMEOUT).unwrap();
+    }
+    mail.send_confirmed(&to, "5000", TIMEOUT).unwrap();
+
+    assert_eq!(receive.stop(), Some(0));
+    let expected = (0..=5_000).map(|number| format!("sender        {number}"));
+    assert!(expected.eq(receive.rest()));
 }
 
 #[test]
