@@ -147,21 +147,27 @@ fn a_handler_that_declines_fails_no_query_but_one_that_panics_does() {
     let site = Site::new(crate::PROGRAM, "answer-declines");
     let [n1] = cluster(&site, ["n1"]);
     let _answer = answer(&n1, &[], "cat");
+    let later = program(&site, "later", &n1);
+    let _handler = later
+        .on_query_later("job", |query, _responder| {
+            assert!(query.payload != b"poison", "on purpose");
+        })
+        .unwrap();
     let rust = program(&site, "rust", &n1);
     rust.on_query("job", |query| {
         assert!(query.payload != b"poison", "on purpose");
         None
     })
     .unwrap();
-    n1.wait(2, 1, TIMEOUT);
+    n1.wait(3, 2, TIMEOUT);
     let query = |words: &[&str]| n1.client(&[&["query", "--app", "job"], words, &LONG].concat());
 
     let declined = query(&[]);
-    assert!(String::from_utf8_lossy(&declined.stdout).contains("rust  no answer"));
+    assert!(String::from_utf8_lossy(&declined.stdout).contains("later  no answer"));
     error_of(&declined, 0);
     for words in ["--strict", "poison"] {
         let error = error_of(&query(&[words]), 1);
-        assert_eq!(error, "error: the query failed on rust\n");
+        assert_eq!(error, "error: the query failed on later, rust\n");
     }
 }
 
