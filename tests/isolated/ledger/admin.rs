@@ -45,8 +45,8 @@ impl<'site> Clients<'site> {
     ) -> Self {
         let mut node = site.node("admin");
         node.add_flags(&["--max-connections", &MAX_CONNECTIONS.to_string()]);
-        for host in hosts {
-            node.add_flags(&["--seed", &host.path.addr.to_string()]);
+        for seed in Host::seeds(hosts) {
+            node.add_flags(&["--seed", &seed]);
         }
         node.start();
 

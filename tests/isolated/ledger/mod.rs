@@ -3,8 +3,8 @@
 //! Several threads on each node make every kind of call, also to their own node, and parallel
 //! clients use the admin socket of one more node. Each message and request has a number, and
 //! receipts pass between the threads. Meanwhile, the receivers close and register their
-//! applications, stop, crash and restart. Connections are cut, replaced and evicted. At the end of
-//! a round, the [books](books) must balance.
+//! applications, stop, crash and restart. One node is a guest. Connections are cut, replaced and
+//! evicted. At the end of a round, the [books](books) must balance.
 //!
 //! `NODOSUM_SEED` chooses the faults and the calls of the first round, though not the timing of the
 //! threads. Each further round takes the next seed, until `NODOSUM_SOAK_SECONDS` have passed.
@@ -37,8 +37,9 @@ use process::{Host, Process};
 
 use crate::soak::setting;
 
-/// With the node of the admin socket, these are too many for [`MAX_CONNECTIONS`].
-const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
+/// With the node of the admin socket, the members are too many for [`MAX_CONNECTIONS`].
+const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", GUEST];
+const GUEST: &str = "guest";
 const MAX_CONNECTIONS: usize = 3;
 
 /// The longest time between two faults.

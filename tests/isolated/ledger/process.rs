@@ -23,7 +23,7 @@ use nodosum::{
 use parking_lot::Mutex;
 
 use super::{
-    MAX_CONNECTIONS,
+    GUEST, MAX_CONNECTIONS,
     books::{Allowance, Books},
     callers::{Caller, Receipts},
     receivers::{APPS, HANDLER, Receiver},
@@ -37,6 +37,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// What stays when a node restarts.
 pub(super) struct Host {
     identity: PathBuf,
+    is_guest: bool,
     pub(super) path: Path,
 }
 
@@ -45,6 +46,7 @@ impl Host {
         site.certify(name);
         Self {
             identity: site.path(name),
+            is_guest: name == GUEST,
             path: Path::seeded(free_addr(), seed),
         }
     }
@@ -59,15 +61,22 @@ impl Host {
             workers: rng.index(2),
             ..Config::default()
         };
-        Node::builder(Identity::from_dir(&self.identity).unwrap())
+        let builder = Node::builder(Identity::from_dir(&self.identity).unwrap())
             .profile(Profile::Lan)
             .transport(config)
             .max_connections(MAX_CONNECTIONS)
             .bind(self.path.target)
             .advertise(self.path.addr)
-            .seeds(hosts.iter().map(|host| host.path.addr.to_string()))
-            .start()
-            .unwrap()
+            .seeds(Self::seeds(hosts));
+        if self.is_guest {
+            return builder.guest().start().unwrap();
+        }
+        builder.start().unwrap()
+    }
+
+    pub(super) fn seeds(hosts: &[Self]) -> Vec<String> {
+        let members = hosts.iter().filter(|host| !host.is_guest);
+        members.map(|host| host.path.addr.to_string()).collect()
     }
 }
 
