@@ -65,7 +65,7 @@ fn take_order(payload: &[u8]) -> Result<Vec<u8>, Box<dyn Error>> {
 }
 
 fn call(builder: Builder, order: &str) -> Result<(), Box<dyn Error>> {
-    let node = builder.start()?;
+    let node = builder.guest().start()?;
     let outcome = place_one_order(&node, order.as_bytes());
     node.shutdown(TIMEOUT);
     println!("{}", String::from_utf8(outcome?)?);

@@ -1,4 +1,5 @@
 //! A cache that is spread over all nodes. Two nodes keep each value, so one of them may die.
+//! A node that is stopped hands its values over first.
 //!
 //! An owner that is away during a write keeps its old value, and serves it when it is back. So
 //! values expire, after a minute or after `MAX_AGE_SECONDS`, and a read can be out of date for that
@@ -25,12 +26,12 @@ use std::{
     env,
     error::Error,
     io,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
-use nodosum::{App, Identity, Node, NotReady, Ready, Secret};
+use nodosum::{App, Identity, Node, NodeId, NotReady, Ready, Secret};
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
     iterator::Signals,
@@ -39,11 +40,45 @@ use signal_hook::{
 /// The number of nodes that keep each value.
 const REPLICAS: usize = 2;
 
+/// Only the nodes with this tag own keys, so other programs can join the cluster.
+const STORE_TAG: &str = "cache";
+
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+#[derive(Clone)]
 struct Cached {
     value: String,
-    stored_at: Instant,
+    expires_at: Instant,
+}
+
+#[derive(Clone, Default)]
+struct Store(Arc<Mutex<BTreeMap<String, Cached>>>);
+
+impl Store {
+    fn values(&self) -> MutexGuard<'_, BTreeMap<String, Cached>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Answers `KEY`, which returns a value, or `KEY=MILLISECONDS=VALUE`, which stores one.
+    fn answer(&self, request: &[u8]) -> Result<Vec<u8>, Box<dyn Error>> {
+        let request = str::from_utf8(request)?;
+        let mut values = self.values();
+        let Some((key, rest)) = request.split_once('=') else {
+            let cached = values
+                .get(request)
+                .filter(|it| it.expires_at > Instant::now());
+            return Ok(cached.ok_or("not here")?.value.clone().into_bytes());
+        };
+
+        let (millis, value) = rest.split_once('=').ok_or("no lifetime")?;
+        let expires_at = Instant::now() + Duration::from_millis(millis.parse()?);
+        // A value that is handed over must not replace a newer one.
+        if values.get(key).is_none_or(|it| it.expires_at < expires_at) {
+            let value = value.to_owned();
+            values.insert(key.to_owned(), Cached { value, expires_at });
+        }
+        Ok(Vec::new())
+    }
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -62,34 +97,23 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let builder = Node::builder(Identity::from_secret(&secret, &name.parse()?)?)
         .bind(bind.parse()?)
-        .seeds(args);
+        .seeds(args)
+        .tag(STORE_TAG, "");
 
     let cache = builder.register("cache")?;
-    let values = Mutex::new(BTreeMap::new());
-    // A request is `KEY=VALUE`, which stores a value, or `KEY`, which returns it.
+    let store = Store::default();
+    let served = store.clone();
     cache.on_request(4, move |request| {
-        let text = String::from_utf8_lossy(&request.payload);
-        let mut values = values.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((key, value)) = text.split_once('=') {
-            let cached = Cached {
-                value: value.to_owned(),
-                stored_at: Instant::now(),
-            };
-            values.insert(key.to_owned(), cached);
-            return Ok(Vec::new());
-        }
-        match values.get(&*text) {
-            Some(cached) if cached.stored_at.elapsed() < max_age => {
-                Ok(cached.value.clone().into_bytes())
-            }
-            _ => Err("not here".to_owned()),
-        }
+        served
+            .answer(&request.payload)
+            .map_err(|error| error.to_string())
     })?;
 
     let node = builder.start()?;
     println!("{} at {}", node.id(), node.quic_addr());
 
     let client = node.clone();
+    let requests = cache.clone();
     thread::spawn(move || {
         // A node that has not joined yet takes itself for the owner of every key.
         while let Err(error @ NotReady::Timeout { .. }) =
@@ -99,33 +123,57 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
         for line in io::stdin().lines().map_while(Result::ok) {
             match line.split_once('=') {
-                Some((key, _)) => put(&client, &cache, key, &line),
-                None => get(&client, &cache, &line),
+                Some((key, value)) => {
+                    let copies = put(&client, &requests, key, value, max_age);
+                    println!("{key}: {copies} copies");
+                }
+                None => get(&client, &requests, &line),
             }
         }
     });
 
     signals.forever().next();
+    let outcome = hand_over(&node, &cache, &store);
     node.shutdown(TIMEOUT);
+    outcome
+}
+
+fn owners(node: &Node, key: &str) -> Vec<NodeId> {
+    node.owners(key, REPLICAS, |member| member.tags.contains_key(STORE_TAG))
+}
+
+/// Gives up all keys, and sends their values to the new owners. This must come before the shutdown,
+/// which does not wait for calls that begin later.
+fn hand_over(node: &Node, cache: &App, store: &Store) -> Result<(), Box<dyn Error>> {
+    node.set_tags(BTreeMap::new())?;
+
+    let values = store.values().clone();
+    for (key, cached) in values {
+        if let Some(lifetime) = cached.expires_at.checked_duration_since(Instant::now()) {
+            put(node, cache, &key, &cached.value, lifetime);
+        }
+    }
     Ok(())
 }
 
-/// Stores a value on all nodes that own its key. One of them can be this node itself.
-fn put(node: &Node, cache: &App, key: &str, line: &str) {
+/// Stores a value on all nodes that own its key. One of them can be this node itself. Returns the
+/// number of copies.
+fn put(node: &Node, cache: &App, key: &str, value: &str, lifetime: Duration) -> usize {
+    let request = format!("{key}={}={value}", lifetime.as_millis());
     let mut copies = 0;
-    for owner in node.owners(key, REPLICAS, |_| true) {
-        match cache.request(&owner, line, TIMEOUT) {
+    for owner in owners(node, key) {
+        match cache.request(&owner, &request, TIMEOUT) {
             Ok(_) => copies += 1,
             Err(error) => eprintln!("{key}: {error}"),
         }
     }
-    println!("{key}: {copies} copies");
+    copies
 }
 
 /// Asks the owners of the key, one after the other. An owner that is new does not have the value
 /// yet.
 fn get(node: &Node, cache: &App, key: &str) {
-    for owner in node.owners(key, REPLICAS, |_| true) {
+    for owner in owners(node, key) {
         match cache.request(&owner, key, TIMEOUT) {
             Ok(value) => {
                 println!("{key}={} from {owner}", String::from_utf8_lossy(&value));

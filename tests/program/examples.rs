@@ -481,6 +481,30 @@ fn a_sharded_cache_keeps_every_value_when_a_node_dies() {
 }
 
 #[test]
+fn a_sharded_cache_hands_its_values_to_a_node_that_has_joined_since() {
+    let site = Site::new(crate::PROGRAM, "cache-handover");
+    let environment = [("MAX_AGE_SECONDS", "3600")];
+    let (mut first, seed) = Program::start_with(&site, "sharded_cache", "n1", None, &environment);
+    for key in 0..200 {
+        first.write(&format!("key{key}=value {key}"));
+        assert_eq!(first.line(), format!("key{key}: 1 copies"));
+    }
+    let (mut second, _) =
+        Program::start_with(&site, "sharded_cache", "n2", Some(&seed), &environment);
+    eventually("both keep values", || {
+        first.write("probe=x");
+        first.line() == "probe: 2 copies"
+    });
+
+    first.end();
+
+    for key in 0..200 {
+        second.write(&format!("key{key}"));
+        assert_eq!(second.line(), format!("key{key}=value {key} from n2"));
+    }
+}
+
+#[test]
 fn a_timetable_goes_on_without_the_node_that_was_responsible() {
     let site = Site::new(crate::PROGRAM, "timetable");
     let mut programs = Program::three(&site, "timetable");
