@@ -108,8 +108,16 @@ fn node(out: &mut Encoder, status: &Status) {
         "1 if the node has seeds but no connected peer",
     )
     .value(u8::from(status.is_alone()));
-    out.gauge("nodosum_members", "Members by state, including this node")
-        .by("state", sorted(&status.members));
+    out.gauge(
+        "nodosum_members",
+        "Members by state, including this node and no guests",
+    )
+    .by("state", sorted(&status.members));
+    out.gauge(
+        "nodosum_guests",
+        "Guests that are connected; a guest counts only itself",
+    )
+    .value(status.guests);
 
     out.gauge(
         "nodosum_certificate_expiry_timestamp_seconds",

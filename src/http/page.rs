@@ -220,7 +220,11 @@ impl<'a> Page<'a> {
             .filter(|member| !member.is_self && member.status.is_here())
             .filter(|member| member.connected || !member.on_demand)
             .count();
-        let others = also(&[(members.suspect, "suspect"), (members.dead, "dead")]);
+        let others = also(&[
+            (members.suspect, "suspect"),
+            (members.dead, "dead"),
+            (status.guests, "as guests"),
+        ]);
 
         let peers = by_peer(&self.connections);
         let rates = || peers.keys().map(|peer| self.memory.rates(peer));

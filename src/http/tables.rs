@@ -628,6 +628,10 @@ fn member_pill(member: &MemberInfo) -> Markup {
     if member.stopping && member.status == MemberStatus::Alive {
         return pill("warn", "▼", "stopping");
     }
+    if member.guest && member.status == MemberStatus::Alive {
+        let Look { class, mark, .. } = look_of_member(member.status);
+        return pill(class, mark, "guest");
+    }
     status_pill(member.status)
 }
 

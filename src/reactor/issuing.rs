@@ -528,7 +528,7 @@ impl Reactor {
             .swim
             .members()
             .map(|member| &member.record.record)
-            .filter(|record| record.node != self.shared.node)
+            .filter(|record| record.node != self.shared.node && !record.guest)
             .collect();
         records.sort_by_cached_key(|record| {
             let is_other = !certificates.is_issuer(&record.certificate);

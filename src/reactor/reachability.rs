@@ -95,6 +95,10 @@ impl Reactor {
         let cluster = &self.cluster;
         let own = &cluster.swim.me().record;
         let bind = self.endpoint.socket().addr;
+        if own.guest {
+            // Nobody uses the addresses that a guest advertises.
+            return wrong_address(bind, &[], []);
+        }
 
         // An address from a command may be mistyped. If it is right, it leads to a member, which
         // counts.

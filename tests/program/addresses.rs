@@ -294,6 +294,40 @@ fn a_node_behind_nat_is_reached_at_the_address_that_it_advertises() {
 }
 
 #[test]
+fn a_guest_behind_nat_needs_no_address_and_no_open_port() {
+    let Some(mut network) = Network::new("guest", 3) else {
+        return;
+    };
+    let site = Site::new(crate::PROGRAM, "addresses-guest");
+    // The guest does not use the forwarded ports.
+    network.add_box(&site, PORT);
+    let mut servers = [
+        network.node(&site, 1, &[]),
+        network.node(&site, 3, &["--seed", &quic(1)]),
+    ];
+    for server in &mut servers {
+        server.start();
+    }
+
+    let identity = Identity::from_dir(site.path("box")).unwrap();
+    let builder = nodosum::Node::builder(identity).guest().seed(quic(1));
+    let echo = builder.register("echo").unwrap();
+    echo.on_request(1, |request| Ok(request.payload.clone()))
+        .unwrap();
+    let guest = network.on_host("box", || builder.start().unwrap());
+    guest.wait_ready(Ready::Members(2), TIMEOUT).unwrap();
+    guest.wait_ready(Ready::FullMesh, TIMEOUT).unwrap();
+
+    for server in &servers {
+        let name = NodeId::new(&server.name).unwrap();
+        assert_eq!(echo.request(&name, "hi", TIMEOUT).unwrap(), b"hi");
+        assert!(server.asks("box"));
+        assert_eq!(server.json(&["status"])["problems"], serde_json::json!([]));
+    }
+    assert_eq!(guest.problems(), []);
+}
+
+#[test]
 fn a_connection_to_a_published_port_stays_if_the_advertised_address_is_out_of_reach() {
     let Some(mut network) = Network::new("published", 2) else {
         return;

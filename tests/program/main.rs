@@ -12,6 +12,7 @@ mod documents;
 mod enrollment;
 mod examples;
 mod files;
+mod guests;
 mod guide;
 mod http;
 mod identities;

@@ -83,6 +83,7 @@ fn member_view(node: &Node, timeout: Duration, earlier: Option<String>) -> Membe
         is_self: member.is_self,
         version: member.version,
         stopping: member.stopping,
+        guest: member.guest,
     });
     MemberView {
         schema: SCHEMA,

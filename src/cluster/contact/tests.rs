@@ -191,7 +191,11 @@ impl Transcript {
 }
 
 fn minority(reached: usize, members: usize) -> Result<(), NoContact> {
-    Err(NoContact::Minority { reached, members })
+    Err(NoContact::Minority {
+        reached,
+        members,
+        is_guest: false,
+    })
 }
 
 #[test]

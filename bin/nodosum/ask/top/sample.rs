@@ -19,6 +19,7 @@ use nodosum::{
 use crate::{
     admin::client,
     args::Admin,
+    ask::members::status_word,
     print::{Deadline, Failure, cannot, clock},
 };
 
@@ -83,7 +84,7 @@ pub(super) struct Peer {
     /// `-` until a handshake has proven the name.
     pub(super) name: String,
     pub(super) status: Option<MemberStatus>,
-    pub(super) is_stopping: bool,
+    pub(super) status_word: Option<&'static str>,
     /// `None` for a member to which the node connects only on demand.
     pub(super) connection: Option<Connection>,
     /// Bytes per second. `None` for a connection that the previous sample lacks.
@@ -152,7 +153,7 @@ pub(super) fn peers(
         peers.push(Peer {
             name: name.map_or("-", NodeId::as_str).to_owned(),
             status: member.map(|it| it.status),
-            is_stopping: member.is_some_and(|it| it.stopping),
+            status_word: member.copied().map(status_word),
             connection: Some(connection.clone()),
             in_rate: earlier.and_then(|peer| {
                 peer.rate_until(connection, peer.in_rate, |conn| conn.received_bytes)
@@ -174,7 +175,7 @@ pub(super) fn peers(
         peers.push(Peer {
             name: member.node.to_string(),
             status: Some(member.status),
-            is_stopping: member.stopping,
+            status_word: Some(status_word(member)),
             connection: None,
             in_rate: None,
             out_rate: None,
