@@ -10,7 +10,7 @@ pub const MAX_NAME_BYTES: usize = 128;
 /// A voter stores at most this many claims of one node, and as many names that the node watches.
 /// This limits the memory for one node to a few MiB. The voter also reads at most this many from
 /// one message.
-pub(super) const MAX_CLAIMS: usize = 4_096;
+pub(crate) const MAX_CLAIMS: usize = 4_096;
 
 /// The settings of one process.
 #[derive(Debug, Clone)]

@@ -240,6 +240,28 @@ fn the_first_request_reaches_voters_that_are_dialled_on_demand() {
 }
 
 #[test]
+fn a_campaign_beyond_the_limit_is_refused_until_a_campaign_or_a_lease_is_dropped() {
+    let cluster = start(1, |_, builder| {
+        builder.voters(["n1"]).lease_time(Duration::from_secs(8))
+    });
+    let node = cluster.node("n1");
+    let campaign = |number: usize| node.campaign(&number.to_string());
+
+    let lease = node.lease("held", TIMEOUT).unwrap();
+    let mut campaigns: Vec<Campaign> = (1..4_096).map(|it| campaign(it).unwrap()).collect();
+    assert_eq!(campaign(0).unwrap_err(), LeaseError::TooManyLeases);
+    let error = node.lease("other", TIMEOUT).unwrap_err();
+    assert_eq!(error, LeaseError::TooManyLeases);
+
+    drop(lease);
+    campaigns.push(campaign(0).unwrap());
+    assert_eq!(campaign(4_096).unwrap_err(), LeaseError::TooManyLeases);
+
+    drop(campaigns.swap_remove(0));
+    assert!(node.lease("other", TIMEOUT).is_ok());
+}
+
+#[test]
 fn a_watch_beyond_the_limit_is_refused() {
     let cluster = start(1, |_, builder| {
         builder.voters(["n1"]).lease_time(TEN_MINUTES)

@@ -18,7 +18,7 @@ use crossbeam_channel::{Receiver, Sender};
 
 use super::{CampaignEvent, Lease, Leases, journal::Entry};
 use crate::{
-    lease::{ClaimId, Core, Fence, LeaseLoss, Now, Uptime},
+    lease::{ClaimId, Core, Fence, LeaseLoss, MAX_CLAIMS, Now, Uptime},
     names::NodeId,
 };
 
@@ -58,12 +58,20 @@ pub(super) struct Claims {
     campaigns: BTreeMap<CampaignId, Candidate>,
     waiting: BTreeMap<ClaimId, CampaignId>,
     held: BTreeMap<ClaimId, Term>,
+    /// The number of held leases whose campaigns have ended.
+    held_without_campaign: usize,
     /// The holder at which the latest attempt without a timeout has failed. A program that polls
     /// waits for it.
     pub(super) polled_holder: Option<NodeId>,
 }
 
 impl Claims {
+    /// Returns true if the voters would store no further claim. A campaign counts even while it has
+    /// no claim, because it can queue again at any time.
+    pub(super) fn is_full(&self) -> bool {
+        self.campaigns.len() + self.held_without_campaign >= MAX_CLAIMS
+    }
+
     /// The caller must keep the receiver until it has called [`end_campaign`](Self::end_campaign).
     pub(super) fn begin_campaign(
         &mut self,
@@ -90,10 +98,13 @@ impl Claims {
     }
 
     pub(super) fn end_campaign(&mut self, core: &mut Core, now: Now, id: CampaignId) {
-        if let Some(candidate) = self.campaigns.remove(&id)
-            && self.waiting.remove(&candidate.claim).is_some()
-        {
+        let Some(candidate) = self.campaigns.remove(&id) else {
+            return;
+        };
+        if self.waiting.remove(&candidate.claim).is_some() {
             core.release(now, candidate.claim);
+        } else if self.held.contains_key(&candidate.claim) {
+            self.held_without_campaign += 1;
         }
     }
 
@@ -142,7 +153,7 @@ impl Claims {
     }
 
     pub(super) fn lose(&mut self, claim: ClaimId, loss: LeaseLoss, journal: &mut Vec<Entry>) {
-        let Some(term) = self.held.remove(&claim) else {
+        let Some(term) = self.end_term(claim) else {
             return;
         };
         term.loss.get_or_init(|| loss.clone());
@@ -161,9 +172,17 @@ impl Claims {
         journal: &mut Vec<Entry>,
     ) {
         core.release(now, claim);
-        if let Some(term) = self.held.remove(&claim) {
+        if let Some(term) = self.end_term(claim) {
             journal.push(Entry::Released(term.name, term.fence));
         }
+    }
+
+    fn end_term(&mut self, claim: ClaimId) -> Option<Term> {
+        let term = self.held.remove(&claim)?;
+        if !self.campaigns.contains_key(&term.campaign) {
+            self.held_without_campaign -= 1;
+        }
+        Some(term)
     }
 
     /// Puts a campaign at the end of the queue, after the program has dropped its lease.
