@@ -639,3 +639,40 @@ fn damaged_messages_cause_no_panic() {
         }
     }
 }
+
+#[test]
+fn an_answer_is_reported_only_for_the_question_that_it_answers() {
+    let mut cluster = Cluster::new();
+    let now = cluster.now(3);
+    cluster.hosts[3].core.watch(now, "other");
+    cluster.claim(4, "taken");
+    cluster.claim(3, "taken");
+
+    let mut answers_to = |ask: fn(&mut Core, Now) -> Question| {
+        cluster.hosts[3].events.clear();
+        let question = ask(&mut cluster.hosts[3].core, now);
+        cluster.deliver();
+
+        let mut answers = 0;
+        for event in &cluster.hosts[3].events {
+            if let Event::Answered(answered) = event {
+                assert_eq!(*answered, question);
+                answers += 1;
+            }
+        }
+        answers
+    };
+    assert_eq!(
+        answers_to(|core, now| Question::Watch(core.watch(now, "report"))),
+        3
+    );
+    assert_eq!(
+        answers_to(|core, now| Question::Listing(core.begin_listing(now))),
+        3
+    );
+    // With the second vote, the claim no longer waits.
+    assert_eq!(
+        answers_to(|core, now| Question::Claim(core.claim(now, "free"))),
+        2
+    );
+}
