@@ -676,3 +676,78 @@ fn an_answer_is_reported_only_for_the_question_that_it_answers() {
         2
     );
 }
+
+/// Returns a cluster in which `n0` has missed the release of "report", and still votes for it.
+fn cluster_with_a_missed_release() -> Cluster {
+    let mut cluster = Cluster::new();
+    let claim = cluster.claim(3, "report");
+    cluster.cut(3, 0);
+    cluster.release(claim);
+    cluster
+}
+
+#[test]
+fn a_watch_does_not_name_a_holder_that_only_one_of_two_voters_remembers() {
+    let mut cluster = cluster_with_a_missed_release();
+    cluster.cut(5, 2);
+    let now = cluster.now(5);
+    cluster.hosts[5].core.watch(now, "report");
+    cluster.pass(2 * SECOND);
+    assert_eq!(cluster.observations(5), [Observation::Unknown]);
+
+    cluster.cuts.clear();
+    cluster.pass(LEASE / 5);
+    assert_eq!(
+        cluster.observations(5),
+        [Observation::Unknown, Observation::Free]
+    );
+}
+
+#[test]
+fn a_watch_does_not_call_a_lease_free_whose_holder_was_cut_off_as_it_won() {
+    let mut cluster = Cluster::new();
+    let claim = cluster.claim_unsent(3, "report");
+    for number in [3, 0, 1, 2] {
+        cluster.deliver_from(number);
+    }
+    cluster.isolate(3);
+
+    let now = cluster.now(5);
+    cluster.hosts[5].core.watch(now, "report");
+    cluster.pass(2 * SECOND);
+    assert!(cluster.holds(claim));
+    assert_eq!(cluster.observations(5), [Observation::Unknown]);
+}
+
+#[test]
+fn a_watch_names_the_latest_holder_if_the_voters_name_different_ones() {
+    let mut cluster = cluster_with_a_missed_release();
+    cluster.pass(STEP);
+    cluster.claim(4, "report");
+    cluster.cut(5, 2);
+    let now = cluster.now(5);
+    cluster.hosts[5].core.watch(now, "report");
+    cluster.pass(2 * SECOND);
+
+    let seen = cluster.observations(5);
+    assert!(
+        matches!(&seen[..], [Observation::Held(it)] if it.node == node(4)),
+        "{seen:?}"
+    );
+}
+
+#[test]
+fn a_list_leaves_out_a_holder_that_only_one_of_three_voters_remembers() {
+    let mut cluster = cluster_with_a_missed_release();
+    cluster.cut(4, 1);
+    cluster.claim(4, "held with two votes");
+
+    let now = cluster.now(5);
+    let id = cluster.hosts[5].core.begin_listing(now);
+    cluster.deliver();
+    let listing = cluster.hosts[5].core.end_listing(id).unwrap();
+    assert_eq!(
+        listing.holders.into_keys().collect::<Vec<_>>(),
+        ["held with two votes"]
+    );
+}

@@ -41,8 +41,8 @@ pub enum LeaseState {
     Held(LeaseHolder),
     /// Nobody holds the lease.
     Free,
-    /// No quorum of the voters votes and answers this node. Some node may hold the lease all the
-    /// same.
+    /// No quorum of the voters votes and answers this node, or their answers leave open whether the
+    /// lease is held. Some node may hold it.
     Unknown,
 }
 
@@ -81,7 +81,8 @@ impl fmt::Display for LeaseState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaseList {
-    /// The holder of each lease that some voter reports as held.
+    /// The holder of each lease that some voter reports as held, if the other voters do not
+    /// disprove that.
     pub leases: BTreeMap<String, LeaseHolder>,
     /// The state of each voter.
     pub voters: BTreeMap<NodeId, VoterState>,
