@@ -28,6 +28,8 @@ pub enum File {
     Intermediates,
     /// The members.
     Roster,
+    /// What a voter knows about the holders of leases.
+    Leases,
 }
 
 impl fmt::Display for File {
@@ -37,6 +39,7 @@ impl fmt::Display for File {
             Self::DeniedKeys => "the keys of denied certificates",
             Self::Intermediates => "the intermediate CAs of the members",
             Self::Roster => "its roster",
+            Self::Leases => "the highest fencing token",
         })
     }
 }

@@ -12,6 +12,10 @@ pub const MAX_NAME_BYTES: usize = 128;
 /// one message.
 pub(crate) const MAX_CLAIMS: usize = 4_096;
 
+/// No node has a longer lease time than this. So no voter waits longer after its start, whatever a
+/// peer or a file says.
+pub(super) const MAX_LEASE_TIME: Duration = Duration::from_secs(600);
+
 /// The settings of one process.
 #[derive(Debug, Clone)]
 pub struct Config {

@@ -334,12 +334,9 @@ fn proposers_with_dangerous_settings_get_no_vote_and_the_reason() {
 #[test]
 fn a_node_cannot_fill_a_voter_and_a_long_name_is_refused() {
     let mut cluster = Cluster::new();
-    let names = (0..config::MAX_CLAIMS + 10).map(|number| format!("lease {number}"));
+    let names = (0..MAX_CLAIMS + 10).map(|number| format!("lease {number}"));
     let claims: Vec<Claim> = names.map(|name| cluster.claim(3, &name)).collect();
-    assert_eq!(
-        cluster.hosts[0].core.voter.claimed_leases(),
-        config::MAX_CLAIMS
-    );
+    assert_eq!(cluster.hosts[0].core.voter.claimed_leases(), MAX_CLAIMS);
     let why = cluster
         .obstacle(*claims.last().unwrap())
         .unwrap()
@@ -595,12 +592,21 @@ fn both_ends_of_a_comparison_warn_until_the_lists_agree() {
         node: node(4),
         voters: vec![node(4)],
     };
-    assert_eq!(cluster.hosts[3].events, [Event::Warning(warning)]);
+    let conflict = LeaseWarning::ConflictingVoters {
+        one: voters(0..3).into_iter().collect(),
+        other: vec![node(4)],
+    };
+    assert_eq!(
+        cluster.hosts[3].events,
+        [warning, conflict.clone()].map(Event::Warning)
+    );
     assert_eq!(cluster.hosts[4].core.warnings().len(), 1);
 
     cluster.restart(4);
     cluster.hosts[3].core.compare_voters(&node(4));
     cluster.deliver();
+    assert_eq!(cluster.hosts[3].core.warnings(), [conflict]);
+    cluster.pass(LEASE);
     assert_eq!(cluster.hosts[3].core.warnings(), []);
 
     cluster.restart_with(5, |config| config.voters = voters(0..2));
@@ -632,9 +638,12 @@ fn damaged_messages_cause_no_panic() {
                 if let Some(byte) = bytes.get_mut(index) {
                     *byte ^= 1 << rng.below(8);
                 }
-                cluster.hosts[numbers[&to]]
-                    .core
-                    .handle_message(now, &node(from), &bytes);
+                // A damaged list of voters can name a node that does not exist.
+                if let Some(&to) = numbers.get(&to) {
+                    cluster.hosts[to]
+                        .core
+                        .handle_message(now, &node(from), &bytes);
+                }
             }
         }
     }
@@ -750,4 +759,179 @@ fn a_list_leaves_out_a_holder_that_only_one_of_three_voters_remembers() {
         listing.holders.into_keys().collect::<Vec<_>>(),
         ["held with two votes"]
     );
+}
+
+impl Cluster {
+    /// Restarts a node with the checkpoint that it has saved last.
+    fn restore(&mut self, number: usize, change: impl FnOnce(&mut Config)) {
+        let checkpoint = self.hosts[number].core.poll_checkpoint().unwrap();
+        let mut config = self.config(number);
+        change(&mut config);
+        self.hosts[number].core = Core::restore(self.now(number), config, checkpoint);
+        self.hosts[number].events.clear();
+    }
+
+    fn votes(&self, number: usize) -> bool {
+        self.hosts[number].core.own_state(self.now(number)) == Some(VoterState::Voting)
+    }
+
+    /// Lets each node compare its list with that of the next one, and lets half a lease time pass.
+    fn compare_lists(&mut self) {
+        for number in 0..6 {
+            self.hosts[number]
+                .core
+                .compare_voters(&node((number + 1) % 6));
+        }
+        self.pass(LEASE / 2);
+    }
+}
+
+#[test]
+fn beside_a_quorum_of_another_list_voters_only_renew_and_say_why() {
+    let mut cluster = Cluster::new();
+    let holder = cluster.claim(3, "held");
+    cluster.restart_with(4, |config| config.voters = voters([4]));
+    (0..4).for_each(|_| cluster.compare_lists());
+
+    let claims = [3, 4].map(|number| cluster.claim(number, "report"));
+    for claim in claims {
+        let why = cluster.obstacle(claim).unwrap().to_string();
+        assert!(
+            why.contains("(n0, n1, n2) and the voters (n4) could each grant"),
+            "{why}"
+        );
+    }
+    for name in ["held", "report"] {
+        let now = cluster.now(5);
+        cluster.hosts[5].core.watch(now, name);
+    }
+    cluster.pass(2 * SECOND);
+    let seen = cluster.observations(5);
+    assert!(
+        matches!(seen[..], [Observation::Held(_), Observation::Unknown]),
+        "{seen:?}"
+    );
+
+    // The votes of the other list can outlive its voter by a lease time.
+    cluster.restart(4);
+    cluster.compare_lists();
+    assert!(!cluster.holds(claims[0]));
+    (0..2).for_each(|_| cluster.compare_lists());
+    assert!(cluster.holds(claims[0]) && cluster.holds(holder));
+}
+
+#[test]
+fn a_conflict_ends_when_the_voters_of_the_other_list_are_gone() {
+    let mut cluster = Cluster::new();
+    cluster.restart_with(4, |config| config.voters = voters([4]));
+    cluster.compare_lists();
+    cluster.isolate(4);
+
+    let claim = cluster.claim(3, "report");
+    assert!(!cluster.holds(claim));
+    cluster.pass(3 * LEASE + SECOND);
+    assert!(cluster.holds(claim));
+}
+
+#[test]
+fn a_misspelt_voter_on_one_node_stops_nobody_else() {
+    let mut cluster = Cluster::new();
+    cluster.restart_with(2, |config| config.voters = voters([0, 2, 5]));
+    (0..4).for_each(|_| cluster.compare_lists());
+    cluster.take_turn(3);
+}
+
+#[test]
+fn a_voter_with_a_shortened_lease_time_hears_from_the_others_how_long_to_wait() {
+    let mut cluster = Cluster::new();
+    cluster.claim(3, "report");
+    cluster.isolate(3);
+    cluster.restart_with(2, |config| config.lease_time = SECOND);
+
+    cluster.pass(LEASE - STEP);
+    assert!(!cluster.votes(2));
+    cluster.pass(STEP);
+    assert!(cluster.votes(2));
+}
+
+#[test]
+fn a_voter_that_hears_late_of_a_longer_holder_renews_no_vote_until_its_time_is_over() {
+    let mut cluster = Cluster::new();
+    cluster.claim(3, "report");
+    cluster.isolate(3);
+    for number in [0, 1, 2, 4] {
+        cluster.restart_with(number, |config| config.lease_time = SECOND);
+    }
+    cluster.pass(2 * SECOND);
+    let short = cluster.claim(4, "other");
+    assert!(cluster.holds(short));
+
+    cluster.cuts.clear();
+    cluster.pass(4 * SECOND);
+    assert!(!cluster.holds(short) && !cluster.votes(0));
+    cluster.pass(4 * SECOND);
+    cluster.take_turn(4);
+}
+
+#[test]
+fn a_node_with_a_mistyped_lease_time_keeps_no_voter_waiting() {
+    let mut cluster = Cluster::new();
+    cluster.restart_with(4, |config| config.lease_time = 60 * LEASE);
+    cluster.restart(2);
+    cluster.claim(4, "report");
+    cluster.pass(LEASE);
+    assert!(cluster.votes(2));
+}
+
+#[test]
+fn checkpoints_keep_fences_rising_when_all_voters_restart_with_corrected_clocks() {
+    let mut cluster = Cluster::with_clocks([EPOCH + TWO_DAYS; 6]);
+    let first = cluster.take_turn(3);
+    for host in &mut cluster.hosts {
+        host.epoch = EPOCH;
+    }
+    for voter in 0..3 {
+        cluster.restore(voter, |_| {});
+        cluster.pass(SECOND);
+    }
+
+    // The checkpoints also reach the voters that restart later without one.
+    cluster.pass(LEASE);
+    cluster.restart_voters_one_by_one();
+    assert!(cluster.take_turn(4) > first);
+}
+
+#[test]
+fn checkpoints_cost_no_waiter_its_place_in_a_rolling_restart() {
+    let mut cluster = Cluster::new();
+    let mut claims = Vec::new();
+    for number in [3, 5, 4, 3, 5, 4] {
+        claims.push(cluster.claim(number, "report"));
+        cluster.pass(7 * STEP);
+    }
+    cluster.claim(4, "a later lease");
+
+    for voter in 0..3 {
+        cluster.restore(voter, |_| {});
+        cluster.pass(LEASE + STEP);
+    }
+    for claim in claims {
+        assert!(cluster.holds(claim));
+        cluster.release(claim);
+    }
+}
+
+#[test]
+fn a_busy_lease_changes_the_checkpoint_twice_in_a_lease_time_and_never_overtakes_it() {
+    let mut cluster = Cluster::new();
+    let mut checkpoints = Vec::new();
+    for _ in 0..100 {
+        let fence = cluster.take_turn(3);
+        let earlier = checkpoints.last().copied();
+        assert!(earlier.is_none_or(|it: Checkpoint| it.fence > fence));
+
+        checkpoints.extend(cluster.hosts[0].core.poll_checkpoint());
+        cluster.pass(STEP);
+    }
+    assert_eq!(checkpoints.len(), 2);
 }

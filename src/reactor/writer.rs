@@ -29,6 +29,9 @@ use crate::{
 /// The name of the file with the notes of [`Denials`](crate::credentials::Denials).
 pub(crate) const DENIED_KEYS: &str = "denied-keys";
 
+/// The name of the file with a voter's checkpoint.
+pub(crate) const LEASES: &str = "leases";
+
 /// How long a caller waits for a write that it would like to report as done. A healthy disk needs
 /// milliseconds.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,6 +42,7 @@ pub(crate) enum Content {
     /// The certificates, in DER.
     Intermediates(Vec<Vec<u8>>),
     Roster(Box<Image>),
+    Leases(String),
 }
 
 impl Content {
@@ -48,6 +52,7 @@ impl Content {
             Self::DeniedKeys(_) => File::DeniedKeys,
             Self::Intermediates(_) => File::Intermediates,
             Self::Roster(_) => File::Roster,
+            Self::Leases(_) => File::Leases,
         }
     }
 
@@ -65,6 +70,10 @@ impl Content {
             (Self::Roster(image), Some(dir)) => dir
                 .store(image)
                 .map_err(|error| files::describe_error(dir.path(), ROSTER, &error)),
+            (Self::Leases(text), Some(dir)) => {
+                files::replace(&dir.path().join(LEASES), text.as_bytes())
+                    .map_err(|error| files::describe_error(dir.path(), LEASES, &error))
+            }
             (_, None) => Ok(()),
         }
     }
@@ -155,6 +164,21 @@ impl Writer {
             state.thread = self.spawn(None).ok();
         }
         self.queue.changed.notify_all();
+    }
+
+    /// Returns a function that does the same for the file [`LEASES`], and may outlive the writer.
+    pub(crate) fn leases_saver(&self) -> impl Fn(String) + Send + Sync + use<> {
+        let queue = Arc::clone(&self.queue);
+        let has_dir = self.has_dir;
+        move |text| {
+            let mut state = queue.state.lock();
+            if has_dir && state.closed_at.is_none() {
+                state
+                    .saves
+                    .request(Instant::now(), File::Leases, Content::Leases(text));
+                queue.changed.notify_all();
+            }
+        }
     }
 
     pub(crate) fn cancel(&self, file: File) {

@@ -4,11 +4,20 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    thread,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
 
 use nodosum::{
-    Builder, Campaign, CampaignEvent, Lease, LeaseError, LeaseLoss, LeaseState, LeaseWarning,
-    LeaseWatch, Node, NodeId, NotReady, Profile, VoterState,
+    Builder, Campaign, CampaignEvent, Identity, Lease, LeaseError, LeaseLoss, LeaseState,
+    LeaseWarning, LeaseWatch, Node, NodeId, NotReady, Profile, Secret, VoterState,
     testing::{Cluster, TIMEOUT, eventually},
 };
 
@@ -342,4 +351,151 @@ fn a_release_needs_a_quorum_and_names_the_voters_that_are_missing() {
 
     holder.abort();
     assert_eq!(third.release(TIMEOUT), Err(LeaseError::Stopped));
+}
+
+/// Returns how often this thread has gone to sleep.
+#[cfg(target_os = "linux")]
+fn sleeps_of_this_thread() -> u64 {
+    let status = fs::read_to_string("/proc/thread-self/status").unwrap();
+    let (_, rest) = status.split_once("\nvoluntary_ctxt_switches:").unwrap();
+    rest.split_whitespace().next().unwrap().parse().unwrap()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_thread_in_release_sleeps_through_other_calls_but_not_through_the_stop() {
+    const CALLS: u64 = 2_000;
+
+    let cluster = five();
+    let node = cluster.node("n4");
+    let lease = node.lease("job", TIMEOUT).unwrap();
+    let lost = lease.lost().clone();
+    cluster.partition(&["n4"]);
+
+    thread::scope(|scope| {
+        let releaser = scope.spawn(|| {
+            let outcome = lease.release(TEN_MINUTES);
+            (outcome, sleeps_of_this_thread())
+        });
+        assert!(lost.recv_timeout(TIMEOUT).unwrap_err().is_disconnected());
+        for _ in 0..CALLS {
+            drop(node.watch_lease("other").unwrap());
+        }
+
+        node.abort();
+        eventually("the release ends", || releaser.is_finished());
+        let (outcome, sleeps) = releaser.join().unwrap();
+        assert_eq!(outcome, Err(LeaseError::Stopped));
+        assert!(sleeps < CALLS / 100, "{sleeps}");
+    });
+}
+
+/// A single voter that keeps its state directory when it starts again.
+struct SingleVoter {
+    secret: Secret,
+    dir: PathBuf,
+}
+
+impl SingleVoter {
+    fn new(test: &str) -> Self {
+        let name = format!("nd-voter-{test}-{}", std::process::id());
+        Self {
+            secret: Secret::generate(&"shop".parse().unwrap()).unwrap(),
+            dir: std::env::temp_dir().join(name),
+        }
+    }
+
+    fn start(&self) -> Node {
+        let identity = Identity::from_secret(&self.secret, &id("n1")).unwrap();
+        let builder = Node::builder(identity).profile(Profile::Local);
+        builder.voters(["n1"]).state_dir(&self.dir).start().unwrap()
+    }
+
+    /// Starts the node, takes a lease, stops at once, and returns the fencing token.
+    fn run_a_job(&self) -> u64 {
+        let node = self.start();
+        let token = node.lease("job", TIMEOUT).unwrap().fencing_token();
+        node.shutdown(TIMEOUT);
+        token
+    }
+
+    fn saved_token(&self) -> u64 {
+        let text = fs::read_to_string(self.dir.join("leases")).unwrap();
+        text.split_whitespace().nth(1).unwrap().parse().unwrap()
+    }
+}
+
+impl Drop for SingleVoter {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}
+
+#[test]
+fn a_single_voter_goes_on_above_the_token_that_it_has_saved_while_its_clock_was_ahead() {
+    let voter = SingleVoter::new("ahead");
+    assert!(voter.run_a_job() < voter.saved_token());
+
+    let tomorrow = UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(86_400);
+    let saved = tomorrow.as_secs() * 1_000_000;
+    let text = format!("fencing_token {saved}\nlease_time_micros 0\n");
+    fs::write(voter.dir.join("leases"), text).unwrap();
+
+    let first = voter.run_a_job();
+    assert!(saved < first && first < voter.run_a_job());
+}
+
+#[test]
+fn a_voter_replaces_a_damaged_file_and_grants_leases_while_it_cannot_write() {
+    let voter = SingleVoter::new("damaged");
+    voter.start().shutdown(TIMEOUT);
+    fs::write(voter.dir.join("leases"), b"fencing_to\xff\0").unwrap();
+    let obstacle = voter.dir.join("leases.tmp");
+    fs::create_dir(&obstacle).unwrap();
+
+    let node = voter.start();
+    let token = node.lease("job", TIMEOUT).unwrap().fencing_token();
+    let is_reported = || {
+        let problems = node.problems();
+        problems
+            .iter()
+            .any(|it| it.message.contains("the highest fencing token"))
+    };
+    eventually("the node reports the failed write", is_reported);
+
+    fs::remove_dir(&obstacle).unwrap();
+    eventually("the write succeeds", || !is_reported());
+    assert!(token < voter.saved_token());
+}
+
+#[test]
+fn an_update_from_one_voter_to_three_grants_nothing_until_it_is_complete() {
+    let is_updated = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&is_updated);
+    let mut cluster = Cluster::start_with(3, move |_, builder| {
+        let count = if flag.load(Relaxed) { 3 } else { 1 };
+        let builder = builder
+            .profile(Profile::Local)
+            .lease_time(Duration::from_secs(4));
+        builder.voters(VOTERS.into_iter().take(count))
+    });
+    let first = cluster.node("n1").lease("primary", TIMEOUT).unwrap();
+
+    is_updated.store(true, Relaxed);
+    for name in ["n2", "n3"] {
+        cluster.stop(name);
+        cluster.restart(name).wait_voting(TIMEOUT).unwrap();
+    }
+    let campaign = cluster.node("n2").campaign("primary").unwrap();
+    eventually("the campaign names the conflict", || {
+        assert!(campaign.receiver().is_empty(), "the lease has two holders");
+        campaign
+            .waiting_for()
+            .is_some_and(|why| why.to_string().contains("n3: the voters (n1) and"))
+    });
+    assert!(first.is_held());
+
+    cluster.stop("n1");
+    cluster.restart("n1");
+    assert!(gained(&campaign).fencing_token() > first.fencing_token());
 }

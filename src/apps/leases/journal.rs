@@ -8,6 +8,7 @@ use crate::lease::{Fence, LeaseLoss, LeaseWarning};
 #[derive(Debug)]
 pub(super) enum Entry {
     Starting { votes_in: Duration },
+    WaitsForHolder { votes_in: Duration },
     Voting,
     Gained(Arc<str>, Fence),
     Released(Arc<str>, Fence),
@@ -21,6 +22,10 @@ impl Entry {
             Self::Starting { votes_in } => {
                 log::info!(target: "lease", votes_in:? = votes_in;
                     "this voter waits until the votes of any previous process have expired");
+            }
+            Self::WaitsForHolder { votes_in } => {
+                log::info!(target: "lease", votes_in:? = votes_in;
+                    "this voter waits longer, because a lease was held with a longer lease_time than its own");
             }
             Self::Voting => log::info!(target: "lease", "this voter votes"),
             Self::Gained(name, fence) => {

@@ -144,14 +144,15 @@ impl Queue {
     }
 
     /// Renews the vote, or casts one if there is none. The holder comes first, and then the lowest
-    /// fence.
-    pub(super) fn cast_vote(&mut self) {
+    /// fence, if the voter `serves_waiters`.
+    pub(super) fn cast_vote(&mut self, serves_waiters: bool) {
         let fence = match self.vote {
             Some(_) if self.is_recalled() => return,
             Some(vote) => vote.fence,
-            None => match self.latest_holder().or_else(|| self.first()) {
-                Some(fence) => fence,
-                None => return,
+            None => match (self.latest_holder(), self.first()) {
+                (Some(holder), _) => holder,
+                (None, Some(first)) if serves_waiters => first,
+                (None, _) => return,
             },
         };
         let Some(entry) = self.entries.get(&fence) else {

@@ -6,7 +6,7 @@
 //! The reports only reach back to the last time when too many voters were down together. For the
 //! time before that *horizon*, the voter assumes that fences were close to the wall clock. It
 //! computes this floor anew from the present clock each time, so a clock that was wrong leaves no
-//! trace.
+//! trace. The fence of its checkpoint covers that time too, if the voter has one.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -35,6 +35,8 @@ impl Horizon {
 #[derive(Debug)]
 pub(super) struct Recovery {
     start: Horizon,
+    /// The fence of the previous process's checkpoint.
+    saved: Fence,
     /// From this time on, no vote of the previous process can make a new holder. Only a report that
     /// was requested later knows all holders that such votes have made.
     final_at: Uptime,
@@ -44,8 +46,9 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn new(now: Now, config: &Config) -> Self {
+    pub(super) fn new(now: Now, config: &Config, saved: Fence) -> Self {
         Self {
+            saved,
             start: Horizon {
                 noted_at: now.uptime,
                 age_when_noted: Duration::ZERO,
@@ -74,10 +77,20 @@ impl Recovery {
     }
 
     /// Returns a fence above all those before the horizon, unless clocks differed by more than a
-    /// lease time.
+    /// lease time and there is no checkpoint.
     pub(super) fn assumed_floor(&self, now: Now, config: &Config) -> Fence {
         let horizon = now.wall.saturating_sub(self.reach(now, config));
-        Fence::at(horizon) + config.lease_time + config.max_lead()
+        let by_clock = Fence::at(horizon) + config.lease_time + config.max_lead();
+        by_clock.max(self.saved_floor(now, config))
+    }
+
+    /// Returns the fence of the checkpoint, unless the other voters know the time before this
+    /// voter's start. Their floors are exact, so that waiting claims keep their places.
+    pub(super) fn saved_floor(&self, now: Now, config: &Config) -> Fence {
+        if self.reach(now, config) > self.start.age(now.uptime) {
+            return Fence::default();
+        }
+        self.saved
     }
 
     /// Returns true if this voter still waits for this report.

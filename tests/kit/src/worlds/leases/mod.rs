@@ -5,12 +5,14 @@
 //!
 //! Seven seeds of eight play a `storm`, in which leases must stay safe. The eighth plays the mild
 //! faults of `steady`, under which they must also be granted quickly, and never be lost. Each seed
-//! then plays a `rollout` of new settings.
+//! then plays a `rollout` of new settings, which must pass the readiness probe, and one of the
+//! `updates` that may be careless.
 
 mod process;
 mod rollout;
 mod steady;
 mod storm;
+mod updates;
 
 use std::time::Duration;
 
@@ -27,11 +29,13 @@ const LOOPBACK_LATENCY: Duration = Duration::from_micros(1);
 
 const REQUIRED_COUNTS: &[&str] = &[
     "booted",
+    "careless_updates",
     "clock_steps",
     "configured",
     "crashes",
     "cut",
     "frozen",
+    "harmless_updates",
     "held",
     "lost",
     "lost_leases",
@@ -77,6 +81,7 @@ impl World for LeasesWorld {
             storm::play(script, verbose)
         };
         rollout::play(script.seed, &mut outcome);
+        updates::play(script.seed, &mut outcome);
         outcome
     }
 }
