@@ -935,3 +935,29 @@ fn a_busy_lease_changes_the_checkpoint_twice_in_a_lease_time_and_never_overtakes
     }
     assert_eq!(checkpoints.len(), 2);
 }
+
+#[test]
+fn a_watch_sees_a_brief_holder_after_the_node_has_asked_about_very_many_leases() {
+    let mut cluster = Cluster::new();
+    let now = cluster.now(5);
+    for number in 0..config::MAX_CLAIMS {
+        let id = cluster.hosts[5].core.watch(now, &number.to_string());
+        cluster.hosts[5].core.unwatch(id);
+    }
+
+    // The end of an earlier watch of the same lease must not end this one.
+    let earlier = cluster.hosts[5].core.watch(now, "report");
+    cluster.hosts[5].core.unwatch(earlier);
+    cluster.hosts[5].core.watch(now, "report");
+    cluster.deliver();
+
+    cluster.take_turn(3);
+    let seen = cluster.observations(5);
+    assert!(
+        matches!(
+            seen[..],
+            [Observation::Free, Observation::Held(_), Observation::Free]
+        ),
+        "{seen:?}"
+    );
+}

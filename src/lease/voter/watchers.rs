@@ -34,6 +34,18 @@ impl Watchers {
         }
     }
 
+    pub(super) fn remove(&mut self, name: &str, node: &NodeId) {
+        let Some(nodes) = self.by_name.get_mut(name) else {
+            return;
+        };
+        if nodes.remove(node).is_some() {
+            self.quota.give_back(node);
+        }
+        if nodes.is_empty() {
+            self.by_name.remove(name);
+        }
+    }
+
     /// Returns the watchers of a lease, each with its latest request.
     pub(super) fn of(&self, name: &str) -> impl Iterator<Item = (&NodeId, Stamp)> {
         self.by_name
