@@ -961,3 +961,28 @@ fn a_watch_sees_a_brief_holder_after_the_node_has_asked_about_very_many_leases()
         "{seen:?}"
     );
 }
+
+#[test]
+fn a_handover_takes_one_message_from_a_voter_to_all_waiters_of_a_node() {
+    let mut cluster = Cluster::new();
+    let holder = cluster.claim(3, "report");
+    let mut waiters = Vec::new();
+    for _ in 0..100 {
+        cluster.elapsed += Duration::from_millis(1);
+        waiters.push(cluster.claim(4, "report"));
+    }
+    cluster.pass(LEASE / 5);
+
+    let now = cluster.now(3);
+    cluster.hosts[3].core.release(now, holder.id);
+    cluster.deliver_from(3);
+    let messages = std::iter::from_fn(|| cluster.hosts[0].core.poll_transmit());
+    assert_eq!(messages.count(), 1);
+
+    cluster.deliver();
+    assert!(cluster.holds(waiters[0]));
+    assert_eq!(
+        cluster.obstacle(waiters[99]),
+        Some(LeaseError::Taken(node(4)))
+    );
+}

@@ -3,7 +3,10 @@
 //! Mutual exclusion rests on this file: a vote ends only when it has expired, or when its proposer
 //! has given it back.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use crate::{
     lease::{
@@ -42,6 +45,11 @@ pub(super) struct Summary {
 #[derive(Debug)]
 pub(super) struct Queue {
     entries: BTreeMap<Fence, Entry>,
+    /// The entries in the order in which they expire. With this index and the next, a request costs
+    /// the same however many claims wait.
+    by_expiry: BTreeSet<(Uptime, Fence)>,
+    /// The entries that say that they hold the lease.
+    holders: BTreeSet<Fence>,
     vote: Option<Vote>,
     /// The highest fence that may have held the lease with an earlier vote of this voter.
     floor: Fence,
@@ -51,6 +59,8 @@ impl Queue {
     pub(super) fn new(floor: Fence) -> Self {
         Self {
             entries: BTreeMap::new(),
+            by_expiry: BTreeSet::new(),
+            holders: BTreeSet::new(),
             vote: None,
             floor,
         }
@@ -66,9 +76,7 @@ impl Queue {
     }
 
     pub(super) fn has_waiters(&self) -> bool {
-        self.entries
-            .values()
-            .any(|entry| entry.held_since.is_none())
+        self.entries.len() > self.holders.len()
     }
 
     /// Returns the fence that the next holder must exceed.
@@ -98,6 +106,12 @@ impl Queue {
             if entry.stamp.sent_at < known.stamp.sent_at {
                 return;
             }
+            self.remove(fence);
+        }
+
+        self.by_expiry.insert((entry.expires_at, fence));
+        if entry.held_since.is_some() {
+            self.holders.insert(fence);
         }
         self.entries.insert(fence, entry);
     }
@@ -110,7 +124,7 @@ impl Queue {
         if self.entries.get(&fence)?.stamp.process != process {
             return None;
         }
-        self.entries.remove(&fence)
+        Some(self.remove(fence))
     }
 
     /// Takes back the vote for a claim that yields in the request `stamp`. The floor stays, because
@@ -129,8 +143,14 @@ impl Queue {
         if self.vote.is_some_and(|vote| vote.expires_at <= now) {
             self.end_vote();
         }
-        let expired = self.remove_if(|_, entry| entry.expires_at <= now);
-        expired.into_iter().map(|(_, entry)| entry).collect()
+
+        let mut expired = Vec::new();
+        while let Some(&(expires_at, fence)) = self.by_expiry.first()
+            && expires_at <= now
+        {
+            expired.push(self.remove(fence));
+        }
+        expired
     }
 
     /// Removes and returns the waiting claims that can never get the vote, because they are not
@@ -138,9 +158,16 @@ impl Queue {
     pub(super) fn remove_too_low(&mut self, other_floor: Fence) -> Vec<(Fence, Entry)> {
         let floor = self.floor().max(other_floor);
         let voted = self.vote.map(|vote| vote.fence);
-        self.remove_if(|fence, entry| {
-            entry.held_since.is_none() && fence <= floor && Some(fence) != voted
-        })
+        let too_low: Vec<Fence> = self
+            .entries
+            .range(..=floor)
+            .filter(|(fence, entry)| entry.held_since.is_none() && Some(**fence) != voted)
+            .map(|(fence, _)| *fence)
+            .collect();
+        too_low
+            .into_iter()
+            .map(|fence| (fence, self.remove(fence)))
+            .collect()
     }
 
     /// Renews the vote, or casts one if there is none. The holder comes first, and then the lowest
@@ -241,25 +268,20 @@ impl Queue {
     /// Several claims can say that they hold the lease, if a message was late or a host was paused.
     /// Only the last of them can be right.
     fn latest_holder(&self) -> Option<Fence> {
-        self.entries
-            .iter()
-            .rfind(|(_, entry)| entry.held_since.is_some())
-            .map(|(fence, _)| *fence)
+        self.holders.last().copied()
     }
 
     fn first(&self) -> Option<Fence> {
         self.entries.keys().next().copied()
     }
 
-    fn remove_if(&mut self, is_over: impl Fn(Fence, &Entry) -> bool) -> Vec<(Fence, Entry)> {
-        let mut removed = Vec::new();
-        self.entries.retain(|fence, entry| {
-            if is_over(*fence, entry) {
-                removed.push((*fence, entry.clone()));
-                return false;
-            }
-            true
-        });
-        removed
+    fn remove(&mut self, fence: Fence) -> Entry {
+        let entry = self
+            .entries
+            .remove(&fence)
+            .expect("the caller has found it");
+        self.by_expiry.remove(&(entry.expires_at, fence));
+        self.holders.remove(&fence);
+        entry
     }
 }
