@@ -940,7 +940,7 @@ fn a_busy_lease_changes_the_checkpoint_twice_in_a_lease_time_and_never_overtakes
 fn a_watch_sees_a_brief_holder_after_the_node_has_asked_about_very_many_leases() {
     let mut cluster = Cluster::new();
     let now = cluster.now(5);
-    for number in 0..config::MAX_CLAIMS {
+    for number in 0..MAX_CLAIMS {
         let id = cluster.hosts[5].core.watch(now, &number.to_string());
         cluster.hosts[5].core.unwatch(id);
     }

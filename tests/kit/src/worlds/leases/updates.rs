@@ -66,38 +66,37 @@ impl Plan {
 
         let time = random_lease_time(rng);
         let other = time * rng.pick(&[2, 3, 5]);
-        let choices: [(Kind, &[usize], &[usize], Duration, Duration); 16] = [
-            (Kind::Valid, THREE, &[0, 1, 2, 3], time, time),
-            (Kind::Valid, &[0, 1, 2, 3], THREE, time, time),
-            (Kind::Valid, THREE, THREE, time, other),
-            (Kind::Typo, THREE, &[0, 1, MISSPELT], time, time),
-            (Kind::Typo, THREE, &[2], time, time),
-            (Kind::Typo, THREE, &[0, 1], time, time),
-            (Kind::Typo, THREE, THREE, time, other),
-            (Kind::Typo, THREE, THREE, other, time),
-            (Kind::Careless, &[0], THREE, time, time),
-            (Kind::Careless, THREE, &[0], time, time),
-            (Kind::Careless, THREE, &[0, 1, 3], time, time),
-            (Kind::Careless, THREE, &[3, 4, 5], time, time),
-            (Kind::Careless, THREE, &[0, 1, 2, 3, 4], time, time),
-            (Kind::Careless, THREE, THREE, other, time),
-            (Kind::Careless, &[0], &[0], other, time),
-            (Kind::Overlapping, THREE, &[1, 2, 3], time, time),
+        let with = |voters: &'static [usize], lease_time| Settings { voters, lease_time };
+        let choices = [
+            (Kind::Valid, with(THREE, time), with(&[0, 1, 2, 3], time)),
+            (Kind::Valid, with(&[0, 1, 2, 3], time), with(THREE, time)),
+            (Kind::Valid, with(THREE, time), with(THREE, other)),
+            (Kind::Typo, with(THREE, time), with(&[0, 1, MISSPELT], time)),
+            (Kind::Typo, with(THREE, time), with(&[2], time)),
+            (Kind::Typo, with(THREE, time), with(&[0, 1], time)),
+            (Kind::Typo, with(THREE, time), with(THREE, other)),
+            (Kind::Typo, with(THREE, other), with(THREE, time)),
+            (Kind::Careless, with(&[0], time), with(THREE, time)),
+            (Kind::Careless, with(THREE, time), with(&[0], time)),
+            (Kind::Careless, with(THREE, time), with(&[0, 1, 3], time)),
+            (Kind::Careless, with(THREE, time), with(&[3, 4, 5], time)),
+            (
+                Kind::Careless,
+                with(THREE, time),
+                with(&[0, 1, 2, 3, 4], time),
+            ),
+            (Kind::Careless, with(THREE, other), with(THREE, time)),
+            (Kind::Careless, with(&[0], other), with(&[0], time)),
+            (Kind::Overlapping, with(THREE, time), with(&[1, 2, 3], time)),
         ];
-        let (kind, old_voters, new_voters, old_time, new_time) = rng.pick(&choices);
+        let (kind, old, new) = rng.pick(&choices);
 
         // Only its disk can tell a single voter of a job that has outlived its own process.
-        let needs_disks = old_voters.len() == 1 && new_time < old_time;
+        let needs_disks = old.voters.len() == 1 && new.lease_time < old.lease_time;
         Self {
             kind,
-            old: Settings {
-                voters: old_voters,
-                lease_time: old_time,
-            },
-            new: Settings {
-                voters: new_voters,
-                lease_time: new_time,
-            },
+            old,
+            new,
             has_disks: needs_disks || rng.one_in(2),
         }
     }
