@@ -1,7 +1,6 @@
 //! Guests of real processes: their commands, their identities, and what they leave behind.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-#![expect(clippy::print_stdout, reason = "the long run shows its figures")]
 #![expect(clippy::disallowed_methods, reason = "real threads and the real clock")]
 
 use std::{
@@ -181,8 +180,8 @@ fn guests_that_come_and_go_leave_nothing_behind() {
     );
     for server in &servers {
         for member in ["n1", "n2", "n3"] {
-            let suspicions = server.events_about("member_suspect", member);
-            assert!(suspicions.is_empty(), "{suspicions:?}");
+            let explained = server.json(&["members", "--node", member, "--explain"]);
+            assert_eq!(explained.get("case"), Some(&serde_json::Value::Null));
         }
     }
 }
