@@ -124,6 +124,9 @@ fn servers_keep_their_contact_and_forget_more_crashed_guests_than_themselves() {
 #[test]
 fn guests_give_a_minority_no_contact() {
     let cluster = with_guests(3);
+    for node in cluster.nodes() {
+        node.wait_ready(Ready::InContact, TIMEOUT).unwrap();
+    }
     cluster.partition(&["n2", "n3"]);
 
     eventually("the smaller side loses its contact", || {
