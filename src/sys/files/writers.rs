@@ -119,6 +119,7 @@ mod system {
     impl Writers {
         #[expect(
             clippy::unused_self,
+            clippy::needless_pass_by_ref_mut,
             reason = "it has the signature of the one for Linux"
         )]
         pub(super) fn have_been_active(&mut self, _path: &Path) -> bool {
