@@ -14,11 +14,6 @@ pub(crate) fn has_stopped(node: &Node) -> bool {
     matches!(started, Err(NotReady::Failed(_) | NotReady::Stopped))
 }
 
-/// Returns true from the first step of a stop on.
-pub(super) fn is_stopping(node: &Node) -> bool {
-    node.status().leaving
-}
-
 /// Waits until the node has tried to join. Until then it knows only itself, and a client that acted
 /// on that view would take all other members for gone.
 pub(super) fn await_join(node: &Node, client: &UnixStream) -> Result<(), Failure> {
