@@ -42,19 +42,24 @@ fn a_command_gets_its_whole_input_although_its_client_is_killed() {
 }
 
 /// Returns the id of the process that writes the large input of the client's only run.
-fn feeder_of(client: &Running) -> Option<String> {
-    let threads = fs::read_dir(format!("/proc/{}/task", client.child.id())).ok()?;
+fn feeder_of(client: &Running) -> String {
+    let threads = fs::read_dir(format!("/proc/{}/task", client.child.id())).unwrap();
     let children: String = threads
         .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("children")).ok())
         .collect();
     children
         .split_whitespace()
         .find(|pid| fs::read(format!("/proc/{pid}/comm")).is_ok_and(|it| it == b"nd-feeder\n"))
-        .map(str::to_owned)
+        .expect("the run has a feeder")
+        .to_owned()
 }
 
 #[test]
 fn the_feeder_of_an_input_outlives_sigterm_but_not_its_run_and_its_death_is_a_failure() {
+    if fs::metadata("/proc/thread-self/children").is_err() {
+        return kit::skip("this system does not list the children of a process");
+    }
+
     let site = Site::new(crate::PROGRAM, "input-feeder");
     let [n1] = cluster(&site, ["n1"]);
     let caller = program(&site, "caller", &n1);
@@ -73,9 +78,7 @@ fn the_feeder_of_an_input_outlives_sigterm_but_not_its_run_and_its_death_is_a_fa
         let answer = Running::script(&n1, &["answer", "--app", "job"], &script).ready();
         let reply = jobs.request_async(&id("n1"), vec![0; 1_000_000], TIMEOUT);
         await_file(&site, "begun");
-        let Some(feeder) = feeder_of(&answer) else {
-            return kit::skip("this system does not list the children of a process");
-        };
+        let feeder = feeder_of(&answer);
 
         kill_process(Pid::from_raw(feeder.parse().unwrap()).unwrap(), signal).unwrap();
         if signal == Signal::KILL {
