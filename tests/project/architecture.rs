@@ -235,7 +235,7 @@ const LOGGING: &[&str] = &["log::"];
 /// Further files whose code runs under locks, so it must not log either.
 const UNDER_LOCKS: &[&str] = &["socket/buffers.rs", "calls/dispatch.rs", "socket/sender.rs"];
 
-/// Files that `Cargo.toml` or an attribute names, and no `mod` line.
+/// Files that `Cargo.toml`, a script or an attribute names, and no `mod` line.
 const NAMED_BY_PATH: &[&str] = &[
     "main.rs",
     "lib.rs",
@@ -243,6 +243,7 @@ const NAMED_BY_PATH: &[&str] = &[
     "sys/linux/mod.rs",
     "sys/portable/mod.rs",
     "lock/unsupported.rs",
+    "outcomes/batch_with_flush.rs",
 ];
 
 pub(crate) fn source_files(folder: &Path) -> Vec<PathBuf> {
