@@ -1150,24 +1150,104 @@ fn abort_ends_a_shutdown_that_waits_for_a_handler() {
 fn the_messages_of_a_dropped_application_are_counted_unless_somebody_can_read_them() {
     let cluster = Cluster::start(1);
     let node = cluster.node("n1");
-    let apps = ["unread", "handled", "cloned"].map(|it| node.register(it).unwrap());
-    let (open, gate) = gate();
-    apps[1]
-        .on_message(1, move |_| gate.iter().for_each(drop))
-        .unwrap();
-    let clone = apps[2].messages().clone();
+    let apps = ["unread", "cloned"].map(|it| node.register(it).unwrap());
+    let clone = apps[1].messages().clone();
     for app in &apps {
         for _ in 0..3 {
             app.send(node.id(), "", TIMEOUT).unwrap();
         }
     }
-    eventually("the handler has one", || apps[1].messages().len() == 2);
 
     drop(apps);
-    drop(open);
 
     assert_eq!(clone.iter().count(), 3);
-    assert_eq!(node.shutdown(AMPLE).unfinished.unhandled_messages, 3 + 2);
+    assert_eq!(node.shutdown(AMPLE).unfinished.unhandled_messages, 3);
+}
+
+#[test]
+fn a_stop_waits_for_the_messages_of_an_application_that_has_ended() {
+    for reader in ["handler", "inline", "thread"] {
+        for is_dropped in [false, true] {
+            let cluster = Cluster::start(1);
+            let node = cluster.node("n1");
+            let app = node.register("work").unwrap();
+            let (open, gate) = gate();
+            let (note, handled) = unbounded();
+            let handle = move |_message: Message| {
+                let _ = gate.recv();
+                note.send(()).unwrap();
+            };
+            match reader {
+                "handler" => app.on_message(1, handle).unwrap(),
+                "inline" => app.on_inline_message(handle).unwrap(),
+                _ => {
+                    let messages = app.messages().clone();
+                    thread::spawn(move || messages.iter().for_each(handle));
+                }
+            }
+            for _ in 0..3 {
+                app.send_confirmed(node.id(), "", TIMEOUT).unwrap();
+            }
+
+            app.close();
+            let _kept = if is_dropped {
+                drop(app);
+                None
+            } else {
+                Some(app)
+            };
+            stop_cleanly(node, || {
+                // No event says that the stop keeps waiting.
+                for_a_while(SECOND / 5);
+                drop(open);
+            });
+
+            assert_eq!(handled.len(), 3, "{reader}");
+        }
+    }
+}
+
+#[test]
+fn a_stop_counts_and_halts_what_it_cannot_finish_of_applications_that_have_ended() {
+    let cluster = Cluster::start(1);
+    let node = cluster.node("n1");
+    let apps = ["unread", "closed", "dropped"].map(|it| node.register(it).unwrap());
+    let (open, gate) = gate();
+    let (note, begun) = unbounded();
+    let handle = move |_message: Message| {
+        note.send(()).unwrap();
+        let _ = gate.recv();
+    };
+    apps[1].on_message(1, handle.clone()).unwrap();
+    apps[2].on_message(1, handle).unwrap();
+    for app in &apps {
+        for _ in 0..3 {
+            app.send(node.id(), "", TIMEOUT).unwrap();
+        }
+        app.close();
+    }
+    eventually("each handler has a message", || begun.len() == 2);
+    let [_unread, _closed, dropped] = apps;
+    drop(dropped);
+
+    assert_eq!(node.shutdown(2 * SECOND).unfinished.unhandled_messages, 9);
+
+    drop(open);
+    assert_eq!(begun.iter().count(), 2);
+}
+
+#[test]
+fn a_stop_gives_up_the_channel_of_a_closed_application_that_nobody_reads() {
+    let cluster = Cluster::start(1);
+    let node = cluster.node("n1");
+    let app = node.register("work").unwrap();
+    app.send(node.id(), "", TIMEOUT).unwrap();
+    app.close();
+
+    let report = stop_before_the_deadline(node);
+
+    assert_eq!(report.unfinished.unhandled_messages, 1);
+    assert_eq!(app.messages().len(), 1);
 }
 
 #[test]
@@ -1187,7 +1267,7 @@ fn the_messages_of_a_dropped_application_are_counted_whenever_its_channel_is_dro
         }
     }
 
-    assert_eq!(node.shutdown(AMPLE).unfinished.unhandled_messages, 40);
+    assert_eq!(node.shutdown(SHORT).unfinished.unhandled_messages, 40);
 }
 
 #[test]

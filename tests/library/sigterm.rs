@@ -60,7 +60,6 @@ fn serve_until_sigterm(builder: Builder) -> Result<(), Box<dyn Error>> {
 
     signals.forever().next();
 
-    // `orders` must still exist here, because dropping it discards its inbox.
     let report = node.shutdown(Duration::from_secs(20));
     let lost = LOST.load(Relaxed) + orders.handler_panics();
     if lost > 0 || !report.unfinished.is_empty() || !report.threads_stuck.is_empty() {

@@ -20,7 +20,7 @@ use super::{
 pub(super) const CHANNEL: &str = "channel";
 /// Inline handlers serve this application, which is also closed again and again.
 pub(super) const INLINE: &str = "inline";
-/// Handler threads serve this application. It is never closed, which would discard its inbox.
+/// Handler threads serve this application. It stays until its node stops.
 pub(super) const HANDLER: &str = "handler";
 pub(super) const APPS: [&str; 3] = [CHANNEL, INLINE, HANDLER];
 
