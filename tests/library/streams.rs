@@ -628,6 +628,62 @@ fn a_stream_whose_writer_panics_does_not_look_complete() {
     pair.shut_down();
 }
 
+/// Writes until a write finds no room. Returns the number of bytes before it.
+fn write_until_stalled(stream: &mut Stream) -> usize {
+    let mut written = 0;
+    loop {
+        match stream.write(&[7; 65_536]) {
+            Ok(bytes) => written += bytes,
+            Err(error) => {
+                let kind = error.kind();
+                assert!(matches!(kind, ErrorKind::TimedOut | ErrorKind::WouldBlock));
+                return written;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_stream_whose_writer_gives_up_on_a_write_does_not_look_complete() {
+    let pair = Pair::new("gives-up");
+    for writer in [&pair.here, &pair.there] {
+        for is_nonblocking in [false, true] {
+            let mut opened = writer.open_stream(pair.to(), TIMEOUT).unwrap();
+            let mut accepted = pair.there.streams().recv_timeout(TIMEOUT).unwrap();
+            opened.set_write_timeout(Some(SECOND / 10));
+            opened.set_nonblocking(is_nonblocking);
+            write_until_stalled(&mut opened);
+            drop(opened);
+
+            let error = accepted.read_to_end(&mut Vec::new()).map(drop).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
+        }
+    }
+    pair.shut_down();
+}
+
+#[test]
+fn a_stream_ends_cleanly_if_its_writer_goes_on_or_finishes_after_a_timeout() {
+    let pair = Pair::new("goes-on");
+    for goes_on in [true, false] {
+        let (mut opened, mut accepted) = pair.open();
+        opened.set_write_timeout(Some(SECOND / 10));
+        let mut written = write_until_stalled(&mut opened);
+
+        let reader = thread::spawn(move || accepted.read_to_end(&mut Vec::new()));
+        if goes_on {
+            opened.set_write_timeout(Some(TIMEOUT));
+            written += opened.write(b"!").unwrap();
+        } else {
+            opened.finish();
+        }
+        drop(opened);
+
+        assert_eq!(reader.join().unwrap().unwrap(), written);
+    }
+    pair.shut_down();
+}
+
 #[test]
 fn what_was_written_before_a_drop_arrives_and_clones_keep_a_stream_open() {
     let pair = Pair::new("drops");
