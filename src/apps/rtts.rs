@@ -11,7 +11,6 @@ use crate::{
     apps::{app::App, context::AppContext, internal},
     names::NodeId,
     snapshot::Snapshot,
-    sys::waker::{deadline_after, now},
 };
 
 /// The maximum number of peers in one answer. This is more than the web page needs: it shows at
@@ -48,25 +47,18 @@ impl Rtts {
     pub(crate) fn ask(&self, peers: &[NodeId], timeout: Duration) -> BTreeMap<NodeId, Row> {
         let context = self.0.context();
         let snapshot = &context.snapshot;
-        let deadline = deadline_after(now(), timeout);
 
-        let mut pending = Vec::new();
-        for peer in peers {
-            // Skips peers that cannot be reached now. A request to such a peer would wait for a
-            // connection, and leave no time to ask the other peers.
-            if snapshot.peer(peer).is_none() && !snapshot.is_on_demand(peer) {
-                continue;
-            }
-            let remaining = deadline.saturating_duration_since(now());
-            if let Ok(reply) = self.0.request_async(peer, [], remaining) {
-                pending.push((peer, reply));
-            }
-        }
+        // A request to a peer that has lost its connection would take the whole timeout.
+        let reachable: Vec<&NodeId> = peers
+            .iter()
+            .filter(|peer| snapshot.peer(peer).is_some() || snapshot.is_on_demand(peer))
+            .collect();
+        let replies = self.0.request_each(&reachable, &[], timeout);
 
         let mut rows = BTreeMap::new();
         rows.insert(context.node.clone(), own_row(snapshot));
-        for (peer, reply) in pending {
-            if let Ok(bytes) = reply.wait()
+        for (peer, reply) in replies {
+            if let Ok(bytes) = reply
                 && let Some(row) = decode(&bytes)
             {
                 rows.insert(peer.clone(), row);

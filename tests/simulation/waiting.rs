@@ -12,11 +12,15 @@ use std::{
 };
 
 use kit::worlds::transport::{
-    kernel::{self, network, now, threads},
+    kernel::{
+        self,
+        network::{self, Host},
+        now, threads,
+    },
     nodes::{self, LONG},
 };
 use nodosum::{
-    App, NodeId, SendErrorKind,
+    App, Node, NodeId, Ready, SendErrorKind,
     crossbeam_channel::{bounded, never, select},
     unversioned::transport::Config,
 };
@@ -155,6 +159,86 @@ fn a_wait_for_a_receipt_ends_at_its_timeout_and_later_reports_an_arrival_and_a_r
                 receipt.wait(LONG),
                 Err(SendErrorKind::NoApplication { .. })
             ));
+        });
+    });
+}
+
+fn time(act: impl FnOnce()) -> Duration {
+    let began_at = now();
+    act();
+    now() - began_at
+}
+
+#[test]
+fn wait_replicated_ends_a_round_trip_after_the_key_has_arrived() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let [reader, writer] = nodes::pair([0, 1], Config::default);
+            for number in 0..5_u8 {
+                thread::sleep(PAUSE);
+                let round_trip = writer.ping(reader.id(), LONG).unwrap();
+                let key = time(|| await_key(&writer, &reader, &format!("seen/{number}")));
+
+                thread::sleep(PAUSE);
+                let confirmed = time(|| {
+                    writer.state().set("confirmed", [number]).unwrap();
+                    writer.state().wait_replicated(LONG).unwrap();
+                });
+                // The last question can have missed the key by a moment.
+                let bound = key + 2 * round_trip + Duration::from_micros(300);
+                assert!(confirmed < bound, "{confirmed:?}, {key:?}, {round_trip:?}");
+            }
+        });
+    });
+}
+
+/// Long enough for a connection and the shared state to come to rest.
+const PAUSE: Duration = Duration::from_millis(200);
+
+fn await_key(writer: &Node, reader: &Node, key: &str) {
+    writer.state().set(key, "").unwrap();
+    while reader.state().scan(key).is_empty() {
+        thread::sleep(Duration::from_micros(50));
+    }
+}
+
+/// While `n1` evicts its connection to a silent peer, that connection takes no request.
+#[test]
+fn calls_that_ask_all_members_keep_their_timeouts_beside_a_connection_that_takes_no_request() {
+    const SHORT: Duration = Duration::from_millis(200);
+    kit::alone(|| {
+        kernel::run(1, || {
+            let ca = nodes::new_ca();
+            let start = |host| nodes::builder(&ca, host, 0, Config::default()).max_connections(2);
+            let all = Vec::from_iter((0..8).map(|host| start(host).start().unwrap()));
+            let node = &all[0];
+            node.wait_ready(Ready::Members(all.len()), LONG).unwrap();
+            thread::sleep(Duration::from_secs(10));
+
+            let is_connected = |host: &Host| {
+                let id = all[*host as usize].id();
+                node.peers().iter().any(|peer| peer.node == *id)
+            };
+            let far = Vec::from_iter((1..8).filter(|host| !is_connected(host)));
+            for host in &far[..2] {
+                node.ping(all[*host as usize].id(), LONG).unwrap();
+            }
+            thread::sleep(Duration::from_secs(1));
+
+            let (silent, far): (Vec<Host>, Vec<Host>) = (1..8).partition(is_connected);
+            for host in silent {
+                network::change_both(0, host, |link| link.is_down = true);
+            }
+            let reachable = all[far[0] as usize].id();
+            node.ping(reachable, LONG).unwrap();
+            thread::sleep(SHORT / 2);
+
+            let took = time(|| assert!(node.round_trip_times(SHORT).contains_key(reachable)));
+            assert!(took < SHORT + SHORT / 10, "{took:?}");
+
+            node.state().set("key", "").unwrap();
+            let took = time(|| assert!(node.state().wait_replicated(SHORT).is_err()));
+            assert!(took < SHORT + SHORT / 10, "{took:?}");
         });
     });
 }
