@@ -20,7 +20,7 @@ use kit::worlds::transport::{
     nodes::{self, LONG},
 };
 use nodosum::{
-    App, Node, NodeId, Ready, SendErrorKind,
+    App, Node, NodeId, QueryFilter, Ready, SendErrorKind,
     crossbeam_channel::{bounded, never, select},
     unversioned::transport::Config,
 };
@@ -239,6 +239,60 @@ fn calls_that_ask_all_members_keep_their_timeouts_beside_a_connection_that_takes
             node.state().set("key", "").unwrap();
             let took = time(|| assert!(node.state().wait_replicated(SHORT).is_err()));
             assert!(took < SHORT + SHORT / 10, "{took:?}");
+        });
+    });
+}
+
+/// Checks that `act` takes at most `slack` longer right after `before` than after a pause.
+#[track_caller]
+fn assert_no_slower_after(before: impl Fn(), slack: Duration, act: impl Fn()) {
+    for _ in 0..5 {
+        thread::sleep(PAUSE);
+        let rested = time(&act);
+        thread::sleep(PAUSE);
+        before();
+        let busy = time(&act);
+        assert!(
+            busy < rested + slack,
+            "{busy:?}, but {rested:?} after a pause"
+        );
+    }
+}
+
+/// After a series of requests, the server's worker blocks in a receive, and nobody reads the
+/// client's socket.
+#[test]
+fn queries_and_keys_are_no_slower_after_a_series_of_requests() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let nodes = nodes::pair([0, 1], Config::default);
+            let apps = nodes.each_ref().map(|node| node.register("test").unwrap());
+            apps[0].on_inline_request(|_| Ok(Vec::new())).unwrap();
+            for node in &nodes {
+                node.on_query("load", |_| Some(Vec::new())).unwrap();
+            }
+            let call = || {
+                for _ in 0..20 {
+                    apps[1].request(nodes[0].id(), "", LONG).unwrap();
+                }
+            };
+
+            let [server, client] = &nodes;
+            let ask = |node: &Node| {
+                let answers = node.query("load", "", QueryFilter::all(), LONG).unwrap();
+                assert_eq!(answers.count(), 2);
+            };
+            let write = |node, other| await_key(node, other, &format!("{:?}", now()));
+
+            let none = Duration::from_micros(200);
+            assert_no_slower_after(|| (0..3).for_each(|_| ask(server)), none, || ask(server));
+            assert_no_slower_after(call, none, || ask(client));
+            assert_no_slower_after(call, none, || write(client, server));
+
+            // The client cannot know that the server has news, so its timer ends the vacancy.
+            let vacancy = Duration::from_millis(3);
+            assert_no_slower_after(call, vacancy, || ask(server));
+            assert_no_slower_after(call, vacancy, || write(server, client));
         });
     });
 }
