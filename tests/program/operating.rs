@@ -585,7 +585,8 @@ fn top_takes_keys_on_a_terminal_and_gives_it_back_when_it_is_ended() {
         .current_dir(site.path("."))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .spawn();
+        .spawn()
+        .map(kit::processes::Process);
     let Ok(mut terminal) = terminal else {
         kit::skip("there is no script(1) to make a terminal");
         return;
