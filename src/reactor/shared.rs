@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use super::writer::Writer;
 use crate::{
     apps::{
-        context::AppContext, leases::Leases, queries::Queries, receipts::Receipts, rtts::Rtts,
-        subscribers::Subscribers,
+        context::AppContext, leases::Leases, queries::Queries, rtts::Rtts,
+        subscribers::Subscribers, versions::Versions,
     },
     error::CommandError,
     membership,
@@ -77,7 +77,7 @@ pub(crate) struct Shared {
     /// Asks other nodes for the round-trip times that they have measured, and answers the same
     /// question from them.
     pub(crate) rtts: Rtts,
-    pub(crate) receipts: Receipts,
+    pub(crate) versions: Versions,
     /// `None` if the node has no list of voters.
     pub(crate) leases: Option<Arc<Leases>>,
     /// The most bytes of shared state that this node holds of other members.
