@@ -890,10 +890,13 @@ fn checkpoints_keep_fences_rising_when_all_voters_restart_with_corrected_clocks(
     for host in &mut cluster.hosts {
         host.epoch = EPOCH;
     }
+    // No voter hears from a process that has seen the first fence.
+    (0..3).for_each(|voter| cluster.isolate(voter));
     for voter in 0..3 {
         cluster.restore(voter, |_| {});
         cluster.pass(SECOND);
     }
+    cluster.cuts.clear();
 
     // The checkpoints also reach the voters that restart later without one.
     cluster.pass(LEASE);
