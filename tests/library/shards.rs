@@ -1,4 +1,4 @@
-//! Runs the manual's recipe that spreads leases over the nodes.
+//! Runs `examples/shards.rs`, which spreads leases over the nodes.
 
 #![expect(
     clippy::disallowed_methods,
@@ -8,7 +8,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    panic::{self, AssertUnwindSafe},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -18,13 +17,16 @@ use std::{
 };
 
 use nodosum::{
-    Lease, LeaseError, MemberInfo, Node, NodeId,
-    crossbeam_channel::RecvTimeoutError,
+    LeaseError, MemberInfo, Node, NodeId,
     testing::{Cluster, TIMEOUT, eventually},
 };
 use parking_lot::Mutex;
 
-use crate::manual::assert_shown;
+use example::run_shards;
+
+#[path = "../../examples/shards.rs"]
+#[expect(dead_code, reason = "tests/program/examples.rs runs its `main`")]
+mod example;
 
 const SHARDS: usize = 12;
 
@@ -33,72 +35,6 @@ const STEP: Duration = Duration::from_millis(500);
 
 /// It is long enough for a busy host.
 const LEASE_TIME: Duration = Duration::from_secs(4);
-
-fn run_shard(
-    node: &Node,
-    shard: &str,
-    stop: &AtomicBool,
-    work_a_little: impl Fn(&Lease),
-) -> Result<(), LeaseError> {
-    const POLL_INTERVAL: Duration = Duration::from_millis(200);
-    let is_worker = |member: &MemberInfo| !member.tags.contains_key("no-shards");
-    let is_mine = || !stop.load(Relaxed) && node.owners(shard, 1, is_worker).contains(node.id());
-    let events = node.events();
-    while !stop.load(Relaxed) {
-        if is_mine() {
-            let campaign = node.campaign(shard)?;
-            while is_mine() {
-                let lease = match campaign.wait(POLL_INTERVAL) {
-                    Ok(lease) => lease,
-                    Err(LeaseError::Taken(_) | LeaseError::NoMajority(_)) => continue,
-                    Err(error) => return Err(error),
-                };
-                while lease.is_held() && is_mine() {
-                    work_a_little(&lease);
-                }
-            }
-        }
-        // No event reports the flag, or a change of this node's own tags.
-        if let Err(RecvTimeoutError::Disconnected) = events.receiver().recv_timeout(POLL_INTERVAL) {
-            return Err(LeaseError::Stopped);
-        }
-    }
-    Ok(())
-}
-
-fn run_shards(
-    node: &Node,
-    shards: &[String],
-    stop: &AtomicBool,
-    work_a_little: impl Fn(&Lease) + Sync,
-) -> Result<(), LeaseError> {
-    let outcome = thread::scope(|scope| {
-        let mut threads = Vec::new();
-        for shard in shards {
-            threads.push(scope.spawn(|| {
-                supervise(shard, || run_shard(node, shard, stop, &work_a_little))
-                    .inspect_err(|_| stop.store(true, Relaxed))
-            }));
-        }
-        threads
-            .into_iter()
-            .try_for_each(|it| it.join().expect("panics are caught"))
-    });
-    node.shutdown(TIMEOUT);
-    outcome
-}
-
-/// Retries after failures that would move on with the shard, and stop each node in turn.
-fn supervise(shard: &str, run: impl Fn() -> Result<(), LeaseError>) -> Result<(), LeaseError> {
-    loop {
-        match panic::catch_unwind(AssertUnwindSafe(&run)) {
-            Ok(Err(error @ LeaseError::InvalidName)) => log::error!("{shard}: {error}"),
-            Ok(outcome) => return outcome,
-            Err(_) => log::error!("{shard}: a step has panicked"),
-        }
-        thread::sleep(Duration::from_secs(1));
-    }
-}
 
 /// A store that refuses a write with a lower fencing token than the highest that it has seen.
 #[derive(Default)]
@@ -206,14 +142,6 @@ fn await_spread(cluster: &Cluster<Worker>, store: &Store, names: &[&str]) {
             |shard: String| writers.get(&shard) == node.owners(&shard, 1, is_named).first();
         busy.iter().eq(names) && shards().all(is_with_owner)
     });
-}
-
-#[test]
-fn the_manual_shows_the_recipe_that_is_tested() {
-    let manual = include_str!("../../docs/LEASES.md");
-    for beginning in ["fn run_shard(", "fn run_shards("] {
-        assert_shown(manual, beginning, include_str!("shards.rs"));
-    }
 }
 
 #[test]

@@ -95,11 +95,11 @@ fn transfer(mut stream: Stream, file: &[u8]) -> io::Result<()> {
 fn the_manual_shows_the_uploads_that_are_tested() {
     let test = include_str!("uploads.rs");
     assert_shown(include_str!("../../docs/STREAMS.md"), "fn upload(", test);
-    assert_shown(
-        include_str!("../../docs/STOPPING.md"),
-        "fn upload_to_any(",
-        test,
-    );
+
+    // The tests have their own copy, in which `File` can fail.
+    let example = include_str!("../../examples/upload.rs");
+    let recipes = example.find("fn upload(").unwrap();
+    assert!(test.contains(&example[recipes..]));
 }
 
 /// A client, and a node that stores its uploads.

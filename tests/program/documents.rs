@@ -271,7 +271,7 @@ fn what_the_manual_says_to_ask_a_node_is_answered() {
         "TROUBLESHOOTING.md",
         "ADDRESSES.md",
         "SETTINGS.md",
-        "JSON.md",
+        "internals/JSON.md",
         "MONITORING.md",
     ] {
         let text = fs::read_to_string(root().join("docs").join(name)).unwrap();
@@ -310,12 +310,12 @@ fn what_the_manual_says_to_ask_a_node_is_answered() {
     assert!(answered >= 12, "only {answered} commands were answered");
 }
 
-/// The description of a JSON object in docs/JSON.md: for each key, the kinds of values that it can
-/// have.
+/// The description of a JSON object in docs/internals/JSON.md: for each key, the kinds of values
+/// that it can have.
 type Object = BTreeMap<String, Vec<String>>;
 
-/// Reads the tables of docs/JSON.md. In the result, the key of each table is the anchor of the
-/// heading above it.
+/// Reads the tables of docs/internals/JSON.md. In the result, the key of each table is the anchor
+/// of the heading above it.
 fn objects(text: &str) -> BTreeMap<String, Object> {
     let mut objects: BTreeMap<String, Object> = BTreeMap::new();
     let mut anchor = String::new();
@@ -352,7 +352,7 @@ struct Comparison {
 impl Comparison {
     fn object(&mut self, anchor: &str, value: &Value) {
         let known = self.objects.get(anchor).cloned();
-        let known = known.unwrap_or_else(|| panic!("docs/JSON.md has no {anchor:?}"));
+        let known = known.unwrap_or_else(|| panic!("docs/internals/JSON.md has no {anchor:?}"));
         let found = value.as_object();
         let found = found.unwrap_or_else(|| panic!("{anchor}: {value} is no object"));
         for key in found.keys() {
@@ -409,7 +409,7 @@ impl Comparison {
 
 #[test]
 fn json_is_what_its_document_says() {
-    let document = fs::read_to_string(root().join("docs/JSON.md")).unwrap();
+    let document = fs::read_to_string(root().join("docs/internals/JSON.md")).unwrap();
     let mut compared = Comparison {
         objects: objects(&document),
         seen: BTreeSet::new(),

@@ -226,6 +226,7 @@ fn the_other_examples_start_with_a_secret_and_meet() {
             "add orders 10.0.0.7:80",
             "orders: [10.0.0.7:80]",
         ),
+        ("shards", "", "working on shard-"),
     ] {
         let (mut first, seed) = Program::start(&site, example, "n1", None);
         let (mut second, _) = Program::start(&site, example, "n2", Some(&seed));
@@ -308,8 +309,20 @@ fn a_feed_ends_cleanly_when_its_node_stops() {
 }
 
 #[test]
+fn the_example_of_an_upload_stores_its_file() {
+    let site = Site::new(crate::PROGRAM, "upload");
+    fs::write(site.path("letter"), "Dear store").unwrap();
+
+    let example = Path::new(crate::PROGRAM.path).with_file_name("examples/upload");
+    let mut upload = Command::new(example);
+    upload.arg(site.path("letter")).arg(site.path(""));
+    assert!(upload.output().unwrap().status.success());
+    assert_eq!(fs::read(site.path("client")).unwrap(), b"Dear store");
+}
+
+#[test]
 fn the_manual_shows_the_code_of_the_example_for_tokio() {
-    let manual = include_str!("../../docs/ASYNC.md");
+    let manual = include_str!("../../docs/CALLS.md");
     let (_, rest) = manual.split_once("```rust\nasync fn").unwrap();
     let (code, _) = rest.split_once("```").unwrap();
     assert!(include_str!("../../examples/tokio/src/main.rs").contains(code));
