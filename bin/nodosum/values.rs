@@ -288,9 +288,16 @@ pub(crate) fn log_filter(filter: &str) -> Result<String, String> {
     }
 }
 
+/// Returns the name that the program's filters and lines have for a log target of the library, such
+/// as `swim` for `nodosum::swim`.
+pub(crate) fn short_target(target: &str) -> &str {
+    target.strip_prefix("nodosum::").unwrap_or(target)
+}
+
 /// Returns true if `name`, a target in a filter, matches at least one known log target. Filters
 /// match by prefix, so `me` matches `mesh`.
 fn is_target(name: &str) -> bool {
+    let name = short_target(name);
     let mut targets = LOG_TARGETS.split(", ").chain(["nodosum", "quiche"]);
     name.starts_with("quiche::") || targets.any(|target| target.starts_with(name))
 }

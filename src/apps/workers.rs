@@ -116,7 +116,7 @@ pub(super) fn catch_panic<T>(inbox: &Inbox, body: impl FnOnce() -> T) -> Option<
             inbox.handler_panics.fetch_add(1, Relaxed);
             inbox.stats.handler_panics.fetch_add(1, Relaxed);
             log_safely(|| {
-                log::error!(target: "node", app = &*inbox.name, panic = why.as_str(); "a handler panicked");
+                log::error!(target: "nodosum::node", app = &*inbox.name, panic = why.as_str(); "a handler panicked");
             });
             None
         }

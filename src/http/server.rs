@@ -126,7 +126,7 @@ impl Server {
             clients: Vec::new(),
         };
         let thread = threads::spawn("nd-http", move || sockets.serve())?;
-        log::info!(target: "http", addr:%; "page and metrics served");
+        log::info!(target: "nodosum::http", addr:%; "page and metrics served");
         Ok(Self {
             waker,
             is_stopping,
@@ -180,7 +180,7 @@ impl Sockets {
     fn serve(mut self) {
         while !self.is_stopping.load(Relaxed) {
             if let Err(error) = self.sleep() {
-                log::error!(target: "http", error:%; "poll failed; the HTTP server gives up");
+                log::error!(target: "nodosum::http", error:%; "poll failed; the HTTP server gives up");
                 return;
             }
             self.watch.tick();
@@ -245,7 +245,7 @@ impl Sockets {
                 // listen backlog, so the listener stays readable. If the error repeats,
                 // `back_off_after` makes the thread pause, so that it does not spin.
                 threads::log_safely(|| {
-                    log::debug!(target: "http", error:%; "cannot accept a client");
+                    log::debug!(target: "nodosum::http", error:%; "cannot accept a client");
                 });
                 back_off_after(&error);
             }
@@ -262,7 +262,7 @@ impl Sockets {
             // request.
             self.clients.remove(0);
             threads::log_safely(|| {
-                log::debug!(target: "http", "too many clients; the oldest made room");
+                log::debug!(target: "nodosum::http", "too many clients; the oldest made room");
             });
         }
         self.clients.push(Client {
@@ -303,7 +303,7 @@ impl Sockets {
                 let answered = threads::catch(|| self.watch.answer(&head));
                 let response = answered.unwrap_or_else(|why| {
                     threads::log_safely(|| {
-                        log::error!(target: "http", path = head.path.as_str(), panic = why.as_str();
+                        log::error!(target: "nodosum::http", path = head.path.as_str(), panic = why.as_str();
                             "an answer panicked");
                     });
                     Response::text(
@@ -315,7 +315,7 @@ impl Sockets {
             }
             Err((status, why)) => {
                 threads::log_safely(|| {
-                    log::debug!(target: "http", status; "request refused");
+                    log::debug!(target: "nodosum::http", status; "request refused");
                 });
                 client.keep_alive = false;
                 let is_head = client.input.starts_with(b"HEAD ");

@@ -180,7 +180,7 @@ impl Reactor {
                 }
             }
             Err(error) if !was_lost => {
-                log::warn!(target: "node", name = name.as_str(), error = error.as_str(), quic:% = own;
+                log::warn!(target: "nodosum::node", name = name.as_str(), error = error.as_str(), quic:% = own;
                     "cannot resolve the name to advertise; advertising this address");
             }
             Err(_) => {}
@@ -197,7 +197,7 @@ impl Reactor {
         if (quic, gossip) == (own.quic_addr, own.gossip_addr) || self.not_left().is_err() {
             return;
         }
-        log::info!(target: "node", quic:%, gossip:%; "advertising a new address");
+        log::info!(target: "nodosum::node", quic:%, gossip:%; "advertising a new address");
         self.cluster.swim.set_addrs(quic, gossip);
         // Signs the new record now, so that a new peer never gets the old one.
         self.execute_all(now);

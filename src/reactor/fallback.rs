@@ -85,7 +85,7 @@ impl Reactor {
         {
             Ok(has_second_source) => has_second_source,
             Err(why) => {
-                log::debug!(target: "mesh", addr:%, error = why.as_str(); "cannot dial");
+                log::debug!(target: "nodosum::mesh", addr:%, error = why.as_str(); "cannot dial");
                 let reason = CloseReason::Io(why);
                 self.count_down(Side::Dialed, false, &reason);
                 self.count_fault(&reason);
@@ -165,9 +165,9 @@ impl Reactor {
     fn start_second(&mut self, fallback: &Fallback) -> Option<ConnectionId> {
         let connection = self.cluster.mesh.allocate();
         let addr = fallback.addr;
-        log::debug!(target: "mesh", connection:%, addr:%; "dialling from the system's address");
+        log::debug!(target: "nodosum::mesh", connection:%, addr:%; "dialling from the system's address");
         if let Err(why) = self.endpoint.dial(connection, fallback.node.as_ref(), addr) {
-            log::debug!(target: "mesh", addr:%, error = why.as_str(); "cannot dial");
+            log::debug!(target: "nodosum::mesh", addr:%, error = why.as_str(); "cannot dial");
             return None;
         }
         self.publish_dial(connection);

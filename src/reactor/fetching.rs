@@ -167,7 +167,7 @@ impl Reactor {
     }
 
     fn ask_for_certificate(&mut self, now: Instant, member: NodeId, attempts: u32) {
-        log::debug!(target: "swim", node:% = member, attempts; "fetching a certificate");
+        log::debug!(target: "nodosum::swim", node:% = member, attempts; "fetching a certificate");
         let due_at = now + FIRST_PAUSE * 2_u32.pow(attempts);
 
         self.cluster.sync_with(now, &member);
@@ -191,7 +191,7 @@ impl Reactor {
                 .certificate_lines
                 .try_acquire_for(now, &member)
         {
-            log::warn!(target: "swim", node:% = member, events;
+            log::warn!(target: "nodosum::swim", node:% = member, events;
                 "no known certificate matches what arrives in the name of a member; it is ignored");
         }
 
@@ -217,11 +217,11 @@ impl Reactor {
             && self.is_living(&node)
             && self.limiters.certificate_lines.try_acquire_for(now, &node)
         {
-            log::warn!(target: "swim", node:%, error;
+            log::warn!(target: "nodosum::swim", node:%, error;
                 "certificate of a member refused; the tags, events and queries that it signs are ignored");
             return;
         }
-        log::debug!(target: "swim", error; "certificate refused");
+        log::debug!(target: "nodosum::swim", error; "certificate refused");
     }
 
     fn is_living(&self, node: &NodeId) -> bool {

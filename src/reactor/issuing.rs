@@ -200,10 +200,12 @@ impl Issuing {
         self.state.lock().issued += 1;
         let certificate = Fingerprint(trust::fingerprint(&grant.chain[0]));
         match token {
-            Some(token) => log::info!(target: "node",
+            Some(token) => log::info!(target: "nodosum::node",
                 node:%, certificate:%, token:% = token.certificate, token_key:% = token.key;
                 "certificate issued to a new node"),
-            None => log::info!(target: "node", node:%, certificate:%; "certificate issued"),
+            None => {
+                log::info!(target: "nodosum::node", node:%, certificate:%; "certificate issued")
+            }
         }
         Ok(grant)
     }
@@ -226,7 +228,7 @@ impl Issuing {
         drop(state);
 
         let expired_days_ago = since.as_secs() / 86_400;
-        log::warn!(target: "node", node:%, expired_days_ago;
+        log::warn!(target: "nodosum::node", node:%, expired_days_ago;
             "expired certificate not renewed; if the node may come back, give it a new certificate or token, or raise renewal_grace");
     }
 
@@ -252,7 +254,7 @@ impl Issuing {
         drop(state);
 
         log_safely(|| {
-            log::log!(target: "node", level, reason = refusal.as_str(); "request for a certificate refused");
+            log::log!(target: "nodosum::node", level, reason = refusal.as_str(); "request for a certificate refused");
         });
     }
 
@@ -379,7 +381,7 @@ fn ask_issuer(shared: &Shared, issuer: &NodeId, request: &[u8], deadline: Instan
         .and_then(|bytes| decode_reply(&bytes).map_err(failed));
     reply.unwrap_or_else(|error| {
         log_safely(|| {
-            log::debug!(target: "node", issuer:%, error:%; "no certificate");
+            log::debug!(target: "nodosum::node", issuer:%, error:%; "no certificate");
         });
         Err(IssuerRefusal::NoIssuer)
     })
@@ -406,16 +408,16 @@ fn install(shared: &Shared, renewed: Identity) -> Result<Identity, Setback> {
 fn warn(notice: Notice, identity: &Identity) {
     let expires = identity.chain()[0].not_after();
     match notice {
-        Notice::Failed(error) => log::warn!(target: "node", error:%, expires:%;
+        Notice::Failed(error) => log::warn!(target: "nodosum::node", error:%, expires:%;
             "cannot renew the certificate; retrying"),
-        Notice::DueAlready => log::warn!(target: "node",
+        Notice::DueAlready => log::warn!(target: "nodosum::node",
             "the renewed certificate is due already: compare the clock with the issuers', and look at the CA's expiry"),
     }
 }
 
 fn warn_if_idle(own: &Credentials) {
     if let Some(error) = own.idle() {
-        log::error!(target: "node", error:%; "this issuer cannot use its CA");
+        log::error!(target: "nodosum::node", error:%; "this issuer cannot use its CA");
     }
 }
 

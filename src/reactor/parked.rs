@@ -35,7 +35,7 @@ impl Reactor {
         let Some(node) = link.and_then(|link| link.peer().cloned()) else {
             return;
         };
-        log::debug!(target: "transport", peer:% = node, reason:%; "only streams wait for the peer");
+        log::debug!(target: "nodosum::transport", peer:% = node, reason:%; "only streams wait for the peer");
         self.drop_syncs_of(connection);
         self.on_state_link_down(now, connection);
 

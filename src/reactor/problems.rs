@@ -104,34 +104,34 @@ impl Reactor {
         let mend = found.remedy.as_str();
         match found.kind {
             Kind::NoContact | Kind::Displaced => {
-                log::warn!(target: "node", reason:% = found, problem; "out of contact with the cluster");
+                log::warn!(target: "nodosum::node", reason:% = found, problem; "out of contact with the cluster");
             }
             Kind::GossipBlocked => {
                 let gossip_addr = self.cluster.swim.me().record.gossip_addr;
-                log::warn!(target: "swim", gossip_addr:%, problem;
+                log::warn!(target: "nodosum::swim", gossip_addr:%, problem;
                     "members answer over their connections, but no gossip gets through: open the UDP port of \
                      gossip between all nodes, in both directions");
             }
             Kind::CertificateExpiring => {
                 let remaining = duration(remaining_validity(findings).unwrap_or_default());
-                log::warn!(target: "node", remaining:%, problem; "the certificate expires soon");
+                log::warn!(target: "nodosum::node", remaining:%, problem; "the certificate expires soon");
             }
             Kind::CertificateExpired => {
-                log::error!(target: "node", node:% = self.shared.node, problem;
+                log::error!(target: "nodosum::node", node:% = self.shared.node, problem;
                     "the certificate has expired: no new connection is possible until it is renewed");
             }
             Kind::CaExpiring => {
                 let on = ca_expiry_date(findings);
-                log::warn!(target: "node", mend, problem; "a CA above the certificate expires on {on}");
+                log::warn!(target: "nodosum::node", mend, problem; "a CA above the certificate expires on {on}");
             }
             Kind::CaExpired => {
                 let on = ca_expiry_date(findings);
-                log::warn!(target: "node", mend, problem; "a CA above the certificate expired on {on}");
+                log::warn!(target: "nodosum::node", mend, problem; "a CA above the certificate expired on {on}");
             }
             _ => {
                 // The message can quote a peer, which must not add lines to the log.
                 let message = found.message.replace(char::is_control, " ");
-                log::warn!(target: "node", problem, count, mend; "{message}");
+                log::warn!(target: "nodosum::node", problem, count, mend; "{message}");
             }
         }
     }
@@ -141,13 +141,13 @@ impl Reactor {
         let after_seconds = lasted.as_secs();
         match kind {
             Kind::NoContact => {
-                log::info!(target: "node", after_seconds, problem; "in contact with the cluster again");
+                log::info!(target: "nodosum::node", after_seconds, problem; "in contact with the cluster again");
             }
             Kind::GossipBlocked => {
                 let gossip_addr = self.cluster.swim.me().record.gossip_addr;
-                log::info!(target: "swim", gossip_addr:%, problem; "gossip gets through again");
+                log::info!(target: "nodosum::swim", gossip_addr:%, problem; "gossip gets through again");
             }
-            _ => log::info!(target: "node", problem, after_seconds; "a problem has ended"),
+            _ => log::info!(target: "nodosum::node", problem, after_seconds; "a problem has ended"),
         }
     }
 }

@@ -74,7 +74,7 @@ impl Reactor {
         if let Some(wrong) = wrong
             && last.is_none_or(|last| last.remedy != wrong.hint)
         {
-            log::warn!(target: "node", error = wrong.problem.as_str(), mend = wrong.hint;
+            log::warn!(target: "nodosum::node", error = wrong.problem.as_str(), mend = wrong.hint;
                 "others cannot reach this node");
         }
     }

@@ -131,7 +131,7 @@ impl Reactor {
             .map(|member| Arc::clone(member.record))
             .collect();
 
-        log::warn!(target: "node", members = self.trust.left_behind.len();
+        log::warn!(target: "nodosum::node", members = self.trust.left_behind.len();
             "the new certificate is of a CA that this node did not trust before; members that do not \
              trust that CA refuse this node");
     }
@@ -164,7 +164,7 @@ impl Reactor {
     }
 
     pub(super) fn on_ca_removed(&mut self, now: Instant) {
-        log::info!(target: "node", "a CA is no longer trusted; checking all members again");
+        log::info!(target: "nodosum::node", "a CA is no longer trusted; checking all members again");
         self.trust.removed_before = Some(self.cluster.mesh.allocate());
         self.queue_recheck();
 
@@ -258,7 +258,7 @@ impl Reactor {
 
         for connection in expired {
             if let Some(peer) = self.cluster.peer_of(connection) {
-                log::info!(target: "transport", peer:%; "closing a connection from the time of a removed CA");
+                log::info!(target: "nodosum::transport", peer:%; "closing a connection from the time of a removed CA");
             }
             self.close_stale(connection);
         }

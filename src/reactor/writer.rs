@@ -85,7 +85,7 @@ pub(crate) fn save_renewed(identity: &Identity, state_dir: Option<&Path>) -> Res
     let file = file.map_or_else(|| "none".to_owned(), |it| it.display().to_string());
     let expires = identity.chain()[0].not_after();
     log_safely(|| {
-        log::info!(target: "node", expires:%, file = file.as_str(); "certificate renewed");
+        log::info!(target: "nodosum::node", expires:%, file = file.as_str(); "certificate renewed");
     });
     Ok(())
 }
@@ -289,12 +289,14 @@ impl Queue {
 
 fn log_change(file: File, written: &Result<(), String>) {
     match (file, written) {
-        (File::Roster, Ok(())) => log::info!(target: "node", "the roster is saved again"),
-        (_, Ok(())) => log::info!(target: "node", "the node has saved {file} after all"),
-        (File::Certificate, Err(error)) => log::warn!(target: "node", error:%;
+        (File::Roster, Ok(())) => log::info!(target: "nodosum::node", "the roster is saved again"),
+        (_, Ok(())) => log::info!(target: "nodosum::node", "the node has saved {file} after all"),
+        (File::Certificate, Err(error)) => log::warn!(target: "nodosum::node", error:%;
             "certificate renewed, but not saved: make its directory writable, or set a state directory"),
-        (File::Roster, Err(error)) => log::warn!(target: "node", error:%;
+        (File::Roster, Err(error)) => log::warn!(target: "nodosum::node", error:%;
             "cannot save the roster; keeping the old one, and retrying"),
-        (_, Err(error)) => log::warn!(target: "node", error:%; "cannot save {file}; retrying"),
+        (_, Err(error)) => {
+            log::warn!(target: "nodosum::node", error:%; "cannot save {file}; retrying")
+        }
     }
 }

@@ -138,7 +138,7 @@ fn load(dir: &Path, cluster: &ClusterName, node: &NodeId) -> Result<Option<Image
     let image = match Image::decode(&bytes) {
         Ok(image) => image,
         Err(error) => {
-            log::warn!(target: "node", path:% = path.display(), error:%;
+            log::warn!(target: "nodosum::node", path:% = path.display(), error:%;
                     "the roster cannot be used; starting without it");
             return Ok(None);
         }

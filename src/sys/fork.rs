@@ -102,7 +102,10 @@ fn log_once() {
     }
 
     // A thread of the parent may have held the logger's lock. Only this thread then hangs.
-    let logger = threads::spawn("nd-fork", || log::error!(target: "node", "{EXPLANATION}"));
+    let logger = threads::spawn(
+        "nd-fork",
+        || log::error!(target: "nodosum::node", "{EXPLANATION}"),
+    );
     if let Ok(logger) = logger {
         threads::join_by(logger, now() + LOG_TIMEOUT);
     }

@@ -54,7 +54,7 @@ fn ends_told(peer: &str) -> Vec<Line> {
                 "connected" | "member up" | "member dead"
             )
             && (line.is_about("peer", peer)
-                || (line.target == "swim" && line.is_about("node", peer)))
+                || (line.target == "nodosum::swim" && line.is_about("node", peer)))
     })
 }
 
@@ -377,7 +377,8 @@ fn a_dial_of_a_closed_port_is_refused_and_repeated_with_backoff() {
         assert!(told.contains("port refused by the peer's host"), "{told}");
         assert_idle();
         assert_backoff(|| gaps(port));
-        let told = logs::lines(|line| line.level <= Level::Info && line.target == "transport");
+        let told =
+            logs::lines(|line| line.level <= Level::Info && line.target == "nodosum::transport");
         assert!(told.is_empty(), "{told:#?}");
     });
 }
@@ -486,7 +487,7 @@ fn dials_of_black_holes_follow_the_backoff() {
         for name in ["n1", "n2"] {
             let told = logs::lines(|line| {
                 line.level == Level::Info
-                    && line.target == "transport"
+                    && line.target == "nodosum::transport"
                     && line.is_about("peer", name)
             });
             // The hub logs that it is connected to n1 and n2. There must be no other line about
@@ -635,7 +636,8 @@ fn a_tls_alert_is_told_once_however_often_it_comes() {
             let told = alarms.iter().filter(|line| line.is_about("error", reason));
             assert_eq!(told.count(), 1, "{alarms:#?}");
         }
-        let informed = logs::lines(|line| line.level == Level::Info && line.target == "transport");
+        let informed =
+            logs::lines(|line| line.level == Level::Info && line.target == "nodosum::transport");
         assert!(informed.is_empty(), "{informed:#?}");
     });
 }

@@ -571,6 +571,21 @@ fn unsafe_stands_only_in_sys_and_each_with_its_reason() {
     }
 }
 
+/// Otherwise, the filter `nodosum=debug` would miss a line.
+#[test]
+fn every_log_target_of_the_library_begins_with_its_name() {
+    let mut targets = BTreeSet::new();
+    for file in source_files(&src()) {
+        for rest in live_code(&file).split("target: \"").skip(1) {
+            targets.extend(rest.split('"').next().map(str::to_owned));
+        }
+    }
+
+    assert!(targets.contains("nodosum::swim"));
+    targets.retain(|target| !target.starts_with("nodosum::"));
+    assert_eq!(targets, BTreeSet::new());
+}
+
 #[test]
 fn only_sys_names_an_operating_system() {
     let mut wrong = Vec::new();

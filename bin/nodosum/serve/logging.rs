@@ -42,7 +42,7 @@ use crate::{
     args::{self, LogFormat},
     print::{Paint, clean, clock, join},
     serve::log_writer::{self, LINES},
-    values::LOG_TARGETS,
+    values::{LOG_TARGETS, short_target},
 };
 
 /// The maximum time that a panicking thread waits for `nd-log` to write the panic message. The
@@ -117,7 +117,8 @@ pub(crate) fn format() -> LogFormat {
 fn parse(filter: &str) -> Logger {
     let (directives, rest) = filter.split_at(filter.find('/').unwrap_or(filter.len()));
     let directives = directives.split(',').map(|directive| {
-        let level = directive.trim().strip_prefix("nodosum");
+        let directive = short_target(directive.trim());
+        let level = directive.strip_prefix("nodosum");
         match level.filter(|level| level.is_empty() || level.trim_start().starts_with('=')) {
             Some(level) => LOG_TARGETS.replace(',', &format!("{level},")) + level,
             None => directive.to_owned(),
@@ -300,12 +301,18 @@ fn is_read_by_journal() -> bool {
 
 impl Log for ProcessLog {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.filters().active.enabled(metadata)
+        let metadata = Metadata::builder()
+            .level(metadata.level())
+            .target(short_target(metadata.target()))
+            .build();
+        self.filters().active.enabled(&metadata)
     }
 
     fn log(&self, record: &Record<'_>) {
-        if self.filters().active.matches(record) {
-            LINES.add(self.line(record).as_bytes());
+        let target = short_target(record.target());
+        let record = record.to_builder().target(target).build();
+        if self.filters().active.matches(&record) {
+            LINES.add(self.line(&record).as_bytes());
         }
     }
 
@@ -436,6 +443,7 @@ mod tests {
         for (filter, target, least) in [
             ("other=debug", "swim", Level::Warn),
             ("mesh=debug", "mesh", Level::Debug),
+            ("nodosum::mesh=debug", "mesh", Level::Debug),
             ("mesh=debug", "quiche::recovery", Level::Warn),
             ("nodosum=debug", "swim", Level::Debug),
             ("nodosum=debug", "quiche", Level::Warn),

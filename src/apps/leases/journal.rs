@@ -20,29 +20,29 @@ impl Entry {
     pub(super) fn log(self) {
         match self {
             Self::Starting { votes_in } => {
-                log::info!(target: "lease", votes_in:? = votes_in;
+                log::info!(target: "nodosum::lease", votes_in:? = votes_in;
                     "this voter waits until the votes of any previous process have expired");
             }
             Self::WaitsForHolder { votes_in } => {
-                log::info!(target: "lease", votes_in:? = votes_in;
+                log::info!(target: "nodosum::lease", votes_in:? = votes_in;
                     "this voter waits longer, because a lease was held with a longer lease_time than its own");
             }
-            Self::Voting => log::info!(target: "lease", "this voter votes"),
+            Self::Voting => log::info!(target: "nodosum::lease", "this voter votes"),
             Self::Gained(name, fence) => {
-                log::info!(target: "lease", lease = &*name, fence = fence.0; "lease gained");
+                log::info!(target: "nodosum::lease", lease = &*name, fence = fence.0; "lease gained");
             }
             Self::Released(name, fence) => {
-                log::info!(target: "lease", lease = &*name, fence = fence.0; "lease released");
+                log::info!(target: "nodosum::lease", lease = &*name, fence = fence.0; "lease released");
             }
             Self::Lost(name, fence, loss) => {
                 let level = match loss {
                     LeaseLoss::Expired(_) => log::Level::Warn,
                     LeaseLoss::Stopped => log::Level::Info,
                 };
-                log::log!(target: "lease", level, lease = &*name, fence = fence.0, reason:% = loss; "lease lost");
+                log::log!(target: "nodosum::lease", level, lease = &*name, fence = fence.0, reason:% = loss; "lease lost");
             }
             Self::Warning(warning) => {
-                log::warn!(target: "lease", reason:% = warning; "check the voters");
+                log::warn!(target: "nodosum::lease", reason:% = warning; "check the voters");
             }
         }
     }

@@ -220,7 +220,7 @@ impl Queries {
             let query = responder.question.query.clone();
             if let Err(why) = catch_handler(|| handler(query, responder)) {
                 log_safely(|| {
-                    log::error!(target: "node", panic = why.as_str(); "a query handler panicked");
+                    log::error!(target: "nodosum::node", panic = why.as_str(); "a query handler panicked");
                 });
             }
         })?;
@@ -314,7 +314,7 @@ impl Queries {
             .is_ok_and(|refuser| refuser.try_send((question, reason)).is_ok());
         if !is_queued {
             log_safely(|| {
-                log::debug!(target: "node", reason; "cannot refuse a query");
+                log::debug!(target: "nodosum::node", reason; "cannot refuse a query");
             });
             self.counters.unanswered.fetch_add(1, Relaxed);
         }
@@ -394,7 +394,7 @@ impl Queries {
             {
                 queries.counters.answers_lost.fetch_add(1, Relaxed);
                 log_safely(|| {
-                    log::debug!(target: "node", name = name.as_str(), to:% = asker, error:%; "answer to a query not delivered");
+                    log::debug!(target: "nodosum::node", name = name.as_str(), to:% = asker, error:%; "answer to a query not delivered");
                 });
             }
         };
@@ -424,7 +424,7 @@ fn run_handler(handler: &Handler, query: &Query) -> Outcome {
         Ok(None) => Outcome::Refusal(DECLINED.to_owned()),
         Err(why) => {
             log_safely(|| {
-                log::error!(target: "node", query = query.name.as_str(), panic = why.as_str();
+                log::error!(target: "nodosum::node", query = query.name.as_str(), panic = why.as_str();
                     "a query handler panicked");
             });
             Outcome::Refusal(PANICKED.to_owned())

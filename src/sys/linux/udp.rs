@@ -92,7 +92,7 @@ pub(crate) fn prepare_listener(socket: &BoundSocket, offload: Offload) -> io::Re
         return Ok(false);
     }
     if let Err(error) = guard(socket) {
-        log::debug!(target: "transport", error:%; "no sockets for accepted connections");
+        log::debug!(target: "nodosum::transport", error:%; "no sockets for accepted connections");
         return Ok(false);
     }
     Ok(true)

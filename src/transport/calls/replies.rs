@@ -164,7 +164,7 @@ impl Connection {
         let stats = self.context.registry.stats_of(app);
         stats.drop_for(DropReason::Reply, 1);
         log_safely(|| {
-            log::debug!(target: "transport", peer:% = self.peer_name(), app:%; "a reply was not delivered");
+            log::debug!(target: "nodosum::transport", peer:% = self.peer_name(), app:%; "a reply was not delivered");
         });
     }
 }
