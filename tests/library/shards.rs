@@ -17,7 +17,7 @@ use std::{
 };
 
 use nodosum::{
-    LeaseError, MemberInfo, Node, NodeId,
+    Lease, LeaseError, MemberInfo, Node, NodeId,
     testing::{Cluster, TIMEOUT, eventually},
 };
 use parking_lot::Mutex;
