@@ -10,10 +10,10 @@ use std::{env, fs, path::Path};
 /// Only the stress test uses the copy of `sync.rs`. The model checker brings its own locks.
 const FILES: [&str; 5] = [
     "sys/lock/futex.rs",
-    "transport/threads/due.rs",
-    "transport/threads/reader.rs",
-    "transport/threads/slot.rs",
-    "transport/threads/sync.rs",
+    "transport/common/due.rs",
+    "transport/connection/reader.rs",
+    "transport/common/slot.rs",
+    "transport/common/sync.rs",
 ];
 
 /// Gives `futex.rs` the locks and atomics of the model.

@@ -233,7 +233,24 @@ const IMPURE_FOR_CORES: &[&str] = &[
 const LOGGING: &[&str] = &["log::"];
 
 /// Further files whose code runs under locks, so it must not log either.
-const UNDER_LOCKS: &[&str] = &["socket/buffers.rs", "calls/dispatch.rs", "socket/sender.rs"];
+const UNDER_LOCKS: &[&str] = &[
+    "socket/buffers.rs",
+    "socket/sender.rs",
+    "connection/dispatch.rs",
+    "connection/host.rs",
+];
+
+/// The folders of `src/transport`, the lowest first.
+const TRANSPORT_LAYERS: [&str; 8] = [
+    "common",
+    "quic",
+    "socket",
+    "session",
+    "connection",
+    "threads",
+    "calls",
+    "endpoint",
+];
 
 /// Files that `Cargo.toml`, a script or an attribute names, and no `mod` line.
 const NAMED_BY_PATH: &[&str] = &[
@@ -408,24 +425,67 @@ fn the_table_has_no_cycle_among_layers() {
     }
 }
 
-/// Returns the live code of each module of the program. The root module has the empty name.
-fn program_sources() -> BTreeMap<String, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("bin/nodosum");
+/// Returns the imports inside the transport that lead to a higher layer. Its root, which exports
+/// from all layers, is the highest.
+fn upward_imports_of_the_transport(sources: &BTreeMap<String, String>) -> Vec<String> {
+    let height = |module: &str| {
+        if module == "transport" {
+            return Some(TRANSPORT_LAYERS.len());
+        }
+        let layer = head(module.strip_prefix("transport::")?);
+        let height = TRANSPORT_LAYERS.iter().position(|it| *it == layer);
+        Some(height.unwrap_or_else(|| panic!("{layer} is not among the layers")))
+    };
+
+    let graph = ImportGraph::new(sources);
+    let mut upward = Vec::new();
+    for module in sources.keys().filter(|module| height(module).is_some()) {
+        for imported in graph.imports(module) {
+            if height(imported) > height(module) {
+                upward.push(format!("{module} imports {imported}"));
+            }
+        }
+    }
+    upward
+}
+
+#[test]
+fn no_import_inside_the_transport_points_upwards() {
+    let mut sources = modules_under(&src());
+    assert_eq!(upward_imports_of_the_transport(&sources), [""; 0]);
+
+    for (code, imported) in [
+        (
+            "use super::super::threads::workers::Workers;",
+            "transport::threads::workers",
+        ),
+        ("use crate::transport::Connection;", "transport"),
+    ] {
+        sources.insert("transport::session::host".to_owned(), code.to_owned());
+        let expected = format!("transport::session::host imports {imported}");
+        assert_eq!(upward_imports_of_the_transport(&sources), [expected]);
+    }
+}
+
+/// Returns the live code of each module of a crate. The root module has the empty name.
+fn modules_under(root: &Path) -> BTreeMap<String, String> {
     let mut sources = BTreeMap::new();
-    for file in source_files(&root) {
+    for file in source_files(root) {
         if file.ends_with("tests.rs") {
             continue;
         }
 
         let mut module = file
-            .strip_prefix(&root)
+            .strip_prefix(root)
             .expect("under the root")
             .with_extension("");
-        if module.ends_with("mod") || module == Path::new("main") {
+        if module.ends_with("mod") || module == Path::new("main") || module == Path::new("lib") {
             module.pop();
         }
         let segments: Vec<_> = module.iter().map(|name| name.to_string_lossy()).collect();
-        sources.insert(segments.join("::"), live_code(&file));
+        // A path in a visibility is no import.
+        let code = live_code(&file).replace("pub(in crate::", "pub(in ");
+        sources.insert(segments.join("::"), code);
     }
     sources
 }
@@ -443,7 +503,7 @@ fn cycles_in_admin_and_serve(sources: &BTreeMap<String, String>) -> Vec<String> 
 
 #[test]
 fn no_file_of_admin_or_serve_is_in_a_cycle_of_imports() {
-    let sources = program_sources();
+    let sources = modules_under(&Path::new(env!("CARGO_MANIFEST_DIR")).join("bin/nodosum"));
     let graph = ImportGraph::new(&sources);
     assert!(
         graph.imports("serve::run").contains("admin::server"),

@@ -14,14 +14,14 @@ use std::{
 };
 
 use crate::{
-    delivery::stream::{Given, Pipe},
+    delivery::stream::{Given, Pipe, Stream},
     error::StreamError,
     names::NodeId,
     sys::lock::Mutex,
     transport::{
+        common::{role::must_not_wait, slot::Slot},
         connection::{Connection, Guard, State, clock},
         session::{Phase, RawRead, Session, outbox::Outbox},
-        threads::{role::must_not_wait, slot::Slot},
     },
     wire::{
         close::{CloseCode, CloseReason},
@@ -40,6 +40,13 @@ pub(crate) struct RawPipe {
     state: Arc<Mutex<State>>,
     id: u64,
     peer: NodeId,
+}
+
+impl Connection {
+    /// Returns the application's end of a stream that the peer has opened.
+    pub(in crate::transport) fn stream_of_peer(&self, id: u64) -> Stream {
+        Stream::new(Arc::new(RawPipe::new(self, id)))
+    }
 }
 
 impl RawPipe {

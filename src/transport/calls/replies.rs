@@ -55,7 +55,7 @@ impl Connection {
     /// Queues the answer to a request that no handler has seen. Such an answer is short, and never
     /// waits for room.
     #[cold]
-    pub(super) fn push_refusal(
+    pub(in crate::transport) fn push_refusal(
         &self,
         outbox: &mut Outbox,
         app: &Arc<str>,
@@ -70,7 +70,12 @@ impl Connection {
     /// thread also serves other requests. If the outbox has no room for the reply, the requester
     /// receives an error instead. This is rare, because the outbox has more room for replies than
     /// for other data. Returns the guard of the connection's lock.
-    pub(super) fn reply_at_once(&self, app: &Arc<str>, id: u64, answer: Answer) -> Guard<'_> {
+    pub(in crate::transport) fn reply_at_once(
+        &self,
+        app: &Arc<str>,
+        id: u64,
+        answer: Answer,
+    ) -> Guard<'_> {
         let (status, payload) = self.reply_of(answer);
         let head = framing::reply_head(id, status);
 

@@ -18,12 +18,14 @@ use std::{
 
 use boring::ssl::{SslContextBuilder, SslMethod, SslVerifyMode};
 
-use super::{quic::ENROLLMENT_ALPN, token::ID_BYTES};
 use crate::{
     error::EnrollError,
     observe::certificates::IssuerRefusal,
     sys::{address, random_bytes, resolver::Lookups},
-    transport::session::classify,
+    transport::{
+        quic::{ENROLLMENT_ALPN, token::ID_BYTES},
+        session::classify,
+    },
     trust::{Applicant, Identity, Proof, Setback, certified_names},
     wire::{
         close::{CloseCode, CloseReason},

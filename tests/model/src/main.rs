@@ -1,7 +1,7 @@
 //! Checks how the threads of a connection hand work to each other. No thread may miss a wake-up or
 //! wait for ever, whatever the order of their steps.
 //!
-//! The code is the library's own, from `src/transport/threads/{slot,reader,due}.rs` and
+//! The code is the library's own, from `slot.rs`, `reader.rs` and `due.rs` in `src/transport`, and
 //! `src/sys/lock/futex.rs`. The module `sync` replaces its locks and atomics, so that this program
 //! decides which thread runs next.
 //!

@@ -1,4 +1,4 @@
-//! Replaces `src/transport/threads/sync.rs` of the library. These locks let the model checker
+//! Replaces `src/transport/common/sync.rs` of the library. These locks let the model checker
 //! decide at every step which thread runs next.
 
 use std::{

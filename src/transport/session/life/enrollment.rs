@@ -8,8 +8,8 @@
 use crate::{
     observe::rows::Side,
     transport::{
-        Notice,
-        endpoint::quic::ENROLLMENT_ALPN,
+        common::notice::Notice,
+        quic::ENROLLMENT_ALPN,
         session::{Host, Phase, Refusal, Session, refusal},
     },
     trust,

@@ -1,7 +1,7 @@
 //! Asks for a new connection before the keys of this one are worn out.
 
 use crate::{
-    transport::{Notice, session::Session},
+    transport::{common::notice::Notice, session::Session},
     wire::close::AEAD_LIMIT_REACHED,
 };
 

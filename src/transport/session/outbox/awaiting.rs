@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Instant};
 
-use crate::transport::calls::requests::Awaited;
+use crate::transport::common::awaited::Awaited;
 
 /// The largest capacity that the list of an application keeps when it becomes empty.
 const MAX_SPARE_REQUESTS: usize = 64;

@@ -15,7 +15,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::transport::MIN_DATAGRAM_BYTES;
+use crate::transport::common::config::MIN_DATAGRAM_BYTES;
 
 /// The longest time for which this node delays an acknowledgement. The peer expects an
 /// acknowledgement within 25 ms (`max_ack_delay`, RFC 9000 §18.2). This node's delay is much

@@ -12,7 +12,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::transport::endpoint::quic::{INITIAL_WINDOW_PACKETS, Quic};
+use crate::transport::quic::{INITIAL_WINDOW_PACKETS, Quic};
 
 /// Room for the header of a packet and a few bytes, but not for an application datagram of this
 /// size.

@@ -11,7 +11,7 @@
 //! of those that were lost last. Smaller ones may well get through, for example where jumbo frames
 //! have ended and ordinary ones still pass.
 
-use crate::transport::MIN_DATAGRAM_BYTES;
+use crate::transport::common::config::MIN_DATAGRAM_BYTES;
 
 /// The number of retransmissions whose fate is judged together. One lost retransmission proves
 /// little.

@@ -9,9 +9,8 @@ use super::{
     pace::next_pause,
 };
 use crate::transport::{
-    MIN_DATAGRAM_BYTES,
-    config::MAX_DATAGRAM_BYTES,
-    endpoint::token::ID_BYTES,
+    common::config::{MAX_DATAGRAM_BYTES, MIN_DATAGRAM_BYTES},
+    quic::token::ID_BYTES,
     session::{Phase, Refusal, Session},
 };
 

@@ -1,17 +1,10 @@
-//! The commands for a connection, and the crossbeam channel on which they reach its worker.
+//! The crossbeam channel on which commands reach the worker of a connection.
 
-use std::{
-    sync::atomic::{AtomicBool, Ordering::SeqCst},
-    time::Instant,
-};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use crossbeam_channel::{Receiver, Sender};
 
-use super::{Datagram, session};
-use crate::{
-    sys::waker::Waker,
-    wire::{close::CloseCode, control::Control},
-};
+use crate::{sys::waker::Waker, transport::session::commands::Command, wire::close::CloseCode};
 
 /// The maximum number of commands that wait for a worker. A connection must not continue after it
 /// has lost a command, so one more closes it.
@@ -20,59 +13,9 @@ const COMMAND_CAPACITY: usize = 256;
 /// commands wait, the datagram is dropped. So datagrams cannot crowd out other commands.
 const INJECT_CAPACITY: usize = COMMAND_CAPACITY / 2;
 
-/// A command to a connection. Most commands come from the reactor.
-#[derive(Debug)]
-pub(crate) enum Command {
-    /// Handle this datagram, which arrived at the listener's socket.
-    Inject(Datagram),
-    /// Send these control frames in this order.
-    Controls(Vec<Control>),
-    /// Approve the identity of the peer that this node has dialled, and send it the frame READY.
-    Accept,
-    /// Allow applications to send data on this connection, and send the frame USE to the peer.
-    Use,
-    /// This connection is replaced or evicted. Finish all open requests, messages and streams. Then
-    /// close it.
-    Drain,
-    /// A call waits for this new connection. Do not agree to an eviction before the call has used
-    /// it.
-    Reserve,
-    /// Find out whether both ends are idle, and report that with
-    /// [`Notice::Eviction`](super::Notice::Eviction).
-    Evict,
-    /// Tells the connection whether the cluster considers the peer dead (`true`) or alive again
-    /// (`false`). While the peer is considered dead, the connection closes sooner if it is silent.
-    Doubt(bool),
-    /// Send a health ping now.
-    Ping,
-    /// Close the connection with this code.
-    Close(CloseCode),
-    /// Start a sync by sending these frames.
-    StartSync(Vec<Vec<u8>>),
-    /// The peer has started a sync on this stream. Answer with these frames.
-    AnswerSync { stream: u64, frames: Vec<Vec<u8>> },
-    /// Apply this change to the session. A thread sends this command if it cannot make the change
-    /// itself: it holds a connection's lock already, and must not take a second one.
-    Change(Change),
-    /// End the connection without informing the peer, like a killed process.
-    Abandon,
-    #[cfg(test)]
-    Panic,
-}
-
-type Act = dyn FnOnce(&mut session::Session, Instant) + Send;
-
-pub(crate) struct Change(pub(super) Box<Act>);
-
-impl std::fmt::Debug for Change {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Change")
-    }
-}
-
 /// Both ends of a connection's channel. A bounded one would allocate all its slots, so the senders
 /// check the limit.
-pub(super) struct Commands {
+pub(in crate::transport) struct Commands {
     /// The channel allocates 31 slots at a time, so boxes keep an idle connection small.
     sender: Sender<Box<Command>>,
     receiver: Receiver<Box<Command>>,
@@ -85,7 +28,7 @@ pub(super) struct Commands {
 impl Commands {
     /// Begins with the commands in `first`, for which the caller must wake the worker.
     #[expect(clippy::disallowed_methods, reason = "`send` bounds the channel")]
-    pub(super) fn new(first: Vec<Command>) -> Self {
+    pub(in crate::transport) fn new(first: Vec<Command>) -> Self {
         let (sender, receiver) = crossbeam_channel::unbounded();
         for command in first {
             let _ = sender.send(Box::new(command));
@@ -100,7 +43,7 @@ impl Commands {
 
     /// Returns false, and drops the command, if too many wait. Unless it is a datagram, the worker
     /// then gets `Close`.
-    pub(super) fn send(&self, command: Command, worker: &Waker) -> bool {
+    pub(in crate::transport) fn send(&self, command: Command, worker: &Waker) -> bool {
         let waiting = self.sender.len();
         if matches!(command, Command::Inject(_)) && waiting >= INJECT_CAPACITY {
             return false;
@@ -125,13 +68,13 @@ impl Commands {
     }
 
     /// Returns the commands that wait now. Later ones wake the worker again.
-    pub(super) fn take(&self) -> Vec<Command> {
+    pub(in crate::transport) fn take(&self) -> Vec<Command> {
         self.is_worker_woken.store(false, SeqCst);
         let waiting = self.receiver.try_iter().take(self.receiver.len());
         waiting.map(|command| *command).collect()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::transport) fn is_empty(&self) -> bool {
         self.receiver.is_empty()
     }
 }

@@ -19,8 +19,8 @@ use boring::{
     x509::{X509StoreContext, X509StoreContextRef},
 };
 
-use super::quic::{ENROLLMENT_ALPN, Quic};
-use crate::{transport::Config, trust::Identity};
+use super::{ENROLLMENT_ALPN, Quic};
+use crate::{transport::common::config::Config, trust::Identity};
 
 /// Returns true if the connection's key may encrypt only a limited number of packets (the AEAD
 /// confidentiality limit). This limit exists for AES-GCM. A ChaCha20 key can encrypt more packets
@@ -39,7 +39,7 @@ pub(in crate::transport) fn has_key_limit(quic: &mut Quic) -> bool {
 /// Creates settings for an incoming connection that this node will close at once. The callback
 /// below pauses TLS at the ClientHello, so the connection costs no key exchange or signature.
 /// `RETRY` is BoringSSL's name for this pause, and has nothing to do with a QUIC Retry.
-pub(super) fn closing_config() -> Result<quiche::Config, quiche::Error> {
+pub(in crate::transport) fn closing_config() -> Result<quiche::Config, quiche::Error> {
     let tls = SslContextBuilder::new(SslMethod::tls());
     let mut tls = tls.map_err(|_| quiche::Error::TlsFail)?;
     tls.set_select_certificate_callback(|_| Err(SelectCertError::RETRY));
@@ -56,7 +56,7 @@ fn is_enrollment(context: &X509StoreContextRef) -> bool {
 }
 
 #[expect(clippy::disallowed_methods, reason = "handshakes need the time")]
-pub(super) fn tls_context(
+pub(in crate::transport) fn tls_context(
     identity: &Identity,
     config: &Config,
 ) -> Result<SslContextBuilder, boring::error::ErrorStack> {
@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        transport::{endpoint::token::ID_BYTES, quic_config},
+        transport::{quic::token::ID_BYTES, quic_config},
         trust::testing::Authority,
     };
 

@@ -49,16 +49,16 @@ pub(in crate::transport) struct Calls {
 
 /// What a call finds on its connection.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Situation {
+pub(in crate::transport) struct Situation {
     /// When the last packet of the peer arrived.
     pub(in crate::transport) heard_at: Instant,
     /// True if another thread is sending or about to.
-    pub(super) is_taken_along: bool,
+    pub(in crate::transport) is_taken_along: bool,
 }
 
 impl Calls {
     /// Notes a call of the current thread. Returns true if it is, or probably begins, a burst.
-    pub(super) fn begin(&mut self, now: Instant, situation: Situation) -> bool {
+    pub(in crate::transport) fn begin(&mut self, now: Instant, situation: Situation) -> bool {
         let began_at = match OF_THREAD.get() {
             Some(series) if now < series.last_at + MAX_PAUSE => series.began_at,
             Some(_) | None => now,
@@ -86,7 +86,7 @@ impl Calls {
     }
 
     /// Returns true if the worker will probably be woken for a burst soon.
-    pub(super) fn expects_bursts(&self, now: Instant) -> bool {
+    pub(in crate::transport) fn expects_bursts(&self, now: Instant) -> bool {
         self.last_in_burst_at
             .is_some_and(|at| now < at + EXPECTED_FOR)
     }
@@ -94,7 +94,7 @@ impl Calls {
 
 /// Notes that the current thread has made a system call for its last call, and is only now free for
 /// the next.
-pub(super) fn end_call(now: Instant) {
+pub(in crate::transport) fn end_call(now: Instant) {
     if let Some(mut series) = OF_THREAD.get() {
         series.last_at = now;
         OF_THREAD.set(Some(series));

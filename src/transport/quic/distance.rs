@@ -22,10 +22,10 @@ use std::{net::SocketAddr, time::Duration};
 
 use quiche::CongestionControlAlgorithm;
 
-use super::{quic::INITIAL_WINDOW_PACKETS, token::ID_BYTES};
+use super::{INITIAL_WINDOW_PACKETS, token::ID_BYTES};
 use crate::{
     sys::is_without,
-    transport::{Config, MIN_DATAGRAM_BYTES, config::ETHERNET_DATAGRAM_BYTES},
+    transport::common::config::{Config, ETHERNET_DATAGRAM_BYTES, MIN_DATAGRAM_BYTES},
 };
 
 /// A peer is on the LAN if it answers a probe within this time. That leaves room for two threads to
@@ -67,7 +67,7 @@ impl Distance {
     }
 
     /// Returns the distance that the dialler with this connection id has measured.
-    pub(super) fn marked_in(id: &[u8]) -> Self {
+    pub(in crate::transport) fn marked_in(id: &[u8]) -> Self {
         if id.starts_with(LAN_MARK) {
             Self::Lan
         } else {
@@ -85,7 +85,7 @@ impl Distance {
 
     /// Changes the settings for the next connection. `route_bytes` is the largest payload that the
     /// route to the peer carries, if the system has told it.
-    pub(super) fn adapt(
+    pub(in crate::transport) fn adapt(
         self,
         quic: &mut quiche::Config,
         config: &Config,

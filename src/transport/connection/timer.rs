@@ -24,10 +24,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::due::Time;
+use super::Connection;
 use crate::{
     sys::{fork::Claim, lock::polling::lock_without_queuing, threads},
-    transport::connection::Connection,
+    transport::common::due::Time,
 };
 
 /// Keeps the timer's thread running. Each node of the process holds a reference to this value.
@@ -90,7 +90,7 @@ pub(crate) struct Timer {
 /// How late the timer may check a connection. It checks only at multiples of a *tick*, so that one
 /// wake-up serves several connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Precision {
+pub(in crate::transport) enum Precision {
     /// The connection waits to send paced packets. The path runs empty if the check is later than
     /// half a millisecond.
     Paced,
@@ -153,7 +153,12 @@ impl Timer {
     }
 
     /// Notes that the connection needs work at the time `at`.
-    pub(super) fn set(&self, connection: &Connection, at: Instant, precision: Precision) {
+    pub(in crate::transport) fn set(
+        &self,
+        connection: &Connection,
+        at: Instant,
+        precision: Precision,
+    ) {
         let tick = precision.tick();
         if !connection.due.set((self.time_of(at) / tick + 1) * tick) {
             return;

@@ -21,7 +21,7 @@ thread_local! {
 }
 
 impl Role {
-    pub(super) fn current() -> Self {
+    pub(in crate::transport) fn current() -> Self {
         ROLE.get()
     }
 

@@ -10,7 +10,8 @@ use std::sync::{
     atomic::Ordering::{Acquire, Release},
 };
 
-use crate::{observe::rows::ConnectionState, transport::Connection};
+use super::Connection;
+use crate::observe::rows::ConnectionState;
 
 /// The information that a new connection needs about earlier connections to the same peer.
 #[derive(Default, Clone)]
@@ -18,7 +19,7 @@ pub(crate) struct History {
     /// Earlier connections to the same peer that may not have ended yet. Messages on these
     /// connections must arrive before messages on this connection. The weak references do not keep
     /// the connections alive.
-    pub(super) replaced: Vec<Weak<Connection>>,
+    pub(in crate::transport) replaced: Vec<Weak<Connection>>,
 }
 
 /// The maximum length of `History::replaced`. Beyond it, this node forgets the oldest connection.

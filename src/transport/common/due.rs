@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use super::sync::AtomicU64;
 
 /// A time in microseconds after the start of the timer.
-pub(super) type Time = u64;
+pub(crate) type Time = u64;
 
 /// The value of `Due::look_at` while the timer is checking the connection. With this value,
 /// [`Due::set`] never asks to wake the timer. That is safe, because the timer reads `Due::at` again
@@ -58,18 +58,18 @@ impl Due {
     }
 
     /// Returns the time of the timer's next check. The caller must hold the timer's lock.
-    pub(super) fn look_at(&self) -> Time {
+    pub(crate) fn look_at(&self) -> Time {
         self.look_at.load(SeqCst)
     }
 
     /// Notes that the timer starts to check the connection. The caller must hold the timer's lock.
-    pub(super) fn begin_look(&self) {
+    pub(crate) fn begin_look(&self) {
         self.look_at.store(LOOKING, SeqCst);
     }
 
     /// Plans the timer's next check for the moment when the connection needs work, and returns that
     /// moment. The caller must hold the timer's lock.
-    pub(super) fn plan(&self) -> Time {
+    pub(crate) fn plan(&self) -> Time {
         loop {
             let at = self.at.load(SeqCst);
             self.look_at.store(at, SeqCst);

@@ -36,7 +36,7 @@ const VACANT: Duration = Duration::from_micros(500);
 const BULK_WRITES: u32 = 16;
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reader {
+pub(crate) enum Reader {
     #[default]
     Worker,
     /// A thread that blocks on the socket until data arrives, normally a reply. `in_loop` is true
@@ -55,7 +55,7 @@ pub(super) enum Reader {
 /// what it waited for, or when a thread last made a large write to a stream.
 #[derive(Debug, Default)]
 pub(crate) struct Reading {
-    pub(super) by: Reader,
+    pub(crate) by: Reader,
     left_at: Option<Instant>,
     /// Counts large stream writes in a row. A pause between two writes only halves the count,
     /// because the pause may be a brief stall of the host and not the end of the transfer.
@@ -63,9 +63,9 @@ pub(crate) struct Reading {
     /// The number of remaining cycles that stop reading the socket after a small read, because the
     /// socket is then probably empty. This saves a system call. At 0, the next cycle does read
     /// again.
-    pub(super) trusted_cycles: u32,
+    pub(crate) trusted_cycles: u32,
     /// When a handler thread last offered to read the socket.
-    pub(super) offered_at: Option<Instant>,
+    pub(crate) offered_at: Option<Instant>,
 }
 
 impl Reading {
@@ -89,7 +89,7 @@ impl Reading {
 
     /// Records a large write to a stream. Returns `true` if the socket is now *vacant*: no thread
     /// waits on it. The caller must then read the received datagrams itself.
-    pub(super) fn touch(&mut self, now: Instant) -> bool {
+    pub(crate) fn touch(&mut self, now: Instant) -> bool {
         if !self.is_in_loop(now) {
             self.writes /= 2;
         }
@@ -110,7 +110,7 @@ impl Reading {
     }
 
     /// Returns true if a handler thread has offered to read the socket within the last `span`.
-    pub(super) fn is_offered(&self, span: Duration, now: Instant) -> bool {
+    pub(crate) fn is_offered(&self, span: Duration, now: Instant) -> bool {
         self.offered_at.is_some_and(|at| now < at + span)
     }
 

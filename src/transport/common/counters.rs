@@ -1,0 +1,41 @@
+//! What all connections of a node count together.
+
+use std::sync::atomic::AtomicU64;
+
+use parking_lot::Mutex;
+
+use crate::{
+    delivery::memory::Budgets,
+    observe::{counts::Durations, rows::TransportCounts},
+};
+
+/// The counters of the transport.
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    counts: Mutex<TransportCounts>,
+    /// Datagrams that the listener dropped without sending an answer.
+    pub(crate) refused_datagrams: AtomicU64,
+    /// Connections that this node closed because the peer had started too many syncs.
+    pub(crate) sync_floods: AtomicU64,
+    /// How long the handshake of each successful connection took.
+    pub(crate) handshakes: Mutex<Durations>,
+    /// The round-trip times of the health pings that peers answered.
+    pub(crate) pings: Mutex<Durations>,
+}
+
+impl Counters {
+    /// Returns the current values of the counters for the public API.
+    pub(crate) fn counts(&self, budgets: &Budgets) -> TransportCounts {
+        TransportCounts {
+            buffered_bytes: budgets.queued.used() as u64,
+            unread_bytes: budgets.unread.used() as u64,
+            unread_budget_bytes: budgets.unread.limit() as u64,
+            ..*self.counts.lock()
+        }
+    }
+
+    /// Changes the counters. A lock is cheap enough here, because they count only rare events.
+    pub(in crate::transport) fn count(&self, change: impl FnOnce(&mut TransportCounts)) {
+        change(&mut self.counts.lock());
+    }
+}
