@@ -22,11 +22,7 @@
 //! - A node has at most 256 subscribers to its events. With hundreds of shards, let one loop follow
 //!   the events for all of them.
 
-#![expect(
-    clippy::print_stdout,
-    clippy::disallowed_methods,
-    reason = "it talks to a person, and starts its own threads"
-)]
+#![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::{
     env,

@@ -57,7 +57,7 @@ pub use crate::{
     observe::rows::Counters,
     sys::{
         allocator::return_large_blocks,
-        clock::uptime,
+        clock::{now, uptime},
         environment::blank_variables,
         peer::{Peer, peer_of},
         resolver::avoid_nss_modules,

@@ -30,7 +30,7 @@ use crate::{
     names::NodeId,
     schedule::Reservation,
     snapshot::{Snapshot, Unsent},
-    sys::waker::now,
+    sys::clock::now,
     transport::{
         Callback, Connection, Rejected, RequestOptions, SentRequest, must_not_wait, run_inline,
     },

@@ -16,9 +16,8 @@ use crate::{
     error::RequestError,
     names::NodeId,
     sys::{
-        fork,
-        waker::{deadline_after, now},
-        yielding,
+        clock::{deadline_after, now},
+        fork, yielding,
     },
     transport::{Callback, must_not_wait, run_inline},
 };

@@ -17,7 +17,7 @@ use crate::{
         rows::{MemberInfo, MemberStatus},
     },
     schedule::{Candidate, Health, Replicas},
-    sys::waker::{deadline_after, now},
+    sys::clock::{deadline_after, now},
 };
 
 /// A refusal arrives a moment before its request ends. Only a peer that was silent for longer may

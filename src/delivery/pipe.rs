@@ -12,16 +12,16 @@ use std::{
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::{
+    memory::{BUDGET_RECHECK_INTERVAL, Budgets, Charge},
+    stream::{DROPPED_UNREAD, Given, MAX_STREAMS, Pipe, Stream, write_after_end},
+    work::LocalWork,
+};
 use crate::{
-    delivery::{
-        memory::{BUDGET_RECHECK_INTERVAL, Budgets, Charge},
-        stream::{DROPPED_UNREAD, Given, MAX_STREAMS, Pipe, Stream, write_after_end},
-        work::LocalWork,
-    },
     error::StreamError,
     names::NodeId,
     schedule::{Places, Reservation, buffers},
-    sys::waker::now,
+    sys::clock::now,
     wire::control::StreamRefusal,
 };
 

@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Instant};
 
 use parking_lot::Mutex;
 
+use super::inbox::{Inbox, Registry};
 use crate::{
-    delivery::inbox::{Inbox, Registry},
     error::RequestError,
     names::NodeId,
     observe::counts::{Flight, RequestOutcome},
     schedule::{CallEnd, Replicas},
-    sys::waker::now,
+    sys::clock::now,
 };
 
 /// Travels with a request. If it is dropped without [`end`](Self::end), the request counts as

@@ -14,7 +14,7 @@ use crate::{
     lease::VoterState,
     observe::{contact::NoContact, rows::MemberStatus},
     snapshot::{Stage, seeds_in_words},
-    sys::waker::now,
+    sys::clock::now,
 };
 
 const OK: &str = "200 OK";

@@ -32,8 +32,10 @@ use super::{
     watch::Watch,
 };
 use crate::sys::{
-    AsFd as _, threads,
-    waker::{self, Interest, Waker, back_off_after},
+    AsFd as _,
+    backoff::back_off_after,
+    clock, threads,
+    waker::{self, Interest, Waker},
 };
 
 /// The maximum number of connections. A browser uses a few connections, and a metrics scraper uses
@@ -195,9 +197,9 @@ impl Sockets {
     /// Sends the rest of the answers that clients have not read yet, but waits at most
     /// [`STOP_TIMEOUT`].
     fn finish(&mut self) {
-        let until = waker::now() + STOP_TIMEOUT;
+        let until = clock::now() + STOP_TIMEOUT;
 
-        while !self.clients.is_empty() && waker::now() < until {
+        while !self.clients.is_empty() && clock::now() < until {
             self.clients.retain_mut(|client| {
                 client.write(&self.waker).is_ok() && !client.output.is_empty()
             });
@@ -207,7 +209,7 @@ impl Sockets {
 
     /// Sleeps until there is work to do. Before that, drops the clients that were too slow.
     fn sleep(&mut self) -> io::Result<()> {
-        let now = waker::now();
+        let now = clock::now();
         self.clients.retain(|client| now < client.deadline);
         let deadline = self
             .clients
@@ -271,7 +273,7 @@ impl Sockets {
             output: Bytes::new(),
             keep_alive: true,
             drain_budget: MAX_DRAINED_BYTES,
-            deadline: waker::now() + CLIENT_TIMEOUT,
+            deadline: clock::now() + CLIENT_TIMEOUT,
         });
     }
 
@@ -287,7 +289,7 @@ impl Sockets {
                 return if is_eof { Err(closed()) } else { Ok(()) };
             };
             client.output = answer.into();
-            client.deadline = waker::now() + CLIENT_TIMEOUT;
+            client.deadline = clock::now() + CLIENT_TIMEOUT;
         }
         client.write(&self.waker)
     }
@@ -351,14 +353,14 @@ impl Client {
             }
         }
         if self.keep_alive {
-            self.deadline = waker::now() + CLIENT_TIMEOUT;
+            self.deadline = clock::now() + CLIENT_TIMEOUT;
             // A pipelined request may already be in `input`, and then the socket does not become
             // readable for it. So the thread wakes itself, to look at `input` again without
             // sleeping.
             waker.wake();
             return Ok(());
         }
-        self.deadline = self.deadline.min(waker::now() + DRAIN_TIMEOUT);
+        self.deadline = self.deadline.min(clock::now() + DRAIN_TIMEOUT);
         self.stream.shutdown(Shutdown::Write)
     }
 

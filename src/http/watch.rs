@@ -28,8 +28,8 @@ use crate::{
     },
     reactor::{explain::Explanation, shared::Shared},
     sys::{
+        clock,
         process::{self, Thread},
-        waker,
     },
 };
 
@@ -216,7 +216,7 @@ impl Watch {
         Self {
             shared,
             memory: Memory::default(),
-            next_sample: waker::now(),
+            next_sample: clock::now(),
             refreshed_at: None,
             matrix_at: None,
         }
@@ -224,7 +224,7 @@ impl Watch {
 
     /// Takes a sample if it is due.
     pub(super) fn tick(&mut self) {
-        let now = waker::now();
+        let now = clock::now();
         if now >= self.next_sample {
             // Health checks alone may come too rarely to tell a hang from a pause.
             self.shared.snapshot.pulse.look(now);
@@ -240,7 +240,7 @@ impl Watch {
     /// times between other nodes, and the leases. This node collects that data only while somebody
     /// reads the page. Does nothing if the last refresh was less than half a second ago.
     pub(super) fn refresh(&mut self) {
-        let now = waker::now();
+        let now = clock::now();
         let age = self
             .refreshed_at
             .map(|at| now.saturating_duration_since(at));
@@ -270,11 +270,11 @@ impl Watch {
         let dead = members
             .iter()
             .filter(|member| member.status == MemberStatus::Dead);
-        let deadline = waker::now() + EXPLAIN_BUDGET;
+        let deadline = clock::now() + EXPLAIN_BUDGET;
 
         let mut explained = Vec::new();
         for member in suspect.chain(dead).take(MAX_EXPLAINED) {
-            let remaining = deadline.saturating_duration_since(waker::now());
+            let remaining = deadline.saturating_duration_since(clock::now());
             // If the reactor does not answer in time, more requests would delay it further.
             let Ok(explanation) = self.shared.explain(&member.node, remaining) else {
                 break;
@@ -342,7 +342,7 @@ mod tests {
 
     #[test]
     fn the_samples_of_a_minute_tell_rates_loss_and_since_when_a_peer_is_down() {
-        let start = waker::now();
+        let start = clock::now();
         let peer: NodeId = "n2".parse().unwrap();
         let mut memory = Memory::default();
         assert_eq!(memory.rates(&peer), Rates::default());
@@ -392,7 +392,7 @@ mod tests {
 
         let mut memory = Memory::default();
         for rows in [&[][..], &up, &[], &up] {
-            memory.sample(waker::now(), Stats::default(), rows);
+            memory.sample(clock::now(), Stats::default(), rows);
         }
         let rtt = Reading::Rtt(SECOND);
         assert_eq!(memory.rtts(&peer), [rtt, Reading::Absent, rtt]);

@@ -11,7 +11,9 @@ use std::{
 use crossbeam_channel::{RecvTimeoutError, SendTimeoutError, Sender};
 use parking_lot::Mutex;
 
-use super::writer::Writer;
+use super::{
+    Reactor, THREAD, commands::Command, issuing::Issuing, reports::Reports, writer::Writer,
+};
 use crate::{
     apps::{
         context::AppContext, leases::Leases, queries::Queries, rtts::Rtts,
@@ -25,9 +27,8 @@ use crate::{
         problem::Problem,
         rows::{DroppedCounts, RefusedCounts},
     },
-    reactor::{Reactor, THREAD, commands::Command, issuing::Issuing, reports::Reports},
     snapshot::Snapshot,
-    sys::{fork, waker::deadline_after},
+    sys::{clock::deadline_after, fork},
     transport::{Context, holds_lock},
 };
 

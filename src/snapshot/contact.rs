@@ -6,7 +6,7 @@ use super::{Snapshot, Stage};
 use crate::{
     cluster::Standing,
     observe::contact::{Incomplete, MissingMember, NoContact},
-    sys::waker::now,
+    sys::clock::now,
 };
 
 #[derive(Debug)]

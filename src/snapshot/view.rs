@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::Snapshot;
-use crate::{names::NodeId, observe::rows::MemberInfo, sys::waker::now};
+use crate::{names::NodeId, observe::rows::MemberInfo, sys::clock::now};
 
 /// Round-trip times change with every packet, so they have no version. They are averages, and may
 /// be this old.

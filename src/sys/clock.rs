@@ -1,12 +1,29 @@
-//! The clocks by which leases expire.
+//! The clocks: [`now`] for timeouts, and [`uptime`] for leases.
 //!
-//! `Instant` does not suit them, because it stops while a Linux or macOS host is suspended. A
+//! `Instant` does not suit leases, because it stops while a Linux or macOS host is suspended. A
 //! holder would wake up and still trust a lease that the others have long given away.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 #[cfg(unix)]
 use rustix::time::{ClockId, clock_gettime};
+
+/// Returns the real current time, from which blocking calls compute their deadlines.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "callers wait against the real clock"
+)]
+#[inline]
+pub fn now() -> Instant {
+    Instant::now()
+}
+
+/// Returns `now + timeout`, but at most ten years after `now`. Callers use very long timeouts to
+/// wait forever. Without the limit, the addition could overflow.
+pub(crate) fn deadline_after(now: Instant, timeout: Duration) -> Instant {
+    const YEARS: Duration = Duration::from_secs(10 * 365 * 86_400);
+    now.checked_add(timeout.min(YEARS)).unwrap_or(now)
+}
 
 /// Returns the time since this host booted, including the time in which it was suspended.
 #[cfg(any(target_os = "linux", target_os = "android"))]

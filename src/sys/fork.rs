@@ -25,7 +25,7 @@ use std::{
 
 use crossbeam_channel::Receiver;
 
-use super::{threads, waker::now};
+use super::{clock::now, threads};
 
 pub(crate) const EXPLANATION: &str = "this process was forked from one that runs a node, and no node works here; \
      fork before you set a handler or start a node";

@@ -15,10 +15,7 @@ use std::{
 
 use crossbeam_channel::{Receiver, Sender};
 
-use crate::sys::{
-    threads,
-    waker::{Waker, now},
-};
+use super::{clock::now, threads, waker::Waker};
 
 /// The maximum number of lookups that are running or waiting. It equals the maximum number of
 /// seeds. A lookup over this limit fails immediately, and the node tries again later.

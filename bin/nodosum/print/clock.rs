@@ -11,12 +11,8 @@ use std::{
 };
 
 use jiff::Timestamp;
-
+pub(crate) use nodosum::unversioned::now;
 use serde::{Deserialize, Serialize};
-
-pub(crate) fn now() -> Instant {
-    Instant::now()
-}
 
 pub(crate) fn wall_clock() -> SystemTime {
     SystemTime::now()

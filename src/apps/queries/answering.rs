@@ -27,9 +27,9 @@ use crate::{
     observe::words::Length,
     schedule::{Rejection, RunEnd, Ticket, Timing},
     sys::{
+        clock::now,
         fork,
         threads::{catch_handler, log_safely},
-        waker::now,
     },
 };
 

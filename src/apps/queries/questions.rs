@@ -13,7 +13,7 @@ use crate::{
     names::NodeId,
     observe::counts::SharedAppStats,
     schedule::{Queue, Rejection, RunEnd, Ticket, Timing},
-    sys::waker::now,
+    sys::clock::now,
 };
 
 pub(super) struct Questions<T> {

@@ -18,8 +18,10 @@ use crate::{
     delivery::work::Scope,
     schedule::MAX_WAITING_BYTES,
     sys::{
-        AsFd as _, fork, lock,
-        waker::{self, Interest, Waker, now},
+        AsFd as _,
+        clock::now,
+        fork, lock,
+        waker::{self, Interest, Waker},
     },
 };
 

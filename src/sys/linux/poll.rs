@@ -13,7 +13,7 @@ use std::{
 
 use rustix::event::{EventfdFlags, epoll, eventfd};
 
-use crate::sys::waker::{Woken, back_off};
+use crate::sys::{backoff::back_off, waker::Woken};
 
 /// The events of a descriptor that can end a sleep: `IN` (readable), `OUT` (writable), or both.
 pub(crate) use epoll::EventFlags as Interest;

@@ -21,7 +21,7 @@ use rustix::{
     io::Errno,
 };
 
-use crate::sys::waker::{Woken, back_off};
+use crate::sys::{backoff::back_off, waker::Woken};
 
 /// The most datagrams that one [`Waker::clear`] reads. There is rarely more than one.
 const MAX_WAKES: usize = 16;

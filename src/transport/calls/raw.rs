@@ -17,10 +17,10 @@ use crate::{
     delivery::stream::{Given, Pipe, Stream},
     error::StreamError,
     names::NodeId,
-    sys::lock::Mutex,
+    sys::{clock, lock::Mutex},
     transport::{
         common::{role::must_not_wait, slot::Slot},
-        connection::{Connection, Guard, State, clock},
+        connection::{Connection, Guard, State},
         session::{Phase, RawRead, Session, outbox::Outbox},
     },
     wire::{
@@ -105,7 +105,7 @@ impl RawPipe {
             let Some(connection) = self.connection.upgrade() else {
                 return Err(self.ended(&state.session));
             };
-            if clock() >= deadline || must_not_wait() {
+            if clock::now() >= deadline || must_not_wait() {
                 return Err(Self::late());
             }
 
@@ -135,7 +135,7 @@ impl RawPipe {
                 Some(RawRead::Wait(slot)) => slot,
                 None => return self.read_rest(read, buffer),
             };
-            if clock() >= deadline || must_not_wait() {
+            if clock::now() >= deadline || must_not_wait() {
                 return Err(Self::late());
             }
 

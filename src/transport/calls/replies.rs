@@ -8,9 +8,9 @@ use std::{
 use crate::{
     delivery::request::{Answer, Replier},
     observe::counts::DropReason,
-    sys::threads::log_safely,
+    sys::{clock, threads::log_safely},
     transport::{
-        connection::{Connection, Guard, State, clock},
+        connection::{Connection, Guard, State},
         session::{
             Session,
             outbox::{Outbox, send_stream::Unit},
@@ -119,7 +119,7 @@ impl Connection {
         // Limits the wait for room in the outbox. A reply after `expires_at` is useless, because
         // the requester has stopped waiting. `REPLY_TIMEOUT` also limits the wait, because other
         // requests need this thread.
-        let deadline = expires_at.min(clock() + REPLY_TIMEOUT);
+        let deadline = expires_at.min(clock::now() + REPLY_TIMEOUT);
         let (status, payload) = self.reply_of(answer);
         let head = framing::reply_head(id, status);
         let unit = Unit::new(&head, &payload);
@@ -141,7 +141,7 @@ impl Connection {
                 });
                 return Some(Replied::Queued);
             }
-            if !outbox.may_wait_for_room(app, clock()) {
+            if !outbox.may_wait_for_room(app, clock::now()) {
                 return Some(Replied::Dropped);
             }
 

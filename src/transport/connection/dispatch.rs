@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Connection, Guard, clock};
+use super::{Connection, Guard};
 use crate::{
     delivery::{
         inbox::{Inbox, InlineMessages, InlineRequests, Message},
@@ -22,6 +22,7 @@ use crate::{
     },
     observe::counts::DropReason,
     schedule::Rejection,
+    sys::clock,
     transport::common::{
         awaited::{Callback, Outcome},
         role::Role,
@@ -158,9 +159,9 @@ impl Effect {
                     inbox.stats.drop_for(DropReason::Expired, 1);
                     Answer::Refused(Rejection::Expired)
                 } else if is_measured {
-                    let started_at = clock();
+                    let started_at = clock::now();
                     let answer = handler(&request);
-                    inbox.stats.note_answered(None, clock() - started_at);
+                    inbox.stats.note_answered(None, clock::now() - started_at);
                     answer
                 } else {
                     handler(&request)

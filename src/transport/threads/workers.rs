@@ -25,7 +25,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::drive::AfterCycle;
+use super::serve::AfterCycle;
 use crate::{
     sys::{
         threads,

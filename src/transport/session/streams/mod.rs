@@ -1,12 +1,16 @@
 //! The streams on which the peer sends, and the beginning and end of raw streams.
 
 pub(super) mod confirmations;
+mod datagrams;
+mod hand_over;
 pub(super) mod incoming;
 mod large;
 pub(super) mod late;
+mod opening;
 mod raw_ends;
 pub(super) mod raw_read;
 pub(super) mod raw_table;
+mod read;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
