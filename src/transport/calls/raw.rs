@@ -110,11 +110,11 @@ impl RawPipe {
             }
 
             let slot = subscribe(&mut state.session.outbox, self.id);
-            state.session.outbox.blocked_writers += 1;
+            state.session.outbox.block_writer();
             connection.send_and_wait(state, &slot, deadline, |_| ());
             drop(connection);
             state = self.lock()?;
-            state.session.outbox.blocked_writers -= 1;
+            state.session.outbox.unblock_writer();
         }
     }
 

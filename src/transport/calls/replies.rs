@@ -84,7 +84,7 @@ impl Connection {
         let unit = Unit::new(&head, &payload);
         let mut state = self.state.lock();
         let Session { phase, outbox, .. } = &mut state.session;
-        outbox.answering = outbox.answering.saturating_sub(1);
+        outbox.end_inline_request();
         let is_open = !phase.has_ended();
         if is_open && outbox.offer(StreamKind::Replies, app, &unit, Some(id)) {
             return state;
@@ -110,7 +110,7 @@ impl Connection {
         if !matches!(answer, Answer::Reply(_)) {
             let mut state = State::enter(&self.state)?;
             let Session { phase, outbox, .. } = &mut state.session;
-            if outbox.asked.remove(&id) && !phase.has_ended() {
+            if outbox.settle_reply(id) && !phase.has_ended() {
                 self.push_refusal(outbox, app, id, answer);
             }
             return Some(state);
@@ -126,7 +126,7 @@ impl Connection {
         let outcome = self.await_session(deadline, |Session { phase, outbox, .. }| {
             // If `id` is not among the peer's unanswered requests, the peer has withdrawn it and
             // expects no reply.
-            if !outbox.asked.contains(&id) {
+            if !outbox.owes_reply(id) {
                 return Some(Replied::Unwanted);
             }
 
@@ -134,7 +134,7 @@ impl Connection {
                 return Some(Replied::Dropped);
             }
             if outbox.offer(StreamKind::Replies, app, &unit, Some(id)) {
-                outbox.asked.remove(&id);
+                outbox.settle_reply(id);
                 outbox.pause_if_congested(app, || {
                     let inbox = self.context.registry.get(app)?;
                     Some(inbox.requests.pause(self.peer_name()))
@@ -156,7 +156,7 @@ impl Connection {
         self.note_dropped_reply(app);
         let app = Arc::clone(app);
         self.change(move |session, _| {
-            if session.outbox.asked.remove(&id) {
+            if session.outbox.settle_reply(id) {
                 push_no_room(&mut session.outbox, &app, id);
             }
         });
@@ -215,7 +215,7 @@ impl Replier for Weak<Connection> {
         let Some(connection) = self.upgrade() else {
             return false;
         };
-        State::enter(&connection.state).is_none_or(|state| state.session.outbox.asked.contains(&id))
+        State::enter(&connection.state).is_none_or(|state| state.session.outbox.owes_reply(id))
     }
 
     fn is_over(&self) -> bool {

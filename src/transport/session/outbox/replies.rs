@@ -21,6 +21,42 @@ use crate::{delivery::request_queue::Pause, wire::framing::StreamKind};
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 
 impl Outbox {
+    /// Notes that a handler thread must answer the peer's request `id`.
+    pub(crate) fn owe_reply(&mut self, id: u64) {
+        self.asked.insert(id);
+    }
+
+    /// Returns false if the request is answered, or the peer has withdrawn it.
+    pub(crate) fn owes_reply(&self, id: u64) -> bool {
+        self.asked.contains(&id)
+    }
+
+    /// Notes that the request needs no further reply. Returns true if it has needed one.
+    pub(crate) fn settle_reply(&mut self, id: u64) -> bool {
+        self.asked.remove(&id)
+    }
+
+    /// Returns true if the peer awaits more replies than handler threads owe it. Its other requests
+    /// are then still on their way, or unread.
+    pub(crate) fn misses_requests(&self) -> bool {
+        let running = self.asked.len() as u64;
+        self.peer_awaits.is_some_and(|count| count > running)
+    }
+
+    /// Returns the number of requests that inline handlers have yet to answer.
+    pub(crate) fn inline_requests(&self) -> usize {
+        self.answering
+    }
+
+    pub(crate) fn begin_inline_request(&mut self) {
+        self.answering += 1;
+    }
+
+    pub(crate) fn end_inline_request(&mut self) {
+        debug_assert!(self.answering > 0, "a request is answered once");
+        self.answering = self.answering.saturating_sub(1);
+    }
+
     /// Queues a short reply that the node itself has written, for example an error. Ignores the
     /// limit for waiting bytes.
     pub(crate) fn push_reply(&mut self, app: &Arc<str>, unit: &Unit<'_>) {
@@ -48,9 +84,9 @@ impl Outbox {
     ) {
         if let Some(stream) = self.existing(StreamKind::Replies, app)
             && stream.queued_bytes > MAX_QUEUED_BYTES
-            && stream.pause.is_none()
+            && stream.content.replies().pause.is_none()
         {
-            stream.pause = pause();
+            stream.content.replies().pause = pause();
         }
     }
 
@@ -62,7 +98,7 @@ impl Outbox {
         // `STUCK_AFTER` applies only if this stream's own queue is full. If the reply waits only
         // because the process is at its memory limit, the peer is not to blame.
         stream.queued_bytes <= MAX_QUEUED_BYTES
-            || now < *stream.stuck_since.get_or_insert(now) + STUCK_AFTER
+            || now < *stream.content.replies().stuck_since.get_or_insert(now) + STUCK_AFTER
     }
 
     /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that
