@@ -38,13 +38,13 @@ const PLANTED: [(&str, &str, &str, &str); 6] = [
         "loop {",
     ),
     (
-        "looks_before_it_sets",
+        "reads_before_it_sets",
         "due.rs",
-        "        self.at.store(at, SeqCst);\n        at < self.look_at.load(SeqCst)",
-        "        let look_at = self.look_at.load(SeqCst);\n        self.at.store(at, SeqCst);\n        at < look_at",
+        "        self.at.store(at, SeqCst);\n        at < self.check_at.load(SeqCst)",
+        "        let check_at = self.check_at.load(SeqCst);\n        self.at.store(at, SeqCst);\n        at < check_at",
     ),
     (
-        "plans_without_a_second_look",
+        "plans_without_a_second_read",
         "due.rs",
         "if self.at.load(SeqCst) >= at {",
         "if true {",

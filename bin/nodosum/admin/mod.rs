@@ -7,7 +7,7 @@
 //! - [`protocol`] defines the requests, and [`replies`] and [`explanation`] the answers.
 //! - [`client`] sends requests to a node.
 //! - [`server`] runs in the node and accepts clients.
-//! - [`seats`] limits the number of clients.
+//! - [`permits`] limits the number of clients.
 //! - [`commands`] executes the requests. [`lock`], [`holder`] and [`wait`] serve those that take
 //!   long.
 //! - [`application`] makes a client an application of the node, [`watch`] follows members and user
@@ -29,9 +29,9 @@ mod jobs;
 pub(crate) mod lines;
 pub(crate) mod liveness;
 mod lock;
+mod permits;
 pub(crate) mod protocol;
 pub(crate) mod replies;
-mod seats;
 pub(crate) mod server;
 pub(crate) mod socket;
 mod state;

@@ -1,7 +1,7 @@
 //! The server side of the admin socket.
 //!
 //! The thread `nd-admin` accepts clients and starts one thread for each client. Each client sends
-//! one request. [`seats`](super::seats) limits their number.
+//! one request. [`permits`](super::permits) limits their number.
 //!
 //! The server disconnects a client that sends its request too slowly or reads the answer too
 //! slowly. A slow client blocks only its own thread, not the node. A client that is an application
@@ -29,9 +29,9 @@ use serde_json::{Value, json};
 use super::{
     commands::execute,
     jobs::Jobs,
+    permits::{Kind, Permit, Permits},
     protocol::{Command, Envelope, MAX_REQUEST_LINE, VERSION, read_line, read_payload},
     replies::Reply,
-    seats::{Kind, Seat, Seats},
     socket::Bound,
     state::HeldKeys,
     stop,
@@ -105,7 +105,7 @@ impl Server {
     /// the node first, so that clients get the last events of the node.
     pub(crate) fn stop(self) {
         drop(self.running);
-        // `join` returns soon, because the thread `nd-admin` waits for nothing but a seat.
+        // `join` returns soon, because the thread `nd-admin` waits for nothing but a permit.
         let _ = self.accepting.join();
         let deadline = Deadline::after(GRACE);
         while self.users.strong_count() > 0 && !deadline.is_over() {
@@ -117,7 +117,7 @@ impl Server {
 /// Runs in the thread `nd-admin` and accepts clients until the server stops.
 fn accept(node: &Arc<Node>, shared: &Arc<Common>, mut bound: Bound, stopped: &UnixStream) {
     let interval = Timespec::try_from(PLACE_INTERVAL).ok();
-    let seats = Arc::new(Seats::default());
+    let permits = Arc::new(Permits::default());
     let mut next_warning = Deadline::after(Duration::ZERO);
     loop {
         let mut waiting = [
@@ -142,7 +142,7 @@ fn accept(node: &Arc<Node>, shared: &Arc<Common>, mut bound: Bound, stopped: &Un
         match bound
             .listener
             .accept()
-            .and_then(|(stream, _)| admit(node, &seats, shared, stream, &mut next_warning))
+            .and_then(|(stream, _)| admit(node, &permits, shared, stream, &mut next_warning))
         {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -162,7 +162,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 fn admit(
     node: &Arc<Node>,
-    seats: &Arc<Seats>,
+    permits: &Arc<Permits>,
     shared: &Arc<Common>,
     stream: UnixStream,
     next_warning: &mut Deadline,
@@ -171,8 +171,8 @@ fn admit(
     stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
     stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
 
-    let seat = match seats.admit() {
-        Ok(seat) => seat,
+    let permit = match permits.admit() {
+        Ok(permit) => permit,
         Err(refusal) => {
             // This write never blocks, because one short line fits into the buffer of a new socket.
             // An error is ignored, because the client may have disconnected already.
@@ -183,7 +183,7 @@ fn admit(
     let node = Arc::clone(node);
     let shared = Arc::clone(shared);
     let started = spawn_for_app("nd-admin-client", move || {
-        serve(&node, &shared, &stream, seat)
+        serve(&node, &shared, &stream, permit)
     });
     if let Err(error) = started
         && next_warning.is_over()
@@ -196,8 +196,8 @@ fn admit(
 }
 
 /// Runs in the thread of one client. Reads the request and writes the answer.
-fn serve(node: &Node, shared: &Common, stream: &UnixStream, seat: Seat) {
-    let written = match answer(node, shared, stream, seat) {
+fn serve(node: &Node, shared: &Common, stream: &UnixStream, permit: Permit) {
+    let written = match answer(node, shared, stream, permit) {
         Ok(written) => written,
         Err(failure) => write_reply(stream, &Reply::Error(failure)),
     };
@@ -210,7 +210,7 @@ fn answer(
     node: &Node,
     shared: &Common,
     stream: &UnixStream,
-    seat: Seat,
+    permit: Permit,
 ) -> Result<io::Result<()>, Failure> {
     let mut reader = BufReader::new(stream);
     let (request, payload) = read_request(&mut reader)?;
@@ -221,7 +221,7 @@ fn answer(
         command if command.is_following() => Kind::Follower,
         _ => Kind::Command,
     };
-    let _seat = seat.change_to(kind)?;
+    let _permit = permit.change_to(kind)?;
     if kind == Kind::Follower {
         stream
             .set_write_timeout(Some(FOLLOWER_TIMEOUT))

@@ -140,6 +140,6 @@ pub(super) fn user_events(
 
 fn subscribe(node: &Node) -> Result<Events, Failure> {
     check_membership(node)?;
-    // The seats of followers are fewer than the subscribers that a node allows.
+    // The permits of followers are fewer than the subscribers that a node allows.
     Ok(node.events())
 }

@@ -207,7 +207,7 @@ impl Replier for Weak<Connection> {
 
     fn flush_and_read(&self, is_done: &dyn Fn() -> bool) {
         if let Some(connection) = self.upgrade() {
-            connection.attend_as_handler(is_done);
+            connection.read_requests_as_handler(is_done);
         }
     }
 

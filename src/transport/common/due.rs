@@ -21,15 +21,15 @@ use super::sync::AtomicU64;
 /// A time in microseconds after the start of the timer.
 pub(crate) type Time = u64;
 
-/// The value of `Due::look_at` while the timer is checking the connection. With this value,
+/// The value of `Due::check_at` while the timer is checking the connection. With this value,
 /// [`Due::set`] never asks to wake the timer. That is safe, because the timer reads `Due::at` again
 /// after the check.
-const LOOKING: Time = 0;
+const CHECKING: Time = 0;
 
 #[derive(Debug)]
 pub(crate) struct Due {
     at: AtomicU64,
-    look_at: AtomicU64,
+    check_at: AtomicU64,
 }
 
 impl Due {
@@ -38,7 +38,7 @@ impl Due {
     pub(crate) fn never() -> Self {
         Self {
             at: AtomicU64::new(Time::MAX),
-            look_at: AtomicU64::new(LOOKING),
+            check_at: AtomicU64::new(CHECKING),
         }
     }
 
@@ -49,7 +49,7 @@ impl Due {
     /// checks the connection again.
     pub(crate) fn set(&self, at: Time) -> bool {
         self.at.store(at, SeqCst);
-        at < self.look_at.load(SeqCst)
+        at < self.check_at.load(SeqCst)
     }
 
     /// Returns the time at which the connection next needs work.
@@ -58,13 +58,13 @@ impl Due {
     }
 
     /// Returns the time of the timer's next check. The caller must hold the timer's lock.
-    pub(crate) fn look_at(&self) -> Time {
-        self.look_at.load(SeqCst)
+    pub(crate) fn check_at(&self) -> Time {
+        self.check_at.load(SeqCst)
     }
 
     /// Notes that the timer starts to check the connection. The caller must hold the timer's lock.
-    pub(crate) fn begin_look(&self) {
-        self.look_at.store(LOOKING, SeqCst);
+    pub(crate) fn begin_check(&self) {
+        self.check_at.store(CHECKING, SeqCst);
     }
 
     /// Plans the timer's next check for the moment when the connection needs work, and returns that
@@ -72,9 +72,9 @@ impl Due {
     pub(crate) fn plan(&self) -> Time {
         loop {
             let at = self.at.load(SeqCst);
-            self.look_at.store(at, SeqCst);
+            self.check_at.store(at, SeqCst);
             // Plans again if another thread has just set an earlier time. That thread might have
-            // read the old `look_at`, and concluded that it need not wake the timer.
+            // read the old `check_at`, and concluded that it need not wake the timer.
             if self.at.load(SeqCst) >= at {
                 return at;
             }

@@ -83,7 +83,7 @@ pub(crate) enum Notice {
     /// A datagram that arrived at the wrong socket. The datagram belongs to another connection or
     /// opens a new one.
     Stray { datagram: Datagram },
-    /// The connection has ended for everything except its raw streams, which wait for the peer's
+    /// The connection has ended for everything except its byte streams, which wait for the peer's
     /// process `boot`. The other fields are those of `Down`, which follows when the streams have
     /// ended too.
     Parked {

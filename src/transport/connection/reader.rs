@@ -89,7 +89,7 @@ impl Reading {
 
     /// Records a large write to a stream. Returns `true` if the socket is now *vacant*: no thread
     /// waits on it. The caller must then read the received datagrams itself.
-    pub(crate) fn touch(&mut self, now: Instant) -> bool {
+    pub(crate) fn note_bulk_write(&mut self, now: Instant) -> bool {
         if !self.is_in_loop(now) {
             self.writes /= 2;
         }
@@ -120,7 +120,7 @@ impl Reading {
 
     /// Gives a vacant socket (one that no thread reads) back to the worker thread after [`VACANT`].
     /// Does so at once if `is_awaited`, which means that a request or a thread waits for the peer.
-    pub(crate) fn look(&mut self, now: Instant, is_awaited: bool) {
+    pub(crate) fn reclaim(&mut self, now: Instant, is_awaited: bool) {
         if let Reader::Vacant(since) = self.by
             && (is_awaited || now >= since + VACANT)
         {
@@ -159,7 +159,7 @@ mod tests {
         let left = now + 2 * LOOP_PAUSE;
         reading.leave(left, true);
         assert_eq!(reading.by, Reader::Vacant(left));
-        reading.look(left, false);
+        reading.reclaim(left, false);
         assert_eq!(reading.deadline(left), Some(left + VACANT));
         reading.take(left, true);
         reading.leave(left, false);
@@ -169,7 +169,7 @@ mod tests {
         for (later, is_awaited) in [(Duration::ZERO, true), (VACANT, false)] {
             reading.take(left, true);
             reading.leave(left, true);
-            reading.look(left + later, is_awaited);
+            reading.reclaim(left + later, is_awaited);
             assert_eq!(reading.by, Reader::Worker);
         }
     }
@@ -178,16 +178,16 @@ mod tests {
     fn only_a_writer_in_a_loop_takes_the_socket_from_the_worker_and_none_from_a_caller() {
         let now = Instant::now();
         let mut reading = Reading::default();
-        assert!((1..BULK_WRITES).all(|_| !reading.touch(now)));
+        assert!((1..BULK_WRITES).all(|_| !reading.note_bulk_write(now)));
         let again = now + 2 * LOOP_PAUSE;
-        assert!((0..BULK_WRITES / 2).all(|_| !reading.touch(again)));
-        assert!(reading.touch(again));
+        assert!((0..BULK_WRITES / 2).all(|_| !reading.note_bulk_write(again)));
+        assert!(reading.note_bulk_write(again));
         reading.take(again, true);
-        assert!(!reading.touch(again));
+        assert!(!reading.note_bulk_write(again));
         reading.leave(again, true);
         let later = now + 10 * LOOP_PAUSE;
-        assert!(reading.touch(later));
-        reading.look(later, false);
+        assert!(reading.note_bulk_write(later));
+        reading.reclaim(later, false);
         assert_eq!(reading.deadline(later), Some(later + VACANT));
     }
 }

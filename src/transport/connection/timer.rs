@@ -67,9 +67,9 @@ impl Drop for Running {
     fn drop(&mut self) {
         let mut state = self.timer.lock();
         state.is_stopped = true;
-        let looks = std::mem::take(&mut state.looks);
+        let checks = std::mem::take(&mut state.checks);
         drop(state);
-        drop(looks);
+        drop(checks);
         self.timer.wake.notify_one();
         // The thread runs no application code, so this wait is short.
         if let Some(thread) = self.thread.take() {
@@ -116,11 +116,11 @@ const MAX_SLEEP: Duration = Duration::from_secs(365 * 86_400);
 
 /// The connections whose deadlines the timer will check, sorted by the time of the check. Several
 /// checks can have the same time, so the key also contains the connection's serial number.
-type Looks = BTreeMap<(Time, u64), Arc<Connection>>;
+type Checks = BTreeMap<(Time, u64), Arc<Connection>>;
 
 #[derive(Default)]
 struct State {
-    looks: Looks,
+    checks: Checks,
     /// The time until which the thread sleeps. `None` while it is awake.
     sleeps_until: Option<Time>,
     is_stopped: bool,
@@ -133,7 +133,7 @@ impl State {
             return Time::MAX;
         }
         let at = connection.due.plan();
-        self.looks.insert((at, connection.serial), connection);
+        self.checks.insert((at, connection.serial), connection);
         at
     }
 }
@@ -164,8 +164,8 @@ impl Timer {
             return;
         }
         let mut state = lock_without_queuing(&self.state);
-        let key = (connection.due.look_at(), connection.serial);
-        if let Some(connection) = state.looks.remove(&key) {
+        let key = (connection.due.check_at(), connection.serial);
+        if let Some(connection) = state.checks.remove(&key) {
             self.plan_and_wake(state, connection);
         }
     }
@@ -185,23 +185,23 @@ impl Timer {
         while !state.is_stopped {
             let now = Instant::now();
             let time = self.time_of(now);
-            let next = state.looks.keys().next().map_or(Time::MAX, |(at, _)| *at);
+            let next = state.checks.keys().next().map_or(Time::MAX, |(at, _)| *at);
             if next > time {
                 state.sleeps_until = Some(next);
                 let pause = Duration::from_micros(next - time).min(MAX_SLEEP);
                 let woken = self.wake.wait_timeout(state, pause);
                 state = woken.unwrap_or_else(PoisonError::into_inner).0;
                 state.sleeps_until = None;
-            } else if let Some((_, connection)) = state.looks.pop_first() {
+            } else if let Some((_, connection)) = state.checks.pop_first() {
                 if connection.due.at() > time {
                     // Another thread has postponed the connection's deadline since this check was
                     // planned. So the connection needs no check yet.
                     state.plan(connection);
                     continue;
                 }
-                connection.due.begin_look();
+                connection.due.begin_check();
                 drop(state);
-                if connection.look(now) {
+                if connection.on_timer(now) {
                     state = self.lock();
                     state.plan(connection);
                 } else {

@@ -25,7 +25,7 @@ pub(super) enum AfterCycle {
     /// Applications now use the connection, so it must leave the `nd-idle` thread.
     NeedsThread,
     /// The peer seems to send requests in a loop. A worker that serves only this connection waits
-    /// for the next one in [`Connection::attend`].
+    /// for the next one in [`Connection::read_requests`].
     ExpectsRequests,
     Ended,
 }
@@ -78,7 +78,7 @@ impl Connection {
 
         // The peer may answer the reactor's frames, and no caller would read that.
         if commands.iter().any(|it| matches!(it, Command::Controls(_))) {
-            state.reading.look(now, true);
+            state.reading.reclaim(now, true);
         }
 
         self.react(&mut state, buffer, now, commands);

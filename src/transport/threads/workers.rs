@@ -209,7 +209,7 @@ fn run_alone(connection: &Connection, set: &PollSet) {
     loop {
         match connection.serve(woken, false) {
             AfterCycle::Ended => return,
-            AfterCycle::ExpectsRequests => connection.attend(),
+            AfterCycle::ExpectsRequests => connection.read_requests(),
             AfterCycle::Sleeps | AfterCycle::NeedsThread => {}
         }
         woken = match set.sleep_for(&connection.waker) {

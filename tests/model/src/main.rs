@@ -50,8 +50,8 @@ code!(
     real,
     wakes_before_the_sleep,
     sleeps_although_filled,
-    looks_before_it_sets,
-    plans_without_a_second_look,
+    reads_before_it_sets,
+    plans_without_a_second_read,
     vacant_for_ever,
     keeps_the_socket
 );
@@ -138,12 +138,12 @@ fn main() {
             sleeps_although_filled::whoever_waits_for_a_slot_is_woken,
         ),
         (
-            "looks_before_it_sets",
-            looks_before_it_sets::no_time_is_missed,
+            "reads_before_it_sets",
+            reads_before_it_sets::no_time_is_missed,
         ),
         (
-            "plans_without_a_second_look",
-            plans_without_a_second_look::no_time_is_missed,
+            "plans_without_a_second_read",
+            plans_without_a_second_read::no_time_is_missed,
         ),
         (
             "vacant_for_ever",

@@ -86,7 +86,7 @@ struct Socket {
 
 impl Wire {
     fn finish_cycle(&self, reading: &mut Reading, now: Instant) {
-        reading.look(now, false);
+        reading.reclaim(now, false);
         self.watch(reading);
     }
 
@@ -239,26 +239,26 @@ pub(crate) fn no_time_is_missed() {
     struct Shared {
         due: Due,
         /// The time at which the timer wakes up next.
-        look: Mutex<u64>,
+        check: Mutex<u64>,
     }
     let shared = Arc::new(Shared {
         due: Due::never(),
-        look: Mutex::new(0),
+        check: Mutex::new(0),
     });
     shared.due.set(9);
     let caller = Arc::clone(&shared);
     let caller = thread::spawn(move || {
         if caller.due.set(5) {
-            let mut look = caller.look.lock();
-            if *look == caller.due.look_at() && *look > 0 {
-                *look = caller.due.plan();
+            let mut check = caller.check.lock();
+            if *check == caller.due.check_at() && *check > 0 {
+                *check = caller.due.plan();
             }
         }
     });
-    let mut look = shared.look.lock();
-    shared.due.begin_look();
-    *look = shared.due.plan();
-    drop(look);
+    let mut check = shared.check.lock();
+    shared.due.begin_check();
+    *check = shared.due.plan();
+    drop(check);
     caller.join().expect("it does not panic");
-    assert_eq!(*shared.look.lock(), 5, "it looks too late");
+    assert_eq!(*shared.check.lock(), 5, "it looks too late");
 }

@@ -23,7 +23,7 @@ impl Session {
     /// Below `max_packets`, asks the reactor for a new connection, which has new keys. At
     /// `max_packets`, closes this connection.
     ///
-    /// While raw streams are open, does not ask before `usage` reaches half of `max_packets`. Such
+    /// While byte streams are open, does not ask before `usage` reaches half of `max_packets`. Such
     /// streams keep a replaced connection open, so frequent replacements would pile up connections.
     #[cold]
     fn check_key_usage(&mut self, usage: u64) {
@@ -37,7 +37,7 @@ impl Session {
             return;
         }
         self.life.check_key_at = Some(max.min(usage + max / 64));
-        let may_wait = usage < max / 2 && self.has_raws();
+        let may_wait = usage < max / 2 && self.has_byte_streams();
         if self.phase.is_in_use() && !may_wait {
             self.notices.push_back(Notice::Worn);
         }

@@ -60,7 +60,7 @@ impl Phase {
         matches!(self, Self::Draining(_))
     }
 
-    /// Returns true if only the raw streams of the connection are left; see
+    /// Returns true if only the byte streams of the connection are left; see
     /// [`silence`](super::silence).
     pub(crate) fn is_parked(&self) -> bool {
         matches!(self, Self::Draining(drain) if drain.parked_for.is_some())

@@ -1,4 +1,4 @@
-//! Keeps track of the raw and sync streams that have something to send, so that a cycle need not
+//! Keeps track of the byte and sync streams that have something to send, so that a cycle need not
 //! look at the others.
 //!
 //! A connection can have thousands of these *bidirectional* streams, most of them idle or stalled.

@@ -1,5 +1,8 @@
-//! The streams on which the peer sends, and the beginning and end of raw streams.
+//! The streams on which the peer sends, and the beginning and end of byte streams.
 
+mod byte_ends;
+pub(super) mod byte_read;
+pub(super) mod byte_table;
 pub(super) mod confirmations;
 mod datagrams;
 mod hand_over;
@@ -7,9 +10,6 @@ pub(super) mod incoming;
 mod large;
 pub(super) mod late;
 mod opening;
-mod raw_ends;
-pub(super) mod raw_read;
-pub(super) mod raw_table;
 mod read;
 
 use std::{
@@ -51,13 +51,16 @@ impl Inbound {
         }
     }
 
-    /// Keeps only the raw streams, which stay readable after the end of the connection, and wakes
+    /// Keeps only the byte streams, which stay readable after the end of the connection, and wakes
     /// their readers.
     pub(super) fn close(&mut self) {
-        self.streams
-            .retain(|_, stream| stream.as_ref().is_some_and(|it| it.is(StreamKind::Raw)));
-        for raw in self.streams.values_mut().flatten() {
-            raw.wake_readers();
+        self.streams.retain(|_, stream| {
+            stream
+                .as_ref()
+                .is_some_and(|it| it.is(StreamKind::ByteStream))
+        });
+        for byte_stream in self.streams.values_mut().flatten() {
+            byte_stream.wake_readers();
         }
         self.stalled.clear();
     }

@@ -37,7 +37,7 @@ impl Session {
             }
             StreamKind::Control => (id == CONTROL, MAX_HELLO_BYTES),
             StreamKind::Sync => (id != CONTROL && is_bidirectional(id), MAX_CONTROL_BYTES),
-            StreamKind::Raw => (id != CONTROL && self.is_theirs(id), 0),
+            StreamKind::ByteStream => (id != CONTROL && self.is_theirs(id), 0),
             StreamKind::Messages => (!is_bidirectional(id), max_message),
             // Requests and replies. The limit allows for a request header, which is longer than a
             // reply header.
@@ -52,11 +52,11 @@ impl Session {
         }
 
         incoming.decoder.set_max_unit_bytes(max_unit);
-        if kind == StreamKind::Raw {
+        if kind == StreamKind::ByteStream {
             if !self.may_deliver(cycle.host) {
                 return Ok(false);
             }
-            self.open_raw_of_peer(cycle, id, incoming, &preamble.app);
+            self.open_byte_stream_of_peer(cycle, id, incoming, &preamble.app);
         } else if kind.is_single() {
             // If the peer already has too many streams for large requests or replies, the new
             // stream waits. This is no protocol error: the peer may have ended an older stream,
@@ -82,9 +82,9 @@ impl Session {
     /// together. This node accepts twice as many, because the start of a new stream can arrive
     /// before the end of an old one.
     fn may_open(&self, kind: StreamKind) -> bool {
-        use StreamKind::{LargeReply, LargeRequest, Messages, Raw, Replies, Requests};
+        use StreamKind::{ByteStream, LargeReply, LargeRequest, Messages, Replies, Requests};
         let (same, max): (&[StreamKind], _) = match kind {
-            StreamKind::Control | StreamKind::Sync | Raw => return true,
+            StreamKind::Control | StreamKind::Sync | ByteStream => return true,
             LargeRequest => (&[LargeRequest], MAX_LARGE_STREAMS),
             LargeReply => (&[LargeReply], MAX_LARGE_STREAMS),
             _ => (&[Messages, Requests, Replies], 2 * outbox::MAX_APP_STREAMS),
@@ -95,10 +95,10 @@ impl Session {
         live.count() < max
     }
 
-    /// Gives applications the raw streams that wait for the choice of this connection, because it
+    /// Gives applications the byte streams that wait for the choice of this connection, because it
     /// is about to end. QUIC has acknowledged their bytes, so the peer may take them for delivered.
     #[cold]
-    pub(crate) fn open_waiting_raws(&mut self, cycle: &mut Cycle<'_>) {
+    pub(crate) fn open_waiting_byte_streams(&mut self, cycle: &mut Cycle<'_>) {
         let waiting: Vec<u64> = self
             .incoming()
             .filter(|(_, it)| {
@@ -106,7 +106,7 @@ impl Session {
                     && it
                         .preamble
                         .as_ref()
-                        .is_some_and(|it| it.kind == StreamKind::Raw)
+                        .is_some_and(|it| it.kind == StreamKind::ByteStream)
             })
             .map(|(id, _)| id)
             .collect();

@@ -5,8 +5,8 @@
 //! application's inbox is full, the unit waits in this module. Meanwhile, this node does not read
 //! more from the stream. So QUIC's flow control slows the peer down.
 //!
-//! On a *raw* stream, applications exchange plain bytes instead of units. Applications read these
-//! bytes themselves; see [`raw_read`](super::raw_read).
+//! On a *byte stream*, applications exchange plain bytes instead of units. Applications read these
+//! bytes themselves; see [`byte_read`](super::byte_read).
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -34,7 +34,7 @@ use crate::{
 /// for large requests and for large replies.
 const MAX_PARTIAL_UNITS: usize = 6;
 
-/// quiche lists a raw stream as readable for as long as its application leaves bytes unread. If it
+/// quiche lists a byte stream as readable for as long as its application leaves bytes unread. If it
 /// lists more streams than this, the session clears the list, so that each cycle need not visit
 /// them all again.
 const MAX_UNREAD_LISTED: usize = 16;
@@ -152,8 +152,8 @@ impl Session {
             | Phase::Hello { .. }
             | Phase::Approving { .. }
             | Phase::Ready { .. } => id == CONTROL,
-            // This node reads the control stream and the sync streams, which are bidirectional. Raw
-            // streams are bidirectional too, but `Session::open` holds them back.
+            // This node reads the control stream and the sync streams, which are bidirectional.
+            // Byte streams are bidirectional too, but `Session::open` holds them back.
             Phase::Up | Phase::InUse | Phase::Draining(_) => {
                 is_bidirectional(id) || self.may_deliver(cycle.host)
             }
@@ -168,13 +168,13 @@ impl Session {
         }
 
         let place = self.inbound.streams.entry(id).or_default();
-        if let Some(raw) = place
-            && raw.is(StreamKind::Raw)
-            && !raw.refused
+        if let Some(byte_stream) = place
+            && byte_stream.is(StreamKind::ByteStream)
+            && !byte_stream.refused
         {
             // The bytes stay in the QUIC library until the application reads them.
-            raw.wake_readers();
-            if raw.reset.is_some() {
+            byte_stream.wake_readers();
+            if byte_stream.reset.is_some() {
                 self.discard_aborted(id);
             }
 
@@ -191,8 +191,8 @@ impl Session {
         let mut incoming = incoming.unwrap_or_else(Incoming::unopened);
         match self.read(cycle, piece, id, &mut incoming)? {
             Reading::Waiting => {
-                // The reader of a raw stream is its application.
-                if !incoming.is(StreamKind::Raw) {
+                // The reader of a byte stream is its application.
+                if !incoming.is(StreamKind::ByteStream) {
                     incoming.progress.note_caught_up();
                 }
                 self.put_back(cycle.host, id, incoming)
@@ -234,7 +234,10 @@ impl Session {
     #[cold]
     fn most_partial_bytes(&self, host: &dyn Host) -> usize {
         let mut by_app: BTreeMap<&str, usize> = BTreeMap::new();
-        for (_, stream) in self.incoming().filter(|(_, it)| !it.is(StreamKind::Raw)) {
+        for (_, stream) in self
+            .incoming()
+            .filter(|(_, it)| !it.is(StreamKind::ByteStream))
+        {
             let app = if host.has_app(stream.app()) {
                 stream.app()
             } else {
@@ -293,7 +296,7 @@ impl Session {
         }
 
         loop {
-            if incoming.is(StreamKind::Raw) && !incoming.refused {
+            if incoming.is(StreamKind::ByteStream) && !incoming.refused {
                 return Ok(Reading::Waiting);
             }
             if incoming.refused && !incoming.fin {
@@ -353,7 +356,7 @@ impl Session {
             };
 
             incoming.is_waiting = !self.open(cycle, id, incoming, &preamble)?;
-            if incoming.is_waiting || preamble.kind == StreamKind::Raw {
+            if incoming.is_waiting || preamble.kind == StreamKind::ByteStream {
                 incoming.leftover = input.to_vec();
                 if incoming.fin && !incoming.is_waiting {
                     let mark = incoming.leftover.pop();

@@ -1,4 +1,4 @@
-//! Reads *raw* streams, on which applications exchange plain bytes.
+//! Reads *byte streams*, on which applications exchange plain bytes.
 //!
 //! The bytes stay in quiche until the application reads them. An end counts only if the writer has
 //! finished: the last byte of the stream says so, and the application does not see that byte. Any
@@ -8,8 +8,8 @@
 use std::{io, sync::Arc};
 
 use super::{
+    byte_table::ByteStream,
     incoming::{Incoming, Reading},
-    raw_table::RawStream,
     read::read_quic,
 };
 use crate::{
@@ -29,8 +29,8 @@ use crate::{
 /// uses more than one or two threads probably has a bug.
 const MAX_READERS: usize = 16;
 
-/// The result of reading a raw stream.
-pub(crate) enum RawRead {
+/// The result of reading a byte stream.
+pub(crate) enum ByteRead {
     /// The read has finished, with the number of bytes read or an error. 0 means the end of the
     /// stream.
     Done(io::Result<usize>),
@@ -52,11 +52,11 @@ impl Incoming {
         self.readers.drain(..).for_each(|reader| reader.fill(()));
     }
 
-    /// Returns true for a raw stream that can still bring data. An aborted stream that has ended
+    /// Returns true for a byte stream that can still bring data. An aborted stream that has ended
     /// stays in the session only to repeat its error.
-    pub(crate) fn is_open_raw(&self) -> bool {
+    pub(crate) fn is_open_byte_stream(&self) -> bool {
         let is_over = self.fin && self.reset.is_some();
-        self.is(StreamKind::Raw) && !is_over
+        self.is(StreamKind::ByteStream) && !is_over
     }
 
     /// Judges the byte that has come with the FIN. `None` if the FIN has come alone.
@@ -68,30 +68,30 @@ impl Incoming {
 
     /// Registers the calling thread as waiting for new bytes, and returns the slot on which it must
     /// wait. Does not block. Returns an error if too many threads already wait.
-    fn wait(&mut self) -> RawRead {
+    fn wait(&mut self) -> ByteRead {
         // Removes the readers that have stopped waiting. A waiting thread holds a second `Arc` of
         // its slot.
         self.readers.retain(|other| Arc::strong_count(other) > 1);
         if self.readers.len() >= MAX_READERS {
             let why = "too many threads read this stream";
-            return RawRead::Done(Err(io::Error::other(why)));
+            return ByteRead::Done(Err(io::Error::other(why)));
         }
 
         let reader = Arc::new(Slot::default());
         self.readers.push(Arc::clone(&reader));
-        RawRead::Wait(reader)
+        ByteRead::Wait(reader)
     }
 }
 
 impl Session {
-    /// Drops the bytes that have arrived on an aborted raw stream, so that the writer gets room for
-    /// the stream's end.
+    /// Drops the bytes that have arrived on an aborted byte stream, so that the writer gets room
+    /// for the stream's end.
     #[cold]
     pub(super) fn discard_aborted(&mut self, id: u64) {
         let Some(Some(incoming)) = self.inbound.streams.get(&id) else {
             return;
         };
-        if !incoming.is_open_raw() || incoming.reset.is_none() || incoming.refused {
+        if !incoming.is_open_byte_stream() || incoming.reset.is_none() || incoming.refused {
             return;
         }
 
@@ -102,32 +102,33 @@ impl Session {
         }
     }
 
-    /// Reads bytes from the raw stream `id` into `buffer`, for an application.
-    pub(crate) fn read_raw(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
+    /// Reads bytes from the byte stream `id` into `buffer`, for an application.
+    pub(crate) fn read_byte_stream(&mut self, id: u64, buffer: &mut [u8]) -> ByteRead {
         let read = self.take_arrived(id, buffer);
         match read {
-            RawRead::Done(Ok(0)) => {
+            ByteRead::Done(Ok(0)) => {
                 self.end_reading(id, None);
                 if self.incoming_at(id).is_some_and(|it| !it.refused) {
                     self.inbound.streams.remove(&id);
                 }
             }
-            RawRead::Done(Ok(count)) => {
-                if let Some(raw) = self.outbox.raws.get_mut(id) {
-                    raw.read_bytes += count as u64;
+            ByteRead::Done(Ok(count)) => {
+                if let Some(byte_stream) = self.outbox.byte_streams.get_mut(id) {
+                    byte_stream.read_bytes += count as u64;
                 }
             }
-            RawRead::Done(Err(_)) | RawRead::Wait(_) => {}
+            ByteRead::Done(Err(_)) | ByteRead::Wait(_) => {}
         }
 
         self.note_read(id);
         read
     }
 
-    /// Does the same as [`read_raw`](Self::read_raw), but the next read gets the bytes again.
-    pub(crate) fn peek_raw(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
+    /// Does the same as [`read_byte_stream`](Self::read_byte_stream), but the next read gets the
+    /// bytes again.
+    pub(crate) fn peek_byte_stream(&mut self, id: u64, buffer: &mut [u8]) -> ByteRead {
         let read = self.take_arrived(id, buffer);
-        if let RawRead::Done(Ok(count)) = read
+        if let ByteRead::Done(Ok(count)) = read
             && let Some(Some(incoming)) = self.inbound.streams.get_mut(&id)
         {
             incoming
@@ -141,27 +142,27 @@ impl Session {
 
     /// Fills `buffer` as far as bytes have arrived. Those of an earlier peek come by themselves, so
     /// this may take two steps.
-    fn take_arrived(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
+    fn take_arrived(&mut self, id: u64, buffer: &mut [u8]) -> ByteRead {
         let has_leftover = self
             .incoming_at(id)
             .is_some_and(|it| !it.leftover.is_empty());
         let mut read = self.take_bytes(id, buffer);
         if has_leftover
-            && let RawRead::Done(Ok(count)) = &mut read
+            && let ByteRead::Done(Ok(count)) = &mut read
             && *count < buffer.len()
-            && let RawRead::Done(Ok(more)) = self.take_bytes(id, &mut buffer[*count..])
+            && let ByteRead::Done(Ok(more)) = self.take_bytes(id, &mut buffer[*count..])
         {
             *count += more;
         }
         read
     }
 
-    fn take_bytes(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
+    fn take_bytes(&mut self, id: u64, buffer: &mut [u8]) -> ByteRead {
         let Some(Some(incoming)) = self.inbound.streams.get_mut(&id) else {
-            return RawRead::Done(Ok(0));
+            return ByteRead::Done(Ok(0));
         };
         if incoming.refused {
-            return RawRead::Done(Ok(0));
+            return ByteRead::Done(Ok(0));
         }
 
         match incoming.reset {
@@ -170,7 +171,7 @@ impl Session {
             Some(Reset::Code(code)) => {
                 let reset = StreamError::Reset { code: Some(code) };
                 let error = self.outbox.refusal_of(id).unwrap_or(reset);
-                return RawRead::Done(Err(error.of_read()));
+                return ByteRead::Done(Err(error.of_read()));
             }
             None => {}
         }
@@ -183,21 +184,21 @@ impl Session {
                 // An idle stream must not keep a buffer.
                 incoming.leftover = Vec::new();
             }
-            return RawRead::Done(Ok(count));
+            return ByteRead::Done(Ok(count));
         }
 
         if incoming.fin {
             // The peer could not reset the stream if the unread bytes were still on their way.
             if self
                 .outbox
-                .raws
+                .byte_streams
                 .get(id)
-                .is_some_and(RawStream::is_ignored_by_peer)
+                .is_some_and(ByteStream::is_ignored_by_peer)
             {
                 let code = Some(DROPPED_UNREAD);
-                return RawRead::Done(Err(StreamError::Reset { code }.of_read()));
+                return ByteRead::Done(Err(StreamError::Reset { code }.of_read()));
             }
-            return RawRead::Done(Ok(0));
+            return ByteRead::Done(Ok(0));
         }
 
         match read_quic(&mut self.quic, id, buffer) {
@@ -207,7 +208,7 @@ impl Session {
                     incoming.progress.note_caught_up();
                 }
                 self.path.pace.note_read(count, self.config.stream_window);
-                return RawRead::Done(Ok(count));
+                return ByteRead::Done(Ok(count));
             }
             Ok((mut count, true)) => {
                 self.path.pace.must_send = true;
@@ -215,7 +216,7 @@ impl Session {
                 incoming.take_end_mark(buffer[..count].last().copied());
                 count = count.saturating_sub(1);
                 if count > 0 && incoming.reset.is_none() {
-                    return RawRead::Done(Ok(count));
+                    return ByteRead::Done(Ok(count));
                 }
             }
             Err(quiche::Error::Done) => {
@@ -243,12 +244,12 @@ impl Session {
         self.take_bytes(id, buffer)
     }
 
-    /// Stops reading a raw stream, because the application wants no more bytes from it.
-    pub(crate) fn stop_raw(&mut self, id: u64, refusal: Option<StreamRefusal>) {
-        if let RawRead::Done(Ok(1..)) = self.take_bytes(id, &mut [0])
-            && let Some(raw) = self.outbox.raws.get_mut(id)
+    /// Stops reading a byte stream, because the application wants no more bytes from it.
+    pub(crate) fn stop_byte_stream(&mut self, id: u64, refusal: Option<StreamRefusal>) {
+        if let ByteRead::Done(Ok(1..)) = self.take_bytes(id, &mut [0])
+            && let Some(byte_stream) = self.outbox.byte_streams.get_mut(id)
         {
-            raw.has_left_unread = true;
+            byte_stream.has_left_unread = true;
         }
 
         self.end_reading(id, refusal);
@@ -268,22 +269,27 @@ impl Session {
         }
     }
 
-    /// Ends both directions of a raw stream that has waited in an inbox, and that no application
+    /// Ends both directions of a byte stream that has waited in an inbox, and that no application
     /// has taken.
-    pub(crate) fn refuse_raw(&mut self, id: u64, refusal: StreamRefusal) {
-        self.stop_raw(id, Some(refusal));
-        self.outbox.abort_raw(id, NOBODY_TAKES_IT);
+    pub(crate) fn refuse_byte_stream(&mut self, id: u64, refusal: StreamRefusal) {
+        self.stop_byte_stream(id, Some(refusal));
+        self.outbox.abort_byte_stream(id, NOBODY_TAKES_IT);
     }
 
     /// Tells the peer how much the application has read, unless it was told before.
     fn end_reading(&mut self, id: u64, refusal: Option<StreamRefusal>) {
-        let Some(raw) = self.outbox.raws.get_mut(id).filter(|it| it.is_reading) else {
+        let Some(byte_stream) = self
+            .outbox
+            .byte_streams
+            .get_mut(id)
+            .filter(|it| it.is_reading)
+        else {
             return;
         };
-        raw.is_reading = false;
+        byte_stream.is_reading = false;
 
-        let read_bytes = raw.read_bytes;
-        let is_abandoned = raw.is_abandoned();
+        let read_bytes = byte_stream.read_bytes;
+        let is_abandoned = byte_stream.is_abandoned();
         if !self.phase.has_ended() {
             self.outbox.push_control(Control::Done(Done {
                 stream: id,
@@ -294,13 +300,13 @@ impl Session {
         }
     }
 
-    /// Drops the state of a raw stream that the application no longer reads. Until this call, the
+    /// Drops the state of a byte stream that the application no longer reads. Until this call, the
     /// session keeps that state even after the connection has ended, so that the application can
     /// read the remaining bytes.
-    pub(crate) fn forget_raw(&mut self, id: u64) {
+    pub(crate) fn forget_byte_stream(&mut self, id: u64) {
         self.inbound.streams.remove(&id);
-        if let Some(raw) = self.outbox.raws.get_mut(id) {
-            raw.leftover = None;
+        if let Some(byte_stream) = self.outbox.byte_streams.get_mut(id) {
+            byte_stream.leftover = None;
         }
     }
 }

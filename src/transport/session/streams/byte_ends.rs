@@ -1,12 +1,12 @@
-//! Handles the beginning and the end of raw streams: it accepts or refuses those of the peer, takes
-//! the peer's control frames about them, and reports those that are lost.
+//! Handles the beginning and the end of byte streams: it accepts or refuses those of the peer,
+//! takes the peer's control frames about them, and reports those that are lost.
 
 use std::{
     mem,
     time::{Duration, Instant},
 };
 
-use super::{incoming::Incoming, raw_read::Reset};
+use super::{byte_read::Reset, incoming::Incoming};
 use crate::{
     delivery::stream::DROPPED_UNREAD,
     error::StreamError,
@@ -31,16 +31,16 @@ const ENDED_CONNECTION_BYTES: usize = 128 << 10;
 const STREAM_BYTES: usize = 1 << 10;
 
 impl Session {
-    /// Gives the peer's new raw stream to the application `app`, or refuses it.
+    /// Gives the peer's new byte stream to the application `app`, or refuses it.
     #[cold]
-    pub(super) fn open_raw_of_peer(
+    pub(super) fn open_byte_stream_of_peer(
         &mut self,
         cycle: &mut Cycle<'_>,
         id: u64,
         incoming: &mut Incoming,
         app: &str,
     ) {
-        let taken = if self.outbox.raws.peer_may_open(app) {
+        let taken = if self.outbox.byte_streams.peer_may_open(app) {
             cycle.host.take_stream(app, id)
         } else {
             cycle.host.count_dropped(app, DropReason::InboxFull, 1);
@@ -48,8 +48,8 @@ impl Session {
         };
 
         let Err(refusal) = taken else {
-            self.outbox.adopt_raw(id, app);
-            if let Some(done) = self.outbox.raws.take_early(id) {
+            self.outbox.adopt_byte_stream(id, app);
+            if let Some(done) = self.outbox.byte_streams.take_early(id) {
                 self.outbox.note_done(done);
             }
             return;
@@ -67,20 +67,21 @@ impl Session {
 
     /// Ends both directions of a stream that the application has dropped. With a code, the sending
     /// one is aborted.
-    pub(crate) fn drop_raw(&mut self, id: u64, abort: Option<u64>) {
-        if let Some(raw) = self.outbox.raws.get_mut(id) {
-            raw.is_held = false;
+    pub(crate) fn drop_byte_stream(&mut self, id: u64, abort: Option<u64>) {
+        if let Some(byte_stream) = self.outbox.byte_streams.get_mut(id) {
+            byte_stream.is_held = false;
         }
-        self.stop_raw(id, None);
+        self.stop_byte_stream(id, None);
 
-        let raw = self.outbox.raws.get(id);
-        let has_ignored_bytes = raw.is_some_and(|it| it.is_abandoned() && it.has_left_unread);
+        let byte_stream = self.outbox.byte_streams.get(id);
+        let has_ignored_bytes =
+            byte_stream.is_some_and(|it| it.is_abandoned() && it.has_left_unread);
         match abort {
-            Some(code) => self.outbox.abort_raw(id, code),
-            None if has_ignored_bytes => self.outbox.abort_raw(id, DROPPED_UNREAD),
-            None => self.outbox.finish_raw(id),
+            Some(code) => self.outbox.abort_byte_stream(id, code),
+            None if has_ignored_bytes => self.outbox.abort_byte_stream(id, DROPPED_UNREAD),
+            None => self.outbox.finish_byte_stream(id),
         }
-        self.outbox.release_raw(id);
+        self.outbox.release_byte_stream(id);
     }
 
     /// Handles the frame `Refused`: the peer wants no more messages on a stream.
@@ -95,17 +96,17 @@ impl Session {
         });
     }
 
-    /// Handles the frame `Done`: the peer reads no more of a raw stream.
+    /// Handles the frame `Done`: the peer reads no more of a byte stream.
     #[cold]
     pub(crate) fn on_done(&mut self, done: Done) {
-        if self.outbox.raws.get(done.stream).is_none() && self.is_yet_to_open(done.stream) {
-            self.outbox.raws.note_early(done);
+        if self.outbox.byte_streams.get(done.stream).is_none() && self.is_yet_to_open(done.stream) {
+            self.outbox.byte_streams.note_early(done);
         }
         self.outbox.note_done(done);
         self.path.pace.must_send = true;
     }
 
-    /// Handles the frame `Aborted`: the peer has aborted its direction of a raw stream.
+    /// Handles the frame `Aborted`: the peer has aborted its direction of a byte stream.
     #[cold]
     pub(crate) fn on_aborted(&mut self, aborted: &Aborted) -> Result<(), Refusal> {
         let id = aborted.stream;
@@ -114,7 +115,7 @@ impl Session {
             // stays within QUIC's limit.
             let unopened = self
                 .incoming()
-                .filter(|(_, it)| !it.is(StreamKind::Raw) && it.reset.is_some())
+                .filter(|(_, it)| !it.is(StreamKind::ByteStream) && it.reset.is_some())
                 .count();
             if unopened as u64 >= self.config.max_bidi_streams {
                 return Err(refusal(CloseCode::Protocol));
@@ -139,7 +140,7 @@ impl Session {
             return false;
         }
         match self.inbound.streams.get(&id) {
-            Some(Some(incoming)) => !incoming.is(StreamKind::Raw),
+            Some(Some(incoming)) => !incoming.is(StreamKind::ByteStream),
             Some(None) => false,
             None => !self.has_received_all(id),
         }
@@ -147,7 +148,7 @@ impl Session {
 
     /// Returns when the streams that the peer has refused must be reported.
     pub(crate) fn refusals_due(&self) -> Option<Instant> {
-        if self.outbox.raws.refused.is_empty() {
+        if self.outbox.byte_streams.refused.is_empty() {
             return None;
         }
         self.inbound
@@ -165,7 +166,7 @@ impl Session {
     }
 
     fn report_refusals(&mut self) {
-        for ((app, refusal), streams) in mem::take(&mut self.outbox.raws.refused) {
+        for ((app, refusal), streams) in mem::take(&mut self.outbox.byte_streams.refused) {
             let cause = StreamError::refused(refusal, &app);
             self.notices.push_back(Notice::StreamsLost {
                 app,
@@ -178,14 +179,14 @@ impl Session {
     /// Reports the streams that the end of the connection cuts off, and charges the inboxes for
     /// those that stay readable.
     #[cold]
-    pub(crate) fn end_raws(&mut self, host: &mut dyn Host, reason: &CloseReason) {
+    pub(crate) fn end_byte_streams(&mut self, host: &mut dyn Host, reason: &CloseReason) {
         self.report_refusals();
         let Some(peer) = self.peer.clone() else {
             return;
         };
 
         let is_own_shutdown = *reason == CloseReason::Local(CloseCode::Shutdown);
-        for (app, streams) in self.outbox.raws.incomplete(is_own_shutdown) {
+        for (app, streams) in self.outbox.byte_streams.incomplete(is_own_shutdown) {
             let cause = StreamError::Disconnected {
                 peer: peer.clone(),
                 reason: reason.clone(),
@@ -197,13 +198,13 @@ impl Session {
             });
         }
 
-        let held = self.outbox.raws.held_of_peer();
+        let held = self.outbox.byte_streams.held_of_peer();
         for id in &held {
             let leftover = self.incoming_at(*id).map_or(0, |it| it.leftover.len());
             let unread = leftover + self.quic.stream_readable_len(*id, usize::MAX);
             let bytes = unread + STREAM_BYTES + ENDED_CONNECTION_BYTES / held.len();
-            if let Some(raw) = self.outbox.raws.get_mut(*id) {
-                raw.leftover = host.keep_stream(&raw.app, bytes);
+            if let Some(byte_stream) = self.outbox.byte_streams.get_mut(*id) {
+                byte_stream.leftover = host.keep_stream(&byte_stream.app, bytes);
             }
         }
     }

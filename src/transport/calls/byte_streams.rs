@@ -1,4 +1,4 @@
-//! A raw stream, on which an application sends and receives plain bytes.
+//! A byte stream, on which an application sends and receives plain bytes.
 //!
 //! When an application writes, its bytes go into the connection's outbox. If the outbox has no
 //! room, the application waits. QUIC stores received bytes until the application reads them. If too
@@ -21,7 +21,7 @@ use crate::{
     transport::{
         common::{role::must_not_wait, slot::Slot},
         connection::{Connection, Guard, State},
-        session::{Phase, RawRead, Session, outbox::Outbox},
+        session::{ByteRead, Phase, Session, outbox::Outbox},
     },
     wire::{
         close::{CloseCode, CloseReason},
@@ -29,13 +29,13 @@ use crate::{
     },
 };
 
-type Read = fn(&mut Session, u64, &mut [u8]) -> RawRead;
+type Read = fn(&mut Session, u64, &mut [u8]) -> ByteRead;
 
-/// This node's end of a raw stream, on which applications exchange plain bytes.
+/// This node's end of a byte stream, on which applications exchange plain bytes.
 ///
 /// An application can keep a stream for longer than its node runs. So the reference to the
 /// connection is weak. Otherwise, the connection's socket would still occupy the node's port.
-pub(crate) struct RawPipe {
+pub(crate) struct RemotePipe {
     connection: Weak<Connection>,
     state: Arc<Mutex<State>>,
     id: u64,
@@ -45,11 +45,11 @@ pub(crate) struct RawPipe {
 impl Connection {
     /// Returns the application's end of a stream that the peer has opened.
     pub(in crate::transport) fn stream_of_peer(&self, id: u64) -> Stream {
-        Stream::new(Arc::new(RawPipe::new(self, id)))
+        Stream::new(Arc::new(RemotePipe::new(self, id)))
     }
 }
 
-impl RawPipe {
+impl RemotePipe {
     pub(in crate::transport) fn new(connection: &Connection, id: u64) -> Self {
         Self {
             connection: connection.weak(),
@@ -118,7 +118,7 @@ impl RawPipe {
         }
     }
 
-    /// Waits until `read` has a result. It is one of the session's two ways to read a raw stream.
+    /// Waits until `read` has a result. It is one of the session's two ways to read a byte stream.
     fn await_read(&self, read: Read, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
         let Some(connection) = self.connection.upgrade() else {
             return self.read_rest(read, buffer);
@@ -131,8 +131,8 @@ impl RawPipe {
             }
 
             let slot = match outcome.take() {
-                Some(RawRead::Done(outcome)) => return outcome,
-                Some(RawRead::Wait(slot)) => slot,
+                Some(ByteRead::Done(outcome)) => return outcome,
+                Some(ByteRead::Wait(slot)) => slot,
                 None => return self.read_rest(read, buffer),
             };
             if clock::now() >= deadline || must_not_wait() {
@@ -157,7 +157,7 @@ impl RawPipe {
         // After a panic, the state of QUIC may be wrong, so nothing is read from it.
         if state.session.phase.has_ended()
             && !state.is_broken
-            && let RawRead::Done(outcome) = read(&mut state.session, self.id, buffer)
+            && let ByteRead::Done(outcome) = read(&mut state.session, self.id, buffer)
         {
             return outcome;
         }
@@ -177,7 +177,7 @@ impl RawPipe {
         if let Ok(mut state) = self.lock()
             && state.session.phase.has_ended()
         {
-            state.session.forget_raw(self.id);
+            state.session.forget_byte_stream(self.id);
         }
     }
 
@@ -191,25 +191,26 @@ impl RawPipe {
     }
 }
 
-impl Pipe for RawPipe {
+impl Pipe for RemotePipe {
     fn peer(&self) -> &NodeId {
         &self.peer
     }
 
     fn read(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
-        self.await_read(Session::read_raw, buffer, deadline)
+        self.await_read(Session::read_byte_stream, buffer, deadline)
     }
 
     fn peek(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
-        self.await_read(Session::peek_raw, buffer, deadline)
+        self.await_read(Session::peek_byte_stream, buffer, deadline)
     }
 
     fn write(&self, bytes: Given<'_>, deadline: Instant) -> io::Result<usize> {
         let connection = self.connection()?;
-        let (count, state) = self.await_outbox(deadline, Outbox::await_raw_room, |session| {
-            self.check(session)?;
-            session.outbox.write_raw(self.id, bytes)
-        })?;
+        let (count, state) =
+            self.await_outbox(deadline, Outbox::await_byte_stream_room, |session| {
+                self.check(session)?;
+                session.outbox.write_byte_stream(self.id, bytes)
+            })?;
         connection.send_written(state, count);
         Ok(count)
     }
@@ -235,24 +236,24 @@ impl Pipe for RawPipe {
     }
 
     fn finish(&self) {
-        self.change(|session, id| session.outbox.finish_raw(id));
+        self.change(|session, id| session.outbox.finish_byte_stream(id));
     }
 
     fn reset(&self, code: u64) {
-        self.change(move |session, id| session.outbox.abort_raw(id, code));
+        self.change(move |session, id| session.outbox.abort_byte_stream(id, code));
     }
 
     fn stop(&self) {
-        self.change(|session, id| session.stop_raw(id, None));
+        self.change(|session, id| session.stop_byte_stream(id, None));
         self.forget_if_ended();
     }
 
     fn refuse(&self) {
-        self.change(|session, id| session.refuse_raw(id, StreamRefusal::NoApplication));
+        self.change(|session, id| session.refuse_byte_stream(id, StreamRefusal::NoApplication));
     }
 
     fn release(&self, abort: Option<u64>) {
-        self.change(move |session, id| session.drop_raw(id, abort));
+        self.change(move |session, id| session.drop_byte_stream(id, abort));
         self.forget_if_ended();
     }
 }

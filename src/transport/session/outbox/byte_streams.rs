@@ -1,4 +1,4 @@
-//! Opens, fills and finishes the *raw* streams, on which applications send plain bytes.
+//! Opens, fills and finishes the *byte streams*, on which applications send plain bytes.
 
 use std::{io, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::{
     schedule::Reservation,
     transport::{
         common::slot::Slot,
-        session::streams::raw_table::{Opener, RawStream, Writing},
+        session::streams::byte_table::{ByteStream, Opener, Writing},
         socket::buffers,
     },
     wire::{
@@ -31,15 +31,17 @@ impl Outbox {
     /// Opens a stream on which an application sends plain bytes, and returns its id. If the
     /// application has no place for it now, `reservation` keeps the call's turn, and the error is a
     /// slot that is filled when another try is worth it.
-    pub(crate) fn open_raw(
+    pub(crate) fn open_byte_stream(
         &mut self,
         app: &Arc<str>,
         reservation: &Reservation,
     ) -> Result<u64, Arc<Slot<()>>> {
-        self.raws.places.take(app, MAX_STREAMS, reservation)?;
+        self.byte_streams
+            .places
+            .take(app, MAX_STREAMS, reservation)?;
         let id = take_id(&mut self.next_bidi);
-        self.add_raw(
-            SendStream::open(id, StreamKind::Raw, app, &self.budgets),
+        self.add_byte_stream(
+            SendStream::open(id, StreamKind::ByteStream, app, &self.budgets),
             Opener::ThisNode,
         );
         self.give_turn(id);
@@ -48,8 +50,8 @@ impl Outbox {
 
     /// Wakes as many of the calls that wait to open a stream as there are free places.
     pub(crate) fn wake_openers(&self) {
-        if self.raws.places.is_awaited() {
-            self.raws
+        if self.byte_streams.places.is_awaited() {
+            self.byte_streams
                 .places
                 .wake_next(MAX_STREAMS, |slot| slot.fill(()));
         }
@@ -57,67 +59,79 @@ impl Outbox {
 
     /// Wakes all calls that wait to open a stream, because they need another connection.
     pub(crate) fn dismiss_openers(&self) {
-        self.raws.places.wake_next(usize::MAX, |slot| slot.fill(()));
+        self.byte_streams
+            .places
+            .wake_next(usize::MAX, |slot| slot.fill(()));
     }
 
     /// Adds a stream that the peer has opened, so that this node can send on it.
-    pub(crate) fn adopt_raw(&mut self, id: u64, app: &str) {
-        let stream = SendStream::answer(id, StreamKind::Raw, &app.into(), &self.budgets);
-        self.add_raw(stream, Opener::Peer);
+    pub(crate) fn adopt_byte_stream(&mut self, id: u64, app: &str) {
+        let stream = SendStream::answer(id, StreamKind::ByteStream, &app.into(), &self.budgets);
+        self.add_byte_stream(stream, Opener::Peer);
     }
 
-    fn add_raw(&mut self, mut stream: SendStream, opener: Opener) {
-        stream.count_in(self.raws.add(stream.id, &stream.app, opener));
-        self.had_raws = true;
+    fn add_byte_stream(&mut self, mut stream: SendStream, opener: Opener) {
+        stream.count_in(self.byte_streams.add(stream.id, &stream.app, opener));
+        self.had_byte_streams = true;
         self.add(stream);
     }
 
     /// Aborts this node's direction of a stream that the peer has opened, and that no application
     /// gets.
     pub(crate) fn abort_unadopted(&mut self, id: u64) {
-        self.raws.take_early(id);
-        self.find_or_add(id, StreamKind::Raw);
-        self.had_raws = true;
+        self.byte_streams.take_early(id);
+        self.find_or_add(id, StreamKind::ByteStream);
+        self.had_byte_streams = true;
         self.abort(id, NOBODY_TAKES_IT);
     }
 
     /// Notes that the peer reads no more of a stream, and drops what waits on it.
     pub(crate) fn note_done(&mut self, done: Done) {
-        self.raws.note_done(done);
+        self.byte_streams.note_done(done);
         self.refuse(done.stream, NOBODY_TAKES_IT);
         self.has_changed = true;
         self.wake_openers();
     }
 
-    /// Notes that the application has dropped a raw stream.
-    pub(crate) fn release_raw(&mut self, id: u64) {
-        self.raws.release(id);
+    /// Notes that the application has dropped a byte stream.
+    pub(crate) fn release_byte_stream(&mut self, id: u64) {
+        self.byte_streams.release(id);
         self.wake_openers();
     }
 
-    /// Returns true if this node can still send on a raw stream. Also returns true if a finished
-    /// raw stream still has unacknowledged data, or would be reported as lost if the connection
+    /// Returns true if this node can still send on a byte stream. Also returns true if a finished
+    /// byte stream still has unacknowledged data, or would be reported as lost if the connection
     /// ended now.
-    pub(crate) fn has_raws(&self) -> bool {
-        self.raws.is_ending()
-            || self.raws.awaits_done()
-            || self.streams.iter().any(|it| it.kind == StreamKind::Raw)
+    pub(crate) fn has_byte_streams(&self) -> bool {
+        self.byte_streams.is_ending()
+            || self.byte_streams.awaits_done()
+            || self
+                .streams
+                .iter()
+                .any(|it| it.kind == StreamKind::ByteStream)
     }
 
     /// Returns why the peer has refused a stream, if it has.
     pub(crate) fn refusal_of(&self, id: u64) -> Option<StreamError> {
-        self.raws.get(id).and_then(RawStream::refusal)
+        self.byte_streams.get(id).and_then(ByteStream::refusal)
     }
 
     /// Queues the first part of `bytes`: as many bytes as there is room for, but at most 64 KiB.
     /// Returns the length of that part, or `None` if there is no room now.
-    pub(crate) fn write_raw(&mut self, id: u64, bytes: Given<'_>) -> io::Result<Option<usize>> {
+    pub(crate) fn write_byte_stream(
+        &mut self,
+        id: u64,
+        bytes: Given<'_>,
+    ) -> io::Result<Option<usize>> {
         let stream = find(&mut self.streams, id).filter(|it| !it.fin);
-        let (Some(stream), Some(raw)) = (stream, self.raws.get_mut(id)) else {
+        let (Some(stream), Some(byte_stream)) = (stream, self.byte_streams.get_mut(id)) else {
             return Err(write_after_end());
         };
         if stream.stopped.is_some() {
-            return Err(raw.refusal().unwrap_or(StreamError::NotRead).of_write());
+            return Err(byte_stream
+                .refusal()
+                .unwrap_or(StreamError::NotRead)
+                .of_write());
         }
 
         let wanted = bytes.as_ref().len().min(framing::MAX_FRAME_BYTES);
@@ -135,7 +149,7 @@ impl Outbox {
             }
             bytes => stream.push_bytes(&bytes.as_ref()[..room]),
         }
-        raw.written_bytes += room as u64;
+        byte_stream.written_bytes += room as u64;
         self.give_turn(id);
         Ok(Some(room))
     }
@@ -163,7 +177,7 @@ impl Outbox {
 
     /// Returns a slot that is filled when a write to the stream is worth another try. Each stream
     /// wakes only its own writers, because a thousand others may wait too.
-    pub(crate) fn await_raw_room(&mut self, id: u64) -> Arc<Slot<()>> {
+    pub(crate) fn await_byte_stream_room(&mut self, id: u64) -> Arc<Slot<()>> {
         let slot = Arc::new(Slot::default());
         match find(&mut self.streams, id) {
             Some(SendStream {
@@ -181,13 +195,13 @@ impl Outbox {
         slot
     }
 
-    /// Ends this node's direction of a raw stream. The bytes that are already queued are still
+    /// Ends this node's direction of a byte stream. The bytes that are already queued are still
     /// sent.
-    pub(crate) fn finish_raw(&mut self, id: u64) {
-        let Some(raw) = self.raws.get_mut(id) else {
+    pub(crate) fn finish_byte_stream(&mut self, id: u64) {
+        let Some(byte_stream) = self.byte_streams.get_mut(id) else {
             return;
         };
-        if !matches!(raw.writing, Writing::Open) {
+        if !matches!(byte_stream.writing, Writing::Open) {
             return;
         }
 
@@ -197,24 +211,24 @@ impl Outbox {
                 stream.push(buffers::end(&[framing::END_FINISHED], &in_flight));
                 stream.fin = true;
                 stream.wake_writers();
-                raw.writing = Writing::Finished(in_flight);
+                byte_stream.writing = Writing::Finished(in_flight);
                 self.give_turn(id);
             }
             // The peer wants no more, so `refuse` has already aborted this stream.
             Some(_) | None => {
-                raw.writing = Writing::Finished(in_flight);
+                byte_stream.writing = Writing::Finished(in_flight);
                 self.remove(id);
             }
         }
     }
 
-    /// Aborts this node's direction of a raw stream, unless QUIC has taken its end.
-    pub(crate) fn abort_raw(&mut self, id: u64, code: u64) {
+    /// Aborts this node's direction of a byte stream, unless QUIC has taken its end.
+    pub(crate) fn abort_byte_stream(&mut self, id: u64, code: u64) {
         if self.get(id).is_some()
-            && let Some(raw) = self.raws.get_mut(id)
+            && let Some(byte_stream) = self.byte_streams.get_mut(id)
         {
-            raw.writing = Writing::Aborted;
-            raw.wake_confirmers();
+            byte_stream.writing = Writing::Aborted;
+            byte_stream.wake_confirmers();
         }
         self.abort(id, code);
     }
@@ -222,15 +236,17 @@ impl Outbox {
     /// Tells whether the peer has read all of a finished stream. Returns `None` while that is not
     /// known yet.
     pub(crate) fn confirmation_of(&self, id: u64) -> Option<io::Result<()>> {
-        let raw = self.raws.get(id)?;
-        if matches!(raw.writing, Writing::Aborted) {
+        let byte_stream = self.byte_streams.get(id)?;
+        if matches!(byte_stream.writing, Writing::Aborted) {
             return Some(Err(write_after_end()));
         }
 
-        let done = raw.peer_done?;
-        Some(match raw.refusal() {
+        let done = byte_stream.peer_done?;
+        Some(match byte_stream.refusal() {
             Some(refusal) => Err(refusal.of_write()),
-            None if done.read_bytes < raw.written_bytes => Err(StreamError::NotRead.of_write()),
+            None if done.read_bytes < byte_stream.written_bytes => {
+                Err(StreamError::NotRead.of_write())
+            }
             None => Ok(()),
         })
     }
@@ -238,9 +254,11 @@ impl Outbox {
     /// Returns a slot that is filled when [`confirmation_of`](Self::confirmation_of) may know more.
     pub(crate) fn await_confirmation(&mut self, id: u64) -> Arc<Slot<()>> {
         let slot = Arc::new(Slot::default());
-        if let Some(raw) = self.raws.get_mut(id) {
-            raw.confirmers.retain(|it| Arc::strong_count(it) > 1);
-            raw.confirmers.push(Arc::clone(&slot));
+        if let Some(byte_stream) = self.byte_streams.get_mut(id) {
+            byte_stream
+                .confirmers
+                .retain(|it| Arc::strong_count(it) > 1);
+            byte_stream.confirmers.push(Arc::clone(&slot));
         }
         slot
     }

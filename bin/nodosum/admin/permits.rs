@@ -1,8 +1,8 @@
 //! Limits the number of admin clients. Each client costs a thread and a file descriptor.
 //!
 //! Clients that stay for long have limits of their own, so that they never shut out a command such
-//! as `status`. Each client begins as a [`Kind::Command`], and changes its seat when the server has
-//! read its request.
+//! as `status`. Each client begins as a [`Kind::Command`], and changes its permit when the server
+//! has read its request.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,9 +10,9 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::print::Failure;
 
-/// How long a new client waits for a seat. When many clients connect at once, most of them soon
-/// leave or change seats.
-const SEAT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a new client waits for a permit. When many clients connect at once, most of them soon
+/// leave or change permits.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -75,62 +75,64 @@ impl Taken {
 }
 
 #[derive(Default)]
-pub(super) struct Seats {
+pub(super) struct Permits {
     taken: Mutex<Taken>,
     freed: Condvar,
 }
 
-impl Seats {
-    /// Returns a seat for a client that has just connected.
-    pub(super) fn admit(self: &Arc<Self>) -> Result<Seat, Failure> {
+impl Permits {
+    /// Returns a permit for a client that has just connected.
+    pub(super) fn admit(self: &Arc<Self>) -> Result<Permit, Failure> {
         let mut taken = self.taken.lock();
         let is_full = |taken: &mut Taken| taken.commands == Kind::Command.limit();
         if !taken.is_jammed {
-            let wait = self.freed.wait_while_for(&mut taken, is_full, SEAT_TIMEOUT);
+            let wait = self
+                .freed
+                .wait_while_for(&mut taken, is_full, PERMIT_TIMEOUT);
             taken.is_jammed = wait.timed_out();
         }
         self.take(&mut taken, Kind::Command)
     }
 
-    fn take(self: &Arc<Self>, taken: &mut Taken, kind: Kind) -> Result<Seat, Failure> {
+    fn take(self: &Arc<Self>, taken: &mut Taken, kind: Kind) -> Result<Permit, Failure> {
         let count = taken.count(kind);
         if *count == kind.limit() {
             return Err(kind.refusal());
         }
         *count += 1;
-        Ok(Seat {
-            seats: Arc::clone(self),
+        Ok(Permit {
+            permits: Arc::clone(self),
             kind,
         })
     }
 }
 
 /// The place of one client. Dropping it frees the place.
-pub(super) struct Seat {
-    seats: Arc<Seats>,
+pub(super) struct Permit {
+    permits: Arc<Permits>,
     kind: Kind,
 }
 
-impl Seat {
+impl Permit {
     pub(super) fn change_to(self, kind: Kind) -> Result<Self, Failure> {
         if kind == self.kind {
             return Ok(self);
         }
-        let mut taken = self.seats.taken.lock();
-        let seat = self.seats.take(&mut taken, kind);
-        // Dropping the old seat takes the lock again.
+        let mut taken = self.permits.taken.lock();
+        let permit = self.permits.take(&mut taken, kind);
+        // Dropping the old permit takes the lock again.
         drop(taken);
-        seat
+        permit
     }
 }
 
-impl Drop for Seat {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let mut taken = self.seats.taken.lock();
+        let mut taken = self.permits.taken.lock();
         *taken.count(self.kind) -= 1;
         if self.kind == Kind::Command {
             taken.is_jammed = false;
-            self.seats.freed.notify_one();
+            self.permits.freed.notify_one();
         }
     }
 }
@@ -141,17 +143,17 @@ mod tests {
 
     #[test]
     fn each_kind_of_client_has_a_limit_of_its_own() {
-        let seats = Arc::new(Seats::default());
-        let mut seated = Vec::new();
+        let permits = Arc::new(Permits::default());
+        let mut admitted = Vec::new();
         for kind in [Kind::Lock, Kind::Provider, Kind::Follower, Kind::Command] {
             for _ in 0..kind.limit() {
-                seated.push(seats.admit().unwrap().change_to(kind).unwrap());
+                admitted.push(permits.admit().unwrap().change_to(kind).unwrap());
             }
-            let refused = seats.admit().and_then(|seat| seat.change_to(kind));
+            let refused = permits.admit().and_then(|permit| permit.change_to(kind));
             assert_eq!(refused.err(), Some(kind.refusal()));
         }
 
-        seated.pop();
-        assert!(seats.admit().is_ok());
+        admitted.pop();
+        assert!(permits.admit().is_ok());
     }
 }

@@ -1,4 +1,4 @@
-//! Follows each raw stream until both ends are done with it.
+//! Follows each byte stream until both ends are done with it.
 //!
 //! QUIC forgets a stream as soon as its bytes have arrived, whether or not an application has read
 //! them. So each end sends the frame [`Done`] when its application reads no more. That frame does
@@ -42,7 +42,7 @@ pub(crate) enum Writing {
 }
 
 #[derive(Debug)]
-pub(crate) struct RawStream {
+pub(crate) struct ByteStream {
     pub(crate) app: Arc<str>,
     pub(crate) opener: Opener,
     /// True while the application or its inbox has the stream.
@@ -65,7 +65,7 @@ pub(crate) struct RawStream {
     pub(crate) leftover: Option<Permit>,
 }
 
-impl RawStream {
+impl ByteStream {
     /// Returns true if the application has finished writing, and the peer still needs some of the
     /// bytes.
     fn is_ending(&self) -> bool {
@@ -97,7 +97,7 @@ impl RawStream {
     }
 }
 
-/// The raw streams of one application.
+/// The byte streams of one application.
 #[derive(Debug, Default)]
 struct AppStreams {
     all: usize,
@@ -108,8 +108,8 @@ struct AppStreams {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct RawTable {
-    streams: BTreeMap<u64, RawStream>,
+pub(crate) struct ByteStreams {
+    streams: BTreeMap<u64, ByteStream>,
     apps: BTreeMap<Arc<str>, AppStreams>,
     /// The places of the streams that this node opens. Each call that waits has its own slot,
     /// because they can be very many.
@@ -122,16 +122,16 @@ pub(crate) struct RawTable {
     pub(crate) refused: BTreeMap<(Arc<str>, StreamRefusal), u64>,
 }
 
-impl RawTable {
-    pub(crate) fn get(&self, id: u64) -> Option<&RawStream> {
+impl ByteStreams {
+    pub(crate) fn get(&self, id: u64) -> Option<&ByteStream> {
         self.streams.get(&id)
     }
 
-    pub(crate) fn get_mut(&mut self, id: u64) -> Option<&mut RawStream> {
+    pub(crate) fn get_mut(&mut self, id: u64) -> Option<&mut ByteStream> {
         self.streams.get_mut(&id)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &RawStream)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &ByteStream)> {
         self.streams.iter().map(|(id, stream)| (*id, stream))
     }
 
@@ -160,7 +160,7 @@ impl RawTable {
 
     /// Adds a stream. Returns the counts of what its application has queued.
     pub(crate) fn add(&mut self, id: u64, app: &Arc<str>, opener: Opener) -> Arc<AppQueue> {
-        let stream = RawStream {
+        let stream = ByteStream {
             app: Arc::clone(app),
             opener,
             is_held: true,
@@ -231,12 +231,12 @@ impl RawTable {
     pub(crate) fn wake_all(&mut self) {
         self.streams
             .values_mut()
-            .for_each(RawStream::wake_confirmers);
+            .for_each(ByteStream::wake_confirmers);
     }
 
     /// Returns true if some finished stream has bytes that the peer has not acknowledged.
     pub(crate) fn is_ending(&self) -> bool {
-        self.streams.values().any(RawStream::is_ending)
+        self.streams.values().any(ByteStream::is_ending)
     }
 
     /// Returns true if the peer has yet to say that it has read some finished stream.
@@ -244,7 +244,7 @@ impl RawTable {
         self.awaiting_done().next().is_some()
     }
 
-    pub(crate) fn awaiting_done(&self) -> impl Iterator<Item = (u64, &RawStream)> {
+    pub(crate) fn awaiting_done(&self) -> impl Iterator<Item = (u64, &ByteStream)> {
         self.iter().filter(|(_, it)| {
             let is_finished = matches!(it.writing, Writing::Finished(_));
             is_finished && it.written_bytes > 0 && it.peer_done.is_none()
