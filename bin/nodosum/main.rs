@@ -17,15 +17,15 @@
 #[cfg(not(unix))]
 compile_error!("the nodosum program needs Linux or macOS; the library also works on Windows");
 
-mod act;
 mod admin;
 mod args;
-mod ask;
 mod duplicate_signal;
 mod init;
-mod local;
+mod node_commands;
+mod offline_commands;
 mod pipes;
 mod print;
+mod script_commands;
 mod serve;
 mod sys;
 mod values;
@@ -36,11 +36,11 @@ use clap::{FromArgMatches as _, error::ErrorKind};
 
 use crate::{
     args::{Cli, Command, LogFormat},
-    ask::{
+    node_commands::{
         cluster, conns, debug, doctor, events, keys, leases, lock, members, messages, node, query,
         reload, status, top, wait,
     },
-    local::{bench, config, credentials, demo, manual, tls},
+    offline_commands::{bench, config, credentials, demo, manual, tls},
     print::{Exit, Failure, Paint},
     serve::{logging, run, variables},
 };
@@ -53,8 +53,8 @@ fn main() -> ExitCode {
         print::set_colour(colour);
         return finish(lock::run_helper(role));
     }
-    if act::input::is_feeder() {
-        return finish(act::input::feed());
+    if script_commands::input::is_feeder() {
+        return finish(script_commands::input::feed());
     }
     if init::is_needed() {
         return finish(init::run());
@@ -173,7 +173,7 @@ fn execute(cli: Cli) -> Result<Exit, Failure> {
         Command::Query(args) => query::run(&args),
         Command::Tags(args) => node::tags(&args),
         Command::Owners(args) => cluster::owners(&args),
-        Command::Act(command) => act::run(&command),
+        Command::Act(command) => script_commands::run(&command),
         Command::Lock(args) => lock::run(&args),
         Command::Leases(args) => leases::run(&args),
         Command::Join(args) => cluster::join(&args),

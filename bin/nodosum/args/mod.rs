@@ -4,15 +4,15 @@
 //! clap refuses an invalid command line, and the exit code is then 2. The commands themselves check
 //! files, sockets and certificates.
 
-pub(crate) mod act;
 pub(crate) mod advice;
-mod ask;
 mod bench;
 mod common;
 pub(crate) mod ignored;
-mod local;
+mod node_commands;
+mod offline_commands;
 mod overview;
 mod run;
+pub(crate) mod script_commands;
 
 use std::{env, path::PathBuf, time::Duration};
 
@@ -22,7 +22,7 @@ use clap::{
 };
 use nodosum::NodeId;
 
-pub(crate) use self::{ask::*, bench::*, common::*, local::*, run::*};
+pub(crate) use self::{bench::*, common::*, node_commands::*, offline_commands::*, run::*};
 use crate::values::timeout;
 
 /// What `nodosum` prints without a command.
@@ -316,7 +316,7 @@ owner. Exits with 4 when no member has all the tags.")]
     Owners(Owners),
 
     #[command(flatten)]
-    Act(act::Act),
+    Act(script_commands::Act),
 
     /// Run a command while holding a cluster-wide lease
     #[command(after_help = "\
