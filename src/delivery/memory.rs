@@ -103,7 +103,8 @@ impl Budget {
     }
 
     pub(crate) fn release(&self, bytes: usize) {
-        self.used.fetch_sub(bytes, Relaxed);
+        let before = self.used.fetch_sub(bytes, Relaxed);
+        debug_assert!(before >= bytes, "only what was added is released");
     }
 }
 

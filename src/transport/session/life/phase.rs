@@ -92,6 +92,16 @@ impl Phase {
         }
     }
 
+    /// Returns false if a connection would go backwards, or skip its handshake.
+    fn may_follow(&self, earlier: &Self) -> bool {
+        match self {
+            Self::InUse => matches!(earlier, Self::Up),
+            Self::Draining(_) => earlier.is_established(),
+            Self::Ended(_) => true,
+            _ => !earlier.is_established() && !earlier.has_ended(),
+        }
+    }
+
     pub(crate) fn is_late(&self, now: Instant) -> bool {
         self.deadline().is_some_and(|at| now >= at)
     }
@@ -100,6 +110,11 @@ impl Phase {
 impl Session {
     /// Changes the phase, and notes that waiting callers must check the session again.
     pub(crate) fn enter(&mut self, phase: Phase) {
+        debug_assert!(
+            phase.may_follow(&self.phase),
+            "{phase:?} after {:?}",
+            self.phase
+        );
         if phase.is_in_use() {
             self.life.was_in_use = true;
         }
