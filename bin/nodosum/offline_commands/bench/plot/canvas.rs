@@ -87,12 +87,38 @@ impl Canvas {
     }
 
     pub(super) fn line(&mut self, points: &[Point], colour: &str, width: f64) {
+        self.polyline(
+            points,
+            &format!(r#"stroke="{colour}" stroke-width="{width}""#),
+        );
+    }
+
+    /// `dashes` has the lengths of a dash and of a gap, or is `none`.
+    pub(super) fn dashed_line(&mut self, points: &[Point], colour: &str, dashes: &str) {
+        let style = format!(r#"stroke="{colour}" stroke-width="2" stroke-dasharray="{dashes}""#);
+        self.polyline(points, &style);
+    }
+
+    /// Draws the range of some values as a pale bar.
+    pub(super) fn range(&mut self, ends: [Point; 2], colour: &str) {
+        let style = format!(r#"stroke="{colour}" stroke-width="6" stroke-opacity="0.25""#);
+        self.polyline(&ends, &style);
+    }
+
+    pub(super) fn dot(&mut self, centre: Point, colour: &str, fill: &str) {
+        let Point { x, y } = centre;
+        self.add(&format!(
+            r#"<circle cx="{x:.1}" cy="{y:.1}" r="3" stroke="{colour}" fill="{fill}"/>"#
+        ));
+    }
+
+    fn polyline(&mut self, points: &[Point], style: &str) {
         let points: Vec<String> = points
             .iter()
             .map(|Point { x, y }| format!("{x:.1},{y:.1}"))
             .collect();
         self.add(&format!(
-            r#"<polyline points="{}" fill="none" stroke="{colour}" stroke-width="{width}"/>"#,
+            r#"<polyline points="{}" fill="none" {style}/>"#,
             points.join(" ")
         ));
     }

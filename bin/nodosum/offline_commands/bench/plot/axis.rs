@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use crate::report::Spread;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scale {
     Linear,
@@ -60,11 +58,16 @@ pub(super) struct Axis {
 impl Axis {
     /// Returns an axis with round ends that contains all `values`.
     pub(super) fn fit(scale: Scale, values: Vec<f64>, pixels: Range<f64>) -> Self {
-        match (Spread::of(values), scale) {
-            (Some(spread), Scale::Linear) => Self::linear(spread.min, spread.max, pixels),
-            (Some(spread), Scale::Log) => Self::decades(spread.min, spread.max, pixels),
-            (Some(spread), Scale::Log2) => Self::doublings(spread.min, spread.max, pixels),
-            (None, _) => Self::linear(0.0, 1.0, pixels),
+        let min = values.iter().copied().reduce(f64::min);
+        let max = values.into_iter().reduce(f64::max);
+        let Some((min, max)) = min.zip(max) else {
+            return Self::linear(0.0, 1.0, pixels);
+        };
+
+        match scale {
+            Scale::Linear => Self::linear(min, max, pixels),
+            Scale::Log => Self::decades(min, max, pixels),
+            Scale::Log2 => Self::doublings(min, max, pixels),
         }
     }
 
