@@ -869,7 +869,7 @@ fn the_log_has_the_gain_of_a_lease_and_the_reason_for_its_loss() {
     });
     writeln!(stream, "{request}").unwrap();
     let mut reader = BufReader::new(&stream);
-    while read_json(&mut reader)["reply"] != "granted" {}
+    while read_json(&mut reader)["reply"] != "offer" {}
     writeln!(&stream, "{}", json!({ "request": "accept" })).unwrap();
     n2.kill();
     n3.kill();
