@@ -61,7 +61,7 @@ impl Pulse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::waker::now;
+    use crate::sys::clock::now;
 
     /// Looks at each of these seconds, and returns the first at which the reactor hangs.
     fn hangs_at(pulse: &Pulse, seconds: impl IntoIterator<Item = u64>) -> Option<u64> {

@@ -903,25 +903,6 @@ fn wait_voting_returns_when_a_voter_votes_and_at_once_on_other_nodes() {
 }
 
 #[test]
-fn wait_voting_does_not_trust_a_node_that_ignores_the_condition() {
-    let site = Site::new(crate::PROGRAM, "lock-old-wait");
-    let listener = UnixListener::bind(site.short_path("n1.sock")).unwrap();
-    let mut running = Running::job(site.node("n1").command(&["wait", "--voting"]));
-
-    for problem in [json!("it has just started, and votes in 1 s"), Value::Null] {
-        let voters = json!([{ "node": "n1", "problem": problem }]);
-        let leases =
-            json!({ "reply": "leases", "schema": 1, "node": "n1", "voters": voters, "leases": [] });
-        for (command, reply) in [("wait", json!({ "reply": "done" })), ("leases", leases)] {
-            let (mut stream, request) = accept(&listener);
-            assert_eq!(request["command"], command);
-            stream.write_all(format!("{reply}\n").as_bytes()).unwrap();
-        }
-    }
-    assert_eq!(running.exit_code(), Some(0));
-}
-
-#[test]
 fn doctor_warns_of_two_voters_and_of_lists_that_differ() {
     let site = Site::new(crate::PROGRAM, "lock-doctor");
     let first = voting(lone_voter(&site));

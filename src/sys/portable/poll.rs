@@ -304,7 +304,7 @@ mod tests {
     use std::{net::UdpSocket, thread};
 
     use super::*;
-    use crate::sys::{AsFd as _, threads, waker::now};
+    use crate::sys::{AsFd as _, clock::now, threads};
 
     const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -38,7 +38,7 @@ fn the_command_gets_the_matching_members_at_the_start_and_after_each_change() {
         json!([{
             "node": "n1", "status": "alive", "quic_addr": n1.quic, "gossip_addr": n1.gossip,
             "tags": {"role": "web"}, "self": true, "version": env!("CARGO_PKG_VERSION"),
-            "stopping": false,
+            "stopping": false, "guest": false,
         }])
     );
 

@@ -17,7 +17,7 @@ impl Role {
 }
 
 /// There is no `/proc` to ask.
-pub(in crate::ask) fn lineage() -> Lineage {
+pub(in crate::node_commands) fn lineage() -> Lineage {
     Lineage::default()
 }
 
