@@ -151,7 +151,7 @@ fn idle(
         // Each client joins the server with the same number. It also joins the first server, so
         // that all nodes get into one cluster.
         let seeds = [servers[number].to_string(), servers[0].to_string()];
-        Ok(clients[number].node.join(&seeds, TIMEOUT)?)
+        Ok(clients[number].node.join_cluster(&seeds, TIMEOUT)?)
     })?;
     let peers = await_mesh(&clients)?;
     let outcome = measure_idle(job, control, &before, clients.len() * peers)?;
