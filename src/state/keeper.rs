@@ -7,35 +7,40 @@
 //! - The watch *keeps the missing*, and this node cannot tell what has become of the owner.
 //! - The watch keeps the missing, the owner is dead, and the watch would otherwise be empty. A
 //!   service whose nodes all seem dead may well be running, and its clients lose nothing by trying.
+//!
+//! The entries of one process have one fate. So a review, which comes with each cycle of the
+//! reactor, judges processes and not entries.
 
 use std::{
     collections::BTreeMap,
+    mem,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 
-use super::Map;
+use super::{Entries, Map, entries::Entry};
 use crate::{
     names::{BootId, NodeId},
     observe::contact::Fate,
 };
 
-/// An entry that is in no map of this node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeptEntry {
-    /// The last value.
-    pub value: Bytes,
-    /// The process that has written it. `None` if the entry is from before this node's start.
-    boot: Option<BootId>,
+/// The entries of one process that are in no map of this node.
+#[derive(Debug, Clone, Default)]
+pub struct Remnant {
+    /// The last values.
+    pub entries: Entries,
     grace_since: Option<Instant>,
 }
 
-/// The kept entries, by node and key. Like a view, this never changes while a reader has it.
-pub type Kept = Arc<BTreeMap<(NodeId, String), KeptEntry>>;
+/// The remnants, by node and process. The process is `None` for entries from before this node's
+/// start. No two remnants of a node have the same key.
+///
+/// Like a view, this never changes while a reader has it.
+pub type Kept = Arc<BTreeMap<(NodeId, Option<BootId>), Remnant>>;
 
-/// What a review does with a kept entry.
+/// What a review does with a remnant.
 enum Verdict {
     Keep,
     BeginGrace,
@@ -54,6 +59,8 @@ pub struct Keeper {
     /// True if entries also stay while their owner's fate is in doubt.
     pub keeps_missing: bool,
     kept: Kept,
+    /// The map of each owner at the last review. The remnants have none of its keys.
+    reviewed_maps: BTreeMap<NodeId, Arc<Map>>,
 }
 
 impl Keeper {
@@ -75,25 +82,42 @@ impl Keeper {
         if self.grace.is_zero() && !self.keeps_missing {
             return;
         }
-        for (key, value) in last.scan(&self.prefix) {
-            let entry = KeptEntry {
-                value: value.clone(),
-                boot: Some(boot),
-                grace_since: None,
-            };
-            Arc::make_mut(&mut self.kept).insert((node.clone(), key.to_owned()), entry);
-        }
+        self.add(node, Some(boot), last.entries().select(&self.prefix));
     }
 
     /// Takes an entry that the watcher has from an earlier process of this node.
-    pub fn inherit(&mut self, node: NodeId, key: String, value: Bytes) {
+    pub fn inherit(&mut self, node: &NodeId, key: &str, value: Bytes) {
         if key.starts_with(&self.prefix) {
-            let entry = KeptEntry {
-                value,
-                boot: None,
-                grace_since: None,
-            };
-            Arc::make_mut(&mut self.kept).insert((node, key), entry);
+            let mut entries = Entries::default();
+            entries.insert(Arc::new(Entry::new(0, key, value)));
+            self.add(node, None, entries);
+        }
+    }
+
+    fn add(&mut self, node: &NodeId, boot: Option<BootId>, entries: Entries) {
+        if entries.is_empty() {
+            return;
+        }
+        self.reviewed_maps.remove(node);
+
+        let kept = Arc::make_mut(&mut self.kept);
+        let of_node = kept
+            .range_mut((node.clone(), None)..)
+            .take_while(|((owner, _), _)| owner == node);
+        for (_, older) in of_node {
+            for entry in entries.iter() {
+                older.entries.remove(&entry.key);
+            }
+        }
+
+        let remnant = kept.entry((node.clone(), boot)).or_default();
+        remnant.grace_since = None;
+        if remnant.entries.is_empty() {
+            remnant.entries = entries;
+            return;
+        }
+        for entry in entries.iter() {
+            remnant.entries.insert(Arc::clone(entry));
         }
     }
 
@@ -105,20 +129,17 @@ impl Keeper {
         maps: &BTreeMap<NodeId, Arc<Map>>,
         fate_of: impl Fn(&NodeId) -> Fate,
     ) -> bool {
+        let has_replaced = self.drop_replaced(maps);
+
         let mut dropped = Vec::new();
         let mut of_the_dead = Vec::new();
         let mut retired = Vec::new();
-        for (place @ (node, key), entry) in self.kept.iter() {
-            // Once a process has set the key again, it alone decides about it.
-            if maps.get(node).is_some_and(|map| map.get(key).is_some()) {
-                dropped.push(place.clone());
-                continue;
-            }
-            match self.judge(now, entry, fate_of(node)) {
+        for (process @ (node, boot), remnant) in self.kept.iter() {
+            match self.judge(now, *boot, remnant, fate_of(node)) {
                 Verdict::Keep => {}
-                Verdict::BeginGrace => retired.push(place.clone()),
-                Verdict::KeepIfLast => of_the_dead.push(place.clone()),
-                Verdict::Drop => dropped.push(place.clone()),
+                Verdict::BeginGrace => retired.push(process.clone()),
+                Verdict::KeepIfLast => of_the_dead.push(process.clone()),
+                Verdict::Drop => dropped.push(process.clone()),
             }
         }
 
@@ -127,35 +148,70 @@ impl Keeper {
             dropped.append(&mut of_the_dead);
         }
 
-        for place in retired {
+        for process in retired {
             Arc::make_mut(&mut self.kept)
-                .entry(place)
-                .and_modify(|entry| entry.grace_since = Some(now));
+                .entry(process)
+                .and_modify(|remnant| remnant.grace_since = Some(now));
         }
-        for place in &dropped {
-            Arc::make_mut(&mut self.kept).remove(place);
+        for process in &dropped {
+            Arc::make_mut(&mut self.kept).remove(process);
         }
-        !dropped.is_empty()
+        has_replaced || !dropped.is_empty()
+    }
+
+    /// Drops the entries whose keys a process has set again, because it alone decides about them
+    /// from then on. Returns true if there were any.
+    fn drop_replaced(&mut self, maps: &BTreeMap<NodeId, Arc<Map>>) -> bool {
+        let reviewed_maps = mem::take(&mut self.reviewed_maps);
+        let mut replaced = Vec::new();
+        for (process @ (node, _), remnant) in self.kept.iter() {
+            let Some(map) = maps.get(node) else {
+                continue;
+            };
+            self.reviewed_maps.insert(node.clone(), Arc::clone(map));
+
+            let keys = match reviewed_maps.get(node) {
+                Some(same) if Arc::ptr_eq(same, map) => continue,
+                Some(before) => map.entries().keys_unlike(before.entries()),
+                None => remnant.entries.iter().map(|entry| &*entry.key).collect(),
+            };
+            for key in keys {
+                if map.get(key).is_some() && remnant.entries.get(key).is_some() {
+                    replaced.push((process.clone(), key.to_owned()));
+                }
+            }
+        }
+
+        for (process, key) in &replaced {
+            let kept = Arc::make_mut(&mut self.kept);
+            let remnant = kept.get_mut(process).expect("it was found above");
+            remnant.entries.remove(key);
+        }
+        !replaced.is_empty()
     }
 
     /// Returns the next end of a grace period after `now`.
     pub fn next_expiry(&self, now: Instant) -> Option<Instant> {
         self.kept
             .values()
-            .filter_map(|entry| entry.grace_since?.checked_add(self.grace))
+            .filter_map(|remnant| remnant.grace_since?.checked_add(self.grace))
             .filter(|at| now < *at)
             .min()
     }
 
-    fn judge(&self, now: Instant, entry: &KeptEntry, fate: Fate) -> Verdict {
+    fn judge(&self, now: Instant, boot: Option<BootId>, remnant: &Remnant, fate: Fate) -> Verdict {
+        if remnant.entries.is_empty() {
+            return Verdict::Drop;
+        }
+
         let is_retired = match fate {
-            Fate::Living(boot) | Fate::Unheard(boot) => entry.boot != Some(boot),
+            Fate::Living(present) | Fate::Unheard(present) => boot != Some(present),
             Fate::Left => true,
             // A node that has just started may not have heard of the owner yet.
-            Fate::Unknown => entry.boot.is_none(),
+            Fate::Unknown => boot.is_none(),
             Fate::Missing | Fate::Dead => false,
         };
-        match entry.grace_since {
+        match remnant.grace_since {
             None if is_retired && !self.grace.is_zero() => return Verdict::BeginGrace,
             Some(since) if now.saturating_duration_since(since) < self.grace => {
                 return Verdict::Keep;

@@ -145,10 +145,12 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "reactor",
         ],
     ),
+    // Only its tests use `rng`.
     (
         "node",
         &[
             "names",
+            "rng",
             "observe",
             "wire",
             "error",
