@@ -221,6 +221,7 @@ Comparisons
   regressions  the checkout with an earlier commit (root)
 
 Costs
+  features     each feature at its usual size and at ten times that
   cost         the instructions and system calls of a request
   allocations  what a message allocates
   python       a worker on the admin socket

@@ -1,0 +1,168 @@
+//! The workloads with many nodes: members, and guests.
+
+use std::{collections::BTreeMap, hint::black_box};
+
+use kit::{nodes::await_event, wait::TIMEOUT};
+use nodosum::{App, EventKind, Events, Node, QueryFilter, Ready, StateWatch};
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::{
+    calls::{caller, serve_echo},
+    scene::{Interface, Scene},
+    state::Writer,
+};
+
+pub(crate) fn members(scene: &Scene<'_>, count: usize) {
+    let added: Vec<Node> = (3..count)
+        .map(|i| scene.add_member(&format!("member{i}")))
+        .collect();
+    let others: Vec<&Node> = added.iter().chain([&scene.server]).collect();
+    let node = &scene.client;
+    let mut apps = Vec::new();
+    for other in others.iter().chain([&node]) {
+        other.wait_ready(Ready::Peers(count - 1), TIMEOUT).unwrap();
+        other.on_query("load", |_| Some(b"0.4".to_vec())).unwrap();
+        other.state().set("services/web", "10.0.0.7:8080").unwrap();
+        apps.push(serve_echo(other));
+    }
+    let app = apps.last().unwrap();
+    app.wait_for_members(others.len(), TIMEOUT).unwrap();
+
+    scene.time_rest();
+    time_lists(scene);
+    scene.time("owners", Interface::Library, || {
+        black_box(node.owners("user/7", 2, |_| true));
+    });
+    scene.time_command("owners", &["owners", "user/7", "--count", "2"]);
+    scene.time_socket(
+        "owners",
+        &json!({"command": "owners", "key": "user/7", "count": 2}),
+        "owners",
+    );
+
+    let ids: Vec<_> = others.iter().map(|other| other.id().clone()).collect();
+    scene.time("request to any", Interface::Library, || {
+        app.request_any(&ids, "hello", TIMEOUT).unwrap();
+    });
+    let sender = node.register("mail").unwrap();
+    let receivers: Vec<App> = others
+        .iter()
+        .map(|it| it.register("mail").unwrap())
+        .collect();
+    sender.wait_for_members(others.len(), TIMEOUT).unwrap();
+    scene.time("a message reaches all", Interface::Library, || {
+        assert_eq!(sender.send_many(&ids, b"hello", TIMEOUT).failed, []);
+        for receiver in &receivers {
+            receiver.messages().recv_timeout(TIMEOUT).unwrap();
+        }
+    });
+    scene.time_command("broadcast", &["broadcast", "--app", "mirror", "hello"]);
+    scene.time_socket(
+        "broadcast",
+        &json!({"command": "broadcast", "app": "mirror"}),
+        "delivery",
+    );
+
+    scene.time("query", Interface::Library, || {
+        let answers = node
+            .query("load", "", QueryFilter::default(), TIMEOUT)
+            .unwrap();
+        assert!(answers.count() >= others.len());
+    });
+    scene.time_command("query", &["query", "--app", "load"]);
+    scene.time_socket(
+        "query",
+        &json!({"command": "query", "name": "load"}),
+        "asked",
+    );
+
+    let mut writer = Writer::new(node, "leader");
+    scene.time("set a key and wait_replicated", Interface::Library, || {
+        writer.write();
+        node.state().wait_replicated(TIMEOUT).unwrap();
+    });
+    time_news(scene, Interface::Library, &others);
+
+    // These come last, because their gossip outlasts them.
+    let mut number = 0;
+    scene.time("set a tag", Interface::Library, || {
+        number += 1;
+        node.set_tags(BTreeMap::from([("build".to_owned(), number.to_string())]))
+            .unwrap();
+    });
+    scene.time_command("event", &["event", "deploy", "v2"]);
+    scene.time_socket(
+        "event",
+        &json!({"command": "event", "name": "deploy"}),
+        "done",
+    );
+}
+
+pub(crate) fn guests(scene: &Scene<'_>, count: usize) {
+    let _echo = serve_echo(&scene.server);
+    let server = scene.server.id();
+    let guests: Vec<Node> = (0..count)
+        .map(|i| scene.add_guest(&format!("guest{i}")))
+        .collect();
+
+    scene.time_rest();
+    time_lists(scene);
+    let app = caller(&guests[0], "mirror", server);
+    scene.time("request", Interface::Guest, || {
+        app.request(server, "hello", TIMEOUT).unwrap();
+    });
+    time_news(scene, Interface::Guest, &Vec::from_iter(&guests));
+
+    scene.time("start, request and stop", Interface::Guest, || {
+        let visitor = scene.add_guest("visitor");
+        visitor
+            .client("mirror")
+            .unwrap()
+            .request(server, "hello", TIMEOUT)
+            .unwrap();
+        visitor.shutdown(TIMEOUT);
+    });
+    scene.time("start, wait and stop", Interface::Command, || {
+        let mut visitor = scene.process("visitor").flags(&["--role", "guest"]);
+        visitor.start();
+        visitor.wait(3, 3, TIMEOUT);
+        visitor.signal(Signal::TERM);
+        visitor.ended(TIMEOUT);
+    });
+}
+
+fn time_lists(scene: &Scene<'_>) {
+    scene.time("members", Interface::Library, || {
+        black_box(scene.client.members());
+    });
+    scene.time("status", Interface::Library, || {
+        black_box(scene.client.status());
+    });
+    for command in ["members", "status"] {
+        scene.time_command(command, &[command]);
+        scene.time_socket(command, &json!({"command": command}), command);
+    }
+}
+
+/// Times what the client tells all `readers`, until the last one has it.
+fn time_news(scene: &Scene<'_>, interface: Interface, readers: &[&Node]) {
+    let watches: Vec<StateWatch> = readers.iter().map(|it| it.state().watch("news")).collect();
+    let mut writer = Writer::new(&scene.client, "news");
+    scene.time("a key reaches all", interface, || {
+        writer.write();
+        for watch in &watches {
+            watch.recv_timeout(TIMEOUT).unwrap();
+        }
+    });
+
+    let subscribers: Vec<Events> = readers.iter().map(|it| it.events()).collect();
+    scene.time("an event reaches all", interface, || {
+        scene.client.emit_event("deploy", "v2").unwrap();
+        for events in &subscribers {
+            await_event(events, "event", |it| {
+                matches!(it, EventKind::UserEvent { .. })
+            });
+        }
+    });
+}

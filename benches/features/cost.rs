@@ -1,0 +1,58 @@
+//! Measures what one operation costs.
+
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// Even the slowest operation is repeated this often.
+const MIN_REPETITIONS: u32 = 3;
+
+/// The unit of CPU time in `/proc`.
+const TICK: Duration = Duration::from_millis(10);
+
+/// The means of all repetitions.
+pub(crate) struct Cost {
+    pub(crate) time: Duration,
+    pub(crate) cpu: Duration,
+}
+
+/// Repeats `operation` for `period`. The CPU time is that of this process, of the children that
+/// exit meanwhile, and of the processes in `others`.
+pub(crate) fn measure(period: Duration, others: &[u32], mut operation: impl FnMut()) -> Cost {
+    // The first call may open connections and start threads.
+    operation();
+
+    let cpu_before = cpu_time(others);
+    let started_at = Instant::now();
+    let mut repetitions = 0;
+    while repetitions < MIN_REPETITIONS || started_at.elapsed() < period {
+        operation();
+        repetitions += 1;
+    }
+
+    Cost {
+        time: started_at.elapsed() / repetitions,
+        cpu: (cpu_time(others) - cpu_before) / repetitions,
+    }
+}
+
+fn cpu_time(others: &[u32]) -> Duration {
+    let own = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap();
+    let [_, _, children_user, children_system] = ticks_of("self");
+    let of_others: u32 = others
+        .iter()
+        .flat_map(|pid| ticks_of(&pid.to_string()))
+        .sum();
+    own + TICK * (children_user + children_system + of_others)
+}
+
+/// Returns `utime`, `stime`, `cutime` and `cstime`; see proc_pid_stat(5).
+fn ticks_of(process: &str) -> [u32; 4] {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
+    let (_, after_name) = stat.rsplit_once(") ").unwrap();
+    let fields: Vec<&str> = after_name.split(' ').collect();
+    [11, 12, 13, 14].map(|index| fields[index].parse().unwrap())
+}
