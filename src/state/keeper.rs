@@ -156,6 +156,10 @@ impl Keeper {
         for process in &dropped {
             Arc::make_mut(&mut self.kept).remove(process);
         }
+        if self.kept.is_empty() {
+            // No further review may come to release them.
+            self.reviewed_maps.clear();
+        }
         has_replaced || !dropped.is_empty()
     }
 

@@ -3,6 +3,8 @@
 //! A [`View`] never changes. A writer copies it if a reader still has it, so a reader sees one
 //! moment without a lock.
 
+mod watchers;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -12,9 +14,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::Receiver;
 use parking_lot::Mutex;
 
+pub(crate) use self::watchers::WatcherId;
+use self::watchers::Watchers;
 use crate::{
     names::{BootId, NodeId},
     observe::{
@@ -62,10 +66,6 @@ pub(crate) struct Progress {
     pub(crate) counters: Counters,
 }
 
-/// The id of a subscription to changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct WatcherId(u64);
-
 #[derive(Default)]
 pub(crate) struct StateStore {
     inner: Mutex<Inner>,
@@ -74,39 +74,12 @@ pub(crate) struct StateStore {
     progress: Mutex<Progress>,
 }
 
-struct Watcher {
-    /// `None` after the node has stopped.
-    signal: Option<Sender<()>>,
-    keeper: Keeper,
-}
-
-impl Watcher {
-    fn wake(&self) {
-        // A full channel wakes its watcher too.
-        if let Some(signal) = &self.signal {
-            let _ = signal.try_send(());
-        }
-    }
-
-    /// Wakes the watcher if it follows one of these sorted keys.
-    fn wake_for(&self, keys: &[impl AsRef<str>]) {
-        let first = keys.partition_point(|key| *key.as_ref() < *self.keeper.prefix);
-        if keys
-            .get(first)
-            .is_some_and(|key| key.as_ref().starts_with(&self.keeper.prefix))
-        {
-            self.wake();
-        }
-    }
-}
-
 struct Inner {
     view: View,
     /// The process of each other node in `view`.
     processes: BTreeMap<NodeId, BootId>,
     incomplete: Option<Incomplete>,
-    watchers: BTreeMap<WatcherId, Watcher>,
-    next_watcher: u64,
+    watchers: Watchers,
     /// When this node last changed its own map.
     written_at: Option<Instant>,
     is_closed: bool,
@@ -118,8 +91,7 @@ impl Default for Inner {
             view: View::default(),
             processes: BTreeMap::new(),
             incomplete: Some(Incomplete::NoContact(NoContact::Joining)),
-            watchers: BTreeMap::new(),
-            next_watcher: 0,
+            watchers: Watchers::default(),
             written_at: None,
             is_closed: false,
         }
@@ -127,29 +99,8 @@ impl Default for Inner {
 }
 
 impl Inner {
-    fn wake_watchers(&self) {
-        for watcher in self.watchers.values() {
-            watcher.wake();
-        }
-    }
-
-    fn wake_watchers_for(&self, keys: &[impl AsRef<str>]) {
-        for watcher in self.watchers.values() {
-            watcher.wake_for(keys);
-        }
-    }
-
-    /// Returns the next end of a grace period.
     fn review_kept(&mut self, now: Instant, fate_of: impl Fn(&NodeId) -> Fate) -> Option<Instant> {
-        for watcher in self.watchers.values_mut() {
-            if watcher.keeper.review(now, &self.view, &fate_of) {
-                watcher.wake();
-            }
-        }
-        self.watchers
-            .values()
-            .filter_map(|watcher| watcher.keeper.next_expiry(now))
-            .min()
+        self.watchers.review_kept(now, &self.view, fate_of)
     }
 
     fn apply(&mut self, node: &NodeId, change: Change) {
@@ -165,16 +116,13 @@ impl Inner {
                 Arc::make_mut(&mut self.view).insert(node.clone(), Arc::clone(&map));
                 after = map;
             }
-            (Change::Dropped, Some(boot)) => {
-                for watcher in self.watchers.values_mut() {
-                    watcher.keeper.keep(node, boot, &before);
-                }
-            }
+            (Change::Dropped, Some(boot)) => self.watchers.keep(node, boot, &before),
             (Change::Dropped, None) | (Change::Distrusted, _) => {}
         }
 
         if !self.watchers.is_empty() {
-            self.wake_watchers_for(&before.entries().keys_unlike(after.entries()));
+            let keys = before.entries().keys_unlike(after.entries());
+            self.watchers.wake_for(&keys);
         }
     }
 }
@@ -202,12 +150,12 @@ impl StateStore {
     }
 
     pub(crate) fn wake_watchers(&self) {
-        self.inner.lock().wake_watchers();
+        self.inner.lock().watchers.wake_all();
     }
 
     pub(crate) fn moment(&self, watcher: WatcherId) -> Moment {
         let inner = self.inner.lock();
-        let keeper = &inner.watchers[&watcher].keeper;
+        let keeper = inner.watchers.keeper(watcher);
         Moment {
             view: Arc::clone(&inner.view),
             kept: Arc::clone(keeper.kept()),
@@ -235,7 +183,7 @@ impl StateStore {
             .or_default();
         change(Arc::make_mut(own));
         inner.written_at = Some(now());
-        inner.wake_watchers_for(keys);
+        inner.watchers.wake_for(keys);
         !self.is_unpublished.swap(true, SeqCst)
     }
 
@@ -269,7 +217,7 @@ impl StateStore {
         let mut inner = self.inner.lock();
         if inner.incomplete != incomplete {
             inner.incomplete = incomplete;
-            inner.wake_watchers();
+            inner.watchers.wake_all();
         }
         for (node, change) in changes {
             inner.apply(&node, change);
@@ -298,25 +246,17 @@ impl StateStore {
         sender.try_send(()).expect("the channel is new");
 
         let mut inner = self.inner.lock();
-        let id = WatcherId(inner.next_watcher);
-        inner.next_watcher += 1;
-        let watcher = Watcher {
-            signal: (!inner.is_closed).then_some(sender),
-            keeper: Keeper::new(prefix),
-        };
-        inner.watchers.insert(id, watcher);
-        (id, receiver)
+        let signal = (!inner.is_closed).then_some(sender);
+        (inner.watchers.add(prefix, signal), receiver)
     }
 
     /// Changes what a watcher keeps.
     pub(crate) fn edit_keeper(&self, id: WatcherId, edit: impl FnOnce(&mut Keeper)) {
-        if let Some(watcher) = self.inner.lock().watchers.get_mut(&id) {
-            edit(&mut watcher.keeper);
-        }
+        self.inner.lock().watchers.edit_keeper(id, edit);
     }
 
     pub(crate) fn unsubscribe(&self, id: WatcherId) {
-        self.inner.lock().watchers.remove(&id);
+        self.inner.lock().watchers.remove(id);
     }
 
     /// Ends all subscriptions, because the node has stopped.
@@ -324,9 +264,7 @@ impl StateStore {
         let mut inner = self.inner.lock();
         inner.is_closed = true;
         inner.incomplete = Some(Incomplete::NoContact(NoContact::Left));
-        for watcher in inner.watchers.values_mut() {
-            watcher.signal = None;
-        }
+        inner.watchers.disconnect_all();
     }
 
     pub(crate) fn stats(&self) -> StateStats {
