@@ -141,6 +141,9 @@ mod credential_error {
         let _ = CredentialError::Several {
             what: any::<&'static str>(),
         };
+        let _ = |error: CredentialError| {
+            matches!(error, CredentialError::NotText { what: "secret", .. })
+        };
     }
 }
 
@@ -324,6 +327,16 @@ mod identity_error {
             what: any::<&'static str>(),
             found: any::<String>(),
             expected: any::<String>(),
+        };
+        let _ = |error: IdentityError| {
+            matches!(
+                error,
+                IdentityError::ForeignOwner {
+                    path: _,
+                    owner: 0,
+                    ..
+                }
+            )
         };
     }
 }

@@ -68,6 +68,7 @@ mod lease_error {
         let _ = LeaseError::TooManyWatches;
         let _ = LeaseError::Stopped;
         let _ = LeaseError::Forked;
+        let _ = LeaseError::TooManyLeases;
     }
 }
 
@@ -123,6 +124,16 @@ mod lease_warning {
         let _ = LeaseWarning::DifferentVoters {
             node: any::<NodeId>(),
             voters: any::<Vec<NodeId>>(),
+        };
+        let _ = |warning: LeaseWarning| {
+            matches!(
+                warning,
+                LeaseWarning::ConflictingVoters {
+                    one: _,
+                    other: _,
+                    ..
+                }
+            )
         };
     }
 }

@@ -26,6 +26,15 @@ mod app {
         App::send(this, to, payload, timeout)
     }
 
+    fn send_async(
+        this: &App,
+        to: &NodeId,
+        payload: impl Into<Vec<u8>>,
+        timeout: Duration,
+    ) -> Result<Receipt, SendError> {
+        App::send_async(this, to, payload, timeout)
+    }
+
     fn send_confirmed(
         this: &App,
         to: &NodeId,
@@ -240,6 +249,15 @@ mod delivery {
     fn shape(value: &Delivery) {
         let _: &Vec<NodeId> = &value.ok;
         let _: &Vec<(NodeId, SendErrorKind)> = &value.failed;
+        let _: &Vec<(NodeId, Receipt)> = &value.receipts;
+    }
+}
+
+mod receipt {
+    use crate::*;
+
+    fn wait(this: &Receipt, timeout: Duration) -> Result<(), SendErrorKind> {
+        Receipt::wait(this, timeout)
     }
 }
 

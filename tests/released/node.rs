@@ -90,6 +90,10 @@ mod builder {
         Builder::renewal_grace(this, grace)
     }
 
+    fn guest(this: Builder) -> Builder {
+        Builder::guest(this)
+    }
+
     fn voters(this: Builder, nodes: impl IntoIterator<Item = impl Into<String>>) -> Builder {
         Builder::voters(this, nodes)
     }
@@ -187,6 +191,7 @@ mod command_error {
         let _ = CommandError::Keys(any::<String>());
         let _ = CommandError::Left;
         let _ = CommandError::Stopped;
+        let _ = CommandError::Guest;
     }
 }
 
@@ -250,6 +255,7 @@ mod member_info {
         let _: &Option<Fingerprint> = &value.key;
         let _: &Option<CaId> = &value.ca;
         let _: &bool = &value.stopping;
+        let _: &bool = &value.guest;
     }
 }
 
@@ -299,6 +305,9 @@ mod no_contact {
         let _ = NoContact::Displaced;
         let _ = NoContact::Stalled;
         let _ = NoContact::Left;
+        if let NoContact::Minority { is_guest, .. } = value {
+            let _: &bool = is_guest;
+        }
     }
 }
 

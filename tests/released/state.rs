@@ -127,6 +127,7 @@ mod state_error {
             members: any::<Vec<NodeId>>(),
         };
         let _ = StateError::MembersUnknown(any::<Incomplete>());
+        let _ = StateError::Guest;
     }
 }
 

@@ -46,6 +46,7 @@ mod close_code {
         | CloseCode::Superseded
         | CloseCode::Denied
         | CloseCode::Unknown(..)) = value;
+        let _: [CloseCode; 2] = [CloseCode::NEWER_PROTOCOL, CloseCode::OLDER_PROTOCOL];
     }
 
     fn constants(value: CloseCode) -> bool {
@@ -556,6 +557,8 @@ mod status {
         let _: &bool = &value.joined;
         let _: &Option<bool> = &value.reaches_quorum;
         let _: &Vec<MissingMember> = &value.missing;
+        let _: &usize = &value.guests;
+        let _: &bool = &value.is_guest;
     }
 }
 

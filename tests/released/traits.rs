@@ -35,6 +35,11 @@ implement! {
 }
 
 implement! {
+    [Clone + Debug + Send + Sync]
+    Receipt
+}
+
+implement! {
     [Clone + Debug + FromStr + Send + Sync]
     JoinToken, Secret
 }
