@@ -808,20 +808,6 @@ fn read_json(reader: &mut BufReader<&UnixStream>) -> Value {
     serde_json::from_str(&line).unwrap()
 }
 
-/// Pretends to be the node `n1`, and returns its next client with the request.
-fn accept(listener: &UnixListener) -> (UnixStream, Value) {
-    listener.set_nonblocking(true).unwrap();
-    let mut client = None;
-    eventually("a client connects", || {
-        client = listener.accept().ok();
-        client.is_some()
-    });
-    let (stream, _) = client.unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let request = read_json(&mut BufReader::new(&stream));
-    (stream, request)
-}
-
 #[test]
 fn leases_prints_the_holder_and_follows_it() {
     let site = Site::new(crate::PROGRAM, "lock-holder");

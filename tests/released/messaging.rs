@@ -249,7 +249,7 @@ mod delivery {
     fn shape(value: &Delivery) {
         let _: &Vec<NodeId> = &value.ok;
         let _: &Vec<(NodeId, SendErrorKind)> = &value.failed;
-        let _: &Vec<(NodeId, Receipt)> = &value.receipts;
+        let _: &Vec<Receipt> = &value.receipts;
     }
 }
 
