@@ -109,7 +109,7 @@ impl Certificates {
     /// Adds this node's new certificate. From now on, the table trusts only the CA in `identity`.
     ///
     /// If a CA is no longer trusted, the caller must pass the stored certificates to
-    /// [`recheck`](Self::recheck).
+    /// `recheck`.
     pub fn renew(&mut self, identity: &Identity) {
         if !self.identity.trusts_all_of(identity) {
             // The added CA may be one that was removed by mistake.

@@ -22,7 +22,7 @@ use crate::{
 pub(crate) enum Notice {
     /// The peer's certificate and name are valid. If this node has dialled, the handshake now waits
     /// for the reactor: the peer does not use the connection until the reactor has given
-    /// [`Command::Accept`].
+    /// `Command::Accept`.
     Up {
         peer: NodeId,
         boot: BootId,
@@ -58,14 +58,14 @@ pub(crate) enum Notice {
         cause: StreamError,
     },
     /// The connection's key has encrypted many packets. The reactor must replace the connection
-    /// before their number reaches [`Config::max_packets`].
+    /// before their number reaches `Config::max_packets`.
     Worn,
     /// The connection was made for a distant peer, but the peer is on the LAN. A new one would be
     /// faster.
     OnLan,
     /// The peer drains the connection, and no successor has come. The reactor must drain it too.
     Abandoned,
-    /// The outcome of [`Command::Evict`]. If both ends are idle and have agreed, the reactor must
+    /// The outcome of `Command::Evict`. If both ends are idle and have agreed, the reactor must
     /// drain the connection.
     Eviction { is_agreed: bool },
     /// The peer has sent a control frame that the reactor must handle.

@@ -2,7 +2,7 @@
 //!
 //! A worker sleeps until the socket of a connection has data, or until another thread wakes the
 //! worker. The worker then receives and sends for this connection. One round of this work is called
-//! a *cycle* ([`drive`](super::drive)).
+//! a *cycle* ([`serve`](super::serve)).
 //!
 //! Each connection begins on a thread that serves many connections. When an application of either
 //! node first uses the connection, the thread stays with that connection, and a new thread takes
