@@ -67,13 +67,13 @@ impl Search {
 impl Cluster {
     /// Handles a member that is alive, and for which this node may have searched.
     pub(in crate::cluster) fn note_found(&mut self, now: Instant, node: &NodeId) {
+        let living = self.living();
         let search = &mut self.contact.search;
         if !search.contains(node) {
             return;
         }
         search.remove(node);
 
-        let living = self.swim.live_count();
         if is_majority(living, living + search.0.len()) {
             for sought in &mut search.0 {
                 sought.deadline = sought.deadline.min(now + LAST_DIALS);

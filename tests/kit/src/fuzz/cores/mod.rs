@@ -272,6 +272,8 @@ impl Harness {
             | Action::Tell { .. }
             | Action::SendSync { .. }
             | Action::Ping { .. }
+            | Action::PingRarely { .. }
+            | Action::GiveUp { .. }
             | Action::SaveRoster => {}
         }
     }

@@ -101,6 +101,7 @@ impl Arena {
                 self.request_pong(node, node_named(peer.as_str()), seq);
             }
             membership::Action::SignForcedLeave(_) => {}
+            membership::Action::GiveUp { .. } => unreachable!("the arena has no guests"),
         }
     }
 
@@ -122,6 +123,9 @@ impl Arena {
                 }
             }
             cluster::Action::SignForcedLeave(_) | cluster::Action::SaveRoster => {}
+            cluster::Action::PingRarely { .. } | cluster::Action::GiveUp { .. } => {
+                unreachable!("the arena has no guests")
+            }
         }
     }
 

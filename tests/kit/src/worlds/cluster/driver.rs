@@ -156,6 +156,7 @@ impl Simulation {
                     self.ping(end);
                 }
             }
+            Action::PingRarely { .. } | Action::GiveUp { .. } => unreachable!("no guests"),
             Action::SaveRoster => self.save_roster(node),
         }
     }
@@ -313,6 +314,7 @@ fn transition_name(event: &cluster::Event) -> &'static str {
     match event {
         cluster::Event::Started => "started",
         cluster::Event::Met { .. } => "met",
+        cluster::Event::GuestLost { .. } => "guest_lost",
 
         cluster::Event::Member(event) => match event {
             membership::Event::Up { .. } => "up",

@@ -106,6 +106,7 @@ impl Simulation {
             Event::Member(event) => self.check_member_event(node, event),
             Event::Peer(event) => self.check_peer_event(node, event),
             Event::Met { node: peer } => self.check_meeting(node, peer),
+            Event::GuestLost { .. } => Ok(()),
             Event::Started => self.check_start(node),
         };
         if let Err(why) = verdict {

@@ -1,0 +1,94 @@
+//! Keeps the connections of guests apart from those of members.
+//!
+//! A guest is a stranger, so this node never dials it, and forgets it with its last link. Guests
+//! have a `max_connections` of their own, and are never evicted. They do not count for any decision
+//! about members and seeds, so a node with only guests is still alone.
+//!
+//! Only its record shows that a peer is a guest. Until that has arrived, its connection counts like
+//! any other.
+
+use std::time::Instant;
+
+use super::Mesh;
+use crate::{
+    names::{ConnectionId, NodeId},
+    output_queue,
+    wire::close::{CloseCode, CloseReason},
+};
+
+impl Mesh {
+    /// Makes this the mesh of a guest, which admits no guests, and waits for nobody to dial it.
+    pub fn into_guest(self) -> Self {
+        Self {
+            is_guest: true,
+            ..self
+        }
+    }
+
+    /// Handles a connected peer that has turned out to be a guest. If this node has no room for it,
+    /// closes its connections and returns false.
+    pub fn admit_guest(&mut self, now: Instant, node: &NodeId) -> bool {
+        // The name may have been that of a member.
+        self.member_forgotten(now, node);
+        if let Some(dial) = self
+            .peers
+            .get(node)
+            .and_then(|peer| peer.contact().dialling)
+        {
+            self.abandon_dial(dial, CloseCode::Duplicate);
+        }
+
+        let has_room = !self.is_guest && self.guests.len() < self.config.max_connections;
+        if !has_room && !self.guests.contains(node) {
+            let code = CloseCode::Overloaded;
+            for link in self.links(node).to_vec() {
+                self.handle_link_lost(now, link, &CloseReason::Local(code));
+                self.close(link, code);
+            }
+            return false;
+        }
+
+        self.guests.insert(node.clone());
+        // If a member of this name had left, the connection has not been reported yet.
+        self.announce_if_held_back(node);
+        self.start_dials(now);
+        true
+    }
+
+    /// Returns true if the connected process of `node` has been admitted as a guest.
+    pub fn has_guest(&self, node: &NodeId) -> bool {
+        self.guests.contains(node)
+    }
+
+    /// Returns the next guest whose process has lost its last link.
+    pub fn poll_departed_guest(&mut self) -> Option<NodeId> {
+        output_queue::pop(&mut self.departed_guests)
+    }
+
+    /// Returns the connection on which this node sends to each guest.
+    pub fn guest_connections(&self) -> Vec<ConnectionId> {
+        self.guests
+            .iter()
+            .filter_map(|node| self.connection_to(node))
+            .collect()
+    }
+
+    /// Returns the connected peers that are no guests; see [`connected`](Self::connected).
+    pub fn connected_members(&self) -> impl Iterator<Item = (&NodeId, ConnectionId)> {
+        self.connected()
+            .filter(|(node, _)| !self.guests.contains(*node))
+    }
+
+    /// Handles a peer, which may be a guest, whose process has lost its last link.
+    pub(super) fn note_departure(&mut self, node: &NodeId) {
+        if let Some(guest) = self.guests.take(node) {
+            self.departed_guests.push_back(guest);
+        }
+    }
+
+    /// Returns the number of links, less one for each guest.
+    pub(super) fn member_links(&self) -> usize {
+        debug_assert!(self.guests.len() <= self.up, "each guest has a link");
+        self.up - self.guests.len()
+    }
+}

@@ -1,0 +1,128 @@
+//! What happens when the connections of a guest come late, hang or return.
+
+use std::time::Duration;
+
+use nodosum::{
+    App, EventKind, Node, Ready,
+    testing::{Cluster, TIMEOUT, eventually},
+    unversioned::transport::Config,
+};
+
+use kit::nodes::{Lab, await_event, id};
+
+/// Whether a job is ahead of its connections is a race, so several run.
+const JOBS: usize = 3;
+
+/// Starts the server `n1` and the guest `n2`. No idle timeout ends their connection during a test.
+fn server_and_guest() -> Cluster<App> {
+    Cluster::run(2, |name, mut builder| {
+        if name.as_str() == "n2" {
+            builder = builder.guest();
+        }
+        let config = Config {
+            idle_timeout: Duration::from_secs(600),
+            ..Config::default()
+        };
+        let builder = builder.transport(config);
+        let app = builder.register("mail")?;
+        Ok((builder.start()?, app))
+    })
+}
+
+fn lists_guest(server: &Node) -> bool {
+    server.members().iter().any(|member| member.guest)
+}
+
+#[test]
+fn the_event_of_a_short_job_reaches_every_server() {
+    let lab = Lab::new("short-job-event");
+    let servers = lab.start(3);
+    let events: Vec<_> = servers.iter().map(Node::events).collect();
+
+    // A member with a higher name than the servers would wait for their dials.
+    for (prefix, is_guest) in [("guest", true), ("job", false), ("task", false)] {
+        for number in 0..JOBS {
+            let name = format!("{prefix}{number}");
+            let mut builder = lab.builder(&name).seed(servers[0].quic_addr().to_string());
+            if is_guest {
+                builder = builder.guest();
+            }
+
+            let job = builder.start().unwrap();
+            job.wait_ready(Ready::InContact, TIMEOUT).unwrap();
+            job.emit_event("done", "").unwrap();
+            job.shutdown(TIMEOUT);
+
+            for events in &events {
+                await_event(
+                    events,
+                    &format!("event of {name}"),
+                    |kind| matches!(kind, EventKind::UserEvent { from, .. } if *from == id(&name)),
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_hung_guest_holds_up_no_write_until_the_idle_timeout() {
+    let cluster = server_and_guest();
+    let server = cluster.node("n1");
+
+    cluster.pause("n2");
+    server.state().set("version", "2").unwrap();
+
+    server.state().wait_replicated(TIMEOUT).unwrap();
+    assert!(!lists_guest(server));
+}
+
+#[test]
+fn a_guest_that_returns_learns_of_the_gap_and_no_receipt_is_false() {
+    let cluster = server_and_guest();
+    let server = cluster.program("n1");
+    let guest = cluster.program("n2");
+    let events = cluster.node("n2").events();
+
+    cluster.partition(&["n2"]);
+    let lost = server.send_async(&id("n2"), "lost", TIMEOUT).unwrap();
+    eventually("the server forgets the guest", || {
+        !lists_guest(cluster.node("n1"))
+    });
+    assert!(server.broadcast(b"skipped", TIMEOUT).ok.is_empty());
+    cluster.heal();
+
+    // The end of the old connection is reported too, but that says nothing about the broadcast.
+    await_event(&events, "the server's notice of the gap", |kind| {
+        matches!(kind, EventKind::MessagesMissed { node, reason }
+            if *node == id("n1") && reason.contains("forgotten"))
+    });
+    cluster.wait_converged();
+    server.send_confirmed(&id("n2"), "later", TIMEOUT).unwrap();
+
+    let first = guest.messages().recv_timeout(TIMEOUT).unwrap();
+    assert_eq!(&first.payload[..], b"later");
+    assert!(lost.wait(TIMEOUT).is_err());
+}
+
+#[test]
+fn a_guest_that_starts_on_the_smaller_side_has_no_contact_until_the_partition_heals() {
+    let mut cluster = Cluster::start_with(4, |name, builder| {
+        if name.as_str() == "n4" {
+            return builder.guest();
+        }
+        builder
+    });
+    cluster.partition(&["n1", "n4"]);
+    eventually("n1 takes the others for dead", || {
+        let members = cluster.node("n1").members();
+        members.iter().filter(|it| it.status.is_here()).count() == 2
+    });
+
+    let guest = cluster.restart("n4");
+    guest.wait_ready(Ready::Joined, TIMEOUT).unwrap();
+    assert!(guest.contact().is_err());
+
+    cluster.heal();
+    let guest = cluster.node("n4");
+    guest.wait_ready(Ready::InContact, TIMEOUT).unwrap();
+}
