@@ -19,6 +19,7 @@ impl Simulation {
 
         match kind {
             Kind::Start { node, via } => self.start(node, via, Memory::Lost),
+            Kind::Role { node, role } => self.nodes[node].role = role,
             Kind::Overlap { node } => self.start_twin(act, node),
             // The overlap ends this process.
             Kind::Crash { node, .. } | Kind::Leave { node, .. } | Kind::Stop { node, .. }
@@ -88,6 +89,7 @@ impl Simulation {
 
             // These take no time.
             Kind::Start { .. }
+            | Kind::Role { .. }
             | Kind::Sever { .. }
             | Kind::Wear { .. }
             | Kind::Join { .. }

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use nodosum::{
-    NodeId,
+    CloseCode, NodeId,
     unversioned::{
         cluster::{self, Action},
         membership::{self, ForcedLeave},
@@ -156,7 +156,17 @@ impl Simulation {
                     self.ping(end);
                 }
             }
-            Action::PingRarely { .. } | Action::GiveUp { .. } => unreachable!("no guests"),
+            Action::PingRarely { connection } => {
+                if let Some(end) = self.established_end(node, connection) {
+                    self.connections[end].pings_rarely = true;
+                }
+            }
+            Action::GiveUp { connection } => {
+                if let Some(end) = self.established_end(node, connection) {
+                    self.tally.count("silent_guests_given_up");
+                    self.close(end, CloseCode::SILENT);
+                }
+            }
             Action::SaveRoster => self.save_roster(node),
         }
     }

@@ -14,6 +14,7 @@ use super::{
     datagrams::ReplayWindow,
     freeze::Freezer,
     records::Certificates,
+    script::Role,
     sharing::Sharing,
 };
 use crate::sim::network::Hosts;
@@ -38,6 +39,8 @@ pub(super) struct Node {
     pub(super) ended_by: Option<usize>,
     /// The number of processes that the node has had.
     pub(super) lives: u32,
+    /// The role of the next process.
+    pub(super) role: Role,
     pub(super) seeds: Hosts,
     /// The rosters that the node has saved, from the oldest to the newest.
     pub(super) rosters: Vec<Vec<u8>>,
@@ -63,6 +66,7 @@ impl Node {
             fate: Fate::Unborn,
             ended_by: None,
             lives: 0,
+            role: Role::Member,
             seeds: Hosts::default(),
             rosters: Vec::new(),
             is_hostile: false,

@@ -149,7 +149,7 @@ impl Simulation {
         }
 
         let claim = &verified.record;
-        if !claim.left {
+        if !claim.left && !claim.guest {
             process
                 .cluster
                 .mesh

@@ -158,7 +158,7 @@ impl Simulation {
         let Some(process) = &mut self.nodes[node].process else {
             return;
         };
-        if process.is_stopping() {
+        if process.is_stopping() || process.cluster.swim.is_guest() {
             return;
         }
 

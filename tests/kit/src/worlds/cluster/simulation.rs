@@ -20,7 +20,7 @@ use super::{
     event::Event,
     node::{Address, Drift, Node, Process, index_of},
     overlap::spare_slots,
-    script::{Profile, Script},
+    script::{Profile, Role, Script},
     trace::Trace,
 };
 use crate::sim::{
@@ -72,6 +72,8 @@ impl Config {
 
 pub(super) struct Simulation {
     pub(super) script: Script,
+    /// False if the rules for guests need no check.
+    pub(super) has_guests: bool,
     pub(super) config: Config,
     pub(super) clock: Clock<Event>,
     pub(super) rng: Rng,
@@ -119,7 +121,12 @@ impl Simulation {
             nodes.push(Node::new(index, Drift { ppm }));
         }
 
+        for guest in script.guests.iter() {
+            nodes[guest].role = Role::Guest;
+        }
+
         Self {
+            has_guests: script.has_guests(),
             config: Config::of(&script),
             clock,
             rng,
@@ -253,6 +260,10 @@ impl Simulation {
 
     pub(super) fn cluster_mut(&mut self, node: usize) -> Option<&mut Cluster> {
         self.process_mut(node).map(|process| &mut *process.cluster)
+    }
+
+    pub(super) fn runs_as_guest(&self, node: usize) -> bool {
+        self.cluster(node).is_some_and(|it| it.swim.is_guest())
     }
 
     /// Returns whether a node has a process that is not frozen.

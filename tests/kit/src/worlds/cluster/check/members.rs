@@ -293,6 +293,7 @@ struct Listed {
     is_left: bool,
     /// Whether the member's own record says that it has left.
     says_left: bool,
+    is_tombstone: bool,
 }
 
 impl Listed {
@@ -302,11 +303,13 @@ impl Listed {
                 incarnation: view.record.record.incarnation,
                 is_left: view.status == MemberStatus::Left,
                 says_left: view.record.record.left,
+                is_tombstone: !view.status.is_here(),
             },
             None => Self {
                 incarnation: 0,
                 is_left: true,
                 says_left: false,
+                is_tombstone: false,
             },
         }
     }
@@ -340,6 +343,12 @@ impl Simulation {
     }
 
     fn check_own_leave(&self, member: usize, name: &NodeId, listed: Listed) -> Verdict {
+        // A guest leaves with its connection, and a member when a guest takes its name. Both are
+        // forgotten in the same step.
+        if self.truth.has_been_guest(member) && !listed.is_tombstone {
+            return Ok(());
+        }
+
         let has_signed = self.truth.has_left(member) || self.nodes[member].is_hostile;
         if !has_signed || (listed.is_left && !listed.says_left) {
             return Err(format!("{name} left without saying so"));

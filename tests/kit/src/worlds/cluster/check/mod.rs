@@ -14,8 +14,8 @@
 //!    suspect soon, and each suspicion must end in time. Two undisturbed nodes may never declare
 //!    each other dead, whatever others say and however busy their hosts are.
 //! 4. A member counts as left only if it said so itself, or if another member forced it out after
-//!    its death. A dead or left member may return only with a higher incarnation. This does not
-//!    apply if the node has forgotten the member.
+//!    its death, or if its name has been that of a guest. A dead or left member may return only
+//!    with a higher incarnation. This does not apply if the node has forgotten the member.
 //! 5. A process signs at most one record for each incarnation.
 //! 6. No node is connected to itself, or to a node with an unexpected name. `Connected` and
 //!    `Disconnected` alternate.
@@ -30,9 +30,10 @@
 //!     rarely.
 //! 11. All of this is also true while attackers send whatever they can.
 //!
-//! `mesh`, `completeness` and `progress` have further rules of their own.
+//! `mesh`, `completeness`, `progress` and `guests` have further rules of their own.
 
 mod completeness;
+mod guests;
 mod load;
 mod members;
 mod mesh;
@@ -42,15 +43,19 @@ mod suspicions;
 mod truth;
 mod user_events;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 pub(super) use completeness::Expectations;
+pub(super) use guests::listed_guests;
 use load::Load;
 use members::Members;
 use mesh::MeshHistory;
-use nodosum::unversioned::{
-    cluster::Event,
-    membership::{self, Transmit},
+use nodosum::{
+    NodeId,
+    unversioned::{
+        cluster::Event,
+        membership::{self, Transmit},
+    },
 };
 pub(super) use peers::OwedSync;
 use peers::Peers;
@@ -79,6 +84,8 @@ pub(crate) struct Observer {
     pub(crate) load: Load,
     pub(crate) user_events: UserEvents,
     pub(crate) mesh: MeshHistory,
+    /// The guests that the node has reported as up, and not yet as forgotten.
+    guests: BTreeSet<NodeId>,
     progress: Progress,
     next_periodic_check: Duration,
 }
@@ -92,6 +99,7 @@ impl Observer {
             load: Load::new(now),
             user_events: UserEvents::default(),
             mesh: MeshHistory::default(),
+            guests: BTreeSet::new(),
             progress: Progress::default(),
             next_periodic_check: now + CHECK_INTERVAL,
         }
@@ -109,9 +117,10 @@ impl Simulation {
             Event::GuestLost { .. } => Ok(()),
             Event::Started => self.check_start(node),
         };
-        if let Err(why) = verdict {
+        if let Err(why) = verdict.and_then(|()| self.check_guest_event(node, event)) {
             self.violate(node, &why);
         }
+        self.note_guest_event(node, event);
 
         self.adapt_expectations(node, event);
         if let Event::Member(membership::Event::Up { node: member }) = event {
@@ -133,6 +142,10 @@ impl Simulation {
         let limit = self.config.swim.max_payload_bytes;
         if transmit.payload.len() > limit {
             return Err(format!("a datagram of {} bytes", transmit.payload.len()));
+        }
+
+        if self.has_guests {
+            self.check_gossip_for_guests(node, transmit)?;
         }
 
         let now = self.now();
@@ -177,6 +190,9 @@ impl Simulation {
             self.check_suspicions(node)?;
             self.check_mesh(node)?;
             self.check_progress(node)?;
+        }
+        if self.has_guests {
+            self.check_guests(node)?;
         }
         self.check_kept(node)?;
         self.check_view(node)

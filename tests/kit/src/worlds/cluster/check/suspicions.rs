@@ -74,6 +74,11 @@ impl Simulation {
 
     /// A busy host does not count as a disturbance.
     fn were_healthy_since(&self, node: usize, member: usize, since: Duration) -> bool {
+        // The member has exited, and a guest has its name.
+        if self.runs_as_guest(member) {
+            return false;
+        }
+
         let is_disturbed = [node, member]
             .into_iter()
             .any(|node| self.was_disturbed(node, since, |kind| matches!(kind, Kind::Busy { .. })));

@@ -85,6 +85,12 @@ impl Truth {
             .is_some_and(|history| history.has_left)
     }
 
+    pub(super) fn has_been_guest(&self, node: usize) -> bool {
+        self.nodes
+            .get(&node)
+            .is_some_and(|history| history.records.values().any(|record| record.guest))
+    }
+
     pub(super) fn was_forced_out(&self, member: &NodeId, by: &NodeId) -> bool {
         self.forced_out_by
             .get(member)

@@ -91,6 +91,8 @@ impl Simulation {
             id,
             phase: Phase::Handshaking,
             heard_at: self.now(),
+            pings_rarely: false,
+            pinged_at: self.now(),
             pings_missed: 0,
             was_refused: false,
             is_stalled: false,

@@ -95,6 +95,9 @@ pub(crate) struct End {
     pub(crate) id: ConnectionId,
     pub(crate) phase: Phase,
     pub(crate) heard_at: Duration,
+    /// True if the node has asked for the longest interval of pings.
+    pub(crate) pings_rarely: bool,
+    pinged_at: Duration,
     pings_missed: u32,
     was_refused: bool,
     /// True if the node has been told that the connection is stalled.

@@ -47,14 +47,17 @@ impl Simulation {
         self.check_no_sync_is_owed(node);
         self.write_now_and_then(node);
 
+        let longest = IDLE_TIMEOUT / 3;
         for end in open_ends {
-            if self.is_up(end) {
+            let state = &self.connections[end];
+            let is_due = !state.pings_rarely || self.now() >= state.pinged_at + longest;
+            if self.is_up(end) && is_due {
+                self.connections[end].pinged_at = self.now();
                 self.ping(end);
             }
         }
 
         if let Some(cluster) = self.cluster(node) {
-            let longest = IDLE_TIMEOUT / 3;
             let interval = cluster
                 .mesh
                 .ping_interval(self.config.swim.probe_interval, longest);

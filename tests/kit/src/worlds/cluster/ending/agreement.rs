@@ -133,6 +133,10 @@ impl Simulation {
     fn check_seen_as_gone(&self, node: usize, process: &Process, other: usize) -> Verdict {
         let name = &self.nodes[node].name;
         let other_name = name_of(other);
+        if self.runs_as_guest(other) && process.cluster.swim.lists_guest(&other_name) {
+            return Ok(());
+        }
+
         let other = &self.nodes[other];
         let is_gone = other.process.is_none();
         let has_confirmed_leave = is_gone
@@ -226,7 +230,7 @@ impl Simulation {
             }
         }
 
-        let links = count_links(cluster);
+        let links = count_links(cluster) - cluster.mesh.guest_connections().len();
         let max = self.config.mesh.max_connections;
         if links > max {
             return Err(format!("{name} has {links} connections, not {max}"));

@@ -1,7 +1,7 @@
 //! Plays what follows the faults of a script, and checks that the cluster recovers.
 //!
 //! 1. The nodes must reach `agreement` within a bound, and their views of shared state must become
-//!    complete.
+//!    complete. The `guests` have steps of their own, and then crash.
 //! 2. Then the cluster must stay at `rest`: no suspicions, no deaths and no unnecessary datagrams.
 //! 3. Some nodes send `events`, and all others must receive them.
 //! 4. One node asks for `links` to all others. A cluster that is too large for a full mesh also
@@ -14,6 +14,7 @@
 mod agreement;
 mod contact;
 mod events;
+mod guests;
 mod links;
 mod partition;
 mod rest;
@@ -38,6 +39,9 @@ impl Simulation {
         let recovery = self.await_agreement()?;
         self.await_complete_views();
 
+        if !self.has_failed() {
+            self.see_guests_off();
+        }
         if !self.has_failed() {
             self.watch_rest();
         }
@@ -107,11 +111,11 @@ impl Simulation {
         probes + dying + redials + seeds + IDLE_TIMEOUT + swim.sync_every(nodes)
     }
 
-    /// Returns the nodes that must agree: those that run, are no attackers, and can reach another
-    /// such node. If there is only one honest node, returns that.
+    /// Returns the nodes that must agree: those that run, are no attackers or guests, and can reach
+    /// another such node. If there is only one honest node, returns that.
     pub(super) fn core(&self) -> Vec<usize> {
         let honest: Vec<usize> = (0..self.nodes.len())
-            .filter(|node| self.is_honest(*node))
+            .filter(|node| self.is_honest(*node) && !self.runs_as_guest(*node))
             .collect();
         if honest.len() <= 1 {
             return honest;

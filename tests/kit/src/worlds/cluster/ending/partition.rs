@@ -17,10 +17,10 @@ use crate::{
 const HEALS_WITHIN: Duration = Duration::from_secs(52);
 
 /// After this long, the pauses between the dials of dead members are at their maximum.
-const MAX_PARTITION: Duration = Duration::from_secs(90);
+pub(super) const MAX_PARTITION: Duration = Duration::from_secs(90);
 
 /// Longer than a node with a majority waits for missing members.
-const JOINER_WATCHED_FOR: Duration = Duration::from_secs(15);
+pub(super) const JOINER_WATCHED_FOR: Duration = Duration::from_secs(15);
 
 /// One run in so many has a partition, which takes as long to play as the rest of the run.
 const ONE_IN: u64 = 4;
@@ -119,7 +119,7 @@ impl Simulation {
         }
     }
 
-    fn block(&mut self, from: &[usize], to: &[usize], until: Duration) {
+    pub(super) fn block(&mut self, from: &[usize], to: &[usize], until: Duration) {
         let kind = Kind::Link {
             from: Hosts::of(from.iter().copied()),
             to: Hosts::of(to.iter().copied()),

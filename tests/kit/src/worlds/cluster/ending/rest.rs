@@ -72,7 +72,7 @@ impl Simulation {
         swim.probe_interval * (swim.awareness_max + 1) + swim.gossip_interval * rounds
     }
 
-    fn await_calm(&mut self) {
+    pub(super) fn await_calm(&mut self) {
         self.run_for(self.calming_time());
 
         // Large events need more time: only one fits into a datagram, and a small cluster sends one

@@ -39,6 +39,11 @@ pub(crate) enum Kind {
         node: usize,
         memory: Memory,
     },
+    /// Sets the role of the node's later processes.
+    Role {
+        node: usize,
+        role: Role,
+    },
     /// Starts a second process of the node. The first one leaves when the act ends.
     Overlap {
         node: usize,
@@ -118,6 +123,12 @@ pub(crate) enum Kind {
     Hostile(Hostility),
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    Member,
+    Guest,
+}
+
 /// Whether a restarted node still has its saved state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Memory {
@@ -191,6 +202,7 @@ impl Kind {
             Self::Crash { .. } => "crash",
             Self::Leave { .. } => "leave",
             Self::Stop { .. } => "stop",
+            Self::Role { .. } => "role",
             Self::Overlap { .. } => "overlap",
             Self::Pause { .. } => "pause",
             Self::Stall { .. } => "stall",
@@ -233,6 +245,7 @@ impl Kind {
             | Self::Leave { node: other, .. }
             | Self::Stop { node: other, .. }
             | Self::Start { node: other, .. }
+            | Self::Role { node: other, .. }
             | Self::Overlap { node: other }
             | Self::Pause { node: other }
             | Self::Stall { node: other }
@@ -265,6 +278,7 @@ impl Kind {
             Self::Noise { .. } => true,
             Self::NoNames
             | Self::Hostile(_)
+            | Self::Role { .. }
             | Self::Tags { .. }
             | Self::Emit { .. }
             | Self::Wear { .. }
@@ -290,6 +304,7 @@ impl Kind {
         !matches!(
             self,
             Self::Start { .. }
+                | Self::Role { .. }
                 | Self::Sever { .. }
                 | Self::Wear { .. }
                 | Self::Join { .. }

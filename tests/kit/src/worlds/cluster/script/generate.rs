@@ -7,7 +7,10 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use nodosum::unversioned::Rng;
 
-use super::{AFTER_LAST_ACT, Act, Kind, Profile, Script, WEEK, faults::Draft, last_change};
+use super::{
+    AFTER_LAST_ACT, Act, Kind, Profile, Script, WEEK, faults::Draft, guests::add_guests,
+    last_change,
+};
 use crate::{sim::network::Hosts, worlds::random::Draw as _};
 
 // The simulation and the three parts of a script have different random numbers, so they do not
@@ -16,7 +19,7 @@ const SCRIPT_SALT: u64 = 0x5ca1_ab1e_0dd5_eed5;
 const OVERLAPS_SALT: u64 = 0x07e2_1a99_1ed0_5eed;
 const EMISSIONS_SALT: u64 = 0xe4e4_7500_0f0f_a995;
 
-/// Creates the script of a seed. `sizes` can limit the number of nodes.
+/// Creates the script of a seed. `sizes` can limit the number of nodes that begin as members.
 pub(crate) fn generate(seed: u64, sizes: Option<&RangeInclusive<usize>>) -> Script {
     let mut rng = Rng::new(seed ^ SCRIPT_SALT);
     let nodes = draw_size(&mut rng, sizes);
@@ -42,6 +45,7 @@ pub(crate) fn generate(seed: u64, sizes: Option<&RangeInclusive<usize>>) -> Scri
         seed,
         nodes,
         skewed: draw_skewed(&mut rng, nodes),
+        guests: Hosts::default(),
         profile: draw_profile(&mut rng),
         latency: Duration::from_micros(rng.pick(&[50, 300, 2_000, 10_000])),
         jitter: Duration::from_micros(rng.pick(&[20, 500, 5_000])),
@@ -58,6 +62,7 @@ pub(crate) fn generate(seed: u64, sizes: Option<&RangeInclusive<usize>>) -> Scri
     if !matches!(seed % 5, 0 | 2) {
         script.remember_for = script.tombstone;
     }
+    add_guests(&mut script);
     script
 }
 

@@ -9,6 +9,7 @@
 //! nodes 4 lan                       n1 … n4; the profile of their timers
 //! network latency 300us jitter 500us clocks 10000ppm icmp yes
 //! skewed n3                         n3 pretends to be a newer version of the program
+//! guests n4                         the first process of n4 is a guest; the act `role` changes that
 //! tombstone 60s                     how long nodes list members that are gone
 //! remember-for 600s                 the setting of that name
 //! certificates-expire no            whether a certificate expires as soon as its process has ended
@@ -23,6 +24,7 @@
 mod act;
 mod faults;
 mod generate;
+mod guests;
 mod parse;
 mod print;
 mod simplify;
@@ -30,7 +32,7 @@ mod triggers;
 
 use std::{ops::Range, time::Duration};
 
-pub(super) use act::{Act, Hostility, Kind, LinkFault, Memory, Noise};
+pub(super) use act::{Act, Hostility, Kind, LinkFault, Memory, Noise, Role};
 pub(super) use generate::generate;
 pub(super) use simplify::simplify;
 pub(super) use triggers::generate_trigger;
@@ -60,6 +62,8 @@ pub struct Script {
     pub(super) icmp: bool,
     /// The nodes that pretend to be a newer version of the program.
     pub(super) skewed: Hosts,
+    /// The nodes that begin as guests.
+    pub(super) guests: Hosts,
     pub(super) tombstone: Duration,
     pub(super) remember_for: Duration,
     /// Whether a node cannot learn the certificate of a member that has no process.
@@ -101,6 +105,14 @@ impl Script {
     /// scripts, it does.
     pub(super) fn give_up_after(&self) -> Option<Duration> {
         (self.seed % 5 < 2).then_some(Duration::from_secs(25))
+    }
+
+    pub(super) fn has_guests(&self) -> bool {
+        let has_roles = self
+            .acts
+            .iter()
+            .any(|act| matches!(act.kind, Kind::Role { .. }));
+        has_roles || !self.guests.is_empty()
     }
 
     pub(super) fn has_insider(&self) -> bool {

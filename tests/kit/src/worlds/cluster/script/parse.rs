@@ -2,7 +2,7 @@
 
 use std::{str::FromStr, time::Duration};
 
-use super::{Act, Hostility, Kind, LinkFault, Memory, Noise, Profile, Script, WEEK};
+use super::{Act, Hostility, Kind, LinkFault, Memory, Noise, Profile, Role, Script, WEEK};
 use crate::sim::network::Hosts;
 
 impl FromStr for Script {
@@ -18,6 +18,7 @@ impl FromStr for Script {
             clocks_ppm: 0,
             icmp: true,
             skewed: Hosts::default(),
+            guests: Hosts::default(),
             tombstone: Duration::from_secs(3_600),
             remember_for: WEEK,
             certificates_expire: false,
@@ -71,6 +72,7 @@ impl Script {
                 self.icmp = flag(icmp)?;
             }
             ["skewed", names] => self.skewed = nodes(names)?,
+            ["guests", names] => self.guests = nodes(names)?,
             ["tombstone", time] => self.tombstone = Duration::from_secs(number(time, "s")?),
             ["remember-for", time] => self.remember_for = Duration::from_secs(number(time, "s")?),
             ["certificates-expire", word] => self.certificates_expire = flag(word)?,
@@ -119,6 +121,10 @@ fn kind(words: &[&str]) -> Result<Kind, String> {
         ["stop", name, "memory", saved] => Kind::Stop {
             node: node(name)?,
             memory: memory(saved)?,
+        },
+        ["role", name, word] => Kind::Role {
+            node: node(name)?,
+            role: role(word)?,
         },
         ["overlap", name] => Kind::Overlap { node: node(name)? },
 
@@ -213,6 +219,14 @@ fn profile(text: &str) -> Result<Profile, String> {
         "local" => Ok(Profile::Local),
         "wan" => Ok(Profile::Wan),
         _ => Err(format!("{text:?} is no profile")),
+    }
+}
+
+fn role(text: &str) -> Result<Role, String> {
+    match text {
+        "member" => Ok(Role::Member),
+        "guest" => Ok(Role::Guest),
+        _ => Err(format!("{text:?} is no role")),
     }
 }
 

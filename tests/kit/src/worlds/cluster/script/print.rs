@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Act, Hostility, Kind, LinkFault, Memory, Profile, Script};
+use super::{Act, Hostility, Kind, LinkFault, Memory, Profile, Role, Script};
 use crate::sim::network::Hosts;
 
 impl Display for Script {
@@ -22,6 +22,7 @@ impl Display for Script {
             yes_or_no(self.icmp)
         )?;
         writeln!(f, "skewed {}", Names(&self.skewed))?;
+        writeln!(f, "guests {}", Names(&self.guests))?;
         writeln!(f, "tombstone {}s", self.tombstone.as_secs())?;
         writeln!(f, "remember-for {}s", self.remember_for.as_secs())?;
         let expire = yes_or_no(self.certificates_expire);
@@ -65,6 +66,7 @@ impl Display for Kind {
             ),
             Self::Leave { node, memory } => write!(f, "leave {} memory {memory}", Name(node)),
             Self::Stop { node, memory } => write!(f, "stop {} memory {memory}", Name(node)),
+            Self::Role { node, role } => write!(f, "role {} {role}", Name(node)),
             Self::Overlap { node } => write!(f, "overlap {}", Name(node)),
 
             Self::Pause { node } => write!(f, "pause {}", Name(node)),
@@ -123,6 +125,15 @@ impl Display for Memory {
             Self::Kept => "kept",
             Self::Lost => "lost",
             Self::Old => "old",
+        })
+    }
+}
+
+impl Display for Role {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Member => "member",
+            Self::Guest => "guest",
         })
     }
 }

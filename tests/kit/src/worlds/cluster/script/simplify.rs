@@ -46,6 +46,7 @@ fn remove_node(script: &mut Script, node: usize) {
 
     script.nodes -= 1;
     script.skewed = without(&script.skewed, node);
+    script.guests = without(&script.guests, node);
     for act in &mut script.acts {
         match &mut act.kind {
             Kind::Link { from, to, .. } => {

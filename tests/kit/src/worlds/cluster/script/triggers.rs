@@ -71,6 +71,7 @@ pub(crate) fn generate_trigger(seed: u64) -> Script {
         seed,
         nodes,
         skewed: Hosts::default(),
+        guests: Hosts::default(),
         profile: Profile::Lan,
         latency: Duration::from_micros(rng.pick(&[300, 10_000])),
         jitter: Duration::from_micros(500),

@@ -1,0 +1,185 @@
+//! The rules for guests, which hold while the faults last.
+//!
+//! 1. Nobody dials a guest, or plans to.
+//! 2. A node lists a guest only while it has a link to that process. It forgets the guest before it
+//!    reports `Disconnected`.
+//! 3. Nothing about a guest is probed, gossiped, synced or saved, and no guest lists another.
+//! 4. No guest counts in a majority, or is missed.
+//! 5. A node lists at most `max_connections` guests.
+//!
+//! `ending::guests` has the opposite errors.
+
+use nodosum::{
+    Incomplete, MemberStatus, NoContact, NodeId,
+    unversioned::{
+        cluster::{Cluster, Event},
+        membership::{self, Body, Message, Statement, SyncEntry, Transmit},
+        mesh,
+        roster::Image,
+        wire::record::{Record, SignedRecord},
+    },
+};
+
+use super::Verdict;
+use crate::worlds::cluster::simulation::Simulation;
+
+impl Simulation {
+    pub(super) fn check_guests(&self, node: usize) -> Verdict {
+        let process = self.observed(node);
+        let cluster = &process.cluster;
+        let guests: Vec<&Record> = listed_guests(cluster).collect();
+
+        for guest in &guests {
+            check_guest(cluster, guest)?;
+        }
+        if cluster.swim.is_guest() && !guests.is_empty() {
+            return Err(format!("is a guest, and lists {}", guests[0].node));
+        }
+        if guests.len() > self.config.mesh.max_connections {
+            return Err(format!("lists {} guests", guests.len()));
+        }
+
+        if let Some(Incomplete::NoContact(NoContact::Minority {
+            reached, members, ..
+        })) = process.state.incomplete
+        {
+            let all = count_members(cluster, MemberStatus::is_here) + cluster.missing().count();
+            let alive = count_members(cluster, |status| status == MemberStatus::Alive);
+            if members > all || reached > alive {
+                return Err(format!(
+                    "counts {reached} of {members}, and has {alive} of {all} without guests"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_guest_event(&self, node: usize, event: &Event) -> Verdict {
+        let process = self.observed(node);
+        match event {
+            Event::Member(
+                membership::Event::Suspect { node: name, .. }
+                | membership::Event::Dead { node: name, .. },
+            ) if process.cluster.swim.lists_guest(name) => {
+                Err(format!("judges the guest {name} like a member"))
+            }
+            Event::Peer(mesh::Event::Disconnected { node: name, .. })
+                if process.observer.guests.contains(name) =>
+            {
+                Err(format!("disconnects the guest {name} before it forgets it"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Follows which guests a node has reported as up, and not yet as forgotten.
+    pub(super) fn note_guest_event(&mut self, node: usize, event: &Event) {
+        let process = self.observed_mut(node);
+        match event {
+            Event::Member(membership::Event::Up { node: name })
+                if process.cluster.swim.lists_guest(name) =>
+            {
+                process.observer.guests.insert(name.clone());
+                self.tally.count("guests_admitted");
+            }
+            Event::Member(membership::Event::Forgotten { node: name }) => {
+                let was_guest = process.observer.guests.remove(name);
+                if !was_guest && process.cluster.swim.lists_guest(name) {
+                    self.tally.count("members_turned_guests");
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn check_gossip_for_guests(&self, node: usize, transmit: &Transmit) -> Verdict {
+        let swim = &self.observed(node).cluster.swim;
+        let Ok(message) = Message::decode(&swim.me().record.node, &transmit.payload) else {
+            return Err("sends a datagram that cannot be decoded".to_owned());
+        };
+
+        if swim.lists_guest(&transmit.to) && matches!(message.body, Body::Ping { .. }) {
+            return Err(format!("probes the guest {}", transmit.to));
+        }
+        if let Some(guest) = message.records.iter().find_map(|it| self.guest_of(it))
+            && *guest != transmit.to
+        {
+            return Err(format!("gossips the record of the guest {guest}"));
+        }
+
+        for statement in &message.statements {
+            let (Statement::Suspect(accusation) | Statement::Dead(accusation)) = statement else {
+                continue;
+            };
+            let accused = &accusation.node;
+            if swim.lists_guest(accused) || (swim.is_guest() && *accused != transmit.to) {
+                return Err(format!(
+                    "gossips about {accused}, and one of them is a guest"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the entries that the nodes at the two `ends` of a connection exchange.
+    pub(crate) fn check_sync_for_guests(&mut self, ends: [usize; 2], entries: &[SyncEntry]) {
+        for entry in entries {
+            let record = &entry.record.record;
+            if record.guest && ends.iter().all(|end| self.nodes[*end].name != record.node) {
+                self.violate(ends[0], &format!("syncs the guest {}", record.node));
+            }
+        }
+    }
+
+    pub(crate) fn check_roster_for_guests(&mut self, node: usize, roster: &Image) {
+        if let Some(guest) = roster
+            .entries
+            .iter()
+            .find_map(|it| self.guest_of(&it.record))
+        {
+            self.violate(node, &format!("saves the guest {guest}"));
+        }
+    }
+
+    /// Returns the name in a record, if it is that of a guest.
+    fn guest_of(&self, signed: &SignedRecord) -> Option<&NodeId> {
+        let record = &self.registry.find(signed)?.record;
+        record.guest.then_some(&record.node)
+    }
+}
+
+/// Returns the guests that a node lists besides itself.
+pub(crate) fn listed_guests(cluster: &Cluster) -> impl Iterator<Item = &Record> {
+    let me = &cluster.swim.me().record.node;
+    cluster
+        .swim
+        .members()
+        .map(|member| &member.record.record)
+        .filter(move |record| record.guest && record.node != *me)
+}
+
+fn check_guest(cluster: &Cluster, guest: &Record) -> Verdict {
+    let name = &guest.node;
+    if cluster.mesh.links(name).is_empty() || cluster.mesh.life(name) != Some(guest.boot) {
+        return Err(format!("lists the guest {name} without a link to it"));
+    }
+    if cluster
+        .mesh
+        .peer(name)
+        .is_some_and(|it| it.next_dial.is_some())
+    {
+        return Err(format!("plans to dial the guest {name}"));
+    }
+    if cluster.missing().any(|it| it.node == *name) {
+        return Err(format!("misses the guest {name}"));
+    }
+    Ok(())
+}
+
+fn count_members(cluster: &Cluster, counts: fn(MemberStatus) -> bool) -> usize {
+    cluster
+        .swim
+        .members()
+        .filter(|member| !member.record.record.guest && counts(member.status))
+        .count()
+}
