@@ -180,7 +180,7 @@ fn guests_that_come_and_go_leave_nothing_behind() {
     );
     for server in &servers {
         for member in ["n1", "n2", "n3"] {
-            let explained = server.json(&["members", "--node", member, "--explain"]);
+            let explained = server.json(&["members", member, "--explain"]);
             assert_eq!(explained.get("case"), Some(&serde_json::Value::Null));
         }
     }

@@ -152,6 +152,8 @@ mod tests {
         let hint = failure.hint.unwrap();
         assert!(hint.starts_with("the clock here says 20"), "{hint}");
         let unit = include_str!("../../../docs/deployment/nodosum.service");
-        assert!(unit.contains("\nRestart=on-failure\n") && !unit.contains("RestartPrevent"));
+        assert!(unit.contains("\nRestart=on-failure\n"));
+        assert!(unit.contains("\nRestartPreventExitStatus=6\n"));
+        assert_eq!(unit.matches("RestartPrevent").count(), 1);
     }
 }
