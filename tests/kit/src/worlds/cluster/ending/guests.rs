@@ -97,7 +97,14 @@ impl Simulation {
             if process.cluster.swim.live_count() != core.len() + 1 {
                 return Err(format!("{name} does not list exactly the living members"));
             }
-            if has_contact && let Some(why) = &process.state.incomplete {
+
+            // A guest may miss members that the others, having lost their rosters, never knew. Like
+            // a member, it then needs an operator.
+            let is_outnumbered = process.cluster.missing().count() >= core.len();
+            if has_contact
+                && !is_outnumbered
+                && let Some(why) = &process.state.incomplete
+            {
                 return Err(format!("the view of {name} is incomplete: {why}"));
             }
 
@@ -242,7 +249,7 @@ impl Simulation {
         }
     }
 
-    fn is_in_contact(&mut self, node: usize) -> bool {
+    pub(super) fn is_in_contact(&mut self, node: usize) -> bool {
         let now = self.local_now(node);
         let cluster = self.cluster_mut(node).expect("it runs");
         cluster.standing(now).contact.is_ok()

@@ -67,7 +67,6 @@ impl Simulation {
             self.tally.excused("late_joiner_has_no_contact");
             return;
         }
-        self.tally.applied("late_joiner_has_no_contact");
 
         let minority = [*seed, *joiner];
         let until = self.now() + MAX_PARTITION + JOINER_WATCHED_FOR;
@@ -75,19 +74,28 @@ impl Simulation {
         self.block(majority, &minority, until);
         self.run_for(MAX_PARTITION);
 
-        self.kill(*joiner);
-        self.start(*joiner, Hosts::of([*seed]), Memory::Lost);
-        while !self.has_failed() && self.now() + POLL < until {
-            self.run_for(POLL);
-            let now = self.local_now(*joiner);
-            let cluster = self.cluster_mut(*joiner).expect("it runs");
-            if cluster.standing(now).contact.is_ok() {
-                self.violate(*joiner, "is in contact, although it has joined a minority");
-            }
+        // In a large cluster, a node estimates from a few connections how many members answer. The
+        // seed itself may then take its side for the larger one.
+        if core.len() > self.config.mesh.max_connections && self.is_in_contact(*seed) {
+            self.tally.excused("late_joiner_has_no_contact");
+        } else {
+            self.tally.applied("late_joiner_has_no_contact");
+            self.watch_joiner(*joiner, *seed, until);
         }
 
         self.run_until(until);
         self.await_healing();
+    }
+
+    fn watch_joiner(&mut self, joiner: usize, seed: usize, until: Duration) {
+        self.kill(joiner);
+        self.start(joiner, Hosts::of([seed]), Memory::Lost);
+        while !self.has_failed() && self.now() + POLL < until {
+            self.run_for(POLL);
+            if self.is_in_contact(joiner) {
+                self.violate(joiner, "is in contact, although it has joined a minority");
+            }
+        }
     }
 
     /// Like [`heal`](Self::heal), while no seed can be found.
