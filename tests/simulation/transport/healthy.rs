@@ -117,6 +117,9 @@ fn a_call_dials_at_once_after_the_winner_of_two_dials_is_evicted() {
                 thread::sleep(round_trip * 3 / 2);
                 higher.ping(lower.id(), TIMEOUT).unwrap();
             });
+            // If that ping has used the loser, the winner is still reserved for it.
+            higher.ping(lower.id(), TIMEOUT).unwrap();
+
             for other in cluster.iter().filter(|it| it.id() != higher.id()) {
                 if is_connected(lower, higher) {
                     talk_to(lower, [other]);
