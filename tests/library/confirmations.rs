@@ -150,6 +150,31 @@ fn broadcasts_fail_for_a_member_that_has_refused_one_until_it_registers() {
 }
 
 #[test]
+fn a_refusal_has_ended_for_whoever_hears_from_the_peer_after_it_has_registered() {
+    let cluster = steady_cluster();
+    let [n1, n2] = ["n1", "n2"].map(|name| cluster.node(name));
+
+    // A request and the announcement leave from different threads, so one round proves little.
+    for round in 0..60 {
+        let name = format!("feed-{round}");
+        let publisher = n1.register(&name).unwrap();
+        assert!(send(&publisher).wait(TIMEOUT).is_err());
+        let sender = publisher.clone();
+        publisher
+            .on_inline_request(move |request| {
+                let sent = sender.send(&request.from, "news", TIMEOUT);
+                sent.map(|()| Vec::new()).map_err(|error| error.to_string())
+            })
+            .unwrap();
+
+        let subscriber = n2.register(&name).unwrap();
+        subscriber.request(n1.id(), "subscribe", TIMEOUT).unwrap();
+        subscriber.messages().recv_timeout(TIMEOUT).unwrap();
+        publisher.close();
+    }
+}
+
+#[test]
 fn a_send_reports_the_refusal_of_an_announced_application_and_the_next_one_tries_again() {
     let cluster = steady_cluster();
     let app = cluster.node("n1").client("orders").unwrap();
