@@ -76,6 +76,22 @@ fn an_emptied_deny_list_counts_only_after_a_reload_also_across_a_restart() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_reload_applies_a_deny_list_that_was_changed_without_being_opened() {
+    let site = Site::new(crate::PROGRAM, "touched");
+    replace(&site, "denied", "node n2\n");
+    let n1 = started(site.node("n1").flags(&["--denied-file", "denied"]));
+    n1.text(&["reload"]);
+
+    // This looks like a write, and no close of a writer follows.
+    let file = File::open(site.path("denied")).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH).unwrap();
+
+    n1.text(&["reload"]);
+    await_no_refusal(&n1);
+}
+
+#[test]
 fn a_deny_list_with_only_a_comment_applies_by_itself() {
     let site = Site::new(crate::PROGRAM, "commented");
     replace(&site, "denied", "node n2\n");
