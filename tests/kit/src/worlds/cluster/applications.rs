@@ -42,10 +42,6 @@ impl Simulation {
         let process = self.nodes[node].process.as_mut()?;
         let event = match process.cluster.swim.prepare_event("e", payload, query) {
             Ok(event) => event,
-            Err(EventError::QueueFull(_)) => {
-                self.tally.count("emissions_refused");
-                return None;
-            }
             Err(EventError::Left) => return None,
             Err(error) => {
                 self.violate(node, &format!("cannot emit: {error}"));

@@ -104,7 +104,6 @@ const COUNTS: &[&str] = &[
     "drains",
     "emissions",
     "emissions_at_rest",
-    "emissions_refused",
     "event_copies",
     "events_mended_by_sync",
     "events_over_connections",
