@@ -225,6 +225,46 @@ fn a_receiver_reports_the_messages_that_it_drops_to_keep_the_order() {
     assert!(successor.messages().is_empty());
 }
 
+/// The pause of the handler stands for a thread that loses its CPU.
+#[test]
+fn an_inline_handler_gets_the_messages_of_a_new_connection_after_those_of_the_old_one() {
+    for (pause, expected) in [
+        (Duration::from_millis(300), ["first", "second"]),
+        // A handler that hangs does not stop the new connection for ever.
+        (TIMEOUT, ["second", "first"]),
+    ] {
+        let nodes = connected(2);
+        let apps = [0, 1].map(|i| nodes[i].register("orders").unwrap());
+        let (resume, resumed) = crossbeam_channel::bounded(1);
+        let (note, handled) = crossbeam_channel::bounded(2);
+        apps[1]
+            .on_inline_message(move |message| {
+                if message.payload == b"first" {
+                    let _ = resumed.recv_timeout(pause);
+                }
+                note.send(message.payload.clone()).unwrap();
+                if message.payload == b"second" {
+                    let _ = resume.try_send(());
+                }
+            })
+            .unwrap();
+
+        let to = nodes[1].id();
+        let old = nodes[0].shared().snapshot.peer(to).unwrap();
+        apps[0].send_confirmed(to, "first", TIMEOUT).unwrap();
+        old.command(transport::Command::Close(CloseCode::AddressChanged));
+        eventually("the connection is replaced", || {
+            let new = nodes[0].shared().snapshot.peer(to);
+            new.is_some_and(|new| new.id != old.id)
+        });
+        apps[0].send_confirmed(to, "second", TIMEOUT).unwrap();
+
+        for payload in expected {
+            assert_eq!(handled.recv_timeout(TIMEOUT).unwrap(), payload.as_bytes());
+        }
+    }
+}
+
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the cycle takes real time")]
 fn the_figures_of_a_busy_connection_are_fresh() {

@@ -9,7 +9,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -54,6 +54,8 @@ pub(in crate::transport) enum Effect {
         inbox: Arc<Inbox>,
         message: Message,
     },
+    /// The next messages must [follow](super::inline_order) those of this earlier connection.
+    Follow(Weak<Connection>),
     /// A stream that the peer has opened for an application.
     Stream { inbox: Arc<Inbox>, stream: Stream },
     /// The warning that an application is overloaded. Its handler threads cannot log that if they
@@ -69,6 +71,8 @@ pub(in crate::transport) struct Dispatch {
     /// True while a thread does the work in `effects`. The same thread must also do the work that
     /// is added during this time. Otherwise, the work could be done in the wrong order.
     pub(in crate::transport) is_running: bool,
+    /// True if a later connection waits until `is_running` is false.
+    pub(super) is_awaited: bool,
     /// The inbox that last received data. The next data is probably for the same application, so
     /// this saves a search.
     pub(in crate::transport) recent: Option<Arc<Inbox>>,
@@ -131,6 +135,9 @@ impl Connection {
         }
 
         state.dispatch.is_running = false;
+        if std::mem::take(&mut state.dispatch.is_awaited) {
+            self.changed.notify_all();
+        }
         state.dispatch.effects.shrink_to(MAX_SPARE_EFFECTS);
         if state.session.is_stalled() {
             // The session may have stopped reading the peer's requests because too many were
@@ -173,6 +180,11 @@ impl Effect {
                 inbox,
                 message,
             } => handler(&inbox, message),
+            Self::Follow(earlier) => {
+                if let Some(earlier) = earlier.upgrade() {
+                    earlier.finish_effects();
+                }
+            }
             Self::Warning(inbox) => inbox.requests.refusals.warn_if_due(),
             Self::Stream { inbox, stream } => inbox.deliver_stream(stream),
         }
