@@ -61,6 +61,9 @@ pub enum EventKind {
     },
     /// A member has left the cluster on purpose, or another member has forced it to leave. This
     /// node also reports this event if it no longer accepts the member's certificate.
+    ///
+    /// For a [guest](crate::Builder::guest), it comes whenever the connection ends, even after a
+    /// crash.
     MemberLeft {
         /// The member.
         node: NodeId,

@@ -21,8 +21,7 @@ fn place_one_order(node: &Node, order: &[u8]) -> Result<Vec<u8>, Box<dyn Error>>
 }
 
 fn announce(node: &Node) -> Result<(), Box<dyn Error>> {
-    node.wait_ready(Ready::Joined, Duration::from_secs(30))?;
-    node.wait_ready(Ready::FullMesh, Duration::from_secs(30))?;
+    node.wait_ready(Ready::InContact, Duration::from_secs(30))?;
     node.emit_event("deploy", "1.4.2")?;
     node.shutdown(Duration::from_secs(5));
     Ok(())
