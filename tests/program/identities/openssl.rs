@@ -239,6 +239,11 @@ fn chains_that_only_look_old_or_unusual_are_accepted_without_a_warning() {
             vec![ca().and("certificatePolicies=critical,1.2.3"), n1()],
             1,
         ),
+        (
+            "a critical Netscape type",
+            vec![ca().and("nsCertType=critical,sslCA"), n1()],
+            1,
+        ),
     ] {
         openssl.install(&chain, trusted);
         assert!(openssl.accepts("n1"), "{what}");
