@@ -2,6 +2,6 @@
 //! `due` import these types only from here. So the test `tests/model` can replace the types with
 //! its own, and check many different interleavings of the threads.
 
-pub(in crate::transport) use std::sync::atomic::AtomicU64;
+pub(crate) use std::sync::atomic::AtomicU64;
 
-pub(in crate::transport) use crate::sys::lock::{Condvar, Mutex};
+pub(crate) use crate::sys::lock::{Condvar, Mutex};
