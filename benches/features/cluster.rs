@@ -64,18 +64,20 @@ pub(crate) fn members(scene: &Scene<'_>, count: usize) {
         "delivery",
     );
 
-    scene.time("query", Interface::Library, || {
-        let answers = node
-            .query("load", "", QueryFilter::default(), TIMEOUT)
-            .unwrap();
-        assert!(answers.count() >= others.len());
+    scene.in_a_burst(|| {
+        scene.time("query", Interface::Library, || {
+            let answers = node
+                .query("load", "", QueryFilter::default(), TIMEOUT)
+                .unwrap();
+            assert!(answers.count() >= others.len());
+        });
+        scene.time_command("query", &["query", "--app", "load"]);
+        scene.time_socket(
+            "query",
+            &json!({"command": "query", "name": "load"}),
+            "asked",
+        );
     });
-    scene.time_command("query", &["query", "--app", "load"]);
-    scene.time_socket(
-        "query",
-        &json!({"command": "query", "name": "load"}),
-        "asked",
-    );
 
     let mut writer = Writer::new(node, "leader");
     scene.time("set a key and wait_replicated", Interface::Library, || {
@@ -91,12 +93,14 @@ pub(crate) fn members(scene: &Scene<'_>, count: usize) {
         node.set_tags(BTreeMap::from([("build".to_owned(), number.to_string())]))
             .unwrap();
     });
-    scene.time_command("event", &["event", "deploy", "v2"]);
-    scene.time_socket(
-        "event",
-        &json!({"command": "event", "name": "deploy"}),
-        "done",
-    );
+    scene.in_a_burst(|| {
+        scene.time_command("event", &["event", "deploy", "v2"]);
+        scene.time_socket(
+            "event",
+            &json!({"command": "event", "name": "deploy"}),
+            "done",
+        );
+    });
 }
 
 pub(crate) fn guests(scene: &Scene<'_>, count: usize) {
@@ -157,12 +161,14 @@ fn time_news(scene: &Scene<'_>, interface: Interface, readers: &[&Node]) {
     });
 
     let subscribers: Vec<Events> = readers.iter().map(|it| it.events()).collect();
-    scene.time("an event reaches all", interface, || {
-        scene.client.emit_event("deploy", "v2").unwrap();
-        for events in &subscribers {
-            await_event(events, "event", |it| {
-                matches!(it, EventKind::UserEvent { .. })
-            });
-        }
+    scene.in_a_burst(|| {
+        scene.time("an event reaches all", interface, || {
+            scene.client.emit_event("deploy", "v2").unwrap();
+            for events in &subscribers {
+                await_event(events, "event", |it| {
+                    matches!(it, EventKind::UserEvent { .. })
+                });
+            }
+        });
     });
 }

@@ -13,24 +13,34 @@ const MIN_REPETITIONS: u32 = 3;
 /// The unit of CPU time in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
 
+/// An operation is repeated until it reaches one of these.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    pub(crate) period: Duration,
+    pub(crate) repetitions: u32,
+}
+
 /// The means of all repetitions.
 pub(crate) struct Cost {
     pub(crate) time: Duration,
     pub(crate) cpu: Duration,
 }
 
-/// Repeats `operation` for `period`. The CPU time is that of this process, of the children that
-/// exit meanwhile, and of the processes in `others`.
-pub(crate) fn measure(period: Duration, others: &[u32], mut operation: impl FnMut()) -> Cost {
+/// Repeats `operation`. The CPU time is that of this process, of the children that exit meanwhile,
+/// and of the processes in `others`.
+pub(crate) fn measure(limits: Limits, others: &[u32], mut operation: impl FnMut()) -> Cost {
     // The first call may open connections and start threads.
     operation();
 
     let cpu_before = cpu_time(others);
     let started_at = Instant::now();
     let mut repetitions = 0;
-    while repetitions < MIN_REPETITIONS || started_at.elapsed() < period {
+    while repetitions < limits.repetitions {
         operation();
         repetitions += 1;
+        if repetitions >= MIN_REPETITIONS && started_at.elapsed() >= limits.period {
+            break;
+        }
     }
 
     Cost {

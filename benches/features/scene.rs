@@ -1,6 +1,9 @@
 //! The cluster in which a workload plays, and the rows that it has measured.
 
-use std::{cell::RefCell, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
 
 use kit::{
     processes::{self, Running, Site},
@@ -10,12 +13,16 @@ use nodosum::{Builder, Identity, Node, NodeId, Ready};
 use serde_json::Value;
 
 use crate::{
-    cost::{self, Cost},
+    cost::{self, Cost, Limits},
     socket::Socket,
 };
 
 /// The voter waits this long before its first vote.
 const LEASE_TIME: Duration = Duration::from_secs(3);
+
+/// A node queues 1,024 events and queries for gossip, and refuses more. In a workload, each node
+/// sends them in at most four operations.
+const GOSSIPED_REPETITIONS: u32 = 250;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Interface {
@@ -40,7 +47,7 @@ pub(crate) struct Scene<'site> {
     pub(crate) client: Node,
     /// The only member with a process of its own. Commands and the admin socket go to it.
     pub(crate) host: processes::Node<'site>,
-    period: Duration,
+    limits: Cell<Limits>,
     rows: RefCell<Vec<Row>>,
 }
 
@@ -61,7 +68,10 @@ impl<'site> Scene<'site> {
             server,
             client,
             host,
-            period,
+            limits: Cell::new(Limits {
+                period,
+                repetitions: u32::MAX,
+            }),
             rows: RefCell::default(),
         }
     }
@@ -119,6 +129,17 @@ impl<'site> Scene<'site> {
         });
     }
 
+    /// Calls `time`, which times operations that send events or queries.
+    pub(crate) fn in_a_burst(&self, time: impl FnOnce()) {
+        let usual = self.limits.get();
+        self.limits.set(Limits {
+            repetitions: GOSSIPED_REPETITIONS,
+            ..usual
+        });
+        time();
+        self.limits.set(usual);
+    }
+
     /// Times the background work of the nodes in this process.
     pub(crate) fn time_rest(&self) {
         self.time("rest for a second", Interface::Library, || {
@@ -133,7 +154,7 @@ impl<'site> Scene<'site> {
         others: &[u32],
         work: impl FnMut(),
     ) {
-        let cost = cost::measure(self.period, others, work);
+        let cost = cost::measure(self.limits.get(), others, work);
         self.rows.borrow_mut().push(Row {
             operation,
             interface,
