@@ -817,6 +817,17 @@ fn a_late_joiner_asks_again_and_follows_a_peer_that_has_regained_its_majority() 
 }
 
 #[test]
+fn a_peer_that_sends_no_count_proves_nothing_but_has_had_its_turn() {
+    let (mut node, _) = late_joiner();
+    let older = node.connect(6, 1);
+    assert_eq!(node.cluster.contact.last_counted_by, Some(name(2)));
+
+    node.cluster.handle_sync_response(node.now, older);
+    assert_eq!(node.standing().contact, minority(3, 6));
+    assert_eq!(node.cluster.contact.last_counted_by, Some(name(6)));
+}
+
+#[test]
 fn an_operator_can_force_out_a_member_that_a_late_joiner_knows_only_by_name() {
     let (mut node, _) = late_joiner();
     for number in [4, 5] {
