@@ -182,6 +182,8 @@ pub struct Outcome {
     pub handled_of_backlog: u32,
     pub report: ShutdownReport,
     pub stop_took: Duration,
+    /// True if the connection was replaced during the stop, for example after a lost probe.
+    pub is_replaced: bool,
 }
 
 impl Orders {
@@ -191,6 +193,15 @@ impl Orders {
         count(Group::Applied, "a stop handles what it confirms");
 
         match &outcome.result {
+            // A connection that drains confirms its messages, so that it can end.
+            Ok(()) if outcome.is_replaced && self.reader == Reader::Absent => {
+                count(Group::Excused, "a stop handles what it confirms");
+                assert_eq!(
+                    outcome.report.unfinished.unhandled_messages,
+                    u64::from(self.backlog) + 1,
+                    "a stop hides what it has confirmed: {context}"
+                );
+            }
             Ok(()) => assert!(
                 outcome.is_last_handled,
                 "a stop confirms what it does not handle: {context}"
@@ -241,7 +252,7 @@ impl Orders {
         let Pair {
             client,
             server,
-            nodes: [_client_node, node],
+            nodes: [client_node, node],
         } = Pair::start(path);
         let send = |_| client.send_async(node.id(), "earlier", LONG).unwrap();
         for receipt in Vec::from_iter((0..self.backlog).map(send)) {
@@ -256,6 +267,7 @@ impl Orders {
             log.lock().push(message.payload);
         };
 
+        let replaced_before = replaced_connections(&client_node);
         let (result, report, stop_took) = thread::scope(|scope| {
             let node = &node;
             // Nothing else may keep the application of a reader that drops it.
@@ -291,6 +303,7 @@ impl Orders {
             handled_of_backlog: handled.iter().filter(|it| *it != LAST_ORDER).count() as u32,
             report,
             stop_took,
+            is_replaced: replaced_connections(&client_node) > replaced_before,
         }
     }
 
@@ -311,6 +324,11 @@ impl Orders {
                 .wait(LONG),
         }
     }
+}
+
+fn replaced_connections(node: &Node) -> u64 {
+    let closed = node.stats().connections.closed;
+    closed.get("duplicate").copied().unwrap_or_default()
 }
 
 fn read_until_leaving(node: &Node, app: &App, handle: impl Fn(Message)) {
