@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use nodosum::MemberStatus;
+use nodosum::{MemberStatus, NoContact};
 
 use super::{
     POLL,
@@ -225,6 +225,13 @@ impl Simulation {
         let until = self.now() + FORGOTTEN_WITHIN;
         while !self.has_failed() && self.now() < until {
             self.run_for(POLL);
+            // A lone member whose seed leads now to itself and now to a dead node has contact only
+            // while its last dial has reached itself, with or without guests.
+            if let [lone] = *core
+                && self.contact_of(lone) == Err(NoContact::NoSeedReached)
+            {
+                continue;
+            }
             self.expect_contact(&in_contact, "after guests have crashed");
         }
         if is_healthy && self.tally.get(Group::Transitions, "suspect") != suspicions {
@@ -250,8 +257,12 @@ impl Simulation {
     }
 
     pub(super) fn is_in_contact(&mut self, node: usize) -> bool {
+        self.contact_of(node).is_ok()
+    }
+
+    fn contact_of(&mut self, node: usize) -> Result<(), NoContact> {
         let now = self.local_now(node);
         let cluster = self.cluster_mut(node).expect("it runs");
-        cluster.standing(now).contact.is_ok()
+        cluster.standing(now).contact
     }
 }
