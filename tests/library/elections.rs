@@ -256,8 +256,10 @@ fn a_campaign_beyond_the_limit_is_refused_until_a_campaign_or_a_lease_is_dropped
     let node = cluster.node("n1");
     let campaign = |number: usize| node.campaign(&number.to_string());
 
-    let lease = node.lease("held", TIMEOUT).unwrap();
+    // The lease comes last. On a busy host, it could expire while the campaigns begin, and a lost
+    // lease takes no room.
     let mut campaigns: Vec<Campaign> = (1..4_096).map(|it| campaign(it).unwrap()).collect();
+    let lease = node.lease("held", TIMEOUT).unwrap();
     assert_eq!(campaign(0).unwrap_err(), LeaseError::TooManyLeases);
     let error = node.lease("other", TIMEOUT).unwrap_err();
     assert_eq!(error, LeaseError::TooManyLeases);
