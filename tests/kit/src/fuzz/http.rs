@@ -10,7 +10,10 @@ pub(super) fn parse_head(data: &[u8]) {
     };
 
     assert!(length <= data.len() && length <= head::MAX_HEAD_BYTES);
-    assert!(request.path.starts_with('/') && !request.path.contains('?'));
+    assert!(request.path.starts_with('/'));
+    // A `?` ends the path, unless it is escaped.
+    let has_escaped_mark = data.windows(3).any(|it| it.eq_ignore_ascii_case(b"%3F"));
+    assert!(has_escaped_mark || !request.path.contains('?'));
     let _ = request.value("a");
 
     let again = head::parse(&data[..length], &hosts);
