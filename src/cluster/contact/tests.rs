@@ -817,6 +817,27 @@ fn a_late_joiner_asks_again_and_follows_a_peer_that_has_regained_its_majority() 
 }
 
 #[test]
+fn a_late_joiner_waits_a_while_for_a_member_that_the_majority_lists_as_living() {
+    for does_return in [true, false] {
+        let (mut node, _) = late_joiner();
+        node.connect(5, 1);
+        let healed = node.connect(4, 1);
+
+        // The record of `n3` does not outrank its death until `n3` has refuted that.
+        let standing = node.sync_counting(healed, &[(3, MemberStatus::Alive)], &[], true);
+        assert_eq!(standing.contact, Ok(()));
+        assert_eq!(standing.unaccounted, SomeNodes::of([name(3)].iter()));
+
+        if does_return {
+            node.connect(3, 2);
+        } else {
+            node.wait(2 * RECOVERY);
+        }
+        assert_eq!(node.standing().incomplete(), None);
+    }
+}
+
+#[test]
 fn a_peer_that_sends_no_count_proves_nothing_but_has_had_its_turn() {
     let (mut node, _) = late_joiner();
     let older = node.connect(6, 1);
