@@ -165,8 +165,9 @@ impl Simulation {
             return Ok(());
         }
 
-        // Dials to a member's former address do not count, because the node is about to end them.
-        // Neither do those of its start, at which it asks its former members once, like seeds.
+        // Dials that the node has closed do not count, nor do those to a member's former address,
+        // which it is about to close. Neither do those of its start, at which it asks its former
+        // members once, like seeds.
         let process = self.observed(node);
         let dials = process
             .open_ends
@@ -174,6 +175,7 @@ impl Simulation {
             .filter(|end| {
                 end.role == Role::Dialer && self.connections[**end].phase == Phase::Handshaking
             })
+            .filter(|end| !process.observer.mesh.is_ending(self.connections[**end].id))
             .filter(|end| self.member_dialled(end.connection).is_some())
             .filter(|end| self.connections[end.connection].started_at > process.started_at)
             .count();

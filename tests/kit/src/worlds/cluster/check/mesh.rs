@@ -46,6 +46,10 @@ impl MeshHistory {
             _ => {}
         }
     }
+
+    pub(super) fn is_ending(&self, connection: ConnectionId) -> bool {
+        self.ending.contains(&connection)
+    }
 }
 
 impl Simulation {
@@ -78,7 +82,7 @@ impl Simulation {
 
     fn check_link(&self, process: &Process, end: EndId) -> Verdict {
         let id = self.connections[end].id;
-        if self.is_current(end.other()) || process.observer.mesh.ending.contains(&id) {
+        if self.is_current(end.other()) || process.observer.mesh.is_ending(id) {
             return Ok(());
         }
 
