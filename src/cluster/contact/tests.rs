@@ -3,7 +3,10 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use super::{losses::RECOVERY, *};
+use super::{
+    losses::{PROBATION, RECOVERY},
+    *,
+};
 use crate::{
     cluster::{
         Action,
@@ -31,6 +34,7 @@ struct Transcript {
     answering: Vec<ConnectionId>,
     dials: Vec<(ConnectionId, SocketAddr)>,
     pinged: Vec<ConnectionId>,
+    told: Vec<(ConnectionId, Control)>,
 }
 
 impl Transcript {
@@ -68,6 +72,7 @@ impl Transcript {
             answering: Vec::new(),
             dials: Vec::new(),
             pinged: Vec::new(),
+            told: Vec::new(),
         };
         transcript.standing();
         transcript
@@ -95,6 +100,10 @@ impl Transcript {
                     self.cluster.handle_signed(now, Arc::new(signed));
                 }
                 Some(Action::Ping { connection }) => self.pinged.push(connection),
+                Some(Action::Tell { connection, frames }) => {
+                    self.told
+                        .extend(frames.into_iter().map(|it| (connection, it)));
+                }
                 Some(_) => {}
                 None => return self.cluster.standing(now),
             }
@@ -158,6 +167,7 @@ impl Transcript {
             .handle_entries(self.now, connection, entries.collect());
         let count = Count {
             vanished: vanished.iter().map(|number| name(*number)).collect(),
+            presumed: Vec::new(),
             has_majority,
         };
         self.cluster.handle_count(self.now, connection, &count);
@@ -627,45 +637,19 @@ fn a_minority_stops_counting_and_dialling_whom_a_peer_knows_to_be_gone_also_afte
 }
 
 #[test]
-fn the_end_of_an_earlier_process_makes_no_majority() {
-    let (mut node, links) = Transcript::joined(4);
-    let restarted = node.cluster.mesh.allocate();
-    let boot = BootId([44; 16]);
-    node.cluster.handle_up(
-        node.now,
-        restarted,
-        &name(4),
-        boot,
-        Side::Accepted,
-        addr(4),
-        false,
-    );
-    node.cluster
-        .handle_record(node.now, restarted, record(4, 2, 44));
-    for link in [links[1], links[2], restarted] {
-        node.silence(link);
-    }
-    node.await_deaths_without_contact(2);
-
-    assert_eq!(node.hear_gone(links[0], &[(4, 4)]), minority(2, 4));
-    assert_eq!(node.hear_gone(links[0], &[(4, 44)]), Ok(()));
-}
-
-#[test]
-fn only_a_majority_vouches_for_another_process_and_nobody_for_the_living_or_missing() {
+fn only_a_majority_vouches_and_only_for_those_that_it_neither_lists_nor_misses() {
     let (mut node, links) = Transcript::joined(5);
     node.silence(links[3]);
     while node.cluster.swim.live_count() == 5 {
         node.wait(TICK);
     }
-    let gone = [Control::Gone(processes(&[(5, 5)]))];
+    let gone = [Control::Gone(processes(&[(5, 9), (6, 6)]))];
     assert_eq!(node.answer_to(links[0], &[(4, 9), (5, 9), (6, 6)]), gone);
 
     node.silence(links[1]);
     node.silence(links[2]);
     node.await_deaths_without_contact(2);
-    assert_eq!(node.answer_to(links[0], &[(4, 4), (5, 9)]), []);
-    assert_eq!(node.answer_to(links[0], &[(5, 5)]), gone);
+    assert_eq!(node.answer_to(links[0], &[(4, 4), (5, 5), (6, 6)]), []);
 }
 
 impl Transcript {
@@ -808,12 +792,19 @@ fn a_node_that_joins_a_minority_has_no_contact_until_the_others_return() {
 }
 
 #[test]
-fn a_late_joiner_asks_again_and_follows_a_peer_that_has_regained_its_majority() {
-    let (mut node, seed) = late_joiner();
-    node.wait(Duration::from_secs(1));
-    assert!(node.cluster.syncs.is_in_flight(seed));
-    assert_eq!(node.sync_counting(seed, &[], &[], true).incomplete(), None);
-    assert_eq!(node.cluster.contact.last_counted_by, None);
+fn a_joiner_asks_its_other_seeds_about_the_members_that_a_stale_seed_counts() {
+    let mut node = Transcript::new(&[], &[2, 6]);
+    let healthy = node.connect(6, 1);
+    node.sync_counting(healthy, &[], &[], true);
+    let stale = node.connect(2, 1);
+    let standing = node.sync_counting(stale, &[], &[3, 4, 5], false);
+    assert_eq!(standing.contact, minority(3, 6));
+
+    let inherited = [(3, 0), (4, 0), (5, 0)];
+    let question = Control::Missing(processes(&inherited));
+    assert!(node.told.contains(&(healthy, question)));
+    assert_eq!(node.hear_gone(healthy, &inherited), Ok(()));
+    assert_eq!(node.wait(RECOVERY + TICK).incomplete(), None);
 }
 
 #[test]
@@ -838,17 +829,6 @@ fn a_late_joiner_waits_a_while_for_a_member_that_the_majority_lists_as_living() 
 }
 
 #[test]
-fn a_peer_that_sends_no_count_proves_nothing_but_has_had_its_turn() {
-    let (mut node, _) = late_joiner();
-    let older = node.connect(6, 1);
-    assert_eq!(node.cluster.contact.last_counted_by, Some(name(2)));
-
-    node.cluster.handle_sync_response(node.now, older);
-    assert_eq!(node.standing().contact, minority(3, 6));
-    assert_eq!(node.cluster.contact.last_counted_by, Some(name(6)));
-}
-
-#[test]
 fn an_operator_can_force_out_a_member_that_a_late_joiner_knows_only_by_name() {
     let (mut node, _) = late_joiner();
     for number in [4, 5] {
@@ -869,4 +849,137 @@ fn the_long_dead_do_not_delay_a_joiner_and_a_member_inherits_nobody() {
 
     let standing = node.sync_counting(seed, &[], &[3, 4, 5], false);
     assert_eq!(standing.incomplete(), None);
+}
+
+/// The members of a large cluster with which `n1` has no connection.
+const DISTANT: std::ops::Range<u8> = 4..21;
+
+impl Transcript {
+    /// Returns a node of a cluster of 20, in which only `n2` and `n3` answer it.
+    fn with_a_sample() -> (Self, ConnectionId) {
+        let mut node = Self::new(&[], &[2]);
+        let seed = node.connect(2, 1);
+        node.connect(3, 1);
+        let distant: Vec<_> = DISTANT.map(|it| (it, MemberStatus::Alive)).collect();
+        assert_eq!(
+            node.sync_counting(seed, &distant, &[], true).contact,
+            Ok(())
+        );
+        (node, seed)
+    }
+
+    /// Lets time pass, while the living members without a connection refute each suspicion.
+    fn wait_among_the_living(&mut self, time: Duration, silent: Option<u8>) -> Standing {
+        let until = self.now + time;
+        while self.now < until {
+            let suspects: Vec<_> = self
+                .cluster
+                .swim
+                .members()
+                .filter(|it| it.status == MemberStatus::Suspect)
+                .map(|it| (it.record.record.boot.0[0], it.record.record.incarnation))
+                .filter(|(number, _)| Some(*number) != silent)
+                .collect();
+            for (number, incarnation) in suspects {
+                let refutation = record(number, incarnation + 1, number);
+                self.cluster
+                    .swim
+                    .handle_heard(self.now, &name(2), refutation);
+            }
+            self.wait(TICK);
+        }
+        self.standing()
+    }
+
+    /// Waits until this node has declared a member dead, and its peers have answered since.
+    fn lose_distant(&mut self, number: u8, informant: ConnectionId) -> Standing {
+        let member = self.cluster.swim.member(&name(number)).unwrap();
+        let accusation = SyncEntry {
+            record: Arc::clone(member.record),
+            status: MemberStatus::Dead,
+            gone_for: Duration::ZERO,
+            forced: None,
+        };
+        self.cluster
+            .handle_entries(self.now, informant, vec![accusation]);
+
+        while self.cluster.status(&name(number)) != Some(MemberStatus::Dead) {
+            self.wait_among_the_living(TICK, Some(number));
+        }
+        self.wait_among_the_living(TICK, None)
+    }
+}
+
+#[test]
+fn a_sample_that_keeps_answering_does_not_give_up_on_half_of_a_large_cluster() {
+    let (mut node, seed) = Transcript::with_a_sample();
+    for number in DISTANT.take(7) {
+        assert_eq!(node.lose_distant(number, seed).incomplete(), None);
+    }
+    assert_eq!(node.answer_to(seed, &[(4, 4)]), []);
+
+    for number in DISTANT.skip(7).take(3) {
+        node.lose_distant(number, seed);
+    }
+    let standing = node.wait_among_the_living(PROBATION + RECOVERY, None);
+    assert!(matches!(
+        standing.contact,
+        Err(NoContact::Minority { members: 20, .. })
+    ));
+    assert_eq!(standing.unaccounted.unwrap().count, 10);
+}
+
+#[test]
+fn a_large_cluster_can_lose_any_number_of_members_over_time() {
+    let (mut node, seed) = Transcript::with_a_sample();
+    for number in DISTANT.take(7) {
+        node.lose_distant(number, seed);
+    }
+    node.wait_among_the_living(PROBATION, None);
+
+    for number in DISTANT.skip(7).take(4) {
+        assert_eq!(node.lose_distant(number, seed).incomplete(), None);
+    }
+}
+
+#[test]
+fn members_that_crash_and_return_under_new_names_cost_a_large_cluster_no_contact() {
+    let (mut node, seed) = Transcript::with_a_sample();
+    for number in DISTANT {
+        assert_eq!(node.lose_distant(number, seed).incomplete(), None);
+        node.sync(seed, &[(number + 100, MemberStatus::Alive)]);
+        assert_eq!(node.cluster.counted_members(), 20);
+    }
+}
+
+#[test]
+fn a_joiner_counts_whom_its_seed_presumes_dead_for_the_rest_of_the_probation() {
+    let mut node = Transcript::new(&[], &[2]);
+    let seed = node.connect(2, 1);
+    let mut entries = Vec::new();
+    for (number, status) in [
+        (3, MemberStatus::Alive),
+        (4, MemberStatus::Alive),
+        (5, MemberStatus::Dead),
+    ] {
+        entries.push(SyncEntry {
+            record: record(number, 1, number),
+            status,
+            gone_for: PROBATION - RECOVERY,
+            forced: None,
+        });
+    }
+    let count = Count {
+        vanished: Vec::new(),
+        presumed: vec![name(5)],
+        has_majority: true,
+    };
+    node.cluster.handle_entries(node.now, seed, entries);
+    node.cluster.handle_count(node.now, seed, &count);
+    node.cluster.handle_sync_response(node.now, seed);
+
+    assert_eq!(node.standing().incomplete(), None);
+    assert_eq!(node.cluster.count().presumed, [name(5)]);
+    node.wait_among_the_living(RECOVERY + TICK, None);
+    assert_eq!(node.cluster.count().presumed, []);
 }

@@ -12,7 +12,6 @@ use crate::{
     },
     membership::{self, FailureSign, SyncEntry},
     mesh,
-    names::BootId,
     observe::rows::{MemberStatus, Side},
     wire::{
         close::{CloseCode, CloseReason},
@@ -250,10 +249,6 @@ fn a_name_changes_its_role_whatever_its_incarnations_are() {
     let link = node.accept(guest(2, 20));
     assert_eq!(node.take_events(), ["left", "forgotten", "up"]);
     assert_eq!(node.cluster.swim.live_count(), 1);
-    assert_eq!(
-        node.cluster.swim.gone_processes(&name(2)),
-        [BootId([2; 16])]
-    );
 
     // Stale gossip does not bring the member back.
     let stale = record(2, 10, 2);
