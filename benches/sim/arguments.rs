@@ -14,9 +14,10 @@ usage: ./run bench sim [OPTIONS]
   --transport     play messages, requests and streams over real QUIC instead of membership
   --healthy       play all kinds of calls among dials and evictions, without any fault
   --aftermath     play membership with and without churn, and compare what remains
+  --splits        play large clusters of which a third or 45 % is cut off (default: 45 nodes)
   --seeds N       seeds to play (default 2000)
   --from SEED     the first of them (default 1)
-  --nodes A..B    membership: only clusters of A to B nodes
+  --nodes A..B    membership and splits: only clusters of A to B nodes
   --threads N     seeds played at the same time (default: one for each core)
   --stop-at-first end the campaign at the first seed that breaks
   --seed S        play one seed and print everything that happens
@@ -44,6 +45,7 @@ pub(crate) enum WorldName {
     Transport,
     Healthy,
     Aftermath,
+    Splits,
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +78,7 @@ impl Arguments {
                 "--transport" => arguments.choose(WorldName::Transport)?,
                 "--healthy" => arguments.choose(WorldName::Healthy)?,
                 "--aftermath" => arguments.choose(WorldName::Aftermath)?,
+                "--splits" => arguments.choose(WorldName::Splits)?,
                 "--credentials" => arguments.choose(WorldName::Credentials)?,
                 "--seeds" => arguments.seeds = Some(number(&value()?)?),
                 "--from" => arguments.from = Some(number(&value()?)?),
@@ -102,7 +105,7 @@ impl Arguments {
     fn choose(&mut self, world: WorldName) -> Result<(), String> {
         if self.world != WorldName::Cluster {
             return Err(
-                "choose one of --leases, --state, --credentials, --load, --transport, --healthy and --aftermath".into(),
+                "choose one of --leases, --state, --credentials, --load, --transport, --healthy, --aftermath and --splits".into(),
             );
         }
         self.world = world;
@@ -122,8 +125,8 @@ impl Arguments {
         if plays_one && (self.seeds.is_some() || self.from.is_some() || self.json || self.planted) {
             return Err("--seeds, --from, --planted and -o json are only for campaigns");
         }
-        if self.nodes.is_some() && self.world != WorldName::Cluster {
-            return Err("--nodes is only for membership");
+        if self.nodes.is_some() && !matches!(self.world, WorldName::Cluster | WorldName::Splits) {
+            return Err("--nodes is only for membership and splits");
         }
         if self.only.is_some() && !self.planted {
             return Err("--only needs --planted");
@@ -133,20 +136,22 @@ impl Arguments {
 
     /// Returns the command that plays this seed of the campaign again.
     pub(crate) fn replay(&self, seed: u64) -> String {
-        let world = match (self.world, &self.nodes) {
-            (WorldName::Cluster, None) => String::new(),
-            (WorldName::Cluster, Some(nodes)) => {
-                format!(" --nodes {}..{}", nodes.start(), nodes.end())
-            }
-            (WorldName::Leases, _) => " --leases".into(),
-            (WorldName::State, _) => " --state".into(),
-            (WorldName::Load, _) => " --load".into(),
-            (WorldName::Transport, _) => " --transport".into(),
-            (WorldName::Healthy, _) => " --healthy".into(),
-            (WorldName::Aftermath, _) => " --aftermath".into(),
-            (WorldName::Credentials, _) => " --credentials".into(),
+        let world = match self.world {
+            WorldName::Cluster => "",
+            WorldName::Leases => " --leases",
+            WorldName::State => " --state",
+            WorldName::Load => " --load",
+            WorldName::Transport => " --transport",
+            WorldName::Healthy => " --healthy",
+            WorldName::Aftermath => " --aftermath",
+            WorldName::Splits => " --splits",
+            WorldName::Credentials => " --credentials",
         };
-        format!("./run bench sim{world} --seed {seed}")
+        let nodes = match &self.nodes {
+            Some(nodes) => format!(" --nodes {}..{}", nodes.start(), nodes.end()),
+            None => String::new(),
+        };
+        format!("./run bench sim{world}{nodes} --seed {seed}")
     }
 
     pub(crate) fn plan(&self) -> Plan {

@@ -30,7 +30,7 @@ use arguments::{Arguments, USAGE, WorldName};
 use kit::{
     sim::{self, World, campaign, shrink::shrink},
     worlds::{
-        cluster::{AftermathWorld, ClusterWorld},
+        cluster::{AftermathWorld, ClusterWorld, SplitWorld},
         credentials::CredentialsWorld,
         leases::LeasesWorld,
         load::LoadWorld,
@@ -75,6 +75,12 @@ fn run(arguments: &Arguments) -> Result<ExitCode, String> {
         WorldName::State => drive(&StateWorld, arguments),
         WorldName::Load => drive(&LoadWorld, arguments),
         WorldName::Aftermath => drive(&AftermathWorld, arguments),
+        WorldName::Splits => drive(
+            &SplitWorld {
+                nodes: arguments.nodes.clone(),
+            },
+            arguments,
+        ),
         WorldName::Credentials => drive(&CredentialsWorld, arguments),
         #[cfg(all(
             target_os = "linux",

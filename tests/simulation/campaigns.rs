@@ -9,7 +9,7 @@ use kit::{
         planted, play,
     },
     worlds::{
-        cluster::{AftermathWorld, ClusterWorld, Script},
+        cluster::{AftermathWorld, ClusterWorld, Script, SplitWorld},
         credentials::CredentialsWorld,
         leases::LeasesWorld,
         load::LoadWorld,
@@ -68,6 +68,11 @@ fn clusters_hold_every_invariant_and_agree_after_their_faults() {
 #[test]
 fn clusters_are_the_same_after_churn_as_without_it() {
     assert_campaign_passes(&AftermathWorld, 100, "--aftermath");
+}
+
+#[test]
+fn only_the_larger_side_of_a_large_cluster_stays_in_contact() {
+    assert_campaign_passes(&SplitWorld::default(), 20, "--splits");
 }
 
 #[test]

@@ -57,6 +57,9 @@ impl Planted {
     /// Returns the flag of `./run bench sim` for the simulation that must find the bug. `None`
     /// means membership.
     pub fn simulation(&self) -> Option<&'static str> {
+        if self.name.starts_with("splits-") {
+            return Some("--splits");
+        }
         if self.name.starts_with("aftermath-") {
             return Some("--aftermath");
         }

@@ -14,7 +14,7 @@
 //! - `check` has the rules that hold while the faults last. `ending` has what must be true after
 //!   the faults.
 //! - `aftermath` is a second world on the same simulation, which compares a run with and without a
-//!   trigger.
+//!   trigger. `split` is a third, which cuts large clusters in two.
 
 mod acts;
 mod aftermath;
@@ -36,6 +36,7 @@ mod records;
 mod script;
 mod sharing;
 mod simulation;
+mod split;
 mod trace;
 mod watcher;
 
@@ -44,6 +45,7 @@ use std::ops::RangeInclusive;
 pub use aftermath::AftermathWorld;
 pub use script::Script;
 use simulation::Simulation;
+pub use split::SplitWorld;
 
 use crate::sim::{Coverage, Outcome, World, shrink::Shrinker};
 

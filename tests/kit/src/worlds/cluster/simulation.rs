@@ -63,6 +63,15 @@ impl Config {
         }
     }
 
+    /// Makes a cluster of `nodes` too large for a full mesh: with the default of `max_connections`
+    /// if that is low enough, and otherwise with `limit`.
+    pub(super) fn make_large(&mut self, nodes: usize, limit: usize) {
+        let default = mesh::Config::default().max_connections;
+        let max_connections = if nodes > default { default } else { limit };
+        self.swim.max_connections = max_connections;
+        self.mesh.max_connections = max_connections;
+    }
+
     /// Returns true if the nodes have only two neighbours each, and so dial the members behind a
     /// silent one.
     pub(super) fn has_one_ring(&self) -> bool {

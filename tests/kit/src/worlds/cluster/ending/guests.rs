@@ -256,7 +256,7 @@ impl Simulation {
         }
     }
 
-    pub(super) fn is_in_contact(&mut self, node: usize) -> bool {
+    pub(in crate::worlds::cluster) fn is_in_contact(&mut self, node: usize) -> bool {
         self.contact_of(node).is_ok()
     }
 

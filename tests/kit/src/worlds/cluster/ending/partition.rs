@@ -74,14 +74,8 @@ impl Simulation {
         self.block(majority, &minority, until);
         self.run_for(MAX_PARTITION);
 
-        // In a large cluster, a node estimates from a few connections how many members answer. The
-        // seed itself may then take its side for the larger one.
-        if core.len() > self.config.mesh.max_connections && self.is_in_contact(*seed) {
-            self.tally.excused("late_joiner_has_no_contact");
-        } else {
-            self.tally.applied("late_joiner_has_no_contact");
-            self.watch_joiner(*joiner, *seed, until);
-        }
+        self.tally.applied("late_joiner_has_no_contact");
+        self.watch_joiner(*joiner, *seed, until);
 
         self.run_until(until);
         self.await_healing();
@@ -120,14 +114,19 @@ impl Simulation {
         self.now().saturating_sub(until)
     }
 
-    fn await_healing(&mut self) {
+    pub(in crate::worlds::cluster) fn await_healing(&mut self) {
         self.run_while(POLL, HEALS_WITHIN, |it| it.check_agreement().is_err());
         if let Err(why) = self.check_agreement() {
             self.fail(format!("{HEALS_WITHIN:?} after a partition: {why}"));
         }
     }
 
-    pub(super) fn block(&mut self, from: &[usize], to: &[usize], until: Duration) {
+    pub(in crate::worlds::cluster) fn block(
+        &mut self,
+        from: &[usize],
+        to: &[usize],
+        until: Duration,
+    ) {
         let kind = Kind::Link {
             from: Hosts::of(from.iter().copied()),
             to: Hosts::of(to.iter().copied()),

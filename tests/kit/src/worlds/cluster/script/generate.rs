@@ -66,6 +66,33 @@ pub(crate) fn generate(seed: u64, sizes: Option<&RangeInclusive<usize>>) -> Scri
     script
 }
 
+/// Creates a script in which the nodes only start, with the profile `lan` and without
+/// `give_up_after`.
+pub(crate) fn generate_calm(seed: u64, sizes: &RangeInclusive<usize>) -> Script {
+    let mut rng = Rng::new(seed ^ SCRIPT_SALT);
+    let nodes = draw_size(&mut rng, Some(sizes));
+    let acts = draw_starts(&mut rng, nodes);
+
+    let script = Script {
+        seed: seed * 5 + 2,
+        nodes,
+        skewed: Hosts::default(),
+        guests: Hosts::default(),
+        profile: Profile::Lan,
+        latency: Duration::from_micros(rng.pick(&[300, 10_000])),
+        jitter: Duration::from_micros(500),
+        clocks_ppm: 200,
+        icmp: rng.one_in(2),
+        tombstone: Duration::from_secs(86_400),
+        remember_for: rng.pick(&[Duration::from_secs(10), WEEK]),
+        certificates_expire: false,
+        faults_end: last_change(&acts) + AFTER_LAST_ACT,
+        acts,
+    };
+    assert_eq!(script.give_up_after(), None);
+    script
+}
+
 /// Most clusters are small, because a few nodes are enough for most orders of events. Large ones
 /// test limits that depend on the size.
 fn draw_size(rng: &mut Rng, wanted: Option<&RangeInclusive<usize>>) -> usize {

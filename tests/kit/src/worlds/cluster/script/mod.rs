@@ -33,7 +33,7 @@ mod triggers;
 use std::{ops::Range, time::Duration};
 
 pub(super) use act::{Act, Hostility, Kind, LinkFault, Memory, Noise, Role};
-pub(super) use generate::generate;
+pub(super) use generate::{generate, generate_calm};
 pub(super) use simplify::simplify;
 pub(super) use triggers::generate_trigger;
 
