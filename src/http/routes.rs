@@ -182,7 +182,10 @@ impl Watch {
                 .and_then(|it| it.reaches_quorum())
                 == Some(false)
             {
-                check.problem = Some("this voter reaches no quorum of the voters".to_owned());
+                check.problem = Some(
+                    "this voter reaches no quorum of the voters, or its list conflicts with theirs"
+                        .to_owned(),
+                );
             }
             checks.push(check);
         }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::names::BootId;
 
 const STEP: Duration = Duration::from_millis(100);
 const SECOND: Duration = Duration::from_secs(1);
@@ -818,6 +819,55 @@ fn beside_a_quorum_of_another_list_voters_only_renew_and_say_why() {
     assert!(!cluster.holds(claims[0]));
     (0..2).for_each(|_| cluster.compare_lists());
     assert!(cluster.holds(claims[0]) && cluster.holds(holder));
+}
+
+impl Cluster {
+    fn attendance(&mut self, number: usize) -> Attendance {
+        let presence = |_: &NodeId| Presence::Connected(BootId([1; 16]));
+        let now = self.now(number);
+        self.hosts[number].core.call_roll(now, presence);
+        self.deliver();
+        self.hosts[number].core.attendance(now, presence)
+    }
+}
+
+#[test]
+fn a_node_that_names_only_itself_is_not_ready_and_all_voters_know_of_the_conflict() {
+    for odd in [2, 4] {
+        let mut cluster = Cluster::new();
+        cluster.restart_with(odd, |config| config.voters = voters([odd]));
+        (0..4).for_each(|_| cluster.compare_lists());
+
+        for number in [0, 1, odd] {
+            let attendance = cluster.attendance(number);
+            assert!(attendance.conflict.is_some(), "n{number}");
+            assert_eq!(attendance.reaches_quorum, number != odd, "n{number}");
+        }
+
+        cluster.restart(odd);
+        (0..4).for_each(|_| cluster.compare_lists());
+        assert_eq!(cluster.attendance(0).conflict, None);
+    }
+}
+
+#[test]
+fn all_stay_ready_during_an_update_from_one_voter_to_three() {
+    let mut cluster = Cluster::new();
+    for number in 0..6 {
+        cluster.restart_with(number, |config| config.voters = voters([0]));
+    }
+    (0..4).for_each(|_| cluster.compare_lists());
+
+    for number in [2, 1] {
+        cluster.restart(number);
+        (0..4).for_each(|_| cluster.compare_lists());
+    }
+
+    for number in 0..3 {
+        let attendance = cluster.attendance(number);
+        assert!(attendance.conflict.is_some(), "n{number}");
+        assert!(attendance.reaches_quorum, "n{number}");
+    }
 }
 
 #[test]

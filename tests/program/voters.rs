@@ -140,6 +140,23 @@ fn a_voter_whose_lease_time_the_others_refuse_is_ready_and_has_a_problem() {
 }
 
 #[test]
+fn a_node_that_names_only_itself_as_voter_is_not_ready_and_the_voters_report_no_quorum() {
+    let site = Site::new(crate::PROGRAM, "voters-conflict");
+    let [n1, _n2, _n3] = voting_three(&site);
+
+    let mut odd = start(&site, "odd", &["--voter", "odd"], &n1);
+    eventually("n1 says why it grants no lease", || {
+        names(&n1, "no_quorum", "(odd) could each grant")
+    });
+    odd.text(&["wait", "--voting", "--timeout", "60s"]);
+    assert!(!is_ready(&odd));
+    assert!(is_ready(&n1));
+
+    stop(&mut odd);
+    eventually("the problem ends", || problem(&n1, "no_quorum").is_none());
+}
+
+#[test]
 fn a_lost_voter_stays_a_problem_and_the_steps_of_the_manual_replace_it_under_a_running_job() {
     let site = Site::new(crate::PROGRAM, "voters-replaced");
     let [mut n1, mut n2, mut n3] = voting_three(&site);
