@@ -663,7 +663,55 @@ fn a_stream_whose_writer_gives_up_on_a_write_does_not_look_complete() {
 }
 
 #[test]
-fn a_stream_ends_cleanly_if_its_writer_goes_on_or_finishes_after_a_timeout() {
+fn the_last_write_of_a_dropped_buffer_does_not_undo_a_timeout() {
+    let pair = Pair::new("buffered");
+    let (mut opened, mut accepted) = pair.open();
+    opened.set_write_timeout(Some(SECOND / 10));
+    write_until_stalled(&mut opened);
+
+    // The reader catches up, so the buffer finds room when it is dropped.
+    opened.set_write_timeout(Some(TIMEOUT));
+    let reader = thread::spawn(move || accepted.read_to_end(&mut Vec::new()));
+    let mut buffered = std::io::BufWriter::new(opened);
+    buffered.write_all(b"a part of the rest").unwrap();
+    drop(buffered);
+
+    let error = reader.join().unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
+    pair.shut_down();
+}
+
+#[test]
+fn a_flush_does_not_make_up_for_the_write_that_has_timed_out() {
+    let pair = Pair::new("flushed");
+    let (mut opened, mut accepted) = pair.open();
+    opened.set_write_timeout(Some(SECOND / 10));
+    write_until_stalled(&mut opened);
+    opened.flush().unwrap();
+    drop(opened);
+
+    let error = accepted.read_to_end(&mut Vec::new()).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
+    pair.shut_down();
+}
+
+#[test]
+fn a_nonblocking_writer_that_goes_on_needs_no_flush() {
+    let pair = Pair::new("polls");
+    let (mut opened, mut accepted) = pair.open();
+    opened.set_nonblocking(true);
+    let written = write_until_stalled(&mut opened);
+
+    let reader = thread::spawn(move || accepted.read_to_end(&mut Vec::new()));
+    eventually("the stream has room", || opened.write(b"!").is_ok());
+    drop(opened);
+
+    assert_eq!(reader.join().unwrap().unwrap(), written + 1);
+    pair.shut_down();
+}
+
+#[test]
+fn a_stream_ends_cleanly_if_its_writer_goes_on_and_flushes_or_finishes_after_a_timeout() {
     let pair = Pair::new("goes-on");
     for goes_on in [true, false] {
         let (mut opened, mut accepted) = pair.open();
@@ -674,6 +722,7 @@ fn a_stream_ends_cleanly_if_its_writer_goes_on_or_finishes_after_a_timeout() {
         if goes_on {
             opened.set_write_timeout(Some(TIMEOUT));
             written += opened.write(b"!").unwrap();
+            opened.flush().unwrap();
         } else {
             opened.finish();
         }
