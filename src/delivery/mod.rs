@@ -1,7 +1,7 @@
 //! Inboxes and streams, through which applications receive data from connections.
 //!
 //! - **Inboxes.** `inbox` holds what waits for an application. `order` keeps the messages of a peer
-//!   in order across a broken connection.
+//!   in order across a broken connection. `absent` remembers the peers that lack an application.
 //! - **Requests.** `request` is a request of another node, and its reply. `request_queue` hands
 //!   requests to the handler threads, and `refusals` counts those that an overloaded handler
 //!   refuses. `tracking` follows the requests that this node sends.
@@ -13,6 +13,7 @@
 //!   `late` follows the messages that arrive during a stop, and `stop_rule` decides what their
 //!   senders are told.
 
+pub(crate) mod absent;
 pub(crate) mod assembly;
 pub(crate) mod inbox;
 pub(crate) mod late;

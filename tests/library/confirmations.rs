@@ -150,6 +150,28 @@ fn broadcasts_fail_for_a_member_that_has_refused_one_until_it_registers() {
 }
 
 #[test]
+fn a_refusal_outlasts_the_calls_that_try_again_and_ends_with_the_announcement() {
+    let cluster = steady_cluster();
+    let app = cluster.node("n1").client("orders").unwrap();
+    let send_plainly = || app.send(&id("n2"), "", TIMEOUT).map_err(|it| it.kind);
+
+    for _ in 0..3 {
+        let confirmed = app.send_confirmed(&id("n2"), "", TIMEOUT);
+        assert_eq!(confirmed.map_err(|it| it.kind), refusal("n2"));
+        assert_eq!(send_plainly(), refusal("n2"));
+
+        let receipt = send(&app);
+        assert_eq!(send_plainly(), refusal("n2"));
+        assert_eq!(receipt.wait(TIMEOUT), refusal("n2"));
+    }
+
+    let receiver = cluster.node("n2").register("orders").unwrap();
+    app.wait_for_members(1, TIMEOUT).unwrap();
+    assert_eq!(send_plainly(), Ok(()));
+    receiver.messages().recv_timeout(TIMEOUT).unwrap();
+}
+
+#[test]
 fn a_refusal_has_ended_for_whoever_hears_from_the_peer_after_it_has_registered() {
     let cluster = steady_cluster();
     let [n1, n2] = ["n1", "n2"].map(|name| cluster.node(name));

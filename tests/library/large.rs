@@ -19,7 +19,7 @@ use std::{
 
 use nodosum::{
     App, Builder, MemberStatus, Node, NodeId, Profile, QueryFilter, Ready, RequestError,
-    testing::Cluster, unversioned::transport,
+    SendErrorKind, testing::Cluster, unversioned::transport,
 };
 
 use kit::{
@@ -151,6 +151,42 @@ fn a_broadcast_reaches_the_members_whose_connections_give_way_meanwhile() {
         eventually("every message has arrived", || {
             app.messages().len() == ROUNDS * (MEMBERS - 1)
         });
+    }
+}
+
+#[test]
+fn a_refusal_outlasts_its_connection_until_the_member_registers_the_application() {
+    let lab = Lab::new("large-refusals");
+    let nodes = start_with(&lab, MEMBERS, |builder| {
+        with_slow_timers(builder).max_connections(3)
+    });
+    let (sender, _) = &nodes[0];
+    let app = sender.client("audit").unwrap();
+    for member in others(sender) {
+        let error = app.send_confirmed(&member, "", TIMEOUT).unwrap_err();
+        assert!(
+            matches!(error.kind, SendErrorKind::NoApplication { .. }),
+            "{error}"
+        );
+    }
+
+    for _ in 0..3 {
+        eventually("some connections are evicted", || {
+            sender.peers().len() < MEMBERS - 1
+        });
+        assert_eq!(app.broadcast(b"early", TIMEOUT).ok, []);
+    }
+
+    let receivers: Vec<App> = nodes[1..]
+        .iter()
+        .map(|(node, _)| node.register("audit").unwrap())
+        .collect();
+    eventually("all members take the broadcast", || {
+        app.broadcast(b"late", TIMEOUT).failed.is_empty()
+    });
+    for receiver in receivers {
+        let message = receiver.messages().recv_timeout(TIMEOUT).unwrap();
+        assert_eq!(message.payload, b"late");
     }
 }
 
