@@ -1164,6 +1164,48 @@ fn the_messages_of_a_dropped_application_are_counted_unless_somebody_can_read_th
     assert_eq!(node.shutdown(AMPLE).unfinished.unhandled_messages, 3);
 }
 
+/// More applications than a node can have at once.
+const TENANTS: usize = 40;
+
+#[test]
+fn the_handlers_of_any_number_of_dropped_applications_finish_their_inboxes() {
+    let cluster = Cluster::start(1);
+    let node = cluster.node("n1");
+    let (open, gate) = gate();
+    let (note, handled) = unbounded();
+    let handle = move |_message: Message| {
+        let _ = gate.recv();
+        note.send(()).unwrap();
+    };
+    for tenant in 0..TENANTS {
+        let app = node.register(&format!("tenant-{tenant}")).unwrap();
+        app.on_message(1, handle.clone()).unwrap();
+        for _ in 0..3 {
+            app.send_confirmed(node.id(), "", TIMEOUT).unwrap();
+        }
+    }
+
+    drop(open);
+
+    assert_eq!(node.shutdown(AMPLE).unfinished.unhandled_messages, 0);
+    assert_eq!(handled.len(), 3 * TENANTS);
+}
+
+#[test]
+fn a_node_keeps_only_so_many_dropped_channels_that_nobody_reads() {
+    let cluster = Cluster::start(1);
+    let node = cluster.node("n1");
+    for tenant in 0..TENANTS {
+        let app = node.register(&format!("tenant-{tenant}")).unwrap();
+        app.send_confirmed(node.id(), "", TIMEOUT).unwrap();
+        assert_eq!(app.messages().len(), 1);
+    }
+
+    let apps = node.stats().apps;
+    let discarded = |app: &str| apps[app].dropped.values().sum::<u64>();
+    assert_eq!([discarded("tenant-7"), discarded("tenant-8")], [1, 0]);
+}
+
 #[test]
 fn a_stop_waits_for_the_messages_of_an_application_that_has_ended() {
     for reader in ["handler", "inline", "thread"] {
