@@ -190,7 +190,7 @@ impl<T> EventLoop<T> {
         let finish = self.finish.clone();
         // The channel has a place for each run, and its receiver outlives them all.
         let spawned = spawn_for_app("nd-run", move || {
-            let _ = finish.send((number, program.run(&job, &abort)));
+            program.run(job, &abort, |outcome| drop(finish.send((number, outcome))));
         });
         if let Err(error) = spawned {
             let _ = self.finish.send((number, Outcome::not_started(error)));

@@ -12,6 +12,8 @@ use std::{
     os::unix::process::CommandExt as _,
     process::{Child, Stdio},
     sync::Arc,
+    thread,
+    time::Duration,
 };
 
 use rustix::io::ioctl_fionbio;
@@ -19,13 +21,17 @@ use signal_hook::consts::signal::{SIGHUP, SIGINT, SIGTERM};
 
 use super::environment::{command_without_secrets, pipe_alone, spawn_alone};
 use crate::{
-    print::{Exit, Failure, cannot, print},
+    print::{Deadline, Exit, Failure, cannot, print},
     sys,
 };
 
 /// The name that `ps` shows. It differs from the program's, so that `pkill nodosum` spares it.
 const FEEDER_NAME: &CStr = c"nd-feeder";
 const FEEDER_FLAG: &str = "--as-feeder";
+
+/// How often to look whether a feeder that outlives its run has exited. Only a thread waits for
+/// that.
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns a pipe that yields `bytes`, even if this process is killed.
 pub(super) fn open(bytes: &[u8]) -> io::Result<(PipeReader, Feeder)> {
@@ -75,6 +81,21 @@ impl Feeder {
             return Err(io::Error::other(why));
         }
         Ok(())
+    }
+
+    /// Waits until the whole input is written, or nobody has the pipe open any more. Returns false
+    /// if the input is cut instead, at the `deadline`.
+    pub(super) fn finish_by(mut self, deadline: Deadline) -> bool {
+        let Some(process) = &mut self.0 else {
+            return true;
+        };
+        while let Ok(None) = process.try_wait() {
+            if deadline.is_over() {
+                return false;
+            }
+            thread::sleep(EXIT_CHECK_INTERVAL);
+        }
+        true
     }
 }
 

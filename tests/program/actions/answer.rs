@@ -309,7 +309,7 @@ fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
         "read -r what; case $what in
             flood) exec yes ;;
             wait) echo > waiting; {GATE} ;;
-            server) ({GATE}; echo > served) & ;;
+            server) ({GATE}; echo > served) >/dev/null & ;;
         esac; echo $what"
     );
     let _answer = answer(&n1, &["--max-output", "1024"], &script);
@@ -323,7 +323,7 @@ fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
         with_input(n1.command(&request("n1", "-")), &unread).stdout,
         b"deaf\n"
     );
-    // The server keeps the pipes open, but neither prevents the reply nor is ended by it.
+    // The server keeps standard error open, but neither prevents the reply nor is ended by it.
     assert_eq!(n1.text(&request("n1", "server")), "server\n");
 
     open_gate(&site);

@@ -42,7 +42,7 @@ fn a_command_gets_its_whole_input_although_its_client_is_killed() {
 }
 
 /// Returns the id of the process that writes the large input of the client's only run.
-fn feeder_of(client: &Running) -> String {
+fn feeder_of(client: &Running) -> Option<String> {
     let threads = fs::read_dir(format!("/proc/{}/task", client.child.id())).unwrap();
     let children: String = threads
         .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("children")).ok())
@@ -50,12 +50,11 @@ fn feeder_of(client: &Running) -> String {
     children
         .split_whitespace()
         .find(|pid| fs::read(format!("/proc/{pid}/comm")).is_ok_and(|it| it == b"nd-feeder\n"))
-        .expect("the run has a feeder")
-        .to_owned()
+        .map(str::to_owned)
 }
 
 #[test]
-fn the_feeder_of_an_input_outlives_sigterm_but_not_its_run_and_its_death_is_a_failure() {
+fn the_feeder_of_an_input_outlives_sigterm_and_its_death_is_a_failure() {
     if fs::metadata("/proc/thread-self/children").is_err() {
         return kit::skip("this system does not list the children of a process");
     }
@@ -64,21 +63,13 @@ fn the_feeder_of_an_input_outlives_sigterm_but_not_its_run_and_its_death_is_a_fa
     let [n1] = cluster(&site, ["n1"]);
     let caller = program(&site, "caller", &n1);
     let jobs = caller.client("job").unwrap();
-    // This server keeps the input open, and never reads it.
-    let server = GATE.replace("gate", "end");
-    let server = format!("exec 3<&0; ({server}) <&3 >/dev/null 2>&1 & echo $! > server; echo 0");
 
-    let cases = [
-        (Signal::TERM, "wc -c", Some("1000000")),
-        (Signal::KILL, "wc -c", None),
-        (Signal::CONT, &server, Some("0")),
-    ];
-    for (signal, script, expected) in cases {
-        let script = format!("echo > begun; {GATE}; {script}");
+    for (signal, expected) in [(Signal::TERM, Some("1000000")), (Signal::KILL, None)] {
+        let script = format!("echo > begun; {GATE}; wc -c");
         let answer = Running::script(&n1, &["answer", "--app", "job"], &script).ready();
         let reply = jobs.request_async(&id("n1"), vec![0; 1_000_000], TIMEOUT);
         await_file(&site, "begun");
-        let feeder = feeder_of(&answer);
+        let feeder = feeder_of(&answer).unwrap();
 
         kill_process(Pid::from_raw(feeder.parse().unwrap()).unwrap(), signal).unwrap();
         if signal == Signal::KILL {
@@ -94,8 +85,49 @@ fn the_feeder_of_an_input_outlives_sigterm_but_not_its_run_and_its_death_is_a_fa
             fs::remove_file(site.path(file)).unwrap();
         }
     }
-    fs::write(site.path("end"), "").unwrap();
-    await_exit_of(&await_file(&site, "server"));
+}
+
+#[test]
+fn a_background_job_gets_the_whole_input_after_its_run_is_over() {
+    let site = Site::new(crate::PROGRAM, "input-background");
+    let [n1] = cluster(&site, ["n1"]);
+    let script = format!("exec 3<&0; ({GATE}; wc -c >> sizes) <&3 >/dev/null 2>&1 &");
+    let args = ["answer", "--app", "job", "--timeout", "1h", "--parallel=1"];
+    let mut answer = Running::script(&n1, &args, &script).ready();
+
+    // The second reply shows that the first job holds no place.
+    for _ in 0..2 {
+        error_of(&with_input(request(&n1), &vec![0; 1_000_000]), 0);
+    }
+    assert_eq!(answer.stop(), Some(0));
+    open_gate(&site);
+
+    let mut sizes = String::new();
+    eventually("both jobs have read their input", || {
+        sizes = fs::read_to_string(site.path("sizes")).unwrap_or_default();
+        sizes.lines().count() == 2
+    });
+    assert_eq!(Vec::from_iter(sizes.split_whitespace()), ["1000000"; 2]);
+}
+
+#[test]
+fn the_feeder_of_a_server_that_never_reads_ends_at_the_timeout_with_a_warning() {
+    if fs::metadata("/proc/thread-self/children").is_err() {
+        return kit::skip("this system does not list the children of a process");
+    }
+
+    let site = Site::new(crate::PROGRAM, "input-server");
+    let [n1] = cluster(&site, ["n1"]);
+    let script = format!("exec 3<&0; ({GATE}; echo > ended) <&3 >/dev/null 2>&1 &");
+    let args = ["answer", "--app", "job", "--timeout", "5s"];
+    let answer = Running::script(&n1, &args, &script).ready();
+
+    error_of(&with_input(request(&n1), &vec![0; 1_000_000]), 0);
+    answer.await_note("has not read the command's input");
+    assert_eq!(feeder_of(&answer), None);
+
+    open_gate(&site);
+    await_file(&site, "ended");
 }
 
 #[test]
@@ -113,30 +145,57 @@ fn a_reply_includes_what_a_filter_writes_after_the_command_has_exited() {
 }
 
 #[test]
-fn only_a_server_that_keeps_the_output_open_is_waited_for_and_none_is_ended() {
+fn a_reply_waits_for_a_filter_that_pauses() {
+    let site = Site::new(crate::PROGRAM, "output-pause");
+    let [n1] = cluster(&site, ["n1"]);
+    let script = "exec > >(read -r line; echo $line; sleep 2; cat); echo a; echo b";
+    let answer = n1.command(&["answer", "--app", "job", "--", "bash", "-c", script]);
+    let _answer = Running::start(answer).ready();
+
+    let reply = with_input(request(&n1), b"");
+    error_of(&reply, 0);
+    assert_eq!(reply.stdout, b"a\nb\n");
+}
+
+#[test]
+fn only_a_server_that_keeps_the_output_open_fails_the_request_and_none_is_ended() {
     let site = Site::new(crate::PROGRAM, "output-server");
     let [n1] = cluster(&site, ["n1"]);
     let script = format!(
         "read -r how; case $how in
             redirected) ({GATE}; echo > $how) >/dev/null & ;;
             inherited) ({GATE}; echo > $how) & ;;
-        esac; echo $how; echo $how >&2"
+        esac; echo $how"
     );
-    let answer = Running::script(&n1, &["answer", "--app", "job"], &script).ready();
+    let args = ["answer", "--app", "job", "--timeout", "5s"];
+    let _answer = Running::script(&n1, &args, &script).ready();
 
-    for (how, first_note) in [
-        ("redirected\n", "request job from n1: redirected"),
-        ("inherited\n", "warning: a background process"),
-    ] {
-        let reply = with_input(request(&n1), how.as_bytes());
-        assert_eq!(reply.stdout, how.as_bytes());
-        let note = answer.stderr.recv_timeout(TIMEOUT).unwrap();
-        assert!(note.starts_with(first_note), "{note}");
-    }
+    let reply = with_input(request(&n1), b"redirected\n");
+    assert_eq!(reply.stdout, b"redirected\n");
+    let error = error_of(&with_input(request(&n1), b"inherited\n"), 1);
+    assert!(error.contains("still has its output open"), "{error}");
 
     open_gate(&site);
     await_file(&site, "redirected");
     await_file(&site, "inherited");
+}
+
+#[test]
+fn a_stop_ends_the_wait_for_the_output_of_a_server() {
+    let site = Site::new(crate::PROGRAM, "output-stop");
+    let [n1] = cluster(&site, ["n1"]);
+    let script = format!("({GATE}; echo > ended) & echo $$ > pid");
+    let args = ["answer", "--app", "job", "--timeout", "1h"];
+    let args = [&args[..], &["--stop-timeout", "0s"]].concat();
+    let mut answer = Running::script(&n1, &args, &script).ready();
+    let mut caller = Running::start(request(&n1));
+    await_exit_of(&await_file(&site, "pid"));
+
+    assert_eq!(answer.stop(), Some(0));
+    assert_eq!(caller.exit_code(), Some(1));
+
+    open_gate(&site);
+    await_file(&site, "ended");
 }
 
 #[test]
