@@ -30,6 +30,6 @@ pub use denials::Denials;
 pub use held::{Credentials, Idle, Leftover, Step};
 pub use issuing::{Counter, Issued, TokenEntries, ask_in_turn};
 pub use rekey::Rekey;
-pub use renewal::{Action, Notice, Renewal};
+pub use renewal::{Action, Notice, Renewal, wait_at_start};
 pub use rounds::{Lag, Round, Target, laggards, relied_on};
 pub use saves::{File, Saves};

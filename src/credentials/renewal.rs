@@ -1,4 +1,4 @@
-//! Decides when a running node renews its certificate.
+//! Decides when a node renews its certificate.
 //!
 //! The node looks at the wall clock regularly. A timer for the whole time would miss a clock that
 //! is set, or a host that is suspended. A renewal is due between a half and three fifths of the
@@ -30,6 +30,45 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The minimum time between two warnings about the same trouble.
 const WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// How long a start waits for a renewal that is due. Silent seeds delay each such start by this
+/// time.
+const DUE_WAIT: Duration = Duration::from_secs(1);
+
+/// The same in the last quarter of the validity. This is enough for a slow path, or to get past a
+/// silent seed.
+const URGENT_WAIT: Duration = Duration::from_secs(5);
+
+/// Returns how long a starting node should try to renew a certificate that is still valid, if at
+/// all. A short job exits before its running node would look at the certificate.
+///
+/// `has_met_issuers` is `None` if the node remembers no members. Only asking can then tell whether
+/// the cluster renews a hand-made certificate.
+pub fn wait_at_start(
+    own: &Credentials,
+    has_met_issuers: Option<bool>,
+    wall: SystemTime,
+) -> Option<Duration> {
+    let identity = own.identity();
+    let may_find_issuer = match identity.source() {
+        CertificateSource::Secret => false,
+        CertificateSource::Issuer => true,
+        CertificateSource::Manual => has_met_issuers != Some(false),
+    };
+    // An issuer can sign its own certificate even after the expiry.
+    if !may_find_issuer || own.issuer().is_some() {
+        return None;
+    }
+
+    let remaining = identity.not_after().duration_since(wall).ok()?;
+    if remaining > validity(identity) / 2 {
+        return None;
+    }
+    if remaining > validity(identity) / 4 {
+        return Some(DUE_WAIT);
+    }
+    Some(URGENT_WAIT)
+}
 
 /// The renewals of one process.
 #[derive(Debug)]

@@ -63,6 +63,18 @@ fn a_renewal_is_due_between_a_half_and_three_fifths_and_only_beside_issuers() {
 }
 
 #[test]
+fn a_start_waits_only_for_a_renewal_that_is_due_and_possible() {
+    let own = member(&authority());
+    let day = |number: u32| own.identity().not_before() + DAY * number;
+
+    for has_met_issuers in [None, Some(true)] {
+        let waits = [49, 51, 76].map(|it| wait_at_start(&own, has_met_issuers, day(it)));
+        assert_eq!(waits, [None, Some(SECOND), Some(5 * SECOND)]);
+    }
+    assert_eq!(wait_at_start(&own, Some(false), day(99)), None);
+}
+
+#[test]
 fn failures_warn_once_an_hour_and_each_look_tries_again() {
     let own = member(&authority());
     let start = Instant::now();

@@ -912,6 +912,75 @@ fn a_postdated_certificate_is_replaced_only_if_an_issuer_has_made_it() {
     node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
 }
 
+/// Gives `job` a certificate with `remaining` of its 100 hours, in a directory of that name.
+/// `origin` makes it one from an issuer.
+fn store_aged(site: &Site, remaining: Duration, origin: Option<Fingerprint>) -> Identity {
+    let (certificate, key) = kit::certificates::issue(&authority(site), "job", |params| {
+        let not_after = SystemTime::now() + remaining;
+        params.not_before = (not_after - 100 * HOUR).into();
+        params.not_after = not_after.into();
+        if let Some(origin) = origin {
+            params
+                .distinguished_name
+                .push(rcgen::DnType::OrganizationalUnitName, origin.to_string());
+        }
+    });
+
+    fs::create_dir_all(site.path("job")).unwrap();
+    write(site, "job/node.pem", certificate);
+    write(site, "job/node.key", key);
+    write(site, "job/ca.pem", read(site, "ca/ca.pem"));
+    Identity::from_dir(site.path("job")).unwrap()
+}
+
+#[test]
+fn a_job_that_exits_at_once_has_renewed_a_certificate_that_was_due() {
+    let site = Site::new(crate::PROGRAM, "short-job");
+    let issuer = issuer(&authority(&site)).start().unwrap();
+
+    for origin in [None, Some(Fingerprint([7; 32]))] {
+        let first = store_aged(&site, 45 * HOUR, origin);
+        // A busy host can miss the time limit of one start.
+        eventually("a run renews the certificate", || {
+            let stored = Identity::from_dir(site.path("job")).unwrap();
+            let job = nodosum::Node::builder(stored)
+                .seed(issuer.quic_addr().to_string())
+                .start()
+                .unwrap();
+            let expires_at = job.status().certificate_expires();
+            job.shutdown(Duration::ZERO);
+            expires_at > first.not_after()
+        });
+
+        let stored = Identity::from_dir(site.path("job")).unwrap();
+        assert!(stored.not_after() > first.not_after());
+    }
+}
+
+#[test]
+fn a_start_keeps_a_certificate_that_is_not_due_or_that_nobody_renews() {
+    let site = Site::new(crate::PROGRAM, "kept-job");
+    let ca = authority(&site);
+    let issuer = issuer(&ca).start().unwrap();
+    let member = nodosum::Node::builder(ca.identity(&id("member"), HOUR).unwrap())
+        .start()
+        .unwrap();
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+
+    for (remaining, seed) in [
+        (55 * HOUR, issuer.quic_addr()),
+        (45 * HOUR, member.quic_addr()),
+        (45 * HOUR, silent.local_addr().unwrap()),
+    ] {
+        let stored = store_aged(&site, remaining, None);
+        let job = nodosum::Node::builder(stored.clone())
+            .seed(seed.to_string())
+            .start()
+            .unwrap();
+        assert_eq!(job.status().certificate_expires(), stored.not_after());
+    }
+}
+
 #[test]
 fn a_node_that_restarts_without_the_ca_no_longer_counts_as_an_issuer() {
     let site = Site::new(crate::PROGRAM, "retired");
