@@ -215,6 +215,9 @@ pub fn read_file(path: &Path, is_key: bool) -> Result<Vec<u8>, IdentityError> {
 /// above it can replace it, but cannot make the new file belong to root or to the node's `user`. By
 /// default, that is the user of this process.
 ///
+/// Kubernetes opens all files of a volume to the pod's `fsGroup` at each mount. So the node takes
+/// that access to its own key away again. A call with a `user` only checks, and changes nothing.
+///
 /// # Errors
 ///
 /// Also returns [`IdentityError::ForeignOwner`].
@@ -225,11 +228,24 @@ pub fn read_own_file(
 ) -> Result<Vec<u8>, IdentityError> {
     let file = File::open(path).map_err(read_error(path))?;
 
+    let opened = file.metadata().map_err(read_error(path))?;
+    let named = fs::symlink_metadata(path).map_err(read_error(path))?;
+
     // A link counts too, because anybody can make one to a file of root.
-    for metadata in [file.metadata(), fs::symlink_metadata(path)] {
-        if let Some(owner) = files::foreign_owner(&metadata.map_err(read_error(path))?, user) {
+    for metadata in [&opened, &named] {
+        if let Some(owner) = files::foreign_owner(metadata, user) {
             let path = path.display().to_string();
             return Err(IdentityError::ForeignOwner { path, owner });
+        }
+    }
+
+    if is_key && !files::is_secret(&opened) && files::is_open_only_to_group(&named, user) {
+        if user.is_some() {
+            return read_open_file(file, path, false);
+        }
+        // After a failure, the key is refused below.
+        if files::make_private(&file).is_ok() {
+            log::info!(target: "nodosum::node", file:% = path.display(); "the group could read the key; access removed");
         }
     }
     read_open_file(file, path, is_key)

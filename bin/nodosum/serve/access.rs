@@ -2,7 +2,7 @@
 //! `doctor`.
 //!
 //! No setting names that user. But a node makes its state directory private, so its user is the
-//! directory's owner.
+//! directory's owner. On a volume that belongs to root, it is the owner of the node's lock.
 
 use std::{
     fs,
@@ -20,19 +20,27 @@ use crate::{
     sys,
 };
 
-/// The user and the group that own one of the node's directories.
-struct Owner<'a> {
-    dir: &'a Path,
-    uid: u32,
+/// The user and the group that own one of the node's files.
+pub(crate) struct Owner {
+    path: PathBuf,
+    pub(crate) uid: u32,
     gid: u32,
 }
 
-impl<'a> Owner<'a> {
-    fn of(dir: Option<&'a Path>) -> Option<Self> {
-        let dir = dir?;
-        let found = fs::metadata(dir).ok()?;
+impl Owner {
+    /// Returns the user of the node that has this state directory.
+    pub(crate) fn of_state(dir: &Path) -> Option<Self> {
+        let owner = Self::of(dir)?;
+        if owner.uid != 0 {
+            return Some(owner);
+        }
+        Self::of(&dir.join("lock")).or(Some(owner))
+    }
+
+    fn of(path: &Path) -> Option<Self> {
+        let found = fs::metadata(path).ok()?;
         Some(Self {
-            dir,
+            path: path.to_owned(),
             uid: found.uid(),
             gid: found.gid(),
         })
@@ -42,16 +50,16 @@ impl<'a> Owner<'a> {
 pub(crate) fn unreadable(run: &Run, config: Option<&Path>) -> Vec<Concern> {
     // Before the first start, there is no state directory. The package gives `tls_dir` to the same
     // user.
-    let of_state = Owner::of(run.state_dir.as_deref());
+    let of_state = run.state_dir.as_deref().and_then(Owner::of_state);
     let is_certain = of_state.is_some();
-    let Some(owner) = of_state.or_else(|| Owner::of(run.tls_dir.as_deref())) else {
+    let Some(owner) = of_state.or_else(|| run.tls_dir.as_deref().and_then(Owner::of)) else {
         return Vec::new();
     };
     if !geteuid().is_root() || owner.uid == 0 {
         return Vec::new();
     }
 
-    let user = format!("user {}, who owns {},", owner.uid, owner.dir.display());
+    let user = format!("user {}, who owns {},", owner.uid, owner.path.display());
     let files = match sys::unreadable_for(owner.uid, owner.gid, files_of(run, config)) {
         Ok(files) => files,
         Err(error) => {

@@ -21,6 +21,8 @@ use super::LockError;
 const NO_LINKS: i32 = OFlags::NOFOLLOW.bits().cast_signed();
 
 const SETGID: u32 = 0o2000;
+const GROUP: u32 = 0o070;
+const OTHERS: u32 = 0o007;
 const GROUP_MAY_WRITE: u32 = 0o020;
 const OTHERS_MAY_WRITE: u32 = 0o002;
 
@@ -181,6 +183,19 @@ pub fn is_secret(file: &Metadata) -> bool {
     let group = Gid::from_raw(file.gid());
     let group_may_read = file.uid() == 0 && (group.is_root() || is_own(group));
     file.mode() & forbidden_for_secrets(group_may_read) == 0
+}
+
+/// Returns whether a file belongs to `user`, by default the user of this process, and is open to
+/// nobody else but its group.
+pub(crate) fn is_open_only_to_group(file: &Metadata, user: Option<u32>) -> bool {
+    let user = user.unwrap_or_else(|| geteuid().as_raw());
+    file.is_file() && file.uid() == user && file.mode() & OTHERS == 0
+}
+
+/// Takes all access to a file from its group.
+pub(crate) fn make_private(file: &File) -> io::Result<()> {
+    let mode = mode(&file.metadata()?);
+    file.set_permissions(Permissions::from_mode(mode & !GROUP))
 }
 
 fn is_own(group: Gid) -> bool {

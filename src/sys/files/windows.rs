@@ -81,6 +81,16 @@ pub(crate) fn foreign_owner(_file: &Metadata, _user: Option<u32>) -> Option<u32>
     None
 }
 
+/// Returns false, because files have no group.
+pub(crate) fn is_open_only_to_group(_file: &Metadata, _user: Option<u32>) -> bool {
+    false
+}
+
+/// Does nothing, because files have no group.
+pub(crate) fn make_private(_file: &File) -> io::Result<()> {
+    Ok(())
+}
+
 /// Returns true. Access control lists are not checked.
 pub fn is_secret(_file: &Metadata) -> bool {
     true

@@ -1,4 +1,4 @@
-//! A node trusts no CA that another user has put into its directory.
+//! A node trusts no CA that another user has put into its directory, and keeps its key private.
 
 use std::os::unix::fs::{chown, lchown, symlink};
 
@@ -9,6 +9,7 @@ use kit::wait::{TIMEOUT, eventually};
 
 use super::*;
 
+const KEY: &str = "state/tls/node.key";
 const COLLEAGUE: u32 = 4_712;
 const REFUSAL: &str = "belongs to user 4712, so this node has not written it";
 
@@ -29,6 +30,14 @@ fn joiner(site: &Site) -> Node<'_> {
 
 fn give(site: &Site, name: &str, user: u32) {
     lchown(site.path(name), Some(user), None).unwrap();
+}
+
+fn set_mode(site: &Site, name: &str, mode: u32) {
+    fs::set_permissions(site.path(name), fs::Permissions::from_mode(mode)).unwrap();
+}
+
+fn mode(site: &Site, name: &str) -> u32 {
+    fs::metadata(site.path(name)).unwrap().permissions().mode() & 0o777
 }
 
 #[test]
@@ -73,11 +82,56 @@ fn files_that_kubernetes_has_opened_to_the_group_still_work() {
         ("state", 0o2770),
         ("state/tls", 0o2770),
         ("state/tls/ca.pem", 0o660),
+        (KEY, 0o660),
     ] {
-        fs::set_permissions(site.path(name), fs::Permissions::from_mode(mode)).unwrap();
+        set_mode(&site, name, mode);
     }
+    assert_says(&check(&site), 0, "");
+    assert_eq!(mode(&site, KEY), 0o660);
+
     node.start();
     node.wait(2, 1, TIMEOUT);
+    assert_eq!(mode(&site, KEY), 0o600);
+}
+
+#[test]
+fn a_key_that_is_open_to_all_or_is_the_operators_is_still_refused() {
+    let site = Site::new(crate::PROGRAM, "open-key");
+    let _issuer = issuer(&site);
+    started(joiner(&site)).kill();
+    site.certify("n1");
+
+    for (flags, key, open) in [
+        ("--config node.toml", KEY, 0o664),
+        ("--tls-dir n1", "n1/node.key", 0o660),
+    ] {
+        set_mode(&site, key, open);
+        let run = format!("run {flags} --bind 127.0.0.1:0 --admin refused.sock");
+        assert_says(&site.run(&words(&run)), 5, "0600");
+        assert_eq!(mode(&site, key), open);
+    }
+}
+
+#[test]
+fn root_checks_a_volume_of_root_for_the_user_that_has_locked_it() {
+    if !geteuid().is_root() {
+        return kit::skip("only root can give a file to another user");
+    }
+    const USER: u32 = 4_711;
+    let site = Site::new(crate::PROGRAM, "root-volume");
+    let _issuer = issuer(&site);
+    started(joiner(&site)).kill();
+
+    set_mode(&site, "", 0o755);
+    chown(site.path("state"), Some(0), Some(USER)).unwrap();
+    set_mode(&site, "state", 0o2770);
+    for name in ["lock", "tls", "tls/ca.pem", "tls/node.pem", "tls/node.key"] {
+        chown(site.path(&format!("state/{name}")), Some(USER), Some(USER)).unwrap();
+    }
+    assert_says(&check(&site), 0, "");
+
+    give(&site, "state/tls/ca.pem", COLLEAGUE);
+    assert_says(&check(&site), 5, REFUSAL);
 }
 
 #[test]
