@@ -178,7 +178,8 @@ pub(super) fn certificates(what: &'static str, text: &[u8]) -> Result<Vec<X509>,
         .map_err(|error| Malformed::new(what, unreadable(&error)))?;
 
     if found.is_empty() {
-        return Err(Malformed::new(what, "no PEM certificate in it"));
+        let why = "no PEM certificate in it; 'openssl x509 -inform der' converts one in DER";
+        return Err(Malformed::new(what, why));
     }
     if found.len() > MAX_PEM_CERTIFICATES {
         let why = format!(
@@ -194,7 +195,9 @@ pub(super) fn certificates(what: &'static str, text: &[u8]) -> Result<Vec<X509>,
 fn unreadable(error: &ErrorStack) -> String {
     let reason = error.errors().first().and_then(|error| error.reason());
     match reason.unwrap_or_default() {
-        "NO_START_LINE" => "no PEM key in it".into(),
+        "NO_START_LINE" => {
+            "no PEM key in it; 'openssl pkey -inform der' converts one in DER".into()
+        }
         "BAD_PASSWORD_READ" => "it has a passphrase; 'openssl pkey' writes it without one".into(),
         reason => format!("it is damaged or cut off ({reason})"),
     }

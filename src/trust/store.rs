@@ -150,7 +150,7 @@ impl Identity {
         let Ok(text) = read_file(path, false) else {
             return false;
         };
-        let has_key = super::pem::decode_joined(&text).is_ok_and(|it| it.contains("PRIVATE KEY"));
+        let has_key = super::pem::decode_joined(&text).contains("PRIVATE KEY");
         let is_own = certificates("certificate", &text)
             .is_ok_and(|found| found.iter().any(|it| belongs_to(self.private_key(), it)));
         is_plain && is_own && !has_key

@@ -253,7 +253,7 @@ fn a_changed_deny_list_applies_without_a_signal() {
         findings.contains("previous deny-list stays")
     };
     eventually("doctor warns", doctor_warns);
-    fs::write(site.path("denied"), "# nobody\n").unwrap();
+    fs::write(site.path("denied"), "# end\n").unwrap();
     eventually("doctor is content", || !doctor_warns());
 }
 

@@ -112,7 +112,9 @@ fn certificates(text: &str, now: Timestamp) -> Result<Vec<Certificate>, String> 
     }
     match others.first() {
         Some(label) => Err(format!("has no certificate, but: {}", clean(label))),
-        None => Err("has no certificate in PEM".to_owned()),
+        None => Err(
+            "has no certificate in PEM; 'openssl x509 -inform der' converts one in DER".to_owned(),
+        ),
     }
 }
 
@@ -322,7 +324,7 @@ mod tests {
         );
         assert_eq!(
             certificates("", Timestamp::now()).unwrap_err(),
-            "has no certificate in PEM"
+            "has no certificate in PEM; 'openssl x509 -inform der' converts one in DER"
         );
         let broken = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         assert!(certificates(broken, Timestamp::now()).is_err());

@@ -48,6 +48,12 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Setting>, Failure> {
 
     for entry in &mut entries {
         entry.origin = format!("{shown}:{}", entry.origin);
+        if entry.values.concat().contains(char::REPLACEMENT_CHARACTER) {
+            return Err(Failure::configuration(format!(
+                "{}: {} has a character that is not text; save the file as UTF-8",
+                entry.origin, entry.key
+            )));
+        }
     }
     if text.lines().any(|line| line.trim().starts_with("[tags]"))
         && let Some(tags) = entries.iter().find(|entry| entry.key == "tags")

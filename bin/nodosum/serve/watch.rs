@@ -123,7 +123,7 @@ impl Watches {
     pub(crate) fn new(run: &Run) -> Self {
         Self {
             certificates: Watch::new(Stamps::of_certificates(run)),
-            // The first check loads it again, because a node can start with its last list instead.
+            // The first check loads it again, which also saves it in the state directory.
             deny_list: Watch {
                 seen: Stamps::of_deny_list(run),
                 ..Watch::new(Stamps::default())

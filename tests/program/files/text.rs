@@ -8,7 +8,7 @@ fn utf16(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn every_file_may_be_in_utf16_and_is_refused_if_it_does_not_decode() {
+fn every_file_may_be_in_utf16_and_only_its_comments_in_another_encoding() {
     let site = Site::new(crate::PROGRAM, "encodings");
     site.certify("n1");
     let secret = site.done(&words("secret create --cluster encodings"));
@@ -17,7 +17,7 @@ fn every_file_may_be_in_utf16_and_is_refused_if_it_does_not_decode() {
         ["n1/ca.pem", "n1/node.key"].map(|it| fs::read_to_string(site.path(it)).unwrap());
 
     for (settings, file, text) in [
-        ("", "node.toml", "workers = 1"),
+        ("", "node.toml", "tags.a = 'some long value'"),
         ("seeds_file = 'seeds'", "seeds", "127.0.0.1:1"),
         ("denied_file = 'denied'", "denied", "node n2"),
         ("node = 'n1'\nsecret_file = 'secret'", "secret", &secret),
@@ -28,15 +28,29 @@ fn every_file_may_be_in_utf16_and_is_refused_if_it_does_not_decode() {
         replace(&site, "node.toml", settings);
 
         replace(&site, file, [b"# B\xfcro\n", text.as_bytes()].concat());
-        assert_says(
-            &check(&site),
-            5,
-            "not valid text in UTF-8 or UTF-16; save it as UTF-8",
-        );
+        assert_says(&check(&site), 0, "");
+
+        // In the configuration file, the middle is inside the value.
+        let (begin, end) = text.as_bytes().split_at(text.len() / 2);
+        replace(&site, file, [begin, b"\xfc", end].concat());
+        assert_says(&check(&site), 5, " as UTF-8");
 
         replace(&site, file, utf16(&format!("# 上月 old\r\n{text}")));
         assert_says(&check(&site), 0, "");
     }
+}
+
+#[test]
+fn a_file_in_der_is_refused_with_its_conversion() {
+    let site = Site::new(crate::PROGRAM, "der");
+    site.certify("n1");
+    replace(&site, "node.toml", "tls_dir = 'n1'");
+    let ca = boring::x509::X509::from_pem(&fs::read(site.path("n1/ca.pem")).unwrap()).unwrap();
+
+    replace(&site, "n1/ca.pem", ca.to_der().unwrap());
+    assert_says(&check(&site), 5, "openssl x509 -inform der");
+    let inspected = site.run(&words("tls inspect n1/ca.pem"));
+    assert_says(&inspected, 5, "openssl x509 -inform der");
 }
 
 #[test]

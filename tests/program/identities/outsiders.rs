@@ -195,7 +195,8 @@ fn a_new_issuer_warns_of_a_bare_fingerprint_and_obeys_the_entry_that_the_command
     let doctor = || printed(&issuer.client(&["doctor"]));
     eventually("the doctor warns", || doctor().contains("[warn] deny-list"));
 
-    write(&site, "denied", field(&inspected, "to deny it"));
+    let entry = field(&inspected, "to deny it");
+    write(&site, "denied", format!("{entry}\n# end\n"));
     await_logged(&site, &issuer, "deny-list changed");
     eventually("the warning is gone", || !doctor().contains("deny-list"));
     let earlier = identity(&ca, "n3", &key, SystemTime::now() - HOUR);
@@ -216,7 +217,7 @@ fn doctor_points_a_denied_node_to_the_deny_list_until_it_is_let_in() {
     // A member that dials has asked for no certificate.
     assert_eq!(n1.json(&["status"])["certificate_requests_refused"], 0);
 
-    write(&site, "denied", "# nobody\n");
+    write(&site, "denied", "# end\n");
     eventually("the hint is gone", || !has_hint(&n2));
 }
 

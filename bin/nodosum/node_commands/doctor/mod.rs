@@ -30,8 +30,8 @@ use crate::{
     args::{Admin, Doctor, Run, TextOrJson},
     print::{Exit, Failure, Paint, print, until, wall_clock},
     serve::{
-        access, configure::check_settings, credentials, hints::identity_hint, lists::read_seeds,
-        settings,
+        access, configure::check_settings, credentials, deny_list::Denials, hints::identity_hint,
+        lists::read_seeds, settings,
     },
 };
 
@@ -82,6 +82,12 @@ fn examine(args: &Doctor) -> Vec<Finding> {
             let mut run = settings.run;
             run.tls_dir = args.tls_dir.clone().or(run.tls_dir);
             findings.extend(configuration(&run, args.config.as_deref()));
+            // A running node reports its own denials.
+            if status.is_err()
+                && let Ok(denials) = Denials::at_start(&run)
+            {
+                findings.extend(denials.concerns().into_iter().map(concern));
+            }
             if seeds.is_empty() {
                 seeds = configured_seeds(&run, &mut findings);
             }
