@@ -1,8 +1,5 @@
 //! Finds the files that root can read and the node's own user cannot, for `config check` and
 //! `doctor`.
-//!
-//! No setting names that user. But a node makes its state directory private, so its user is the
-//! directory's owner. On a volume that belongs to root, it is the owner of the node's lock.
 
 use std::{
     fs,
@@ -16,36 +13,12 @@ use rustix::process::geteuid;
 use crate::{
     args::Run,
     pipes,
-    serve::credentials::{Concern, authority_file, certificate_dir},
+    serve::{
+        credentials::{Concern, authority_file, certificate_dir},
+        owner::Owner,
+    },
     sys,
 };
-
-/// The user and the group that own one of the node's files.
-pub(crate) struct Owner {
-    path: PathBuf,
-    pub(crate) uid: u32,
-    gid: u32,
-}
-
-impl Owner {
-    /// Returns the user of the node that has this state directory.
-    pub(crate) fn of_state(dir: &Path) -> Option<Self> {
-        let owner = Self::of(dir)?;
-        if owner.uid != 0 {
-            return Some(owner);
-        }
-        Self::of(&dir.join("lock")).or(Some(owner))
-    }
-
-    fn of(path: &Path) -> Option<Self> {
-        let found = fs::metadata(path).ok()?;
-        Some(Self {
-            path: path.to_owned(),
-            uid: found.uid(),
-            gid: found.gid(),
-        })
-    }
-}
 
 pub(crate) fn unreadable(run: &Run, config: Option<&Path>) -> Vec<Concern> {
     // Before the first start, there is no state directory. The package gives `tls_dir` to the same

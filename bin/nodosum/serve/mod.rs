@@ -12,6 +12,7 @@ pub(crate) mod lists;
 pub(crate) mod log_writer;
 pub(crate) mod logging;
 pub(crate) mod notify;
+mod owner;
 mod prepare;
 pub(crate) mod reloads;
 mod review;
