@@ -669,7 +669,11 @@ fn a_confirmed_message_is_in_the_inbox_or_its_sender_learns_why_not() {
         matches!(error.kind, SendErrorKind::NoApplication { .. }),
         "{error}"
     );
+    eventually("n2 has announced the close", || {
+        !here.members().contains(to)
+    });
     let again = nodes[1].register("orders").unwrap();
+    eventually("n2 has announced it again", || here.members().contains(to));
     here.send(to, large, TIMEOUT).unwrap();
     eventually("the inbox is full", || again.messages().len() == 1);
     thread::scope(|scope| {
