@@ -782,3 +782,21 @@ fn an_inline_handler_replaces_no_other_handler() {
     node.abort();
     assert_eq!(app.on_inline_message(drop), Err(RegisterError::Stopped));
 }
+
+#[test]
+fn one_member_is_looked_up_with_all_that_the_list_says_about_it() {
+    let nodes = Lab::new("lookup").start(2);
+    let _app = nodes[1].register("orders").unwrap();
+    let tags = [("role".to_owned(), "db".to_owned())];
+    nodes[1].set_tags(tags.clone().into()).unwrap();
+
+    eventually("n1 knows all about n2", || {
+        nodes[0].member(nodes[1].id()).is_some_and(|member| {
+            member.connected
+                && member.tags == tags.clone().into()
+                && member.apps() == Some(&["orders".to_owned()][..])
+        })
+    });
+    assert!(nodes[0].member(nodes[0].id()).unwrap().is_self);
+    assert!(nodes[0].member(&id("stranger")).is_none());
+}
