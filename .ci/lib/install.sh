@@ -186,6 +186,9 @@ package() {
         *:flock | *:unshare) echo util-linux ;;
         apt-get:uptime) echo procps ;;
         *:uptime) echo procps-ng ;;
+        apt-get:ssh) echo openssh-client ;;
+        dnf:ssh) echo openssh-clients ;;
+        *:ssh) echo openssh ;;
         pacman:python3) echo python ;;
         *:nft) echo nftables ;;
         apt-get:faketime) echo faketime ;;
@@ -355,6 +358,17 @@ setup_nginx() {
     unpack_from_debian nginx ./usr/sbin/nginx
 }
 
+# The server runs only in network namespaces, which need root. Its libraries come with ssh and socat.
+setup_sshd() {
+    PATH="$PATH:/usr/sbin:$PWD/$tools/usr/sbin"
+    export PATH
+    if have sshd || ! have dpkg-deb || ! may_install || [ "$(id -u)" != 0 ]; then
+        return
+    fi
+    say "== sshd is at the far end of a stream; taking it out of Debian's package"
+    unpack_from_debian openssh-server ./usr
+}
+
 setup_nats() {
     PATH="$PATH:/usr/sbin:$PWD/$tools/usr/sbin"
     export PATH
@@ -483,7 +497,8 @@ setup_tools() {
 # Small tools that only tests use. Their absence skips a test, loudly, and stops nothing.
 setup_test_tools() {
     setup_namespace_tools nft ip
-    setup_tools "The recipes of the manual need" curl jq openssl python3 uptime
+    setup_tools "The recipes of the manual need" curl jq openssl python3 rsync socat ssh uptime
+    setup_sshd
 
     PATH="$PATH:$PWD/$tools/bin:$PWD/$tools/usr/bin:$PWD/$tools/usr/sbin"
     export PATH

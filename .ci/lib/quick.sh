@@ -11,6 +11,7 @@ long_in_library="
     isolation::a_subscriber_that_never_reads
     large::"
 long_in_program="
+    actions::streams::a_gigabyte
     bench::
     churn::
     commands::the_commands_are_right_beyond_max_connections

@@ -287,6 +287,7 @@ how_to_get() {
     case $1 in
         chromium) echo "To get $1, install its package (about 400 MB), or let ./run test --thorough do that." ;;
         promtool | nginx) echo "To get $1, put it in PATH. On Debian and Ubuntu, ./run test --thorough unpacks it into $tools." ;;
+        sshd) echo "To get $1, install OpenSSH's server. On Debian and Ubuntu, ./run test as root unpacks it into $tools." ;;
         *) echo "To get $1, install the package $(package "$1")." ;;
     esac
 }

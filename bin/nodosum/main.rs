@@ -23,6 +23,7 @@ mod duplicate_signal;
 mod init;
 mod node_commands;
 mod offline_commands;
+mod pattern;
 mod pipes;
 mod print;
 mod script_commands;
@@ -55,6 +56,9 @@ fn main() -> ExitCode {
     }
     if script_commands::input::is_feeder() {
         return finish(script_commands::input::feed());
+    }
+    if script_commands::sentry::is_sentry() {
+        return finish(script_commands::sentry::watch());
     }
     if init::is_needed() {
         return finish(init::run());

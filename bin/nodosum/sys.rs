@@ -4,7 +4,10 @@ use std::{
     env,
     ffi::CStr,
     io,
-    os::{fd::OwnedFd, unix::net::SocketAddr},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::net::SocketAddr,
+    },
     path::PathBuf,
 };
 
@@ -63,6 +66,7 @@ mod linux {
 
     use rustix::{
         net::SocketFlags,
+        pipe::{fcntl_getpipe_size, fcntl_setpipe_size},
         process::{DumpableBehavior, Gid, Uid, set_dumpable_behavior},
         thread::{set_thread_gid, set_thread_groups, set_thread_uid},
     };
@@ -122,6 +126,15 @@ mod linux {
     /// Sets the name that `ps` shows. The process works under any name, so an error is ignored.
     pub(crate) fn name_this_process(name: &CStr) {
         let _ = rustix::thread::set_name(name);
+    }
+
+    /// Lets a pipe hold two chunks of a stream, so that its ends take fewer turns. Any size works,
+    /// so an error is ignored. A file that is no pipe, or a larger pipe, stays as it is.
+    pub(crate) fn widen_pipe(pipe: impl AsFd) {
+        const BYTES: usize = 256 << 10;
+        if fcntl_getpipe_size(&pipe).is_ok_and(|bytes| bytes < BYTES) {
+            let _ = fcntl_setpipe_size(&pipe, BYTES);
+        }
     }
 
     /// Returns true if a signal with this `si_code` comes from no process, such as the one for
@@ -191,6 +204,8 @@ mod other {
     }
 
     pub(crate) fn name_this_process(_name: &CStr) {}
+
+    pub(crate) fn widen_pipe(_pipe: impl AsFd) {}
 
     /// Only process 1 asks, and these systems have no containers in which nodosum could be that.
     pub(crate) fn is_sent_by_kernel(_code: i32) -> bool {

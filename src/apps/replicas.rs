@@ -193,7 +193,32 @@ impl App {
         payload: impl AsRef<[u8]>,
         timeout: Duration,
     ) -> Result<(NodeId, Vec<u8>), RequestError> {
-        self.try_each(candidates, payload.as_ref(), timeout, Failover::IfNotRun)
+        self.try_each(
+            candidates,
+            payload.as_ref(),
+            timeout,
+            Failover::IfNotRun,
+            None,
+        )
+    }
+
+    /// Does the same as [`request_any`](Self::request_any), but withdraws the request when
+    /// `is_awaited` returns false. Only the program `nodosum` uses this call.
+    #[doc(hidden)]
+    pub fn request_any_while(
+        &self,
+        candidates: &[NodeId],
+        payload: &[u8],
+        timeout: Duration,
+        is_awaited: &dyn Fn() -> bool,
+    ) -> Result<(NodeId, Vec<u8>), RequestError> {
+        self.try_each(
+            candidates,
+            payload,
+            timeout,
+            Failover::IfNotRun,
+            Some(is_awaited),
+        )
     }
 
     /// Does the same as [`request_any`](Self::request_any), but goes on to the next candidate after
@@ -216,7 +241,13 @@ impl App {
         payload: impl AsRef<[u8]>,
         timeout: Duration,
     ) -> Result<(NodeId, Vec<u8>), RequestError> {
-        self.try_each(candidates, payload.as_ref(), timeout, Failover::Always)
+        self.try_each(
+            candidates,
+            payload.as_ref(),
+            timeout,
+            Failover::Always,
+            None,
+        )
     }
 
     fn try_each(
@@ -225,6 +256,7 @@ impl App {
         payload: &[u8],
         timeout: Duration,
         failover: Failover,
+        is_awaited: Option<&dyn Fn() -> bool>,
     ) -> Result<(NodeId, Vec<u8>), RequestError> {
         let registry = &self.context().snapshot.registry;
         if candidates.is_empty()
@@ -253,11 +285,19 @@ impl App {
                     options.started_at = started_at;
                     options.timeout = timeout;
                 }
-                self.ask(candidate, payload, options, connect_by)
+                match is_awaited {
+                    Some(is_awaited) => {
+                        self.ask_while(candidate, payload, options, connect_by, is_awaited)
+                    }
+                    None => self.ask(candidate, payload, options, connect_by),
+                }
             });
             match outcome {
                 Ok(reply) => return Ok((candidate.clone(), reply)),
                 Err(error) if failover == Failover::IfNotRun && error.may_have_run() => {
+                    return Err(error);
+                }
+                Err(error) if is_awaited.is_some_and(|is_awaited| !is_awaited()) => {
                     return Err(error);
                 }
                 Err(error) if outweighs(&last_error, &error) => {}

@@ -116,7 +116,7 @@ enum End {
     Finished,
     Reset(u64),
     /// No application has taken the writer's end.
-    Refused,
+    Refused(StreamRefusal),
     /// The node has stopped.
     Aborted,
 }
@@ -130,7 +130,7 @@ enum Reader {
     /// It has stopped, and has left bytes unread.
     Stopped,
     /// No application has taken the reader's end.
-    Refused,
+    Refused(StreamRefusal),
 }
 
 impl State {
@@ -247,8 +247,8 @@ impl Half {
         state.bytes = VecDeque::new();
     }
 
-    fn refusal(&self) -> StreamError {
-        StreamError::refused(StreamRefusal::NoApplication, &self.flows.app)
+    fn refusal(&self, why: StreamRefusal) -> StreamError {
+        StreamError::refused(why, &self.flows.app)
     }
 
     /// Returns true if this end has stopped with bytes unread, and has neither written nor
@@ -267,7 +267,7 @@ impl Half {
             let error = match state.end {
                 Some(End::Finished) => break,
                 Some(End::Reset(code)) => StreamError::Reset { code: Some(code) },
-                Some(End::Refused) => self.refusal(),
+                Some(End::Refused(why)) => self.refusal(why),
                 Some(End::Aborted) => StreamError::Stopped,
                 None => {
                     flow.wait(&mut state, deadline)?;
@@ -320,7 +320,7 @@ impl Pipe for Half {
             match (state.end, state.reader) {
                 (Some(End::Aborted), _) => return Err(StreamError::Stopped.of_write()),
                 (Some(_), _) => return Err(write_after_end()),
-                (None, Reader::Refused) => return Err(self.refusal().of_write()),
+                (None, Reader::Refused(why)) => return Err(self.refusal(why).of_write()),
                 (None, Reader::HasAll | Reader::Stopped) => {
                     return Err(StreamError::NotRead.of_write());
                 }
@@ -353,7 +353,7 @@ impl Pipe for Half {
         let state = self.outgoing().state.lock();
         match (state.end, state.reader) {
             (Some(End::Aborted), _) => Err(StreamError::Stopped.of_write()),
-            (_, Reader::Refused) => Err(self.refusal().of_write()),
+            (_, Reader::Refused(why)) => Err(self.refusal(why).of_write()),
             _ => Ok(()),
         }
     }
@@ -367,7 +367,7 @@ impl Pipe for Half {
                 (Some(End::Reset(_)), _) => return Err(write_after_end()),
                 (_, Reader::HasAll) => return Ok(()),
                 (_, Reader::Stopped) => return Err(StreamError::NotRead.of_write()),
-                (_, Reader::Refused) => return Err(self.refusal().of_write()),
+                (_, Reader::Refused(why)) => return Err(self.refusal(why).of_write()),
                 (_, Reader::Reading) => flow.wait(&mut state, deadline)?,
             }
         }
@@ -402,12 +402,12 @@ impl Pipe for Half {
         });
     }
 
-    fn refuse(&self) {
+    fn refuse(&self, refusal: StreamRefusal) {
         (self.flows.on_refusal)();
         self.incoming()
-            .change(|state| state.reader = Reader::Refused);
+            .change(|state| state.reader = Reader::Refused(refusal));
         self.outgoing().change(|state| {
-            state.end.get_or_insert(End::Refused);
+            state.end.get_or_insert(End::Refused(refusal));
         });
     }
 

@@ -73,7 +73,7 @@ fn mode(path: &str) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
 
-const COMMANDS: [&[&str]; 60] = [
+const COMMANDS: [&[&str]; 62] = [
     &["run"],
     &["demo"],
     &["tls"],
@@ -98,6 +98,8 @@ const COMMANDS: [&[&str]; 60] = [
     &["watch"],
     &["answer"],
     &["receive"],
+    &["stream"],
+    &["accept"],
     &["state"],
     &["state", "set"],
     &["state", "get"],
@@ -143,7 +145,7 @@ fn every_help_fits_one_screen_and_has_an_example() {
         let help = stdout(&output);
         assert_eq!(code(&output), 0, "{command:?}");
         // The overview has a line for each command.
-        let max_lines = if command.is_empty() { 60 } else { 52 };
+        let max_lines = if command.is_empty() { 62 } else { 52 };
         assert!(
             help.lines().count() <= max_lines,
             "{command:?} has {} lines",
@@ -188,7 +190,7 @@ fn help_shows_each_command_with_one_spelling_for_following_and_for_applications(
         if following.split(',').any(|it| it == name) {
             assert!(help.contains("-f, --follow"), "{help}");
         }
-        let talking = "send,request,broadcast,query,answer,receive";
+        let talking = "send,request,broadcast,query,answer,receive,stream,accept";
         if talking.split(',').any(|it| it == name) {
             let usage = help.lines().find(|line| line.starts_with("Usage:"));
             assert!(usage.unwrap().contains(" --app <NAME>"), "{help}");

@@ -569,9 +569,14 @@ fn only_a_thorough_run_installs_large_tools_and_none_touches_a_container_engine(
     machine.script("tar", "echo tar \"$@\" >>\"$JOURNAL\"");
     machine.run(&["test"]);
     let journal = machine.journal();
-    assert!(
-        !journal.contains("chromium") && !journal.contains("download"),
-        "{journal}"
+    assert!(!journal.contains("chromium"), "{journal}");
+    // This package is small. It is only unpacked, because installing it would start a server.
+    let packages = journal
+        .lines()
+        .filter(|line| line.contains("download") || line.contains("openssh-server"));
+    assert_eq!(
+        Vec::from_iter(packages),
+        ["apt-get download openssh-server"]
     );
 
     machine.run(&["test", "--thorough"]);

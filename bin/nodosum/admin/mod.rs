@@ -12,6 +12,9 @@
 //!   long.
 //! - [`application`] makes a client an application of the node, [`watch`] follows members and user
 //!   events, and [`state`] serves the shared state. [`views`] paces the clients that follow.
+//! - [`relay`] carries a stream between a client and a peer, in [`chunks`], and [`offers`] has the
+//!   streams that wait for a client.
+//! - [`callers`] remembers the load of the replicas that clients ask.
 //! - [`liveness`] notices that the node has stopped or left.
 //! - [`jobs`] lets the jobs of `nodosum lock` end before the node stops.
 //! - [`trust`] collects what the members say about their certificates.
@@ -21,6 +24,8 @@
 //! - [`socket`] chooses the path of the socket, and replaces the socket file of a crashed node.
 
 mod application;
+mod callers;
+pub(crate) mod chunks;
 pub(crate) mod client;
 pub(crate) mod commands;
 pub(crate) mod explanation;
@@ -29,8 +34,10 @@ mod jobs;
 pub(crate) mod lines;
 pub(crate) mod liveness;
 mod lock;
+mod offers;
 mod permits;
 pub(crate) mod protocol;
+mod relay;
 pub(crate) mod replies;
 pub(crate) mod server;
 pub(crate) mod socket;

@@ -24,6 +24,8 @@ pub(super) enum Kind {
     Lock,
     /// A client that has registered an application, or holds an entry of the shared state.
     Provider,
+    /// A client that has opened or taken a stream.
+    Stream,
 }
 
 impl Kind {
@@ -36,6 +38,8 @@ impl Kind {
             Self::Lock => 1_024,
             // Each is a process on this host, usually one for each of its services.
             Self::Provider => 256,
+            // Each has two threads, and a chunk for each: 64 MiB for all of them.
+            Self::Stream => 256,
         }
     }
 
@@ -48,6 +52,7 @@ impl Kind {
             Self::Provider => {
                 format!("too many clients are applications or hold state; the limit is {limit}")
             }
+            Self::Stream => format!("too many clients have a stream; the limit is {limit}"),
         })
     }
 }
@@ -58,6 +63,7 @@ struct Taken {
     followers: usize,
     locks: usize,
     providers: usize,
+    streams: usize,
     /// True if a client has waited in vain, and no command has ended since. Further clients are
     /// refused at once.
     is_jammed: bool,
@@ -70,6 +76,7 @@ impl Taken {
             Kind::Follower => &mut self.followers,
             Kind::Lock => &mut self.locks,
             Kind::Provider => &mut self.providers,
+            Kind::Stream => &mut self.streams,
         }
     }
 }
@@ -145,7 +152,13 @@ mod tests {
     fn each_kind_of_client_has_a_limit_of_its_own() {
         let permits = Arc::new(Permits::default());
         let mut admitted = Vec::new();
-        for kind in [Kind::Lock, Kind::Provider, Kind::Follower, Kind::Command] {
+        for kind in [
+            Kind::Lock,
+            Kind::Provider,
+            Kind::Stream,
+            Kind::Follower,
+            Kind::Command,
+        ] {
             for _ in 0..kind.limit() {
                 admitted.push(permits.admit().unwrap().change_to(kind).unwrap());
             }

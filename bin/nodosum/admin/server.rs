@@ -4,8 +4,8 @@
 //! one request. [`permits`](super::permits) limits their number.
 //!
 //! The server disconnects a client that sends its request too slowly or reads the answer too
-//! slowly. A slow client blocks only its own thread, not the node. A client that is an application
-//! may read as slowly as it likes.
+//! slowly. A slow client blocks only its own thread, not the node. A client that is an application,
+//! or has a stream, may read as slowly as it likes.
 //!
 //! When the server stops, it waits a short time, so that its clients can get their answers and the
 //! remaining events. The process then ends, which disconnects the clients.
@@ -27,13 +27,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    commands::execute,
-    jobs::Jobs,
+    commands::{Common, execute},
     permits::{Kind, Permit, Permits},
     protocol::{Command, Envelope, MAX_REQUEST_LINE, VERSION, read_line, read_payload},
     replies::Reply,
     socket::Bound,
-    state::HeldKeys,
     stop,
     streams::write_reply,
 };
@@ -65,13 +63,6 @@ pub(crate) struct Server {
     accepting: JoinHandle<()>,
 }
 
-/// What the clients have in common.
-#[derive(Default)]
-struct Common {
-    held: HeldKeys,
-    jobs: Jobs,
-}
-
 impl Server {
     /// Starts the admin server of `node` on the socket `bound`.
     pub(crate) fn start(node: Node, bound: Bound) -> Result<Self, Failure> {
@@ -94,7 +85,7 @@ impl Server {
 
     /// Shuts the node down, and ends the jobs of `nodosum lock` before it leaves.
     pub(crate) fn shut_down(&self, node: &Node, leave_timeout: Duration) -> ShutdownReport {
-        let Common { held, jobs } = &*self.shared;
+        let Common { held, jobs, .. } = &*self.shared;
         jobs.spare_none();
         stop::with_clients(node, held, jobs, leave_timeout, |timeout, has_jobs| {
             node.shutdown_with_jobs(timeout, has_jobs)
@@ -218,6 +209,7 @@ fn answer(
     let kind = match &request.command {
         Command::Lock { .. } => Kind::Lock,
         Command::Register(_) | Command::HoldState { .. } => Kind::Provider,
+        Command::Stream { .. } | Command::TakeStream { .. } => Kind::Stream,
         command if command.is_following() => Kind::Follower,
         _ => Kind::Command,
     };
@@ -228,7 +220,7 @@ fn answer(
             .map_err(cannot("set a timeout"))?;
     }
 
-    execute(node, &shared.held, &shared.jobs, reader, request, payload)
+    execute(node, shared, reader, request, payload)
 }
 
 fn read_request(reader: &mut impl BufRead) -> Result<(Envelope, Vec<u8>), Failure> {
@@ -299,7 +291,9 @@ mod tests {
             .to_vec();
         bytes.extend([0, b'\n', 255, 128]);
         let (request, payload) = exchange(&bytes).unwrap();
-        assert!(matches!(request.command, Command::Request { to, .. } if to.as_str() == "n2"));
+        assert!(
+            matches!(request.command, Command::Request { to: Some(to), .. } if to.as_str() == "n2")
+        );
         assert_eq!(request.timeout_seconds, Some(1.0));
         assert_eq!(payload, [0, b'\n', 255, 128]);
     }

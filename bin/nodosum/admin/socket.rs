@@ -41,7 +41,7 @@ use std::{
 
 use nodosum::NodeId;
 use rustix::{
-    event::{PollFd, Timespec, poll},
+    event::{PollFd, PollFlags, Timespec, poll},
     net::{self, SocketAddrUnix},
     process::geteuid,
 };
@@ -358,6 +358,12 @@ fn connect_in(dirs: [&Path; 2]) -> Result<UnixStream, Failure> {
 /// Returns true if the client has closed the connection and no longer waits for an answer.
 pub(crate) fn is_gone(stream: &UnixStream) -> bool {
     let mut fds = [PollFd::new(stream, sys::PEER_CLOSED)];
+    poll(&mut fds, Some(&Timespec::default())).is_ok() && !fds[0].revents().is_empty()
+}
+
+/// Like [`is_gone`], for a connection of which the node itself may have shut down the reading side.
+pub(super) fn has_hung_up(stream: &UnixStream) -> bool {
+    let mut fds = [PollFd::new(stream, PollFlags::HUP)];
     poll(&mut fds, Some(&Timespec::default())).is_ok() && !fds[0].revents().is_empty()
 }
 

@@ -232,6 +232,7 @@ standard input, and exits with 1 if its stop leaves events unhandled.")]
 Example:
   nodosum wait --members 3 --connected 2 --timeout 30s
   nodosum wait --ready --voting
+  nodosum wait --tag role=edge --app ssh --count 20
 
 All conditions must hold at once. Exits with 4 at the timeout, or with 3 if no node answered until \
 then. In a cluster larger than max_connections, a node keeps only a few connections: use --members.")]
@@ -256,8 +257,10 @@ PAYLOAD `-` reads standard input.")]
     #[command(after_help = "\
 Example:
   nodosum request --to n2 --app echo hello
+  nodosum request --app resize - < photo.png
 
-Every node of `nodosum run` answers the application `echo`. PAYLOAD `-` reads standard input.")]
+Every node of `nodosum run` answers the application `echo`. PAYLOAD `-` reads standard input. \
+Without --to, at most one member runs the request: the exit code is 4 if none has, and 1 if one may have.")]
     Request(Request),
 
     /// Send a message to an application on every other node

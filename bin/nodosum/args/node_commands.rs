@@ -123,6 +123,7 @@ pub(crate) struct Wait {
 
 /// The conditions of `nodosum wait`. All given conditions must be true at the same time.
 #[derive(Debug, Clone, Default, PartialEq, Args, Serialize, Deserialize)]
+#[command(group(ArgGroup::new("selection").args(["tags", "app"]).multiple(true)))]
 pub(crate) struct Conditions {
     /// At least this many members are alive and not stopping, the node itself included; guests do not count
     #[arg(long, value_name = "N")]
@@ -145,6 +146,24 @@ pub(crate) struct Conditions {
     /// If the node is a voter, it is in contact and votes; that begins one lease time after its start
     #[arg(long)]
     pub(crate) voting: bool,
+    /// The node can reach a member or guest with this tag; if repeated, all tags must match
+    #[arg(long = "tag", value_name = "K=V", value_parser = tag)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tags: Vec<(String, String)>,
+    /// The node can reach a member or guest with this application, and with the tags of --tag
+    #[arg(long, value_name = "NAME", value_parser = event_name)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) app: Option<String>,
+    /// Wait for N such nodes instead of one; the node itself can be among them
+    #[arg(long, value_name = "N", requires = "selection")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) count: Option<u32>,
+}
+
+impl Conditions {
+    pub(crate) fn selects_members(&self) -> bool {
+        !self.tags.is_empty() || self.app.is_some()
+    }
 }
 
 #[derive(Debug, Args)]
@@ -174,9 +193,9 @@ pub(crate) struct Send {
 
 #[derive(Debug, Args)]
 pub(crate) struct Request {
-    /// The node to ask
+    /// The node to ask; by default, the least loaded member that has the application
     #[arg(long, value_name = "NODE")]
-    pub(crate) to: NodeId,
+    pub(crate) to: Option<NodeId>,
     #[command(flatten)]
     pub(crate) message: Message,
     #[command(flatten)]

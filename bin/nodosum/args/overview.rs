@@ -22,7 +22,7 @@ const GROUPS: [Group; 5] = [
         commands: &["lock", "leases", "state", "watch", "wait", "tags", "owners"],
     },
     Group {
-        heading: "Messages",
+        heading: "Messages and streams",
         commands: &[
             "request",
             "query",
@@ -31,6 +31,8 @@ const GROUPS: [Group; 5] = [
             "broadcast",
             "receive",
             "event",
+            "stream",
+            "accept",
         ],
     },
     Group {

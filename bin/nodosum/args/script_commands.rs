@@ -7,10 +7,13 @@ use nodosum::{MemberStatus, NodeId};
 use regex::Regex;
 
 use super::common::{Admin, App, Read};
-use crate::values::{member_statuses, run_timeout, tag, timeout, watch_interval};
+use crate::{
+    pattern::NamePattern,
+    values::{member_statuses, run_timeout, tag, timeout, watch_interval},
+};
 
-/// The most commands that run at once. Each costs two threads and five file descriptors, and the
-/// usual limit of open files is 1,024.
+/// The most commands that run at once. Each costs up to four threads and six file descriptors, and
+/// the usual limit of open files is 1,024.
 const MAX_PARALLEL: i64 = 128;
 
 /// A reply has at most 16 MiB.
@@ -47,6 +50,26 @@ Example:
 COMMAND gets the payload on standard input, and the sender's name in NODOSUM_FROM. If the messages \
 come faster than they are handled, their senders wait.")]
     Receive(Receive),
+
+    /// Connect standard input and output to another node
+    #[command(after_help = "\
+Example:
+  nodosum stream --to n1 --app logs < logs.tar
+  ssh -o ProxyCommand='nodosum stream --to %h --app ssh' edge-7
+
+Exits with 0 only if both directions have ended cleanly. So it waits for the end of standard input; \
+add `< /dev/null` if you have nothing to send.")]
+    Stream(Stream),
+
+    /// Run a command for each stream to an application
+    #[command(after_help = "\
+Example:
+  nodosum accept --app logs -- sh -c 'cat > part && mv part logs.tar'
+  nodosum accept --app ssh --from 'ops-*' -- socat - TCP:127.0.0.1:22
+
+The stream is the standard input and output of COMMAND, and NODOSUM_FROM has the sender's name. If \
+COMMAND fails, the stream is reset. If its input is cut, COMMAND is terminated, and sees no end.")]
+    Accept(Accept),
 
     /// Show or change the state that the members publish
     #[command(
@@ -127,6 +150,51 @@ pub(crate) struct Answer {
     pub(crate) command: Vec<OsString>,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct Stream {
+    /// The node at the other end
+    #[arg(long, value_name = "NODE")]
+    pub(crate) to: NodeId,
+    /// The application on that node
+    #[arg(long, value_name = "NAME")]
+    pub(crate) app: String,
+    /// Give up if there is no connection to that node after this time
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]
+    pub(crate) connect_timeout: Duration,
+    #[command(flatten)]
+    pub(crate) admin: Admin,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Accept {
+    #[command(flatten)]
+    pub(crate) app: App,
+    #[command(flatten)]
+    pub(crate) senders: Senders,
+    /// How many commands may run at once
+    #[arg(long, value_name = "N", default_value_t = 32, value_parser = value_parser!(u16).range(1..=MAX_PARALLEL))]
+    pub(crate) parallel: u16,
+    /// What happens to further streams: wait or refuse
+    #[arg(
+        long,
+        value_name = "ACTION",
+        default_value = "wait",
+        hide_possible_values = true
+    )]
+    pub(crate) when_busy: WhenBusy,
+    /// Terminate a command that runs longer; by default, there is no limit
+    #[arg(long, value_name = "DURATION", value_parser = run_timeout)]
+    pub(crate) timeout: Option<Duration>,
+    /// After SIGTERM, how long open streams may go on
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]
+    pub(crate) stop_timeout: Duration,
+    #[command(flatten)]
+    pub(crate) admin: Admin,
+    /// What to run, with its arguments
+    #[arg(last = true, required = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
 /// The values of `--when-busy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum WhenBusy {
@@ -149,9 +217,9 @@ pub(crate) struct Receive {
 /// The flags that restrict who may make a command run.
 #[derive(Debug, Args)]
 pub(crate) struct Senders {
-    /// Accept only this node; may be repeated
+    /// Accept only this node, or those that match a pattern such as 'edge-*'; may be repeated
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
-    pub(crate) from: Vec<NodeId>,
+    pub(crate) from: Vec<NamePattern>,
     /// Accept only nodes with this tag; any member can give itself any tag
     #[arg(long = "from-tag", value_name = "K=V", value_parser = tag)]
     pub(crate) from_tags: Vec<(String, String)>,

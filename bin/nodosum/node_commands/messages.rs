@@ -134,15 +134,25 @@ pub(crate) fn request(args: &Request) -> Result<Exit, Failure> {
         app: args.message.app.clone(),
     };
     let mut client = Client::ask(&args.admin, command, &payload, Some(args.message.timeout))?;
-    let Reply::Payload { payload_bytes } = client.reply()? else {
-        return Err(unexpected());
-    };
-    let answer = client.payload(payload_bytes)?;
+    let answer = read_answer(&mut client).map_err(|mut failure| {
+        // Without `--to`, only the exit code 1 says that the request may have run.
+        if args.to.is_none() && failure.exit == Exit::Unreachable {
+            failure.exit = Exit::Failed;
+        }
+        failure
+    })?;
 
     if is_terminal() {
         return print(&for_terminal(&Payload::new(&answer)));
     }
     print(&answer)
+}
+
+fn read_answer(client: &mut Client) -> Result<Vec<u8>, Failure> {
+    let Reply::Payload { payload_bytes } = client.reply()? else {
+        return Err(unexpected());
+    };
+    client.payload(payload_bytes)
 }
 
 /// Returns the payload as whole lines, without the characters by which a peer could control the

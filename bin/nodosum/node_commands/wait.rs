@@ -2,7 +2,7 @@
 
 use std::{thread, time::Duration};
 
-use super::lock::lineage;
+use super::{lock::lineage, wanted_tags};
 use crate::{
     admin::{Client, Command, Reply, unexpected},
     args::{Admin, Conditions, Wait},
@@ -13,6 +13,7 @@ use crate::{
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn run(args: &Wait) -> Result<Exit, Failure> {
+    wanted_tags(&args.conditions.tags)?;
     let deadline = Deadline::after(args.timeout);
     let mut conditions = args.conditions.clone();
     if conditions == Conditions::default() {
@@ -35,9 +36,18 @@ fn is_temporary(failure: &Failure) -> bool {
 }
 
 fn attempt(admin: &Admin, conditions: &Conditions, deadline: Deadline) -> Result<(), Failure> {
-    let command = Command::Wait {
-        conditions: conditions.clone(),
-        lineage: lineage().ids,
+    let conditions = conditions.clone();
+    let lineage = lineage().ids;
+    let command = if conditions.selects_members() {
+        Command::WaitFor {
+            conditions,
+            lineage,
+        }
+    } else {
+        Command::Wait {
+            conditions,
+            lineage,
+        }
     };
     let mut client = Client::ask(admin, command, &[], Some(deadline.remaining()))?;
     match client.reply()? {

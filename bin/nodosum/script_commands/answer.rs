@@ -10,8 +10,10 @@
 
 use std::{collections::VecDeque, num::NonZeroU16};
 
+use nodosum::NodeId;
+
 use super::{
-    child::{Job, Kind, Origin, Outcome, Output, Program},
+    child::{Input, Job, Kind, Origin, Outcome, Output, Program},
     event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
     link::Connection,
     receive::warn_of_refusal,
@@ -62,32 +64,53 @@ pub(super) fn run(args: &Answer) -> Result<Exit, Failure> {
         unstarted: Unstarted::Fails,
         printer: None,
     })?;
-    let mut answerer = Answerer {
-        args,
-        events,
-        waiting: VecDeque::new(),
-    };
-
-    while let Some(event) = answerer.events.next(None)? {
-        answerer.handle(event);
-        answerer.start_waiting();
-    }
-    Ok(Exit::Done)
+    let traffic = "requests and queries";
+    Answerer::new(events, &args.app.name, traffic, args.when_busy).run()
 }
 
-struct Answerer<'a> {
-    args: &'a Answer,
+/// Lets calls take turns. For `nodosum accept`, a stream is such a call.
+pub(super) struct Answerer<'a> {
     events: EventLoop<Caller>,
-    /// The calls that wait for their turn, each with its payload.
-    waiting: VecDeque<(Caller, Vec<u8>)>,
+    app: &'a str,
+    /// What the application has registered for, in words.
+    traffic: &'a str,
+    when_busy: WhenBusy,
+    /// The calls that wait for their turn.
+    waiting: VecDeque<(Caller, Input)>,
 }
 
-impl Answerer<'_> {
+impl<'a> Answerer<'a> {
+    pub(super) fn new(
+        events: EventLoop<Caller>,
+        app: &'a str,
+        traffic: &'a str,
+        when_busy: WhenBusy,
+    ) -> Self {
+        Self {
+            events,
+            app,
+            traffic,
+            when_busy,
+            waiting: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn run(mut self) -> Result<Exit, Failure> {
+        while let Some(event) = self.events.next(None)? {
+            self.handle(event);
+            self.start_waiting();
+        }
+        Ok(Exit::Done)
+    }
+
     fn handle(&mut self, event: Event<Caller>) {
         match event {
             Event::Reply(reply, payload) => match *reply {
-                Reply::Request(call) => self.admit(Kind::Request, call, payload),
-                Reply::Query(call) => self.admit(Kind::Query, call, payload),
+                Reply::Request(call) => self.admit_call(Kind::Request, call, payload),
+                Reply::Query(call) => self.admit_call(Kind::Query, call, payload),
+                Reply::Stream { id, from } => {
+                    self.admit(self.caller(Kind::Stream, id, from), Input::Stream(id));
+                }
                 Reply::Cancelled { id } => self.waiting.retain(|(caller, _)| caller.id != id),
                 Reply::Message { from, .. } => note(&format!(
                     "warning: dropped a message from {from}; 'answer' runs its command only for requests and queries"
@@ -102,33 +125,40 @@ impl Answerer<'_> {
                     caller.reply(Err(NOT_RUN_WHILE_STOPPING.to_owned()));
                 }
             }
-            Event::Connected => note(&format!(
-                "ready for requests and queries to {}",
-                self.args.app.name
-            )),
+            Event::Connected => note(&format!("ready for {} to {}", self.traffic, self.app)),
             Event::Abandoned | Event::Idle => {}
         }
     }
 
-    fn admit(&mut self, kind: Kind, call: Call, payload: Vec<u8>) {
-        let connection = self.events.connection().expect("a reply has a connection");
+    fn admit_call(&mut self, kind: Kind, call: Call, payload: Vec<u8>) {
         let caller = Caller {
+            deadline: Some(Deadline::after(call.timeout_seconds.0)),
+            ..self.caller(kind, call.id, call.from)
+        };
+        self.admit(caller, Input::Bytes(payload));
+    }
+
+    fn caller(&self, kind: Kind, id: u64, from: NodeId) -> Caller {
+        let connection = self.events.connection().expect("a reply has a connection");
+        Caller {
             connection: connection.clone(),
-            id: call.id,
-            deadline: Deadline::after(call.timeout_seconds.0),
+            id,
+            deadline: None,
             origin: Origin {
                 kind,
-                name: self.args.app.name.clone(),
-                from: call.from,
+                name: self.app.to_owned(),
+                from,
             },
-        };
+        }
+    }
 
+    fn admit(&mut self, caller: Caller, input: Input) {
         if self.events.is_stopping() {
             caller.reply(Err(NOT_RUN_WHILE_STOPPING.to_owned()));
-        } else if self.args.when_busy == WhenBusy::Refuse && !self.events.has_room() {
+        } else if self.when_busy == WhenBusy::Refuse && !self.events.has_room() {
             caller.reply(Err(BUSY.to_owned()));
         } else {
-            self.waiting.push_back((caller, payload));
+            self.waiting.push_back((caller, input));
         }
     }
 
@@ -137,7 +167,7 @@ impl Answerer<'_> {
             && let Some((caller, input)) = self.waiting.pop_front()
         {
             // The node cancels an expired call too, but a moment later.
-            if caller.deadline.is_over() {
+            if caller.deadline.is_some_and(Deadline::is_over) {
                 continue;
             }
             let origin = Some(caller.origin.clone());
@@ -147,11 +177,11 @@ impl Answerer<'_> {
 }
 
 /// Where the reply to a call goes. An id means something only on the connection that has brought
-/// it.
-struct Caller {
+/// it. Any reply declines a stream that its run has not taken.
+pub(super) struct Caller {
     connection: Connection,
     id: u64,
-    deadline: Deadline,
+    deadline: Option<Deadline>,
     origin: Origin,
 }
 
@@ -164,7 +194,7 @@ impl Caller {
         let for_sender = match self.origin.kind {
             // The refusal of a query is cut after 256 characters, and is shown in a table.
             Kind::Query => stderr.lines().last().unwrap_or_default(),
-            Kind::Request | Kind::Message | Kind::Event => &stderr,
+            Kind::Request | Kind::Message | Kind::Event | Kind::Stream => &stderr,
         };
         let level = if result.is_err() { "warning: " } else { "" };
 

@@ -118,14 +118,19 @@ pub(crate) fn is_feeder() -> bool {
 /// only then.
 pub(crate) fn feed() -> Result<Exit, Failure> {
     sys::name_this_process(FEEDER_NAME);
-    // A service manager may signal all processes of a service, and the program may survive that.
-    for signal in [SIGTERM, SIGINT, SIGHUP] {
-        signal_hook::flag::register(signal, Arc::default()).map_err(cannot("handle signals"))?;
-    }
+    ignore_stop_signals()?;
 
     let mut rest = Vec::new();
     io::stdin()
         .read_to_end(&mut rest)
         .map_err(cannot("read standard input"))?;
     print(&rest)
+}
+
+/// A service manager may signal all processes of a service, and the program may survive that.
+pub(super) fn ignore_stop_signals() -> Result<(), Failure> {
+    for signal in [SIGTERM, SIGINT, SIGHUP] {
+        signal_hook::flag::register(signal, Arc::default()).map_err(cannot("handle signals"))?;
+    }
+    Ok(())
 }

@@ -1,18 +1,23 @@
 //! The commands that act on what happens in the cluster. Each is a client of the admin socket, so
 //! the node itself runs no programs, and a program has the rights of whoever started the client.
 //!
-//! [`watch`], [`answer`], [`receive`], [`events`] and [`hold`] are each one loop around
+//! [`watch`], [`answer`], [`accept`], [`receive`], [`events`] and [`hold`] are each one loop around
 //! [`event_loop`]. That module merges three sources, which have threads of their own:
 //!
 //! - [`link`] stays connected to the node, also across its restarts.
 //! - [`child`] runs a program within limits, and [`input`] makes its standard input.
+//!   For a stream, [`stream_run`] and [`sentry`] do that.
 //! - [`stop`] handles the signals that end this process.
+//!
+//! [`stream`] is the other end of [`accept`], and shares [`copying`] with it.
 //!
 //! Text from peers reaches a program only on standard input, and names also as values of
 //! environment variables.
 
+mod accept;
 mod answer;
 mod child;
+mod copying;
 mod environment;
 mod event_loop;
 pub(crate) mod events;
@@ -22,7 +27,10 @@ mod link;
 mod postponed;
 mod printer;
 mod receive;
+pub(crate) mod sentry;
 mod stop;
+mod stream;
+mod stream_run;
 mod view;
 mod watch;
 
@@ -43,6 +51,8 @@ pub(crate) fn run(command: &Act) -> Result<Exit, Failure> {
         Act::Watch(args) => watch::run(args),
         Act::Answer(args) => answer::run(args),
         Act::Receive(args) => receive::run(args),
+        Act::Stream(args) => stream::run(args),
+        Act::Accept(args) => accept::run(args),
         Act::State(State::Set(args)) => state::set(args),
         Act::State(State::Get { key, reading }) => state::get(key, reading),
         Act::State(State::List { prefix, reading }) => state::list(prefix, reading),

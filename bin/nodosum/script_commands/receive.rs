@@ -8,7 +8,7 @@ use std::sync::Arc;
 use nodosum::NodeId;
 
 use super::{
-    child::{Job, Kind, Origin, Outcome, Output, Program},
+    child::{Input, Job, Kind, Origin, Outcome, Output, Program},
     event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
     link::Connection,
     printer::Printer,
@@ -59,7 +59,7 @@ pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
                         from,
                     };
                     let job = Job {
-                        input: payload,
+                        input: Input::Bytes(payload),
                         origin: Some(origin.clone()),
                     };
                     let connection = events
@@ -145,7 +145,7 @@ pub(super) fn for_each<'a>(
 
 pub(super) fn start(events: &mut EventLoop<Origin>, origin: Origin, input: Vec<u8>) {
     let job = Job {
-        input,
+        input: Input::Bytes(input),
         origin: Some(origin.clone()),
     };
     events.start(origin, job);

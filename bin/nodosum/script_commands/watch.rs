@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::{
-    child::{Job, Output, Program, RunError},
+    child::{Input, Job, Output, Program, RunError},
     event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
     view::View,
 };
@@ -168,7 +168,7 @@ impl Watcher<'_> {
             print(&input)?;
         } else {
             let job = Job {
-                input: input.into_bytes(),
+                input: Input::Bytes(input.into_bytes()),
                 origin: None,
             };
             self.events.start((), job);

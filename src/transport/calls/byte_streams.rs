@@ -248,8 +248,8 @@ impl Pipe for RemotePipe {
         self.forget_if_ended();
     }
 
-    fn refuse(&self) {
-        self.change(|session, id| session.refuse_byte_stream(id, StreamRefusal::NoApplication));
+    fn refuse(&self, refusal: StreamRefusal) {
+        self.change(move |session, id| session.refuse_byte_stream(id, refusal));
     }
 
     fn release(&self, abort: Option<u64>) {

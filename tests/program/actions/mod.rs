@@ -1,5 +1,5 @@
-//! Runs `watch`, `answer`, `receive`, `events` and `state` against real nodes, speaks to the admin
-//! socket as its manual says, and follows the recipes of the manual.
+//! Runs `watch`, `answer`, `receive`, `events`, `stream`, `accept` and `state` against real nodes,
+//! speaks to the admin socket as its manual says, and follows the recipes of the manual.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(
@@ -9,10 +9,13 @@
 
 mod answer;
 mod children;
+mod fleet;
 mod receive;
 mod recipes;
 mod running;
 mod socket;
 mod state;
 mod stopping;
+mod streams;
+mod tunnels;
 mod watch;

@@ -38,7 +38,7 @@ const MANUAL: &str = include_str!("../../../docs/ACTIONS.md");
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// Returns the blocks of code under a heading of the manual. The site's directory stands for `/`.
-fn blocks<const N: usize>(site: &Site, heading: &str) -> [String; N] {
+pub(super) fn blocks<const N: usize>(site: &Site, heading: &str) -> [String; N] {
     blocks_of(MANUAL, site, heading)
 }
 
@@ -69,7 +69,7 @@ fn install(block: &str) {
 
 /// A child of this process writes the file. If this process had it open while another test starts a
 /// child, running the file could fail with "Text file busy".
-fn write_program(path: &Path, text: &str) {
+pub(super) fn write_program(path: &Path, text: &str) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     let mut writer = Command::new("sh");
     writer.args(["-c", "printf %s \"$1\" > \"$2\"", "sh", text]);
@@ -78,7 +78,7 @@ fn write_program(path: &Path, text: &str) {
 }
 
 /// Prepares a command line as it would be typed on the host of `node`.
-fn typed(site: &Site, node: &Node<'_>, line: &str) -> Command {
+pub(super) fn typed(site: &Site, node: &Node<'_>, line: &str) -> Command {
     let program = Path::new(env!("CARGO_BIN_EXE_nodosum")).parent().unwrap();
     let mut path = vec![site.path("bin"), program.to_owned()];
     path.extend(env::split_paths(&env::var_os("PATH").unwrap()));
@@ -95,7 +95,7 @@ fn typed(site: &Site, node: &Node<'_>, line: &str) -> Command {
     command
 }
 
-fn output_of(mut command: Command) -> String {
+pub(super) fn output_of(mut command: Command) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()

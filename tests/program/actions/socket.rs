@@ -272,3 +272,83 @@ fn nonsense_from_a_client_is_an_error_and_frees_what_it_had() {
         assert_eq!(reply["exit"], "usage", "{request}");
     }
 }
+
+#[test]
+fn the_examples_of_a_stream_are_what_the_node_says() {
+    let site = Site::new(crate::PROGRAM, "socket-stream");
+    let [_n1, n2] = cluster(&site, ["n1", "n2"]);
+    let _accept = Running::script(&n2, &["accept", "--app", "upper"], "tr a-z A-Z").ready();
+    Socket::connect(&site).play(&example("stream"));
+
+    let register = json!({"command": "register", "app": "logs", "accept": ["streams"]});
+    let mut app = Socket::ask(&site, register, "");
+    assert_eq!(app.reply()["reply"], "done");
+    let open = ["stream", "--to", "n1", "--app", "logs"];
+    let take = |id: &Value| Socket::ask(&site, json!({"command": "take_stream", "id": id}), "");
+
+    let mut caller = Running::start(n2.command(&open));
+    let offer = app.reply();
+    assert_eq!(
+        (&offer["reply"], &offer["from"]),
+        (&json!("stream"), &json!("n2"))
+    );
+    take(&offer["id"]).play(&[
+        r#"< {"reply":"done"}"#,
+        r#"< {"reply":"finished"}"#,
+        r#"> {"command":"finish"}"#,
+        r#"< {"reply":"end"}"#,
+    ]);
+    assert_eq!(caller.exit_code(), Some(0));
+    assert_eq!(take(&offer["id"]).reply()["exit"], "unmet");
+
+    // Neither nonsense nor half a chunk ends a stream cleanly.
+    for last_words in [
+        "nonsense\n",
+        "{\"command\":\"data\",\"payload_bytes\":9}\nhalf",
+    ] {
+        let mut caller = Running::start(n2.command(&open));
+        let mut socket = take(&app.reply()["id"]);
+        socket.play(&[r#"< {"reply":"done"}"#]);
+        socket.send(last_words);
+        drop(socket);
+        assert_eq!(caller.exit_code(), Some(1));
+    }
+
+    let mut declined = Running::start(n2.command(&open));
+    let id = app.reply()["id"].clone();
+    app.send(&format!("{}\n", json!({"command": "reply", "id": id})));
+    assert_eq!(declined.exit_code(), Some(1));
+
+    let mut untaken = Running::start(n2.command(&open));
+    app.reply();
+    drop(app);
+    assert_eq!(untaken.exit_code(), Some(1));
+}
+
+#[test]
+fn streams_beyond_the_limit_are_refused_and_shut_out_no_other_client() {
+    let site = Site::new(crate::PROGRAM, "socket-stream-limit");
+    let [n1] = cluster(&site, ["n1"]);
+    let register = json!({"command": "register", "app": "idle", "accept": ["streams"]});
+    let mut app = Socket::ask(&site, register, "");
+    assert_eq!(app.reply()["reply"], "done");
+    let open = || {
+        let request =
+            json!({"command": "stream", "to": "n1", "app": "idle", "timeout_seconds": 60});
+        let mut socket = Socket::ask(&site, request, "");
+        let reply = socket.reply();
+        (socket, reply)
+    };
+
+    let mut streams = Vec::from_iter((0..256).map(|_| open()));
+    assert!(streams.iter().all(|(_, reply)| reply["reply"] == "done"));
+    let (_, refusal) = open();
+    assert_eq!(
+        refusal["message"],
+        "too many clients have a stream; the limit is 256"
+    );
+    assert!(n1.asks("n1"));
+
+    streams.pop();
+    eventually("the place is free", || open().1["reply"] == "done");
+}

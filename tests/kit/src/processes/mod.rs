@@ -11,6 +11,8 @@ mod process;
 mod running;
 mod signals;
 mod site;
+#[cfg(target_os = "linux")]
+mod sshd;
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -20,6 +22,8 @@ use std::{
 
 use serde_json::Value;
 
+#[cfg(target_os = "linux")]
+pub use self::sshd::Sshd;
 pub use self::{
     checks::{meshed, nothing_alarming, one_connection_per_pair},
     node::Node,
