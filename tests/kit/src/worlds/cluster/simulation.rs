@@ -30,7 +30,7 @@ use crate::sim::{
 };
 
 /// The maximum number of events in one run. Normal runs need a tenth of this number. If a run
-/// reaches the maximum, something repeats for ever.
+/// reaches the maximum, something repeats for ever. A run gets this many for each 100 nodes.
 const MAX_EVENTS: u64 = 5_000_000;
 
 /// The settings that all nodes have.
@@ -192,10 +192,11 @@ impl Simulation {
 
     /// Plays all events up to the time `limit`. Stops early if a rule is broken.
     pub(super) fn run_until(&mut self, limit: Duration) {
+        let max_events = MAX_EVENTS * self.script.nodes.div_ceil(100) as u64;
         while !self.has_failed()
             && let Some(event) = self.clock.next_until(limit)
         {
-            if self.clock.played() > MAX_EVENTS {
+            if self.clock.played() > max_events {
                 self.fail("goes in circles".to_owned());
             }
             self.handle(event);

@@ -28,6 +28,9 @@ const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
 /// The wait of a node in a cluster of fewer than 100 members.
 const RECOVERY: Duration = Duration::from_secs(11);
 
+/// For each so many further members, the manual allows a second more.
+const MEMBERS_PER_SECOND: usize = 50;
+
 /// Pings in flight delay the end of a doubt, clocks drift, and this check only takes samples.
 const TOLERANCE: Duration = Duration::from_secs(5);
 
@@ -161,6 +164,8 @@ impl Simulation {
         let missing: Vec<_> = process.cluster.missing().collect();
         let give_up_after = self.script.give_up_after();
         let passed = self.now() - progress.checked_at;
+        let further = (self.script.nodes / MEMBERS_PER_SECOND).saturating_sub(1);
+        let recovery = RECOVERY + Duration::from_secs(further as u64);
 
         let mut earlier = mem::take(&mut progress.doubts);
         for member in missing {
@@ -188,7 +193,7 @@ impl Simulation {
             }
 
             let tolerance = TOLERANCE + self.config.swim.probe_interval;
-            if doubt.in_contact > RECOVERY + tolerance
+            if doubt.in_contact > recovery + tolerance
                 || doubt.in_minority > give_up_after.unwrap_or_default() + tolerance
             {
                 return Err(format!("misses {} beyond its deadline", member.node));
