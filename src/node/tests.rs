@@ -663,4 +663,5 @@ fn the_profile_wan_pings_rarely_but_thrice_within_the_idle_timeout_of_any_peer()
 
     let lan = wan.profile(Profile::Lan);
     assert_eq!(lan.transport.ping_interval, usual.ping_interval);
+    assert_eq!(lan.transport.guest_keepalive, None);
 }

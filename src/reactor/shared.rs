@@ -90,7 +90,6 @@ pub(crate) struct Shared {
     /// The address of the QUIC listener, as the settings give it.
     pub(crate) bind: SocketAddr,
     pub(crate) http_addr: Option<SocketAddr>,
-    pub(crate) is_guest: bool,
     pub(crate) advertised: Mutex<AdvertisedAddrs>,
     /// Why other hosts cannot reach this node.
     pub(crate) wrong_address: Mutex<Option<Problem>>,

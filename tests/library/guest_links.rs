@@ -1,6 +1,6 @@
 //! What happens when the connections of a guest come late, hang or return.
 
-use std::time::Duration;
+use std::{net::UdpSocket, sync::Arc, time::Duration};
 
 use nodosum::{
     App, EventKind, Node, Ready,
@@ -8,7 +8,11 @@ use nodosum::{
     unversioned::transport::Config,
 };
 
-use kit::nodes::{Lab, await_event, id};
+use kit::{
+    nodes::{Lab, await_event, id},
+    path::Path,
+    ports::free_addr,
+};
 
 /// Whether a job is ahead of its connections is a race, so several run.
 const JOBS: usize = 3;
@@ -125,4 +129,70 @@ fn a_guest_that_starts_on_the_smaller_side_has_no_contact_until_the_partition_he
     cluster.heal();
     let guest = cluster.node("n4");
     guest.wait_ready(Ready::InContact, TIMEOUT).unwrap();
+}
+
+/// Starts a server, and a guest that reaches it through `path`.
+fn through(lab: &Lab, path: &Path, config: Config) -> [Node; 2] {
+    let server = lab.builder("n1").transport(config).bind(path.target);
+    let server = server.advertise(path.addr).start().unwrap();
+    let guest = lab.builder("till").guest().seed(path.addr.to_string());
+    let guest = guest.start().unwrap();
+    guest.wait_ready(Ready::InContact, TIMEOUT).unwrap();
+    [server, guest]
+}
+
+#[test]
+fn a_request_of_a_guest_outlasts_new_ports_of_its_nat() {
+    let mut without_own_socket = Config::default();
+    without_own_socket.offload.connected_accept = false;
+
+    for config in [Config::default(), without_own_socket] {
+        let lab = Lab::new("new-ports");
+        let path = Arc::new(Path::to(free_addr()));
+        let [server, guest] = through(&lab, &path, config);
+        let orders = server.register("orders").unwrap();
+        let nat = Arc::clone(&path);
+        let serve = move |_: &_| {
+            nat.rebind_silently();
+            Ok(b"served".to_vec())
+        };
+        orders.on_request(1, serve).unwrap();
+        let client = guest.client("orders").unwrap();
+        let events = server.events();
+
+        for _ in 0..2 {
+            assert_eq!(
+                client.request(server.id(), "tea", TIMEOUT).unwrap(),
+                b"served"
+            );
+        }
+        for event in events.receiver().try_iter() {
+            assert!(
+                !matches!(event.kind, EventKind::MemberLeft { .. }),
+                "{event:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn copies_of_the_packets_of_a_guest_do_not_move_its_connection() {
+    let lab = Lab::new("copied-packets");
+    let path = Path::recording(free_addr());
+    let [server, guest] = through(&lab, &path, Config::default());
+    let mut copies = path.recorded_inbound();
+    // The first bit marks a packet of the handshake, which could begin a new connection.
+    copies.retain(|packet| packet.first().is_some_and(|first| first & 0x80 == 0));
+    // The answer shows that the server has got all originals.
+    guest.ping(server.id(), TIMEOUT).unwrap();
+
+    let other = UdpSocket::bind("127.0.0.1:0").unwrap();
+    assert!(!copies.is_empty());
+    for copy in copies {
+        other.send_to(&copy, path.target).unwrap();
+        server.ping(guest.id(), TIMEOUT).unwrap();
+    }
+
+    other.set_nonblocking(true).unwrap();
+    assert!(other.recv(&mut [0; 2_048]).is_err());
 }

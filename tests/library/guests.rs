@@ -86,6 +86,7 @@ fn a_guest_refuses_what_only_a_member_can_do() {
     let cluster = with_guests(1);
     let guest = cluster.node("n4");
     assert_eq!(guest.state().set("key", "v"), Err(StateError::Guest));
+    assert_eq!(guest.keys().unwrap_err(), CommandError::Guest);
     assert_eq!(guest.rotate_key(), Err(CommandError::Guest));
     assert_eq!(guest.force_leave(&id("n1")), Err(CommandError::Guest));
 
@@ -97,6 +98,79 @@ fn a_guest_refuses_what_only_a_member_can_do() {
         assert!(matches!(error, StartError::Config(_)), "{error}");
         assert!(error.to_string().contains(cause), "{error}");
     }
+}
+
+#[test]
+fn a_guest_takes_no_part_in_gossip_and_holds_up_no_rotation_of_its_key() {
+    let cluster = with_guests(1);
+    let [server, guest] = ["n1", "n4"].map(|name| cluster.node(name));
+    assert_eq!(guest.gossip_addr(), guest.quic_addr());
+
+    let key = server.rotate_key().unwrap();
+    eventually("the servers use the new key", || {
+        let keys = server.keys().unwrap();
+        keys.members == 3 && keys.keys.iter().any(|it| it.id == key && it.seals)
+    });
+    let gossip = guest.stats().gossip;
+    assert_eq!((gossip.sent_bytes, gossip.received_bytes), (0, 0));
+}
+
+#[test]
+fn a_guest_that_is_cut_off_declares_nobody_dead_and_knows_that_its_view_is_incomplete() {
+    let cluster = with_guests(1);
+    let guest = cluster.node("n4");
+    let events = guest.events();
+
+    cluster.partition(&["n4"]);
+    eventually("the guest doubts all servers", || {
+        guest.status().members.suspect == 3
+    });
+    assert!(guest.contact().is_err() && guest.state().incomplete().is_some());
+
+    cluster.heal();
+    guest.wait_ready(Ready::InContact, TIMEOUT).unwrap();
+    for event in events.receiver().try_iter() {
+        assert!(
+            !matches!(event.kind, EventKind::MemberDead { .. }),
+            "{event:?}"
+        );
+    }
+}
+
+#[test]
+fn a_guest_learns_of_a_death_from_the_servers() {
+    let mut cluster = with_guests(1);
+    let events = cluster.node("n4").events();
+
+    cluster.crash("n3");
+    await_event(
+        &events,
+        "the death",
+        |kind| matches!(kind, EventKind::MemberDead { node, .. } if *node == id("n3")),
+    );
+    let guest = cluster.node("n4");
+    guest.wait_ready(Ready::InContact, TIMEOUT).unwrap();
+}
+
+#[test]
+fn a_guest_whose_servers_are_all_replaced_brings_no_old_name_to_the_new_ones() {
+    let lab = Lab::new("replaced-servers");
+    let old = lab.start(3);
+    let seed = old[0].quic_addr().to_string();
+    let guest = lab.builder("till").guest().seed(seed).start().unwrap();
+    guest.wait_ready(Ready::Peers(3), TIMEOUT).unwrap();
+    old.iter().for_each(Node::abort);
+
+    let server = lab.builder("web").start().unwrap();
+    guest
+        .join_cluster(&[server.quic_addr().to_string()], TIMEOUT)
+        .unwrap();
+
+    eventually("the guest lists only the new server", || {
+        listed(&guest) == ["till", "web"] && guest.contact().is_ok()
+    });
+    assert_eq!(listed(&server), ["till", "web"]);
+    assert_eq!(server.contact(), Ok(()));
 }
 
 #[test]
@@ -134,7 +208,10 @@ fn guests_give_a_minority_no_contact() {
     });
 
     let why = cluster.node("n4").contact().unwrap_err().to_string();
-    assert_eq!(why, "this guest reaches only 1 of 3 members");
+    assert_eq!(
+        why,
+        "this guest reaches 1 of 3 members, and none that is in contact"
+    );
     let server = cluster.node("n2");
     server.wait_ready(Ready::InContact, TIMEOUT).unwrap();
 }

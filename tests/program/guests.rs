@@ -12,6 +12,7 @@ use nodosum::{Ready, ca::CertificateAuthority, unversioned::Rng};
 
 use kit::{
     nodes::{has_many_descriptors, id},
+    ports::free_addr,
     processes::{Node, Site},
     wait::{TIMEOUT, eventually, for_a_while},
 };
@@ -44,7 +45,12 @@ fn commands_show_a_guest_as_one_and_a_guest_does_not_speak_for_the_cluster() {
     let wait = ["wait", "--members", "2", "--timeout", "0s"];
     assert_eq!(server.exit_code(&wait), 4);
 
-    for command in [["keys", "rotate"], ["tls", "status"], ["force-leave", "n1"]] {
+    for command in [
+        ["keys", "list"],
+        ["keys", "rotate"],
+        ["tls", "status"],
+        ["force-leave", "n1"],
+    ] {
         let output = guest.client(&command);
         assert!(!output.status.success(), "{output:?}");
         let error = String::from_utf8(output.stderr).unwrap();
@@ -184,4 +190,19 @@ fn guests_that_come_and_go_leave_nothing_behind() {
             assert_eq!(explained.get("case"), Some(&serde_json::Value::Null));
         }
     }
+}
+
+#[test]
+fn a_guest_takes_a_free_port_unless_bind_names_one() {
+    let site = Site::new(crate::PROGRAM, "guest-ports");
+    let mut guest = site.node("job").flags(&["--role", "guest"]);
+    guest.bind("");
+    guest.start();
+    assert!(!guest.quic.ends_with(":7946"), "{}", guest.quic);
+    guest.kill();
+
+    let addr = free_addr().to_string();
+    guest.bind(&addr);
+    guest.start();
+    assert_eq!([&guest.quic, &guest.gossip], [&addr; 2]);
 }

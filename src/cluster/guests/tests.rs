@@ -7,7 +7,7 @@ use super::*;
 use crate::{
     cluster::{
         SyncKind,
-        push::FLUSH_TIMEOUT,
+        push::{FLUSH_TIMEOUT, MAX_WAITING},
         tests::{addr, event, first_of_two, name, record},
     },
     membership::{self, FailureSign, SyncEntry},
@@ -15,7 +15,7 @@ use crate::{
     observe::rows::{MemberStatus, Side},
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, Known},
+        control::{Control, Known, MAX_VIEW_PROCESSES, ViewStanding},
     },
 };
 
@@ -39,6 +39,42 @@ fn entry(record: Arc<VerifiedRecord>, status: MemberStatus) -> SyncEntry {
         gone_for: Duration::ZERO,
         forced: None,
     }
+}
+
+fn processes(numbers: &[u8]) -> Vec<u64> {
+    let process = |number: &u8| View::process(BootId([*number; 16]));
+    numbers.iter().map(process).collect()
+}
+
+/// Returns the view of a member that is in contact, and misses nobody.
+fn view(living: &[u8], dead: &[u8], gone: &[u8]) -> View {
+    View {
+        living: processes(living),
+        dead: processes(dead),
+        gone: processes(gone),
+        standing: Some(ViewStanding {
+            is_in_contact: true,
+            has_majority: true,
+            ..ViewStanding::default()
+        }),
+    }
+}
+
+fn view_without_contact(living: &[u8]) -> View {
+    View {
+        standing: Some(ViewStanding::default()),
+        ..view(living, &[], &[])
+    }
+}
+
+/// Returns a guest that is connected to `n2` and `n3`, which list each other.
+fn guest_of_two() -> (Transcript, [ConnectionId; 2]) {
+    let mut node = Transcript::new(guest(1, 1), 256);
+    let links = [2, 3].map(|number| node.accept(member(number)));
+    for link in links {
+        node.tell(link, view(&[2, 3], &[], &[]));
+    }
+    (node, links)
 }
 
 struct Transcript {
@@ -78,7 +114,8 @@ impl Transcript {
     fn settle(&mut self) {
         loop {
             self.cluster.pass_on(self.now);
-            while self.cluster.poll_changed().is_some() {}
+            let has_changed = std::iter::from_fn(|| self.cluster.poll_changed()).count() > 0;
+            self.cluster.standing(self.now);
             if let Some(event) = self.cluster.poll_event() {
                 self.events.push(event);
                 continue;
@@ -93,6 +130,7 @@ impl Transcript {
                     self.cluster.handle_signed(self.now, Arc::new(signed));
                 }
                 Some(action) => self.actions.push(action),
+                None if has_changed => {}
                 None => return,
             }
         }
@@ -187,8 +225,40 @@ impl Transcript {
         self.actions.contains(&close)
     }
 
-    fn has_given_up(&self, connection: ConnectionId) -> bool {
-        self.actions.contains(&Action::GiveUp { connection })
+    /// Accepts a guest that takes views.
+    fn admit(&mut self, guest: Arc<VerifiedRecord>) -> ConnectionId {
+        let connection = self.cluster.mesh.allocate();
+        self.cluster.handle_keyless(connection);
+        self.establish(connection, Side::Accepted, guest);
+        connection
+    }
+
+    fn views_on(&self, connection: ConnectionId) -> Vec<View> {
+        self.frames_on(connection)
+            .filter_map(|frame| match frame {
+                Control::View(view) => Some(View::clone(view)),
+                _ => None,
+            })
+            .collect()
+    }
+
+    fn tell(&mut self, connection: ConnectionId, view: View) {
+        let frame = Control::View(Box::new(view));
+        self.cluster.handle_frame(self.now, connection, frame);
+        self.settle();
+    }
+
+    fn standing(&mut self) -> Standing {
+        self.cluster.standing(self.now)
+    }
+
+    fn status(&self, number: u8) -> Option<MemberStatus> {
+        self.cluster.status(&name(number))
+    }
+
+    fn syncs(&self) -> usize {
+        let is_sync = |action: &&Action| matches!(action, Action::SendSync { .. });
+        self.actions.iter().filter(is_sync).count()
     }
 
     fn has_left(&self) -> bool {
@@ -330,7 +400,7 @@ fn a_sync_covers_no_guest_but_its_own_ends() {
 }
 
 #[test]
-fn a_member_takes_living_members_from_a_guest_but_no_verdicts() {
+fn a_member_takes_nothing_about_others_from_a_guest() {
     let mut node = Transcript::of_member();
     node.accept(member(2));
     let link = node.accept(guest(5, 5));
@@ -345,7 +415,7 @@ fn a_member_takes_living_members_from_a_guest_but_no_verdicts() {
 
     let statuses = [2, 3, 4, 6].map(|number| node.cluster.status(&name(number)));
     let alive = Some(MemberStatus::Alive);
-    assert_eq!(statuses, [alive, None, alive, alive]);
+    assert_eq!(statuses, [alive, None, None, None]);
 }
 
 #[test]
@@ -370,37 +440,248 @@ fn a_node_with_only_guests_tries_its_seeds_as_often_as_one_that_is_alone() {
 }
 
 #[test]
-fn a_silent_guest_is_given_up_as_late_as_a_member_would_be_dead() {
-    let mut node = Transcript::of_member();
-    let silent = node.accept(guest(2, 2));
-    let answering = node.accept(guest(3, 3));
-    for link in [silent, answering] {
-        node.cluster
-            .handle_doubted(node.now, link, FailureSign::Stalled);
-    }
+fn a_guest_tells_a_member_only_of_itself_and_of_that_member() {
+    let (mut node, [link, _]) = guest_of_two();
+    node.actions.clear();
 
-    node.wait(4 * SECOND);
-    assert!(!node.has_given_up(silent));
-    node.cluster.handle_answered(node.now, answering, node.now);
+    node.cluster
+        .handle_sync_request(node.now, link, 0, Known::default());
+    node.settle();
 
-    node.wait(2 * SECOND);
-    assert!(node.has_given_up(silent));
-    node.wait(60 * SECOND);
-    assert!(!node.has_given_up(answering));
+    let Some(Action::SendSync { entries, .. }) = node.actions.last() else {
+        panic!("no response in {:?}", node.actions);
+    };
+    let names: Vec<_> = entries.iter().map(|it| &it.record.record.node).collect();
+    assert_eq!(names, [&name(1), &name(2)]);
 }
 
 #[test]
-fn a_node_that_was_paused_gives_its_guests_time_to_answer() {
+fn a_member_tells_a_guest_its_whole_view_and_then_only_changes() {
     let mut node = Transcript::of_member();
-    let link = node.accept(guest(2, 2));
-    node.cluster
-        .handle_doubted(node.now, link, FailureSign::Stalled);
+    let peer = node.accept(member(2));
+    node.hear(peer, vec![entry(member(3), MemberStatus::Dead)]);
+    node.accept(guest(7, 7));
+    let link = node.admit(guest(5, 5));
 
-    node.now += 10 * SECOND;
+    // Other guests are no news.
+    let other = node.admit(guest(6, 6));
+    node.lose(other, &CloseReason::Idle);
+    node.accept(record(2, 2, 20));
+
+    let lists: Vec<_> = node
+        .views_on(link)
+        .into_iter()
+        .map(|view| [view.living, view.dead, view.gone])
+        .filter(|lists| lists.iter().any(|list| !list.is_empty()))
+        .collect();
+    let whole = [processes(&[1, 2]), processes(&[3]), Vec::new()];
+    let restart = [processes(&[20]), Vec::new(), processes(&[2])];
+    assert_eq!(lists, [whole, restart]);
+}
+
+#[test]
+fn a_guest_gets_no_view_if_it_is_refused_or_holds_keys() {
+    let mut node = Transcript::new(member(1), 1);
+    let old = node.accept(guest(5, 5));
+    let refused = node.admit(guest(6, 6));
+
+    assert!(node.views_on(old).is_empty() && node.cluster.shares_keys(old));
+    assert!(node.views_on(refused).is_empty() && !node.cluster.shares_keys(refused));
+}
+
+#[test]
+fn a_long_view_takes_several_frames_of_which_only_the_last_has_the_standing() {
+    let mut node = Transcript::of_member();
+    let peer = node.accept(member(2));
+    let mut entries = Vec::new();
+    for number in 0..MAX_VIEW_PROCESSES {
+        let mut other = VerifiedRecord::clone(&member(3));
+        other.record.node = format!("m{number}").parse().unwrap();
+        other.record.boot = BootId((number as u128).to_le_bytes());
+        entries.push(entry(Arc::new(other), MemberStatus::Dead));
+    }
+    node.hear(peer, entries);
+
+    let link = node.admit(guest(5, 5));
+    let frames: Vec<_> = node
+        .views_on(link)
+        .iter()
+        .map(|view| (view.living.len() + view.dead.len(), view.standing.is_some()))
+        .collect();
+    assert_eq!(frames, [(MAX_VIEW_PROCESSES, false), (2, true)]);
+}
+
+#[test]
+fn a_guest_at_rest_sends_no_datagram_and_starts_no_sync() {
+    let (mut node, _) = guest_of_two();
+    node.wait(SECOND);
+    node.actions.clear();
+
+    node.cluster.handle_user_event(node.now, event(1, 1));
+    node.wait(600 * SECOND);
+
+    assert_eq!(node.cluster.swim.poll_transmit(), None);
+    assert_eq!(node.syncs(), 0);
+    assert_eq!(node.standing().incomplete(), None);
+}
+
+#[test]
+fn a_member_that_a_guest_cannot_reach_is_what_the_others_say() {
+    let (mut node, [link, lost]) = guest_of_two();
+    node.lose(lost, &CloseReason::Peer(CloseCode::Overloaded));
+    node.wait(120 * SECOND);
+    assert_eq!(node.status(3), Some(MemberStatus::Alive));
+    assert!(node.syncs() > 0, "nothing else brings its records");
+
+    node.tell(link, view(&[], &[3], &[]));
+    assert_eq!(node.status(3), Some(MemberStatus::Dead));
+
+    node.tell(link, view(&[3], &[], &[]));
+    assert_eq!(node.status(3), Some(MemberStatus::Alive));
+
+    node.lose(node.dial_of(3).unwrap(), &CloseReason::Refused);
+    node.tell(link, view(&[], &[], &[3]));
+    assert_eq!(node.status(3), None);
+    assert_eq!(
+        node.cluster.mesh.peer(&name(3)).and_then(|it| it.next_dial),
+        None
+    );
+}
+
+#[test]
+fn a_guest_that_reaches_nobody_reports_no_death_and_has_no_complete_view() {
+    let (mut node, links) = guest_of_two();
+    for link in links {
+        node.lose(link, &CloseReason::Idle);
+    }
+    node.wait(600 * SECOND);
+
+    assert_eq!(
+        [2, 3].map(|it| node.status(it)),
+        [Some(MemberStatus::Suspect); 2]
+    );
+    let why = node.standing().incomplete().unwrap().to_string();
+    assert_eq!(
+        why,
+        "this guest reaches 0 of 2 members, and none that is in contact"
+    );
+    assert!(node.standing().has_joined);
+}
+
+#[test]
+fn a_guest_forgets_its_old_members_when_new_ones_have_a_complete_list() {
+    let (mut node, links) = guest_of_two();
+    for link in links {
+        node.lose(link, &CloseReason::Idle);
+    }
+
+    let link = node.accept(member(4));
+    node.tell(link, view_without_contact(&[4]));
+    assert_eq!(node.status(2), Some(MemberStatus::Suspect));
+    assert!(node.standing().contact.is_err());
+
+    node.tell(link, view(&[], &[], &[]));
+    assert_eq!([2, 3].map(|it| node.status(it)), [None; 2]);
+    assert_eq!(node.standing().incomplete(), None);
+}
+
+#[test]
+fn a_seed_that_has_restarted_alone_takes_no_connected_member_from_a_guest() {
+    let (mut node, [old, other]) = guest_of_two();
+    node.lose(old, &CloseReason::Reset);
+    let seed = node.accept(record(2, 2, 20));
+    node.tell(seed, view(&[20], &[], &[]));
+
+    // The view has caused a ping, whose answer is late.
     node.wait(4 * SECOND);
-    assert!(!node.has_given_up(link));
-    node.wait(10 * SECOND);
-    assert!(node.has_given_up(link));
+    assert_eq!(node.status(3), Some(MemberStatus::Alive));
+    node.cluster.handle_answered(node.now, other, node.now);
+    node.wait(60 * SECOND);
+    assert_eq!(node.status(3), Some(MemberStatus::Alive));
+}
+
+#[test]
+fn a_guest_has_contact_only_while_a_member_with_contact_answers() {
+    let (mut node, [first, second]) = guest_of_two();
+    node.tell(first, view_without_contact(&[]));
+    assert_eq!(node.standing().contact, Ok(()));
+
+    node.cluster
+        .handle_doubted(node.now, first, FailureSign::Stalled);
+    node.cluster.handle_answered(node.now, first, node.now);
+    node.wait(3 * SECOND);
+    assert!(node.standing().contact.is_err());
+
+    node.cluster.handle_answered(node.now, second, node.now);
+    assert_eq!(node.standing().contact, Ok(()));
+}
+
+#[test]
+fn a_guest_has_no_contact_before_it_knows_the_members_of_a_view() {
+    let mut node = Transcript::new(guest(1, 1), 256);
+    let link = node.accept(member(2));
+    node.tell(link, view(&[2, 3], &[], &[]));
+    node.wait(TICK);
+    assert_eq!(node.standing().contact, Err(NoContact::Joining));
+    assert_eq!(node.syncs(), 1);
+
+    node.hear(link, vec![entry(member(3), MemberStatus::Alive)]);
+    assert_eq!(node.standing().contact, Ok(()));
+}
+
+#[test]
+fn the_view_of_a_guest_is_incomplete_while_its_member_misses_somebody() {
+    let (mut node, [link, lost]) = guest_of_two();
+    node.lose(lost, &CloseReason::Refused);
+    let mut missing = view(&[], &[], &[3]);
+    let standing = missing.standing.as_mut().unwrap();
+    standing.first_missing = "n3".to_owned();
+    standing.missing = 1;
+    node.tell(link, missing);
+
+    let why = node.standing().incomplete().unwrap().to_string();
+    assert_eq!(why, "n3 may still be alive");
+    assert_eq!(node.status(3), Some(MemberStatus::Suspect));
+}
+
+#[test]
+fn a_guest_beside_only_old_members_lists_them_and_says_why_it_has_no_contact() {
+    let mut node = Transcript::new(guest(1, 1), 256);
+    let link = node.accept(member(2));
+    node.cluster.handle_old_member(link);
+    node.hear(link, vec![entry(member(3), MemberStatus::Alive)]);
+
+    assert_eq!(node.standing().contact, Err(NoContact::OldMembers));
+    assert!(node.standing().has_joined);
+    assert_eq!(node.status(3), Some(MemberStatus::Alive));
+}
+
+#[test]
+fn a_member_ignores_a_view() {
+    let mut node = Transcript::of_member();
+    let link = node.accept(member(2));
+    node.accept(member(3));
+    node.actions.clear();
+
+    node.tell(link, view(&[2], &[3], &[]));
+    assert_eq!(node.status(3), Some(MemberStatus::Alive));
+    assert_eq!(node.actions, []);
+}
+
+#[test]
+fn a_guest_refuses_further_events_until_a_slow_member_has_confirmed_some() {
+    let (mut node, links) = guest_of_two();
+    let mut number = 0;
+    while node.cluster.event_backlog().is_none() {
+        number += 1;
+        assert!(number < MAX_WAITING as u64, "events would be dropped");
+        node.cluster.handle_user_event(node.now, event(1, number));
+    }
+
+    for link in links {
+        node.confirm_pushes(link);
+    }
+    assert_eq!(node.cluster.event_backlog(), None);
 }
 
 #[test]
@@ -428,21 +709,6 @@ fn a_guest_dials_a_member_that_is_back_with_a_lower_incarnation() {
     node.hear(seed, vec![entry(record(3, 1, 30), MemberStatus::Alive)]);
     node.wait(SECOND);
     assert!(node.dial_of(3).is_some());
-}
-
-#[test]
-fn a_member_that_has_no_room_for_a_guest_stays_alive_for_it_until_it_stops_saying_so() {
-    let mut node = Transcript::new(guest(1, 1), 256);
-    for _ in 0..6 {
-        let link = node.accept(member(2));
-        node.cluster.handle_answered(node.now, link, node.now);
-        node.lose(link, &CloseReason::Peer(CloseCode::Overloaded));
-        node.wait(10 * SECOND);
-        assert_eq!(node.cluster.status(&name(2)), Some(MemberStatus::Alive));
-    }
-
-    node.wait(60 * SECOND);
-    assert_eq!(node.cluster.status(&name(2)), Some(MemberStatus::Dead));
 }
 
 /// Returns a job that is connected only to its seed `n2`, which has listed `others`.
@@ -506,7 +772,7 @@ fn a_job_waits_for_no_member_that_is_dead_suspect_or_refuses() {
         (4, MemberStatus::Suspect),
         (5, MemberStatus::Alive),
     ];
-    let (mut node, seed) = job(guest(1, 1), &others);
+    let (mut node, seed) = job(member(1), &others);
     emit_and_leave(&mut node, seed);
 
     node.lose(node.dial_of(5).unwrap(), &CloseReason::Refused);

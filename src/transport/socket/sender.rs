@@ -7,6 +7,8 @@ use std::{
     sync::Arc,
 };
 
+use parking_lot::Mutex;
+
 use crate::sys::udp::{self, BoundSocket};
 
 /// If a path shrinks, each datagram of a batch causes an ICMP message, and each of those can fail
@@ -21,7 +23,7 @@ pub(in crate::transport) enum Path {
     /// The listener's socket, the peer's address, and the local address to which the peer sends.
     /// The reactor reads this socket and passes the datagrams to the connection with
     /// `Command::Inject`.
-    Shared(Arc<BoundSocket>, SocketAddr, Option<IpAddr>),
+    Shared(Arc<BoundSocket>, Mutex<SocketAddr>, Option<IpAddr>),
     /// One of the other paths in a test cluster, and the peer's address.
     #[cfg(feature = "testing")]
     Gated(Box<Self>, super::gate::Gate, SocketAddr),
@@ -31,11 +33,32 @@ impl Path {
     pub(in crate::transport) fn send(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Own(socket) => udp::send(socket, bytes),
-            Self::Shared(socket, peer, asked) => socket.answer(bytes, *peer, *asked),
+            Self::Shared(socket, peer, asked) => {
+                let peer = *peer.lock();
+                socket.answer(bytes, peer, *asked)
+            }
             #[cfg(feature = "testing")]
             Self::Gated(path, gate, peer) if gate.lets_pass(*peer) => path.send(bytes),
             #[cfg(feature = "testing")]
             Self::Gated(..) => Ok(bytes.len()),
+        }
+    }
+
+    /// Sends to another port of the same host from now on.
+    #[cold]
+    pub(in crate::transport) fn redirect(&self, port: u16) -> io::Result<()> {
+        match self {
+            Self::Own(socket) => {
+                let mut peer = socket.peer_addr()?;
+                peer.set_port(port);
+                socket.connect(peer)
+            }
+            Self::Shared(_, peer, _) => {
+                peer.lock().set_port(port);
+                Ok(())
+            }
+            #[cfg(feature = "testing")]
+            Self::Gated(path, ..) => path.redirect(port),
         }
     }
 

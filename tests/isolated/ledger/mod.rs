@@ -3,8 +3,8 @@
 //! Several threads on each node make every kind of call, also to their own node, and parallel
 //! clients use the admin socket of one more node. Each message and request has a number, and
 //! receipts pass between the threads. Meanwhile, the receivers close and register their
-//! applications, stop, crash and restart. One node is a guest. Connections are cut, replaced and
-//! evicted. At the end of a round, the [books](books) must balance.
+//! applications, stop, crash and restart. One node is a guest behind a NAT. Connections are cut,
+//! replaced and evicted. At the end of a round, the [books](books) must balance.
 //!
 //! `NODOSUM_SEED` chooses the faults and the calls of the first round, though not the timing of the
 //! threads. Each further round takes the next seed, until `NODOSUM_SOAK_SECONDS` have passed.
@@ -53,10 +53,13 @@ enum Fault {
     Cut,
     /// The connections on the path to the node break at once.
     Rebind,
+    /// A NAT changes the ports on the paths to all nodes, and drops what comes for the old ones.
+    /// The connections of the guest follow, and the others break.
+    NewPorts,
     LossAndDelay,
 }
 
-const FAULTS: [Fault; 8] = [
+const FAULTS: [Fault; 9] = [
     Fault::Stop,
     Fault::Stop,
     Fault::Crash,
@@ -64,6 +67,7 @@ const FAULTS: [Fault; 8] = [
     Fault::Cut,
     Fault::Rebind,
     Fault::Rebind,
+    Fault::NewPorts,
     Fault::LossAndDelay,
 ];
 
@@ -100,6 +104,11 @@ impl Round<'_> {
                 path.set_cut(false);
             }
             Fault::Rebind => path.rebind(),
+            Fault::NewPorts => {
+                for host in self.hosts {
+                    host.path.rebind_silently();
+                }
+            }
             Fault::LossAndDelay => {
                 path.set_loss(self.rng.below(4));
                 path.set_delay(self.rng.between(Duration::ZERO, Duration::from_millis(5)));

@@ -81,8 +81,8 @@ impl Path {
         self.forwarder.lock().faults.is_cut = is_cut;
     }
 
-    /// Gives every source a new port, like a NAT that has restarted. That breaks all connections on
-    /// this path. The host refuses what the target still sends to the old ports.
+    /// Gives every source a new port, like a NAT that has restarted. That breaks the connections of
+    /// members on this path. The host refuses what the target still sends to the old ports.
     pub fn rebind(&self) {
         self.forwarder.lock().sources.clear();
     }

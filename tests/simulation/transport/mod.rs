@@ -6,6 +6,7 @@
 )]
 
 mod announcements;
+mod guests;
 mod healthy;
 #[path = "../../../benches/sim/interpose.rs"]
 mod interpose;

@@ -273,7 +273,6 @@ impl Harness {
             | Action::SendSync { .. }
             | Action::Ping { .. }
             | Action::PingRarely { .. }
-            | Action::GiveUp { .. }
             | Action::SaveRoster => {}
         }
     }

@@ -101,7 +101,6 @@ impl Arena {
                 self.request_pong(node, node_named(peer.as_str()), seq);
             }
             membership::Action::SignForcedLeave(_) => {}
-            membership::Action::GiveUp { .. } => unreachable!("the arena has no guests"),
         }
     }
 
@@ -123,7 +122,7 @@ impl Arena {
                 }
             }
             cluster::Action::SignForcedLeave(_) | cluster::Action::SaveRoster => {}
-            cluster::Action::PingRarely { .. } | cluster::Action::GiveUp { .. } => {
+            cluster::Action::PingRarely { .. } => {
                 unreachable!("the arena has no guests")
             }
         }

@@ -18,6 +18,7 @@ const RULES: &[&str] = &[
     "dead_are_dropped",
     "doubt_ends_in_a_minority",
     "first_view_has_map",
+    "guest_outlives_all_members",
     "guests_are_served",
     "guests_fill_the_limit",
     "guests_make_no_majority",

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use nodosum::{
-    CloseCode, NodeId,
+    NodeId,
     unversioned::{
         cluster::{self, Action},
         membership::{self, ForcedLeave},
@@ -159,12 +159,6 @@ impl Simulation {
             Action::PingRarely { connection } => {
                 if let Some(end) = self.established_end(node, connection) {
                     self.connections[end].pings_rarely = true;
-                }
-            }
-            Action::GiveUp { connection } => {
-                if let Some(end) = self.established_end(node, connection) {
-                    self.tally.count("silent_guests_given_up");
-                    self.close(end, CloseCode::SILENT);
                 }
             }
             Action::SaveRoster => self.save_roster(node),

@@ -6,6 +6,10 @@
 //! 3. Nothing about a guest is probed, gossiped, synced or saved, and no guest lists another.
 //! 4. No guest counts in a majority, or is missed.
 //! 5. A node lists at most `max_connections` guests.
+//! 6. A guest sends no datagram, holds no gossip key, misses nobody, and tells a member of no third
+//!    node.
+//! 7. A guest reports a death only on the word of a member, and forgets no member to which it is
+//!    connected. It is in contact only while it is connected to a member.
 //!
 //! `ending::guests` has the opposite errors.
 
@@ -21,7 +25,10 @@ use nodosum::{
 };
 
 use super::Verdict;
-use crate::worlds::cluster::simulation::Simulation;
+use crate::worlds::cluster::{
+    node::{Process, name_of},
+    simulation::Simulation,
+};
 
 impl Simulation {
     pub(super) fn check_guests(&self, node: usize) -> Verdict {
@@ -32,8 +39,8 @@ impl Simulation {
         for guest in &guests {
             check_guest(cluster, guest)?;
         }
-        if cluster.swim.is_guest() && !guests.is_empty() {
-            return Err(format!("is a guest, and lists {}", guests[0].node));
+        if cluster.swim.is_guest() {
+            return check_as_guest(process, &guests);
         }
         if guests.len() > self.config.mesh.max_connections {
             return Err(format!("lists {} guests", guests.len()));
@@ -54,6 +61,14 @@ impl Simulation {
         Ok(())
     }
 
+    pub(super) fn check_death_at_guest(&self, node: usize, member: usize, by: &NodeId) -> Verdict {
+        let is_told = !self.observed(node).cluster.mesh.links(by).is_empty();
+        if !is_told || !self.truth.may_be_listed_dead(member) {
+            return Err(format!("is a guest, and judges {}", name_of(member)));
+        }
+        Ok(())
+    }
+
     pub(super) fn check_guest_event(&self, node: usize, event: &Event) -> Verdict {
         let process = self.observed(node);
         match event {
@@ -62,6 +77,13 @@ impl Simulation {
                 | membership::Event::Dead { node: name, .. },
             ) if process.cluster.swim.lists_guest(name) => {
                 Err(format!("judges the guest {name} like a member"))
+            }
+            Event::Member(membership::Event::Left { node: name, .. })
+                if process.cluster.swim.is_guest()
+                    && process.cluster.swim.member(name).is_none()
+                    && !process.cluster.mesh.links(name).is_empty() =>
+            {
+                Err(format!("is a guest, and drops the connected {name}"))
             }
             Event::Peer(mesh::Event::Disconnected { node: name, .. })
                 if process.observer.guests.contains(name) =>
@@ -94,6 +116,9 @@ impl Simulation {
 
     pub(super) fn check_gossip_for_guests(&self, node: usize, transmit: &Transmit) -> Verdict {
         let swim = &self.observed(node).cluster.swim;
+        if swim.is_guest() {
+            return Err("is a guest, and sends a datagram".to_owned());
+        }
         let Ok(message) = Message::decode(&swim.me().record.node, &transmit.payload) else {
             return Err("sends a datagram that cannot be decoded".to_owned());
         };
@@ -112,21 +137,27 @@ impl Simulation {
                 continue;
             };
             let accused = &accusation.node;
-            if swim.lists_guest(accused) || (swim.is_guest() && *accused != transmit.to) {
-                return Err(format!(
-                    "gossips about {accused}, and one of them is a guest"
-                ));
+            if swim.lists_guest(accused) {
+                return Err(format!("gossips about the guest {accused}"));
             }
         }
         Ok(())
     }
 
-    /// Checks the entries that the nodes at the two `ends` of a connection exchange.
+    /// Checks the entries that the first of the `ends` of a connection sends to the second.
     pub(crate) fn check_sync_for_guests(&mut self, ends: [usize; 2], entries: &[SyncEntry]) {
         for entry in entries {
             let record = &entry.record.record;
-            if record.guest && ends.iter().all(|end| self.nodes[*end].name != record.node) {
+            if ends.iter().any(|end| self.nodes[*end].name == record.node) {
+                continue;
+            }
+            if record.guest {
                 self.violate(ends[0], &format!("syncs the guest {}", record.node));
+            } else if self.runs_as_guest(ends[0]) {
+                self.violate(
+                    ends[0],
+                    &format!("is a guest, and tells of {}", record.node),
+                );
             }
         }
     }
@@ -156,6 +187,26 @@ pub(crate) fn listed_guests(cluster: &Cluster) -> impl Iterator<Item = &Record> 
         .members()
         .map(|member| &member.record.record)
         .filter(move |record| record.guest && record.node != *me)
+}
+
+/// Checks a node that is a guest. `guests` are the others that it lists.
+fn check_as_guest(process: &Process, guests: &[&Record]) -> Verdict {
+    let cluster = &process.cluster;
+    if let Some(other) = guests.first() {
+        return Err(format!("is a guest, and lists {}", other.node));
+    }
+    if process.keys != 0 {
+        return Err("is a guest, and holds a gossip key".to_owned());
+    }
+    if let Some(member) = cluster.missing().next() {
+        return Err(format!("is a guest, and misses {}", member.node));
+    }
+
+    let has_contact = !matches!(process.state.incomplete, Some(Incomplete::NoContact(_)));
+    if has_contact && cluster.mesh.connected().next().is_none() {
+        return Err("is a guest, and in contact without a connection".to_owned());
+    }
+    Ok(())
 }
 
 fn check_guest(cluster: &Cluster, guest: &Record) -> Verdict {

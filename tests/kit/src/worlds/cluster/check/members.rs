@@ -327,9 +327,18 @@ impl Simulation {
         let seen = *process.observer.members.seen_mut(member);
 
         check_order(event, seen.reported)?;
+        let is_guest = self.runs_as_guest(node);
         match event {
+            // A guest follows the members, who may change their minds or differ.
+            Event::Up { .. } if is_guest => {}
+            Event::Dead { by, .. } if is_guest => self.check_death_at_guest(node, member, by)?,
+            Event::Left { by: None, .. } if is_guest && !listed.is_tombstone => {}
+
             Event::Up { .. } => check_return(now, name, &seen, listed)?,
-            Event::Dead { .. } => self.check_death(node, member, &seen)?,
+            Event::Dead { .. } => {
+                self.check_death(node, member, &seen)?;
+                self.truth.on_declared_dead(member);
+            }
             Event::Left { by: None, .. } => self.check_own_leave(member, name, listed)?,
             Event::Left { by: Some(by), .. } => self.check_forced_leave(name, by, seen.reported)?,
             _ => {}

@@ -30,7 +30,8 @@
 //!     rarely.
 //! 11. All of this is also true while attackers send whatever they can.
 //!
-//! `mesh`, `completeness`, `progress` and `guests` have further rules of their own.
+//! `mesh`, `completeness`, `progress` and `guests` have further rules of their own. A guest judges
+//! nobody, so `guests` replaces the rules 2 to 4 for what it lists.
 
 mod completeness;
 mod guests;
@@ -187,7 +188,9 @@ impl Simulation {
         if is_due {
             observer.next_periodic_check = now + CHECK_INTERVAL;
             self.check_queues(node)?;
-            self.check_suspicions(node)?;
+            if !self.runs_as_guest(node) {
+                self.check_suspicions(node)?;
+            }
             self.check_mesh(node)?;
             self.check_progress(node)?;
         }

@@ -16,10 +16,10 @@
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
-use nodosum::{BootId, Incomplete, MemberStatus, NoContact, NodeId, unversioned::cluster::Cluster};
+use nodosum::{BootId, Incomplete, MemberStatus, NoContact, NodeId};
 
 use super::Verdict;
-use crate::worlds::cluster::{script::Kind, simulation::Simulation, watcher::GRACE};
+use crate::worlds::cluster::{node::Process, script::Kind, simulation::Simulation, watcher::GRACE};
 
 /// A fetch from a silent relay, the backoff after a fault that has just ended, and the grace period
 /// all take less.
@@ -212,7 +212,7 @@ impl Simulation {
         }
 
         let state = &process.state;
-        if !state.has_joined || !state.watcher.has_maps() || misses(&process.cluster, name) {
+        if !state.has_joined || !state.watcher.has_maps() || misses(process, name) {
             self.tally.excused("dead_are_dropped");
             return Ok(());
         }
@@ -236,7 +236,7 @@ impl Simulation {
                 self.tally.excused("missing_are_kept");
                 continue;
             }
-            if misses(&process.cluster, &owner) {
+            if misses(process, &owner) {
                 return Err(format!("its watcher drops {owner}, which may be alive"));
             }
             if process.state.watcher.is_empty() {
@@ -248,6 +248,11 @@ impl Simulation {
     }
 }
 
-fn misses(cluster: &Cluster, member: &NodeId) -> bool {
-    cluster.missing().any(|it| it.node == *member)
+/// A guest misses nobody in particular, but doubts every death while its list is incomplete.
+fn misses(process: &Process, member: &NodeId) -> bool {
+    if process.cluster.swim.is_guest() {
+        let incomplete = process.state.incomplete.as_ref();
+        return incomplete.is_some_and(Incomplete::concerns_members);
+    }
+    process.cluster.missing().any(|it| it.node == *member)
 }

@@ -25,6 +25,7 @@ struct History {
     /// All signed records, by incarnation and process.
     records: BTreeMap<(u64, BootId), Record>,
     has_left: bool,
+    was_declared_dead: bool,
 }
 
 impl Truth {
@@ -89,6 +90,31 @@ impl Truth {
         self.nodes
             .get(&node)
             .is_some_and(|history| history.records.values().any(|record| record.guest))
+    }
+
+    pub(crate) fn has_been_member(&self, node: usize) -> bool {
+        self.nodes
+            .get(&node)
+            .is_some_and(|history| history.records.values().any(|record| !record.guest))
+    }
+
+    pub(crate) fn is_guest(&self, node: usize, boot: BootId) -> bool {
+        self.nodes.get(&node).is_some_and(|history| {
+            let mut records = history.records.values();
+            records.any(|record| record.boot == boot && record.guest)
+        })
+    }
+
+    /// Notes that a member has reported the death of `node`.
+    pub(super) fn on_declared_dead(&mut self, node: usize) {
+        self.nodes.entry(node).or_default().was_declared_dead = true;
+    }
+
+    /// Returns true if a member has a reason to list `node` as dead. It does that also with a
+    /// process that it has forgotten, and of which it hears again.
+    pub(super) fn may_be_listed_dead(&self, node: usize) -> bool {
+        let was_declared_dead = self.nodes.get(&node).is_some_and(|it| it.was_declared_dead);
+        was_declared_dead || self.has_left(node) || self.has_been_guest(node)
     }
 
     pub(super) fn was_forced_out(&self, member: &NodeId, by: &NodeId) -> bool {

@@ -30,6 +30,12 @@ impl Simulation {
             .schedule_after(CLOSE_TAKES, Event::down(end, CloseReason::Local(code)));
     }
 
+    /// Closes a connection whose peer has been silent for too long.
+    pub(crate) fn close_as_silent(&mut self, end: EndId) {
+        self.send_close(end, CloseCode::SILENT);
+        self.on_down(end, &CloseReason::Idle);
+    }
+
     fn send_close(&mut self, end: EndId, code: CloseCode) {
         let from = self.connections[end].node;
         let Some(&End { node: to, .. }) = self.connections.get(end.other()) else {

@@ -262,6 +262,7 @@ impl Simulation {
             Some(process) if process.life == other.life => (process.boot, process.keys),
             _ => (self.truth.boot_of(other.node, other.life), 0),
         };
+        let is_keyless = self.truth.is_guest(other.node, boot);
         let (side, addr) = match end.role {
             Role::Dialer => (Side::Dialed, self.connections[end.connection].addr),
             Role::Acceptor => (
@@ -281,7 +282,10 @@ impl Simulation {
             .swim
             .member(&peer_name)
             .is_some_and(|view| view.status == MemberStatus::Alive);
-        let keys_differ = process.keys != peer_keys;
+        if is_keyless {
+            cluster.handle_keyless(id);
+        }
+        let keys_differ = cluster.shares_keys(id) && process.keys != peer_keys;
         let is_kept = cluster.handle_up(now, id, &peer_name, boot, side, addr, keys_differ);
         for record in process.certificates.learn(peer) {
             cluster.swim.handle_heard(now, &peer_name, record);

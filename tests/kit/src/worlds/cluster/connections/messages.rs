@@ -204,6 +204,9 @@ impl Simulation {
         let Some(process) = self.process_mut(node) else {
             return;
         };
+        if process.cluster.swim.is_guest() {
+            return;
+        }
         let merged = process.keys | keys;
         if merged == process.keys {
             return;

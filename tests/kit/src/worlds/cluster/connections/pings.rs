@@ -9,10 +9,16 @@ use std::time::Duration;
 use nodosum::{CloseReason, unversioned::membership::FailureSign};
 
 use super::{End, EndId, IDLE_TIMEOUT, Phase, Role};
-use crate::worlds::cluster::{event::Event, simulation::Simulation};
+use crate::worlds::cluster::{event::Event, script::Profile, simulation::Simulation};
 
 /// After so many unanswered pings, a node suspects that the peer is dead.
 const MAX_PINGS_MISSED: u32 = 3;
+
+/// An idle connection of a guest is pinged this many times less often, and ends after as many
+/// unanswered pings.
+const GUEST_PING_FACTOR: u32 = 5;
+
+const WAN_GUEST_KEEPALIVE: Duration = Duration::from_secs(23);
 
 /// If nothing arrives for this long after a ping, the connection counts as stalled.
 const STALLED_AFTER: Duration = Duration::from_millis(500);
@@ -50,7 +56,9 @@ impl Simulation {
         let longest = IDLE_TIMEOUT / 3;
         for end in open_ends {
             let state = &self.connections[end];
-            let is_due = !state.pings_rarely || self.now() >= state.pinged_at + longest;
+            let is_due = !state.pings_rarely
+                || state.pings_missed > 0
+                || self.now() >= state.pinged_at + self.guest_keepalive();
             if self.is_up(end) && is_due {
                 self.connections[end].pinged_at = self.now();
                 self.ping(end);
@@ -67,8 +75,36 @@ impl Simulation {
         }
     }
 
+    /// Returns the time between two pings on an idle connection of a guest.
+    fn guest_keepalive(&self) -> Duration {
+        match self.script.profile {
+            Profile::Wan => WAN_GUEST_KEEPALIVE,
+            _ => self.config.swim.probe_interval * GUEST_PING_FACTOR,
+        }
+    }
+
+    /// Returns true if one end is a guest, and nothing has arrived during several pings.
+    fn has_lost_guest_link(&self, end: EndId) -> bool {
+        let state = &self.connections[end];
+        let interval = self.config.swim.probe_interval;
+        let limit = (interval * GUEST_PING_FACTOR).min(IDLE_TIMEOUT);
+        state.pings_rarely
+            && interval * state.pings_missed >= limit
+            && self.now() - state.heard_at >= limit
+    }
+
     pub(crate) fn ping(&mut self, end: EndId) {
-        if self.now() - self.connections[end].heard_at >= IDLE_TIMEOUT {
+        if self.has_lost_guest_link(end) {
+            self.tally.count("silent_guests_given_up");
+            self.close_as_silent(end);
+            return;
+        }
+
+        let mut idle_timeout = IDLE_TIMEOUT;
+        if self.connections[end].pings_rarely && self.script.profile == Profile::Wan {
+            idle_timeout += WAN_GUEST_KEEPALIVE;
+        }
+        if self.now() - self.connections[end].heard_at >= idle_timeout {
             self.tally.count("idle_timeouts");
             self.on_down(end, &CloseReason::Idle);
             return;

@@ -30,14 +30,17 @@ use crate::{
 /// Pushes need one trip.
 const EVENTS_WITHIN: Duration = Duration::from_secs(1);
 
-/// The idle timeout ends the connection to a silent host, and one more ping notices that.
+/// The time until the next ping to a silent host, and for those that follow it. A simulated node
+/// pings only at its own ticks, which are up to 5 s apart.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(21);
+const FORGOTTEN_WITHIN_ON_WAN: Duration = Duration::from_secs(46);
 
 impl Simulation {
-    pub(super) fn see_guests_off(&mut self) {
+    /// Returns the nodes that were guests.
+    pub(super) fn see_guests_off(&mut self) -> Vec<usize> {
         let guests = self.running_guests();
         if guests.is_empty() {
-            return;
+            return guests;
         }
 
         let core = self.core();
@@ -58,6 +61,7 @@ impl Simulation {
         if !self.has_failed() {
             self.crash_guests(&core, &guests, is_healthy);
         }
+        guests
     }
 
     fn running_guests(&self) -> Vec<usize> {
@@ -66,7 +70,7 @@ impl Simulation {
             .collect()
     }
 
-    fn await_guests(&mut self, check: impl Fn(&Self) -> Verdict) {
+    pub(super) fn await_guests(&mut self, check: impl Fn(&Self) -> Verdict) {
         let limit = self.agreement_bound();
         self.run_while(POLL, limit, |it| check(it).is_err());
         if let Err(why) = check(self) {
@@ -98,13 +102,7 @@ impl Simulation {
                 return Err(format!("{name} does not list exactly the living members"));
             }
 
-            // A guest may miss members that the others, having lost their rosters, never knew. Like
-            // a member, it then needs an operator.
-            let is_outnumbered = process.cluster.missing().count() >= core.len();
-            if has_contact
-                && !is_outnumbered
-                && let Some(why) = &process.state.incomplete
-            {
+            if has_contact && let Some(why) = &process.state.incomplete {
                 return Err(format!("the view of {name} is incomplete: {why}"));
             }
 
@@ -128,7 +126,7 @@ impl Simulation {
     }
 
     /// Checks that `node` is connected to `other`, and lists it as alive with its latest record.
-    fn check_lists(&self, node: usize, other: usize) -> Verdict {
+    pub(super) fn check_lists(&self, node: usize, other: usize) -> Verdict {
         let cluster = self.cluster(node).expect("it runs");
         let latest = &self.cluster(other).expect("it runs").swim.me().record;
 
@@ -222,7 +220,10 @@ impl Simulation {
             self.nodes[guest].fate = Fate::Crashed;
             self.nodes[guest].is_host_up = guest % 2 == 0;
         }
-        let until = self.now() + FORGOTTEN_WITHIN;
+        let until = match self.script.profile {
+            Profile::Wan => self.now() + FORGOTTEN_WITHIN_ON_WAN,
+            _ => self.now() + FORGOTTEN_WITHIN,
+        };
         while !self.has_failed() && self.now() < until {
             self.run_for(POLL);
             // A lone member whose seed leads now to itself and now to a dead node has contact only
@@ -248,7 +249,7 @@ impl Simulation {
         self.await_guests(Self::check_agreement);
     }
 
-    fn expect_contact(&mut self, nodes: &[usize], when: &str) {
+    pub(super) fn expect_contact(&mut self, nodes: &[usize], when: &str) {
         for &node in nodes {
             if !self.is_in_contact(node) {
                 self.violate(node, &format!("is out of contact {when}"));

@@ -7,9 +7,10 @@
 //! 4. One node asks for `links` to all others. A cluster that is too large for a full mesh also
 //!    loses some members and gets them back. Each time, it must soon be in one piece again.
 //! 5. Some clusters are then split by a `partition`, which must heal in the promised time.
-//! 6. In the end, all nodes must be in `contact`.
+//! 6. All nodes must be in `contact`.
+//! 7. If the script has guests, one of them must outlive the `replacement` of all members.
 //!
-//! The last four steps need a cluster without permanent faults.
+//! The last five steps need a cluster without permanent faults.
 
 mod agreement;
 mod contact;
@@ -17,6 +18,7 @@ mod events;
 mod guests;
 mod links;
 mod partition;
+mod replacement;
 mod rest;
 
 use std::time::Duration;
@@ -39,8 +41,9 @@ impl Simulation {
         let recovery = self.await_agreement()?;
         self.await_complete_views();
 
+        let mut former_guests = Vec::new();
         if !self.has_failed() {
-            self.see_guests_off();
+            former_guests = self.see_guests_off();
         }
         if !self.has_failed() {
             self.watch_rest();
@@ -57,6 +60,9 @@ impl Simulation {
         }
         if !self.has_failed() {
             self.await_contact(&self.core());
+        }
+        if !self.has_failed() {
+            self.replace_all_members(&former_guests);
         }
         Some(recovery)
     }

@@ -1,0 +1,112 @@
+//! Tests what the connection of a guest costs at rest, and how soon its ends notice an outage.
+
+use std::{thread, time::Duration};
+
+use kit::worlds::transport::{
+    kernel::{self, network, now},
+    nodes::{self, LONG},
+};
+use nodosum::{EventKind, Node, Profile, Ready, unversioned::transport::Config};
+
+use super::SECOND;
+
+/// Starts a member on host 0 and a guest on host 1, with these profiles.
+fn member_and_guest(profiles: [Profile; 2]) -> [Node; 2] {
+    network::change_both(0, 1, |link| *link = network::Link::default());
+    let ca = nodes::new_ca();
+    let member = nodes::builder(&ca, 0, 0, Config::default()).profile(profiles[0]);
+    let member = member.start().unwrap();
+    let guest = nodes::builder(&ca, 1, 0, Config::default()).profile(profiles[1]);
+    let guest = guest.guest().start().unwrap();
+    guest.wait_ready(Ready::InContact, LONG).unwrap();
+    thread::sleep(60 * SECOND);
+    [member, guest]
+}
+
+/// Returns the time until `holds` is true.
+fn time_until(holds: impl Fn() -> bool) -> Duration {
+    let began_at = now();
+    while !holds() {
+        assert!(now() < began_at + LONG);
+        thread::sleep(SECOND / 10);
+    }
+    now() - began_at
+}
+
+#[test]
+fn an_idle_guest_stays_connected_with_few_packets_and_keeps_the_mapping_of_a_nat() {
+    use Profile::{Lan, Wan};
+
+    kit::alone(|| {
+        kernel::run(1, || {
+            // A ping and its answer take the guest two packets at most.
+            for (profiles, keepalive) in [
+                ([Lan, Lan], 5),
+                ([Wan, Wan], 23),
+                ([Lan, Wan], 5),
+                ([Wan, Lan], 5),
+            ] {
+                let [_member, guest] = member_and_guest(profiles);
+                let events = guest.events();
+                network::take_traffic(1, 0);
+
+                let mut packets = 0;
+                for _ in 0..20 {
+                    thread::sleep(29 * SECOND);
+                    let sent = network::take_traffic(1, 0).packets;
+                    assert!(sent > 0, "{profiles:?}");
+                    packets += sent;
+                }
+                assert!(
+                    packets <= 3 * 20 * 29 / keepalive,
+                    "{profiles:?}: {packets}"
+                );
+                for event in events.receiver().try_iter() {
+                    let has_ended = matches!(event.kind, EventKind::Disconnected { .. });
+                    assert!(!has_ended, "{profiles:?}: {event:?}");
+                }
+            }
+        });
+    });
+}
+
+#[test]
+fn both_ends_of_an_idle_guest_outlast_a_short_outage_and_notice_a_long_one() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            for (profile, limit) in [(Profile::Lan, 13 * SECOND), (Profile::Wan, 45 * SECOND)] {
+                let [member, guest] = member_and_guest([profile; 2]);
+                for _ in 0..10 {
+                    network::change_both(0, 1, |link| link.is_down = true);
+                    thread::sleep(2 * SECOND);
+                    network::change_both(0, 1, |link| link.is_down = false);
+                    thread::sleep(7 * SECOND);
+                }
+                assert_eq!(member.closed_connections(), [], "{profile:?}");
+
+                network::change_both(0, 1, |link| link.is_down = true);
+                let took = time_until(|| member.status().guests == 0 && guest.contact().is_err());
+                assert!(took <= limit, "{profile:?}: {took:?}");
+            }
+        });
+    });
+}
+
+#[test]
+fn the_keepalive_of_guests_does_not_stretch_the_idle_timeout_between_members() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let ca = nodes::new_ca();
+            let members = [0, 1].map(|host| {
+                let builder = nodes::builder(&ca, host, 0, Config::default());
+                builder.profile(Profile::Wan).start().unwrap()
+            });
+            thread::sleep(60 * SECOND);
+
+            // QUIC counts the 15 s from the first ping without an answer.
+            network::change_both(0, 1, |link| link.is_down = true);
+            let took = time_until(|| members.iter().all(|it| it.peers().is_empty()));
+            assert!(took <= 22 * SECOND, "{took:?}");
+        });
+    });
+}
