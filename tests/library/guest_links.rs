@@ -180,9 +180,11 @@ fn copies_of_the_packets_of_a_guest_do_not_move_its_connection() {
     let lab = Lab::new("copied-packets");
     let path = Path::recording(free_addr());
     let [server, guest] = through(&lab, &path, Config::default());
-    let mut copies = path.recorded_inbound();
-    // The first bit marks a packet of the handshake, which could begin a new connection.
-    copies.retain(|packet| packet.first().is_some_and(|first| first & 0x80 == 0));
+    let earlier = path.recorded_inbound().len();
+    for _ in 0..10 {
+        guest.ping(server.id(), TIMEOUT).unwrap();
+    }
+    let copies = path.recorded_inbound().split_off(earlier);
     // The answer shows that the server has got all originals.
     guest.ping(server.id(), TIMEOUT).unwrap();
 
