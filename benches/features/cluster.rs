@@ -118,21 +118,36 @@ pub(crate) fn guests(scene: &Scene<'_>, count: usize) {
     });
     time_news(scene, Interface::Guest, &Vec::from_iter(&guests));
 
-    scene.time("start, request and stop", Interface::Guest, || {
-        let visitor = scene.add_guest("visitor");
-        visitor
-            .client("mirror")
-            .unwrap()
-            .request(server, "hello", TIMEOUT)
-            .unwrap();
-        visitor.shutdown(TIMEOUT);
-    });
+    time_visit(scene);
     scene.time("start, wait and stop", Interface::Command, || {
         let mut visitor = scene.process("visitor").flags(&["--role", "guest"]);
         visitor.start();
         visitor.wait(3, 3, TIMEOUT);
         visitor.signal(Signal::TERM);
         visitor.ended(TIMEOUT);
+    });
+}
+
+/// Times a guest that calls a member other than its seed, in a cluster of `count` members.
+pub(crate) fn visits(scene: &Scene<'_>, count: usize) {
+    let _members: Vec<Node> = (3..count)
+        .map(|i| scene.add_member(&format!("member{i}")))
+        .collect();
+    let _echo = serve_echo(&scene.client);
+
+    // Meanwhile, the mesh forms, and gossip brings the seed the name of the application.
+    scene.time_rest();
+    time_visit(scene);
+}
+
+fn time_visit(scene: &Scene<'_>) {
+    let identity = scene.identity("visitor");
+    scene.time("start, request and stop", Interface::Guest, || {
+        let visitor = scene.start_visitor(identity.clone());
+        let client = visitor.client("mirror").unwrap();
+        let servers = client.wait_for_members(1, TIMEOUT).unwrap();
+        client.request_any(&servers, "hello", TIMEOUT).unwrap();
+        visitor.shutdown(TIMEOUT);
     });
 }
 

@@ -52,6 +52,7 @@ const WORKLOADS: &[Workload] = &[
     Workload { name: "streams", unit: "bytes", usual_size: 500_000, play: calls::streams },
     Workload { name: "members", unit: "members", usual_size: 4, play: cluster::members },
     Workload { name: "guests", unit: "guests", usual_size: 10, play: cluster::guests },
+    Workload { name: "visits", unit: "members", usual_size: 4, play: cluster::visits },
     Workload { name: "keys", unit: "keys", usual_size: 400, play: state::keys },
     Workload { name: "values", unit: "bytes", usual_size: 100_000, play: state::values },
     Workload { name: "watches", unit: "watches", usual_size: 300, play: state::watches },

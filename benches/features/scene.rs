@@ -88,6 +88,17 @@ impl<'site> Scene<'site> {
         join(builder(self.site, name).guest(), &self.server)
     }
 
+    /// Starts a guest, and waits for nothing.
+    pub(crate) fn start_visitor(&self, identity: Identity) -> Node {
+        let seed = self.server.quic_addr().to_string();
+        Node::builder(identity).guest().seed(seed).start().unwrap()
+    }
+
+    pub(crate) fn identity(&self, name: &str) -> Identity {
+        self.site.certify(name);
+        Identity::from_dir(self.site.path(name)).unwrap()
+    }
+
     /// Prepares a further node with a process of its own.
     pub(crate) fn process(&self, name: &str) -> processes::Node<'site> {
         process(self.site, name, &self.server)

@@ -18,9 +18,10 @@ use crate::{
 
 impl Mesh {
     /// Makes this the mesh of a guest, which admits no guests, and waits for nobody to dial it.
-    pub fn into_guest(self) -> Self {
+    pub fn into_guest(self, now: Instant) -> Self {
         Self {
             is_guest: true,
+            visit_until: Some(now + super::visit::VISIT),
             ..self
         }
     }

@@ -80,12 +80,18 @@ fn guest_of_two() -> (Transcript, [ConnectionId; 2]) {
 struct Transcript {
     cluster: Cluster,
     now: Instant,
+    /// True if the transcript answers the lookups of seeds by itself.
+    resolves: bool,
     actions: Vec<Action>,
     events: Vec<Event>,
 }
 
 impl Transcript {
     fn new(me: Arc<VerifiedRecord>, max_connections: usize) -> Self {
+        Self::with_seeds(me, max_connections, &[])
+    }
+
+    fn with_seeds(me: Arc<VerifiedRecord>, max_connections: usize, seeds: &[u8]) -> Self {
         let (_, now) = first_of_two();
         let swim = membership::Config {
             max_connections,
@@ -96,11 +102,12 @@ impl Transcript {
             ..mesh::Config::default()
         };
         let mut cluster = Cluster::new(swim, mesh, me, 7, now);
-        cluster.start(now, Vec::new());
+        cluster.start(now, seeds.iter().map(|it| addr(*it).to_string()).collect());
 
         Self {
             cluster,
             now,
+            resolves: !seeds.is_empty(),
             actions: Vec::new(),
             events: Vec::new(),
         }
@@ -128,6 +135,10 @@ impl Transcript {
                         ..VerifiedRecord::clone(self.cluster.swim.me())
                     };
                     self.cluster.handle_signed(self.now, Arc::new(signed));
+                }
+                Some(Action::Mesh(mesh::Action::Resolve { seed })) if self.resolves => {
+                    let addrs = Ok(vec![seed.parse().unwrap()]);
+                    self.cluster.mesh.handle_resolved(self.now, &seed, addrs);
                 }
                 Some(action) => self.actions.push(action),
                 None if has_changed => {}
@@ -648,7 +659,7 @@ fn the_view_of_a_guest_is_incomplete_while_its_member_misses_somebody() {
 fn a_guest_beside_only_old_members_lists_them_and_says_why_it_has_no_contact() {
     let mut node = Transcript::new(guest(1, 1), 256);
     let link = node.accept(member(2));
-    node.cluster.handle_old_member(link);
+    node.cluster.handle_old_member(node.now, link);
     node.hear(link, vec![entry(member(3), MemberStatus::Alive)]);
 
     assert_eq!(node.standing().contact, Err(NoContact::OldMembers));
@@ -786,4 +797,53 @@ fn a_job_waits_for_a_silent_member_only_briefly() {
 
     node.wait(FLUSH_TIMEOUT);
     assert!(node.has_left());
+}
+
+const SEEDS: [u8; 4] = [2, 3, 4, 5];
+
+fn dialled(node: &Transcript) -> Vec<u8> {
+    (2..10).filter(|it| node.dial_of(*it).is_some()).collect()
+}
+
+/// Returns a new guest whose first seed has listed the members `n2` to `n9`.
+fn visitor() -> Transcript {
+    let mut node = Transcript::with_seeds(guest(1, 1), 256, &SEEDS);
+    node.settle();
+    let seed = node.dial_of(2).unwrap();
+    node.establish(seed, Side::Dialed, member(2));
+    let others = (3..10).map(|it| entry(member(it), MemberStatus::Alive));
+    node.hear(seed, others.collect());
+    node
+}
+
+#[test]
+fn a_visitor_dials_two_seeds_and_what_it_calls_and_all_others_only_if_it_stays() {
+    let mut node = visitor();
+    node.cluster.mesh.ask(node.now, &name(9), node.now + SECOND);
+    node.wait(SECOND - TICK);
+    assert_eq!(dialled(&node), [2, 3, 9]);
+
+    node.wait(4 * TICK);
+    assert_eq!(dialled(&node), [2, 3, 4, 5, 6, 7, 8, 9]);
+}
+
+#[test]
+fn a_visitor_that_emits_an_event_dials_all_members_at_once() {
+    let mut node = visitor();
+    node.cluster.handle_user_event(node.now, event(1, 1));
+    node.wait(3 * TICK);
+    assert_eq!(dialled(&node), [2, 3, 4, 5, 6, 7, 8, 9]);
+}
+
+#[test]
+fn a_visitor_tries_further_seeds_when_the_first_refuse_or_stay_silent() {
+    let mut node = Transcript::with_seeds(guest(1, 1), 256, &SEEDS);
+    node.settle();
+    node.lose(node.dial_of(2).unwrap(), &CloseReason::Refused);
+    node.cluster.handle_timeout(node.now);
+    node.settle();
+    assert_eq!(dialled(&node), [2, 3, 4]);
+
+    node.wait(SECOND);
+    assert_eq!(dialled(&node), SEEDS);
 }

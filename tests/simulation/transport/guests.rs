@@ -1,4 +1,4 @@
-//! Tests what the connection of a guest costs at rest, and how soon its ends notice an outage.
+//! Tests what a guest costs on a visit and at rest, and how soon an outage is noticed.
 
 use std::{thread, time::Duration};
 
@@ -6,7 +6,9 @@ use kit::worlds::transport::{
     kernel::{self, network, now},
     nodes::{self, LONG},
 };
-use nodosum::{EventKind, Node, Profile, Ready, unversioned::transport::Config};
+use nodosum::{
+    App, EventKind, Node, Profile, Ready, ca::CertificateAuthority, unversioned::transport::Config,
+};
 
 use super::SECOND;
 
@@ -107,6 +109,92 @@ fn the_keepalive_of_guests_does_not_stretch_the_idle_timeout_between_members() {
             network::change_both(0, 1, |link| link.is_down = true);
             let took = time_until(|| members.iter().all(|it| it.peers().is_empty()));
             assert!(took <= 22 * SECOND, "{took:?}");
+        });
+    });
+}
+
+const MEMBERS: network::Host = 8;
+
+/// Starts members, of which the last registers `prices` after its start.
+fn members_with_one_server(ca: &CertificateAuthority) -> (Vec<Node>, App) {
+    let members: Vec<Node> = (0..MEMBERS)
+        .map(|host| {
+            nodes::builder(ca, host, 0, Config::default())
+                .start()
+                .unwrap()
+        })
+        .collect();
+    thread::sleep(10 * SECOND);
+
+    let prices = members.last().unwrap().register("prices").unwrap();
+    prices.on_request(1, |_| Ok(b"1".to_vec())).unwrap();
+    thread::sleep(10 * SECOND);
+    (members, prices)
+}
+
+fn start_guest(ca: &CertificateAuthority, members: &[Node]) -> Node {
+    let seeds = members.iter().take(5).map(|it| it.quic_addr().to_string());
+    let builder = nodes::builder(ca, MEMBERS, 0, Config::default());
+    builder.seeds(seeds).guest().start().unwrap()
+}
+
+#[test]
+fn a_visit_takes_three_handshakes_and_waits_for_no_timer() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let ca = nodes::new_ca();
+            let (members, _prices) = members_with_one_server(&ca);
+
+            let began_at = now();
+            let guest = start_guest(&ca, &members);
+            let prices = guest.client("prices").unwrap();
+            let servers = prices.wait_for_members(1, LONG).unwrap();
+            prices.request_any(&servers, "apples", LONG).unwrap();
+            guest.shutdown(LONG);
+            let took = now() - began_at;
+
+            let dialled = (0..MEMBERS)
+                .filter(|host| network::take_traffic(MEMBERS, *host).packets > 0)
+                .count();
+            assert_eq!(dialled, 3);
+            assert!(took <= Duration::from_millis(30), "{took:?}");
+        });
+    });
+}
+
+#[test]
+fn a_guest_that_needs_all_members_does_not_wait_for_the_end_of_its_visit() {
+    let needs: [fn(&Node) -> Option<App>; 4] = [
+        |guest| guest.register("alerts").ok(),
+        |guest| {
+            drop(guest.events());
+            None
+        },
+        |guest| {
+            drop(guest.state());
+            None
+        },
+        |guest| {
+            guest.wait_ready(Ready::FullMesh, LONG).unwrap();
+            assert_eq!(guest.peers().len(), usize::from(MEMBERS));
+            None
+        },
+    ];
+
+    kit::alone(move || {
+        kernel::run(1, move || {
+            let ca = nodes::new_ca();
+            let (members, _prices) = members_with_one_server(&ca);
+            for need in needs {
+                let began_at = now();
+                let guest = start_guest(&ca, &members);
+                guest.wait_ready(Ready::InContact, LONG).unwrap();
+                let _app = need(&guest);
+
+                time_until(|| guest.peers().len() == usize::from(MEMBERS));
+                assert!(now() - began_at < SECOND / 2);
+                guest.shutdown(LONG);
+            }
         });
     });
 }
