@@ -12,6 +12,7 @@ use crate::{
     },
     membership::{self, FailureSign, SyncEntry},
     mesh,
+    names::BootId,
     observe::rows::{MemberStatus, Side},
     wire::{
         close::{CloseCode, CloseReason},
@@ -846,4 +847,24 @@ fn a_visitor_tries_further_seeds_when_the_first_refuse_or_stay_silent() {
 
     node.wait(SECOND);
     assert_eq!(dialled(&node), SEEDS);
+}
+
+#[test]
+fn new_applications_in_a_record_are_an_update_only_in_a_large_cluster() {
+    for (max_connections, updates) in [(256, 0), (1, 1)] {
+        let mut node = Transcript::new(member(1), max_connections);
+        let link = node.accept(member(2));
+        let mut serving = VerifiedRecord::clone(&record(2, 2, 2));
+        serving.record.apps = Some(vec!["prices".to_owned()]);
+
+        node.cluster
+            .handle_record(node.now, link, Arc::new(serving));
+        node.settle();
+
+        let stored = node.cluster.swim.member(&name(2)).unwrap();
+        assert_eq!(stored.record.record.apps, Some(vec!["prices".to_owned()]));
+        let is_update =
+            |it: &&Event| matches!(it, Event::Member(membership::Event::Updated { .. }));
+        assert_eq!(node.events.iter().filter(is_update).count(), updates);
+    }
 }
