@@ -803,16 +803,16 @@ fn a_job_waits_for_a_silent_member_only_briefly() {
 const SEEDS: [u8; 4] = [2, 3, 4, 5];
 
 fn dialled(node: &Transcript) -> Vec<u8> {
-    (2..10).filter(|it| node.dial_of(*it).is_some()).collect()
+    (2..8).filter(|it| node.dial_of(*it).is_some()).collect()
 }
 
-/// Returns a new guest whose first seed has listed the members `n2` to `n9`.
+/// Returns a new guest whose first seed has listed the members `n2` to `n7`.
 fn visitor() -> Transcript {
     let mut node = Transcript::with_seeds(guest(1, 1), 256, &SEEDS);
     node.settle();
     let seed = node.dial_of(2).unwrap();
     node.establish(seed, Side::Dialed, member(2));
-    let others = (3..10).map(|it| entry(member(it), MemberStatus::Alive));
+    let others = (3..8).map(|it| entry(member(it), MemberStatus::Alive));
     node.hear(seed, others.collect());
     node
 }
@@ -820,12 +820,12 @@ fn visitor() -> Transcript {
 #[test]
 fn a_visitor_dials_two_seeds_and_what_it_calls_and_all_others_only_if_it_stays() {
     let mut node = visitor();
-    node.cluster.mesh.ask(node.now, &name(9), node.now + SECOND);
+    node.cluster.mesh.ask(node.now, &name(7), node.now + SECOND);
     node.wait(SECOND - TICK);
-    assert_eq!(dialled(&node), [2, 3, 9]);
+    assert_eq!(dialled(&node), [2, 3, 7]);
 
     node.wait(4 * TICK);
-    assert_eq!(dialled(&node), [2, 3, 4, 5, 6, 7, 8, 9]);
+    assert_eq!(dialled(&node), [2, 3, 4, 5, 6, 7]);
 }
 
 #[test]
@@ -833,7 +833,7 @@ fn a_visitor_that_emits_an_event_dials_all_members_at_once() {
     let mut node = visitor();
     node.cluster.handle_user_event(node.now, event(1, 1));
     node.wait(3 * TICK);
-    assert_eq!(dialled(&node), [2, 3, 4, 5, 6, 7, 8, 9]);
+    assert_eq!(dialled(&node), [2, 3, 4, 5, 6, 7]);
 }
 
 #[test]
