@@ -16,7 +16,8 @@ pub fn hello(node: &str, cluster: &ClusterName) -> Hello {
         node: NodeId::new(node).unwrap(),
         boot: BootId([0xb0; 16]),
         protocol: PROTOCOL_VERSIONS,
-        keyring_digest: Vec::new(),
+        // Only a guest sends none.
+        keyring_digest: vec![0; 32],
     }
 }
 
