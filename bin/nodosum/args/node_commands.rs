@@ -238,6 +238,9 @@ pub(crate) struct Query {
     /// Fail unless every member with the tags answers, including the dead but not the stopping
     #[arg(long)]
     pub(crate) strict: bool,
+    /// Fail unless at least N nodes answer; --strict needs this or --node if it asks guests
+    #[arg(long, value_name = "N")]
+    pub(crate) expect: Option<usize>,
     /// Ask only this node; may be repeated
     #[arg(long = "node", value_name = "NODE")]
     pub(crate) nodes: Vec<NodeId>,

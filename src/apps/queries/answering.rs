@@ -19,7 +19,7 @@ use prost::Message as _;
 use super::{
     Queries,
     questions::Questions,
-    wire::{AnswerWire, MAX_REASON, Outcome, STOPPING},
+    wire::{AnswerWire, MAX_REASON, NO_HANDLER, Outcome, STOPPING},
 };
 use crate::{
     error::{RegisterError, RequestError},
@@ -180,6 +180,7 @@ impl Drop for QueryHandler {
             && let Some(questions) = handlers.by_name.remove(&self.name)
         {
             questions.close();
+            queries.advertise(&handlers.by_name);
         }
     }
 }
@@ -252,7 +253,15 @@ impl Queries {
             .workers
             .start(move || queries.serve(&served, handle))?;
         by_name.insert(name.to_owned(), questions);
+        self.advertise(by_name);
         Ok(())
+    }
+
+    /// Tells the peers which queries have a handler, so that they know whose answers to miss.
+    fn advertise(&self, handlers: &BTreeMap<String, Arc<Questions<Question>>>) {
+        let names = handlers.keys().cloned().collect();
+        self.context.snapshot.registry.set_query_names(names);
+        self.context.advertise_apps();
     }
 
     /// The main function of a handler's thread.
@@ -289,7 +298,7 @@ impl Queries {
             return self.refuse(question, STOPPING);
         }
         let Some(questions) = self.handler_of(&question.query.name) else {
-            return self.refuse(question, "no handler");
+            return self.refuse(question, NO_HANDLER);
         };
 
         let timing = Timing {
@@ -304,7 +313,7 @@ impl Queries {
         }
     }
 
-    fn handler_of(&self, name: &str) -> Option<Arc<Questions<Question>>> {
+    pub(super) fn handler_of(&self, name: &str) -> Option<Arc<Questions<Question>>> {
         self.handlers.lock().as_ref()?.by_name.get(name).cloned()
     }
 

@@ -11,6 +11,9 @@ pub(super) const MAX_ENVELOPE_BYTES: usize = 512;
 /// [`QueryReport`](super::QueryReport).
 pub(super) const STOPPING: &str = "stopping";
 
+/// How a node says that it has no handler for a query.
+pub(super) const NO_HANDLER: &str = "no handler";
+
 /// The maximum length in characters of the reason for a refusal. The node cuts off the rest.
 pub(super) const MAX_REASON: usize = 256;
 

@@ -1,0 +1,129 @@
+//! What a member expects of its guests when it broadcasts, asks a query or waits for a write.
+
+use std::{thread, time::Duration};
+
+use nodosum::{
+    Node, QueryFilter,
+    testing::{Cluster, TIMEOUT, eventually},
+    unversioned::transport::Config,
+};
+
+use kit::nodes::{Lab, id};
+
+/// The timeout of a call that is meant to pass without an answer.
+const SHORT: Duration = Duration::from_millis(300);
+
+/// Starts the members `n1` and `n2`, and guests from `n3` on. No idle timeout ends a connection.
+fn members_and_guests(guests: usize) -> Cluster {
+    Cluster::start_with(2 + guests, |name, mut builder| {
+        if !["n1", "n2"].contains(&name.as_str()) {
+            builder = builder.guest();
+        }
+        builder.transport(Config {
+            idle_timeout: Duration::from_secs(600),
+            ping_interval: Duration::from_secs(100),
+            ..Config::default()
+        })
+    })
+}
+
+/// Registers an application, and waits until `observer` knows of it, and so of the earlier
+/// handlers of `node`.
+fn announce(node: &Node, app: &str, observer: &Node) -> nodosum::App {
+    let registered = node.register(app).unwrap();
+    eventually("the application is announced", || {
+        let members = observer.members();
+        let member = members.iter().find(|it| it.node == *node.id()).unwrap();
+        member.apps().is_some_and(|apps| apps.contains(&app.into()))
+    });
+    registered
+}
+
+#[test]
+fn a_broadcast_leaves_out_only_the_guests_that_lack_the_application() {
+    let cluster = members_and_guests(2);
+    let sender = cluster.node("n1");
+    let _other = announce(cluster.node("n3"), "other", sender);
+    let reader = announce(cluster.node("n4"), "news", sender);
+
+    let delivery = sender.client("news").unwrap().broadcast(b"hi", TIMEOUT);
+
+    assert_eq!(delivery.ok, [id("n2"), id("n4")]);
+    assert_eq!(delivery.failed, []);
+    assert!(delivery.receipts[0].wait(TIMEOUT).is_err());
+    let message = reader.messages().recv_timeout(TIMEOUT).unwrap();
+    assert_eq!(&message.payload[..], b"hi");
+}
+
+#[test]
+fn a_query_reports_a_guest_without_a_handler_only_if_its_filter_chooses_it() {
+    let cluster = members_and_guests(2);
+    let server = cluster.node("n4");
+    server.on_query("load", |_| Some(Vec::new())).unwrap();
+
+    let ask = |from: &str, filter| {
+        let asked = cluster.node(from).query("load", "", filter, TIMEOUT);
+        let mut answers = asked.unwrap();
+        answers.by_ref().for_each(drop);
+        let report = answers.report();
+        assert_eq!(report.missing, []);
+        let refused: Vec<_> = report.refused.into_iter().map(|it| it.0).collect();
+        (report.answered, refused)
+    };
+
+    let members = vec![id("n1"), id("n2")];
+    let all = QueryFilter::all;
+    assert_eq!(ask("n1", all()), (vec![id("n4")], members.clone()));
+    assert_eq!(ask("n3", all()), (vec![], members));
+    assert_eq!(ask("n1", all().node(id("n3"))), (vec![], vec![id("n3")]));
+}
+
+#[test]
+fn a_query_misses_a_silent_guest_only_if_that_has_a_handler() {
+    let cluster = members_and_guests(2);
+    let asker = cluster.node("n1");
+    let server = cluster.node("n4");
+    server.on_query("load", |_| Some(Vec::new())).unwrap();
+    let _apps = ["n3", "n4"].map(|name| announce(cluster.node(name), "other", asker));
+    cluster.pause("n3");
+    cluster.pause("n4");
+
+    let mut answers = asker.query("load", "", QueryFilter::all(), SHORT).unwrap();
+    answers.by_ref().for_each(drop);
+
+    let missing = answers.report().missing;
+    assert!(missing.contains(&id("n4")), "{missing:?}");
+    assert!(!missing.contains(&id("n3")), "{missing:?}");
+}
+
+#[test]
+fn a_write_waits_for_the_guests_that_were_there_and_for_no_later_one() {
+    let lab = Lab::new("later-guest");
+    let writer = lab.builder("n1").start().unwrap();
+    let state = writer.state();
+    state.set("colour", "red").unwrap();
+    // Such a guest reads the state, but never has any.
+    let guest_without_room = |name: &str| {
+        let builder = lab.builder(name).guest().state_capacity(0);
+        let _ = builder.state().incomplete();
+        let guest = builder.seed(writer.quic_addr().to_string()).start();
+        eventually("the writer lists the guest", || {
+            writer.members().iter().any(|it| it.node == id(name))
+        });
+        guest.unwrap()
+    };
+
+    let early = guest_without_room("early");
+    thread::scope(|scope| {
+        let wait = scope.spawn(|| state.wait_replicated(TIMEOUT));
+        eventually("the writer asks the early guest again", || {
+            let apps = early.stats().apps;
+            apps.values().any(|app| app.requests_received > 1)
+        });
+
+        let _late = guest_without_room("late");
+        assert!(!wait.is_finished());
+        early.shutdown(TIMEOUT);
+        assert_eq!(wait.join().unwrap(), Ok(()));
+    });
+}
