@@ -18,6 +18,7 @@ mod eviction;
 mod forgetting;
 mod guest_callers;
 mod guest_links;
+mod guest_state;
 mod guests;
 mod guide;
 mod hooked_file;

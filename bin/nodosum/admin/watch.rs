@@ -95,9 +95,7 @@ fn member_view(node: &Node, timeout: Duration, earlier: Option<String>) -> Membe
 }
 
 fn doubt_about_members(node: &Node) -> Option<Incomplete> {
-    node.state()
-        .incomplete()
-        .filter(Incomplete::concerns_members)
+    node.state().incomplete_members()
 }
 
 /// Writes the user events that arrive from now on, and reports gaps. Never writes an event from the

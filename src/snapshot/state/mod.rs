@@ -8,7 +8,7 @@ mod watchers;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::{Duration, Instant},
@@ -72,6 +72,16 @@ pub(crate) struct StateStore {
     /// True if this node's map has changed since the reactor last took it.
     is_unpublished: AtomicBool,
     progress: Mutex<Progress>,
+    /// Only a guest has this.
+    on_demand: OnceLock<FirstFetch>,
+}
+
+/// How far a guest has come with the state, which it fetches when its program first reads it.
+#[derive(Debug, Default)]
+pub(crate) struct FirstFetch {
+    pub(crate) asked_at: OnceLock<Instant>,
+    /// Set once readers see all that the guest's peers had.
+    pub(crate) is_over: AtomicBool,
 }
 
 struct Inner {
@@ -128,6 +138,22 @@ impl Inner {
 }
 
 impl StateStore {
+    /// Makes this the store of a guest.
+    pub(crate) fn fetch_on_demand(&self) {
+        self.on_demand.get_or_init(FirstFetch::default);
+    }
+
+    /// Returns `None` unless this node is a guest.
+    pub(crate) fn first_fetch(&self) -> Option<&FirstFetch> {
+        self.on_demand.get()
+    }
+
+    /// Returns true if this node is a guest whose program has not read the state yet.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.first_fetch()
+            .is_some_and(|fetch| fetch.asked_at.get().is_none())
+    }
+
     pub(crate) fn view(&self) -> View {
         Arc::clone(&self.inner.lock().view)
     }
