@@ -1,17 +1,19 @@
 //! Keeps the connections of guests apart from those of members.
 //!
 //! A guest is a stranger, so this node never dials it, and forgets it with its last link. Guests
-//! have a `max_connections` of their own, and are never evicted. They do not count for any decision
-//! about members and seeds, so a node with only guests is still alone.
+//! have a limit of their own, `max_guests`, and are never evicted. They do not count for any
+//! decision about members and seeds, so a node with only guests is still alone.
 //!
-//! Only its record shows that a peer is a guest. Until that has arrived, its connection counts like
-//! any other.
+//! The handshake shows that a peer is a guest. It has refused those that this node would refuse
+//! here, unless it was ahead of some news. A guest of 0.2.0 shows its role only in its record, so
+//! its connection counts like any other until that has arrived.
 
-use std::time::Instant;
+use std::{net::SocketAddr, time::Instant};
 
-use super::Mesh;
+use super::{Event, Link, Mesh, Role, peers::PeerKind};
 use crate::{
-    names::{ConnectionId, NodeId},
+    names::{BootId, ConnectionId, NodeId},
+    observe::rows::Side,
     output_queue,
     wire::close::{CloseCode, CloseReason},
 };
@@ -26,8 +28,42 @@ impl Mesh {
         }
     }
 
-    /// Handles a connected peer that has turned out to be a guest. If this node has no room for it,
-    /// closes its connections and returns false.
+    /// Does the same as [`handle_up`](Self::handle_up) for a connection that a guest has dialled.
+    pub fn handle_guest_up(
+        &mut self,
+        now: Instant,
+        connection: ConnectionId,
+        node: &NodeId,
+        boot: BootId,
+        addr: SocketAddr,
+    ) {
+        // The link of another process would end those of the member.
+        if self
+            .peers
+            .get(node)
+            .is_some_and(|peer| peer.kind == PeerKind::Alive)
+        {
+            self.close(connection, CloseCode::NAME_OF_MEMBER);
+        } else if !self.has_room_for_guest(node) {
+            self.close(connection, CloseCode::TOO_MANY_GUESTS);
+        } else if let Some(refusal) = self.refusal(node, connection, boot, Role::Guest) {
+            self.close(connection, refusal.code);
+            if refusal.code == CloseCode::Superseded {
+                let node = node.clone();
+                self.events.push_back(Event::SupersededBoot { node });
+            }
+        } else {
+            let link = Link::new(node, Side::Accepted, addr, now);
+            self.add_link(now, connection, boot, link, Role::Guest);
+        }
+    }
+
+    fn has_room_for_guest(&self, node: &NodeId) -> bool {
+        self.guests.contains(node) || (!self.is_guest && self.guests.len() < self.config.max_guests)
+    }
+
+    /// Handles a connected peer whose record shows that it is a guest. If this node has no room for
+    /// it, closes its connections and returns false.
     pub fn admit_guest(&mut self, now: Instant, node: &NodeId) -> bool {
         // The name may have been that of a member.
         self.member_forgotten(now, node);
@@ -39,8 +75,11 @@ impl Mesh {
             self.abandon_dial(dial, CloseCode::Duplicate);
         }
 
-        let has_room = !self.is_guest && self.guests.len() < self.config.max_connections;
-        if !has_room && !self.guests.contains(node) {
+        if !self.has_room_for_guest(node) {
+            if !self.is_guest {
+                self.guest_refused_at = Some(now);
+            }
+            // A guest of 0.2.0 knows no other code for this.
             let code = CloseCode::Overloaded;
             for link in self.links(node).to_vec() {
                 self.handle_link_lost(now, link, &CloseReason::Local(code));
@@ -59,6 +98,16 @@ impl Mesh {
     /// Returns true if the connected process of `node` has been admitted as a guest.
     pub fn has_guest(&self, node: &NodeId) -> bool {
         self.guests.contains(node)
+    }
+
+    /// Returns the number of guests that are admitted.
+    pub fn guest_count(&self) -> usize {
+        self.guests.len()
+    }
+
+    /// Returns when this node last had no room for a guest.
+    pub fn guest_refused_at(&self) -> Option<Instant> {
+        self.guest_refused_at
     }
 
     /// Returns the next guest whose process has lost its last link.

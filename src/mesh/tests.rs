@@ -2512,3 +2512,88 @@ fn a_failing_seed_from_a_command_is_forgotten_unless_a_setting_names_it_or_the_n
     story.fail_lookups_for(remember_for);
     assert_eq!(story.seed_names(), names[..1]);
 }
+
+const NO_ROOM: CloseReason = CloseReason::Peer(CloseCode::TOO_MANY_GUESTS);
+
+impl Story {
+    /// Accepts a connection whose handshake has shown a guest. Returns the code of its refusal.
+    fn accept_guest(&mut self, name: &str, life: u8) -> Option<CloseCode> {
+        let new = self.mesh.allocate();
+        self.mesh
+            .handle_guest_up(self.now, new, &id(name), boot(life), addr(50_000));
+        self.actions().into_iter().find_map(|action| match action {
+            Action::Close { connection, code } if connection == new => Some(code),
+            _ => None,
+        })
+    }
+
+    /// Refuses all dials of this guest for some minutes, and returns their number.
+    fn refuse_dials(&mut self, minutes: u32) -> usize {
+        let mut dials = 0;
+        for _ in 0..minutes * 600 {
+            self.pass(100 * MS);
+            while let Some(action) = self.mesh.poll_action() {
+                match action {
+                    Action::Resolve { seed } => {
+                        let found = Ok(vec![home("a")]);
+                        self.mesh.handle_resolved(self.now, &seed, found);
+                    }
+                    Action::Dial { connection, .. } => {
+                        dials += 1;
+                        self.down(connection, NO_ROOM);
+                    }
+                    _ => {}
+                }
+            }
+        }
+        dials
+    }
+}
+
+#[test]
+fn a_guest_takes_the_name_of_a_member_only_when_that_is_gone() {
+    let mut story = Story::new();
+    story.member("z", 1);
+    let link = story.accept("z", 1);
+
+    assert_eq!(story.accept_guest("z", 2), Some(CloseCode::NAME_OF_MEMBER));
+    assert_eq!(story.mesh.links(&id("z")), [link]);
+
+    story.gone("z", false);
+    assert_eq!(story.accept_guest("z", 2), None);
+}
+
+#[test]
+fn a_guest_neither_needs_nor_takes_the_connection_of_a_member() {
+    let mut story = Story::with(Config {
+        max_connections: 1,
+        max_guests: 2,
+        ..Config::default()
+    });
+    story.member("z", 1);
+    story.accept("z", 1);
+
+    assert_eq!(story.accept_guest("g", 1), None);
+    assert_eq!(story.accept_guest("h", 1), None);
+    assert_eq!(story.accept_guest("i", 1), Some(CloseCode::TOO_MANY_GUESTS));
+    assert_eq!(story.accept_guest("h", 2), None);
+    assert_eq!(story.mesh.member_links(), 1);
+}
+
+#[test]
+fn a_refused_guest_dials_about_once_a_minute_and_never_gives_up() {
+    for is_seed in [true, false] {
+        let mut story = Story::new();
+        story.mesh = story.mesh.into_guest(story.now);
+        if is_seed {
+            story.mesh.join(story.now, vec!["seed:1".to_owned()]);
+        } else {
+            story.member("a", 1);
+        }
+
+        let early = story.refuse_dials(2);
+        assert!((6..=11).contains(&early), "{early}");
+        let late = story.refuse_dials(10);
+        assert!((9..=21).contains(&late), "{late}");
+    }
+}

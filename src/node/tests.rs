@@ -665,3 +665,14 @@ fn the_profile_wan_pings_rarely_but_thrice_within_the_idle_timeout_of_any_peer()
     assert_eq!(lan.transport.ping_interval, usual.ping_interval);
     assert_eq!(lan.transport.guest_keepalive, None);
 }
+
+#[test]
+fn the_default_of_max_guests_leaves_descriptors_to_the_members_and_the_program() {
+    use crate::node::builder::default_max_guests;
+
+    assert_eq!(default_max_guests(None, 256), 5_000);
+    assert_eq!(default_max_guests(Some(65_536), 256), 5_000);
+    assert_eq!(default_max_guests(Some(4_096), 256), 1_024);
+    assert_eq!(default_max_guests(Some(1_024), 256), 256);
+    assert_eq!(default_max_guests(Some(1_024), 64), 256);
+}

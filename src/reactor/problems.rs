@@ -37,6 +37,7 @@ pub(super) struct ProblemLog {
 struct Signs {
     is_cut_off: bool,
     is_gossip_blocked: bool,
+    has_refused_a_guest: bool,
 }
 
 impl ProblemLog {
@@ -58,6 +59,7 @@ impl Reactor {
         let signs = Signs {
             is_cut_off: is_cut_off(self.shared.snapshot.standing().contact),
             is_gossip_blocked: self.cluster.swim.is_gossip_blocked(),
+            has_refused_a_guest: self.cluster.mesh.guest_refused_at().is_some(),
         };
         if signs != self.problem_log.signs {
             self.problem_log.signs = signs;

@@ -40,6 +40,8 @@ pub(crate) struct Counts {
     pub(crate) lag: Duration,
     /// True if other members answer over QUIC connections, but not by gossip datagrams.
     pub(super) gossip_blocked: bool,
+    /// When this node last had no room for a guest.
+    pub(super) guest_refused_at: Option<Instant>,
     /// True if the process exists only to run this node, so that all its threads count as the
     /// node's.
     pub(crate) owns_process: bool,

@@ -22,6 +22,18 @@ pub fn raise_open_files_limit() -> io::Result<Option<u64>> {
     Ok(limit.current)
 }
 
+/// Returns the soft limit of file descriptors, or `None` if there is none.
+#[cfg(unix)]
+pub(crate) fn open_files_limit() -> Option<u64> {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
+}
+
+/// Returns `None`, because Windows has no such limit.
+#[cfg(windows)]
+pub(crate) fn open_files_limit() -> Option<u64> {
+    None
+}
+
 /// Returns `None`, because Windows has no such limit.
 #[cfg(windows)]
 pub fn raise_open_files_limit() -> io::Result<Option<u64>> {

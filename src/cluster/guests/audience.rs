@@ -74,7 +74,10 @@ impl Cluster {
             .waiting
             .iter()
             .copied()
-            .filter(|it| self.peer_of(*it).is_some_and(|it| self.mesh.has_guest(it)))
+            .filter(|it| {
+                self.peer_of(*it)
+                    .is_some_and(|it| self.swim.lists_guest(it))
+            })
             .collect();
         for connection in admitted {
             self.tell_all(connection, standing);

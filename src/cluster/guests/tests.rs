@@ -100,6 +100,7 @@ impl Transcript {
         };
         let mesh = mesh::Config {
             max_connections,
+            max_guests: max_connections,
             ..mesh::Config::default()
         };
         let mut cluster = Cluster::new(swim, mesh, me, 7, now);

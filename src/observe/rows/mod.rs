@@ -23,6 +23,6 @@ pub use counters::{
 pub use keys::{KeyInfo, Keys};
 pub use members::{MemberInfo, MemberStatus};
 pub use seeds::SeedInfo;
-pub(crate) use seeds::{ITSELF, NAME_TAKEN};
+pub(crate) use seeds::{ITSELF, NAME_OF_MEMBER, NAME_TAKEN, TOO_MANY_GUESTS};
 pub use status::Status;
 pub(crate) use status::renewal_due;

@@ -9,6 +9,11 @@ pub(crate) const ITSELF: &str = "is this node itself";
 /// node's name.
 pub(crate) const NAME_TAKEN: &str = "this node's name is taken by the process at that address";
 
+/// The texts in such an error if a member has refused a guest.
+pub(crate) const TOO_MANY_GUESTS: &str = "it admits no more guests (max_guests)";
+pub(crate) const NAME_OF_MEMBER: &str =
+    "a member has the name of this guest; choose another with --node";
+
 /// A seed: an address through which a node joins its cluster. After a network failure, the node
 /// also rejoins the cluster through its seeds.
 #[derive(Debug, Clone, PartialEq, Eq)]

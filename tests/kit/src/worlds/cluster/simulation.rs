@@ -56,6 +56,7 @@ impl Config {
             },
             mesh: mesh::Config {
                 max_connections,
+                max_guests: max_connections,
                 remember_for: script.remember_for,
                 give_up_after: script.give_up_after(),
                 ..mesh::Config::default()

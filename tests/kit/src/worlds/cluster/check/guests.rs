@@ -5,7 +5,7 @@
 //!    reports `Disconnected`.
 //! 3. Nothing about a guest is probed, gossiped, synced or saved, and no guest lists another.
 //! 4. No guest counts in a majority, or is missed.
-//! 5. A node lists at most `max_connections` guests.
+//! 5. A node lists at most `max_guests` guests.
 //! 6. A guest sends no datagram, holds no gossip key, misses nobody, and tells a member of no third
 //!    node.
 //! 7. A guest reports a death only on the word of a member, and forgets no member to which it is
@@ -42,7 +42,7 @@ impl Simulation {
         if cluster.swim.is_guest() {
             return check_as_guest(process, &guests);
         }
-        if guests.len() > self.config.mesh.max_connections {
+        if guests.len() > self.config.mesh.max_guests {
             return Err(format!("lists {} guests", guests.len()));
         }
 

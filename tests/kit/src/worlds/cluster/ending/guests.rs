@@ -1,6 +1,6 @@
 //! Checks what guests must get once the members agree, and that they leave nothing behind.
 //!
-//! 1. Each guest and each member list each other, as far as `max_connections` allows. The guests
+//! 1. Each guest and each member list each other, as far as `max_guests` allows. The guests
 //!    are in contact and have all shared state, and events arrive in both directions.
 //! 2. A member that is cut off with all guests has no contact, and neither have they, not even one
 //!    that starts there. The other members keep theirs.
@@ -48,7 +48,7 @@ impl Simulation {
             && !self.has_impaired_pair(&[&core[..], &guests[..]].concat());
         if !is_healthy {
             self.tally.excused("guests_are_served");
-        } else if guests.len() > self.config.mesh.max_connections {
+        } else if guests.len() > self.config.mesh.max_guests {
             self.tally.applied("guests_fill_the_limit");
             self.await_guests(|it| it.check_limit_is_used(&core));
         } else {
@@ -80,7 +80,7 @@ impl Simulation {
 
     /// A guest learns of the members from a seed, so only the seeds are sure to be full.
     fn check_limit_is_used(&self, core: &[usize]) -> Verdict {
-        let max = self.config.mesh.max_connections;
+        let max = self.config.mesh.max_guests;
         let is_used = core
             .iter()
             .filter_map(|node| self.cluster(*node))
