@@ -1,5 +1,7 @@
 //! When a guest fetches the shared state.
 
+#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
+
 use nodosum::{
     Incomplete, Node,
     testing::{Cluster, TIMEOUT, eventually},
