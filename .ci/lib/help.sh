@@ -223,7 +223,7 @@ Comparisons
 
 Costs
   features     each feature at its usual size and at ten times that
-  fleet        what thousands of guests cost a member, and how soon they return after its restart
+  fleet        what thousands of guests cost a member
   cost         the instructions and system calls of a request
   allocations  what a message allocates
   python       a worker on the admin socket
