@@ -142,7 +142,10 @@ fn shared_state() -> (usize, usize) {
         .update(|own| (0..4_096).for_each(|key| own.set(&format!("{key:x}"), [0])))
         .unwrap();
     owner.wait_replicated(TIMEOUT).unwrap();
-    let counted = pair.cluster.node("n2").state().stats().held_bytes;
+    // The stats follow a moment after the map.
+    let held_bytes = || pair.cluster.node("n2").state().stats().held_bytes;
+    eventually("the map is counted", || held_bytes() > 0);
+    let counted = held_bytes();
 
     // The owner has the same map. So the difference that the reader makes is what it frees when the
     // owner is gone.

@@ -792,7 +792,8 @@ fn one_member_is_looked_up_with_all_that_the_list_says_about_it() {
 
     eventually("n1 knows all about n2", || {
         nodes[0].member(nodes[1].id()).is_some_and(|member| {
-            member.connected
+            // A large cluster connects the two only on demand.
+            member.connected == nodes[0].peers().iter().any(|it| it.node == member.node)
                 && member.tags == tags.clone().into()
                 && member.apps() == Some(&["orders".to_owned()][..])
         })
