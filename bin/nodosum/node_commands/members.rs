@@ -118,10 +118,9 @@ fn has_status(member: &Member, word: &str) -> bool {
 
 /// This is the rule of `App::members`.
 fn may_run(member: &Member, app: &String) -> bool {
-    match &member.apps {
-        Some(apps) => apps.contains(app),
-        None => member.connected || member.on_demand,
-    }
+    // The record of a member that is gone still lists its applications.
+    let is_reachable = member.is_self || member.connected || member.on_demand;
+    is_reachable && member.apps.as_ref().is_none_or(|apps| apps.contains(app))
 }
 
 fn compare(order: MemberOrder, a: &Member, b: &Member) -> Ordering {
