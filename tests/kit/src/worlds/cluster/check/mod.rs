@@ -125,7 +125,7 @@ impl Simulation {
 
         self.adapt_expectations(node, event);
         if let Event::Member(membership::Event::Up { node: member }) = event {
-            self.observed_mut(node).observer.progress.note_back(member);
+            self.observed_mut(node).observer.progress.end_doubt(member);
         }
     }
 
@@ -184,6 +184,10 @@ impl Simulation {
         }
         observer.members.on_step(cluster);
         observer.user_events.on_step(cluster);
+        // The node may miss such a member again before the next periodic check.
+        for member in cluster.presumed_dead() {
+            observer.progress.end_doubt(member);
+        }
 
         if is_due {
             observer.next_periodic_check = now + CHECK_INTERVAL;

@@ -47,8 +47,8 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Notes that a member is back, so that its next loss is a new one.
-    pub(super) fn note_back(&mut self, member: &NodeId) {
+    /// Notes that a member is back or given up, so that its next loss is a new one.
+    pub(super) fn end_doubt(&mut self, member: &NodeId) {
         self.doubts.remove(member);
     }
 }
