@@ -248,11 +248,13 @@ impl Simulation {
     }
 }
 
-/// A guest misses nobody in particular, but doubts every death while its list is incomplete.
+/// A guest misses nobody in particular, but doubts every death while its list is incomplete. That
+/// it is leaving casts no doubt on the word of its members.
 fn misses(process: &Process, member: &NodeId) -> bool {
     if process.cluster.swim.is_guest() {
         let incomplete = process.state.incomplete.as_ref();
-        return incomplete.is_some_and(Incomplete::concerns_members);
+        let is_leaving = incomplete == Some(&Incomplete::NoContact(NoContact::Left));
+        return !is_leaving && incomplete.is_some_and(Incomplete::concerns_members);
     }
     process.cluster.missing().any(|it| it.node == *member)
 }
