@@ -62,7 +62,9 @@ impl Feeder {
             .arg(FEEDER_FLAG)
             .process_group(0)
             .stdin(Stdio::piped())
-            .stdout(pipe);
+            .stdout(pipe)
+            // It can outlive this process, and must not keep the reader of our log waiting.
+            .stderr(Stdio::null());
         let mut process = spawn_alone(command)?;
         let mut handover = process.stdin.take().expect("its input is a pipe");
 

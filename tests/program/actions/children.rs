@@ -131,6 +131,26 @@ fn the_feeder_of_a_server_that_never_reads_ends_at_the_timeout_with_a_warning() 
 }
 
 #[test]
+fn a_feeder_does_not_hold_the_log_of_its_client_open() {
+    if fs::metadata("/proc/thread-self/children").is_err() {
+        return kit::skip("this system does not list the children of a process");
+    }
+
+    let site = Site::new(crate::PROGRAM, "input-log");
+    let [n1] = cluster(&site, ["n1"]);
+    let script = format!("exec 3<&0; ({GATE}; echo > ended) <&3 >/dev/null 2>&1 &");
+    let answer = Running::script(&n1, &["answer", "--app", "job"], &script).ready();
+    error_of(&with_input(request(&n1), &vec![0; 1_000_000]), 0);
+
+    let feeder = feeder_of(&answer).expect("the server has not read its input");
+    let stderr = fs::read_link(format!("/proc/{feeder}/fd/2")).unwrap();
+    assert_eq!(stderr.to_str(), Some("/dev/null"));
+
+    open_gate(&site);
+    await_file(&site, "ended");
+}
+
+#[test]
 fn a_reply_includes_what_a_filter_writes_after_the_command_has_exited() {
     let site = Site::new(crate::PROGRAM, "output-filter");
     let [n1] = cluster(&site, ["n1"]);
