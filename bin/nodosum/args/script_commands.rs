@@ -65,7 +65,7 @@ add `< /dev/null` if you have nothing to send.")]
     #[command(after_help = "\
 Example:
   nodosum accept --app logs -- sh -c 'cat > part && mv part logs.tar'
-  nodosum accept --app ssh --from 'ops-*' -- socat - TCP:127.0.0.1:22
+  nodosum accept --app ssh --from 'ops-*' -- socat -t 60 - TCP:127.0.0.1:22
 
 The stream is the standard input and output of COMMAND, and NODOSUM_FROM has the sender's name. If \
 COMMAND fails, the stream is reset. If its input is cut, COMMAND is terminated, and sees no end.")]
