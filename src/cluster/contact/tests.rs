@@ -953,6 +953,26 @@ fn members_that_crash_and_return_under_new_names_cost_a_large_cluster_no_contact
 }
 
 #[test]
+fn a_large_cluster_that_is_scaled_down_after_some_crashes_keeps_its_contact() {
+    let (mut node, seed) = Transcript::with_a_sample();
+    for number in DISTANT.take(5) {
+        node.lose_distant(number, seed);
+    }
+
+    for number in DISTANT.skip(5) {
+        let known = node.cluster.swim.member(&name(number)).unwrap();
+        let mut farewell = VerifiedRecord::clone(known.record);
+        farewell.record.incarnation += 1;
+        farewell.record.left = true;
+        node.cluster
+            .swim
+            .handle_heard(node.now, &name(2), Arc::new(farewell));
+        assert_eq!(node.standing().incomplete(), None);
+    }
+    assert_eq!(node.cluster.counted_members(), 3);
+}
+
+#[test]
 fn a_joiner_counts_whom_its_seed_presumes_dead_for_the_rest_of_the_probation() {
     let mut node = Transcript::new(&[], &[2]);
     let seed = node.connect(2, 1);
