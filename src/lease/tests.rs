@@ -871,6 +871,23 @@ fn all_stay_ready_during_an_update_from_one_voter_to_three() {
 }
 
 #[test]
+fn a_voter_is_ready_with_a_list_that_keeps_most_of_the_voters() {
+    let mut cluster = Cluster::new();
+    for number in 0..6 {
+        cluster.restart_with(number, |config| config.voters = voters(0..5));
+    }
+    (0..4).for_each(|_| cluster.compare_lists());
+
+    for number in [0, 1] {
+        cluster.restart(number);
+        (0..4).for_each(|_| cluster.compare_lists());
+    }
+
+    let attendance = cluster.attendance(1);
+    assert!(attendance.conflict.is_some() && attendance.reaches_quorum);
+}
+
+#[test]
 fn a_conflict_ends_when_the_voters_of_the_other_list_are_gone() {
     let mut cluster = Cluster::new();
     cluster.restart_with(4, |config| config.voters = voters([4]));
