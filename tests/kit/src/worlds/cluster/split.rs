@@ -4,7 +4,7 @@
 //! 1. From [`JUDGED_WITHIN`] after the cut, no node of the smaller side is in contact, and each
 //!    node of the larger side is.
 //! 2. That also holds for a node that joins the smaller side before its peers have noticed the cut.
-//! 3. After the partition, the cluster heals, and all are in contact.
+//! 3. After the partition, all find each other in the promised time, and are in contact.
 //!
 //! All rules of [`check`](super::check) apply too.
 
@@ -12,7 +12,7 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use super::{
     check::Verdict,
-    ending::POLL,
+    ending::{HEALS_WITHIN, POLL},
     node::name_of,
     script::{self, Memory, Script},
     simulation::Simulation,
@@ -100,8 +100,23 @@ impl Simulation {
         }
 
         self.run_until(until);
-        self.await_healing();
+        self.await_reunion(&core);
         self.await_contact(&core);
+    }
+
+    /// Unlike an agreement, this allows an outdated record, which the next regular sync brings.
+    fn await_reunion(&mut self, core: &[usize]) {
+        let is_split = |it: &Self| {
+            core.iter()
+                .filter_map(|node| it.cluster(*node))
+                .any(|cluster| cluster.swim.live_count() < core.len())
+        };
+        self.run_while(POLL, HEALS_WITHIN, is_split);
+        if is_split(self) {
+            self.fail(format!(
+                "{HEALS_WITHIN:?} after a partition, a node still lacks members"
+            ));
+        }
     }
 
     /// Returns how many of the members are cut off. Consecutive seeds take turns.

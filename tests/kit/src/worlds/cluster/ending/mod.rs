@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use nodosum::unversioned::mesh;
 
+pub(super) use self::partition::HEALS_WITHIN;
 use super::{
     connections::{HANDSHAKE_TIMEOUT, IDLE_TIMEOUT},
     node::Fate,

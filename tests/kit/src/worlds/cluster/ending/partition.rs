@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-const HEALS_WITHIN: Duration = Duration::from_secs(52);
+pub(in crate::worlds::cluster) const HEALS_WITHIN: Duration = Duration::from_secs(52);
 
 /// After this long, the pauses between the dials of dead members are at their maximum.
 pub(super) const MAX_PARTITION: Duration = Duration::from_secs(90);
@@ -114,7 +114,7 @@ impl Simulation {
         self.now().saturating_sub(until)
     }
 
-    pub(in crate::worlds::cluster) fn await_healing(&mut self) {
+    fn await_healing(&mut self) {
         self.run_while(POLL, HEALS_WITHIN, |it| it.check_agreement().is_err());
         if let Err(why) = self.check_agreement() {
             self.fail(format!("{HEALS_WITHIN:?} after a partition: {why}"));
