@@ -44,8 +44,8 @@ fn run() -> Result<(), Box<dyn Error>> {
     // Answer the requests to the application "greeter", on one thread.
     let greeter = builder.register("greeter")?;
     greeter.on_request(1, |request| {
-        let guest = String::from_utf8_lossy(&request.payload);
-        Ok(format!("hello {guest} on {}", request.from).into_bytes())
+        let person = String::from_utf8_lossy(&request.payload);
+        Ok(format!("hello {person} on {}", request.from).into_bytes())
     })?;
 
     // Subscribe before the start, so that no event is missed.
