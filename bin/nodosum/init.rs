@@ -26,8 +26,8 @@ use signal_hook::{
 };
 
 use crate::{
+    children::environment::SECRET_PREFIXES,
     print::{Exit, Failure, cannot},
-    script_commands::SECRET_PREFIXES,
     sys,
 };
 

@@ -19,6 +19,7 @@ compile_error!("the nodosum program needs Linux or macOS; the library also works
 
 mod admin;
 mod args;
+mod children;
 mod duplicate_signal;
 mod init;
 mod node_commands;
@@ -54,11 +55,11 @@ fn main() -> ExitCode {
         print::set_colour(colour);
         return finish(lock::run_helper(role));
     }
-    if script_commands::input::is_feeder() {
-        return finish(script_commands::input::feed());
+    if children::input::is_feeder() {
+        return finish(children::input::feed());
     }
-    if script_commands::sentry::is_sentry() {
-        return finish(script_commands::sentry::watch());
+    if children::sentry::is_sentry() {
+        return finish(children::sentry::watch());
     }
     if init::is_needed() {
         return finish(init::run());

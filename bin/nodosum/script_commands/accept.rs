@@ -1,13 +1,12 @@
 //! `nodosum accept` runs a command for each stream to one application, as inetd does for TCP.
 //!
 //! Streams take turns as the requests of [`answer`](super::answer) do. Each
-//! [run](super::stream_run) then has its own connection to the node.
+//! run then has its own connection to the node.
 
 use std::time::Duration;
 
 use super::{
     answer::Answerer,
-    child::{Output, Program},
     event_loop::{EventLoop, Reading, Settings, Unstarted},
     senders,
 };
@@ -17,6 +16,7 @@ use crate::{
         protocol::{Registration, Traffic},
     },
     args::script_commands::Accept,
+    children::child::{Output, Program},
     print::{Exit, Failure},
 };
 

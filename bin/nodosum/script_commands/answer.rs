@@ -13,7 +13,6 @@ use std::{collections::VecDeque, num::NonZeroU16};
 use nodosum::NodeId;
 
 use super::{
-    child::{Input, Job, Kind, Origin, Outcome, Output, Program},
     event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
     link::Connection,
     receive::warn_of_refusal,
@@ -26,12 +25,11 @@ use crate::{
         replies::Call,
     },
     args::script_commands::{Answer, WhenBusy},
+    children::child::{Input, Job, Kind, Origin, Outcome, Output, Program},
+    node_commands::query::NOT_RUN_WHILE_STOPPING,
     print::{Deadline, Exit, Failure, clean_lines, note},
 };
 
-/// `nodosum query` knows this text, also from other versions.
-pub(crate) const NOT_RUN_WHILE_STOPPING: &str =
-    "the command was not run, because nodosum is stopping";
 const BUSY: &str = "busy: the command was not run, because it is running already";
 
 pub(super) fn run(args: &Answer) -> Result<Exit, Failure> {

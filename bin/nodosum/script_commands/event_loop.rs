@@ -7,8 +7,6 @@ use crossbeam_channel::{Receiver, Sender, after, bounded, never, select_biased};
 use nodosum::unversioned::spawn_for_app;
 
 use super::{
-    child::{Flag, Job, Outcome, Program, RunError},
-    keep_exit_codes,
     link::{self, Connection, Update},
     postponed::Postponed,
     printer::Printer,
@@ -17,6 +15,10 @@ use super::{
 use crate::{
     admin::{Command, Reply, protocol::AppCommand},
     args::Admin,
+    children::{
+        child::{Flag, Job, Outcome, Program, RunError},
+        environment::keep_exit_codes,
+    },
     print::{Failure, cannot, duration, is_output_closed, note, plural},
 };
 

@@ -12,7 +12,6 @@ use std::{collections::VecDeque, mem};
 use nodosum::unversioned::json;
 
 use super::{
-    child::{Kind, Origin},
     event_loop::{Event, EventLoop, Reading},
     receive::{STOP_TIMEOUT_HINT, for_each, start, warn_if_failed, warn_of_refusal},
     senders,
@@ -20,6 +19,7 @@ use super::{
 use crate::{
     admin::{Command, Reply, replies::bytes_of, unexpected},
     args::Events,
+    children::child::{Kind, Origin},
     node_commands::events::concerns,
     print::{Exit, Failure, note, plural},
 };

@@ -6,13 +6,11 @@
 
 use std::time::Duration;
 
-use super::{
-    child::{Job, KILL_AFTER, Output, Program},
-    event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
-};
+use super::event_loop::{Event, EventLoop, Reading, Settings, Unstarted};
 use crate::{
     admin::{Command, protocol::HoldCommand},
     args::script_commands::Hold,
+    children::child::{Job, KILL_AFTER, Output, Program},
     node_commands::messages::payload,
     print::{Deadline, Exit, Failure, clean, clean_lines, note},
     values::MAX_TIMEOUT,

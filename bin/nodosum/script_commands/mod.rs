@@ -5,39 +5,25 @@
 //! [`event_loop`]. That module merges three sources, which have threads of their own:
 //!
 //! - [`link`] stays connected to the node, also across its restarts.
-//! - [`child`] runs a program within limits, and [`input`] makes its standard input.
-//!   For a stream, [`stream_run`] and [`sentry`] do that.
+//! - [`children`](crate::children) runs the programs.
 //! - [`stop`] handles the signals that end this process.
 //!
-//! [`stream`] is the other end of [`accept`], and shares [`copying`] with it.
-//!
-//! Text from peers reaches a program only on standard input, and names also as values of
-//! environment variables.
+//! [`stream`] is the other end of [`accept`].
 
 mod accept;
 mod answer;
-mod child;
-mod copying;
-mod environment;
 mod event_loop;
 pub(crate) mod events;
 mod hold;
-pub(crate) mod input;
 mod link;
 mod postponed;
 mod printer;
 mod receive;
-pub(crate) mod sentry;
 mod stop;
 mod stream;
-mod stream_run;
 mod view;
 mod watch;
 
-pub(crate) use self::{
-    answer::NOT_RUN_WHILE_STOPPING,
-    environment::{SECRET_PREFIXES, command_without_secrets, keep_exit_codes, pass_socket_on},
-};
 use crate::{
     admin::protocol,
     args::script_commands::{Act, Senders, State},

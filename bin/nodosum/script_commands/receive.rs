@@ -8,7 +8,6 @@ use std::sync::Arc;
 use nodosum::NodeId;
 
 use super::{
-    child::{Input, Job, Kind, Origin, Outcome, Output, Program},
     event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
     link::Connection,
     printer::Printer,
@@ -23,6 +22,7 @@ use crate::{
         Admin,
         script_commands::{ForEach, Receive},
     },
+    children::child::{Input, Job, Kind, Origin, Outcome, Output, Program},
     print::{Exit, Failure, note},
 };
 

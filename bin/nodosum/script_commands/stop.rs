@@ -16,8 +16,8 @@ use signal_hook::{
     low_level,
 };
 
-use super::child::{Flag, KILL_AFTER};
 use crate::{
+    children::child::{Flag, KILL_AFTER},
     duplicate_signal::DuplicateSignal,
     print::{Deadline, Exit},
     sys,

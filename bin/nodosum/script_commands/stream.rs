@@ -13,13 +13,13 @@ use crossbeam_channel::{Sender, bounded};
 use nodosum::unversioned::spawn_for_app;
 use rustix::{fs::fstat, net, stdio::dup2_stdout};
 
-use super::copying::{Unsent, Uplink, write_all};
 use crate::{
     admin::{
         Client, Command,
         chunks::{StreamCommand, StreamReply},
     },
     args::script_commands::Stream,
+    children::copying::{Unsent, Uplink, write_all},
     print::{Exit, Failure, cannot},
     sys,
 };

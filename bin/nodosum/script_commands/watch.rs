@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use super::{
-    child::{Input, Job, Output, Program, RunError},
     event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
     view::View,
 };
 use crate::{
     args::script_commands::Watch,
+    children::child::{Input, Job, Output, Program, RunError},
     print::{Deadline, Exit, Failure, duration, note, print},
     values::check_tags,
 };

@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     admin::protocol::read_payload,
     args,
-    script_commands::{command_without_secrets, pass_socket_on},
+    children::environment::{command_without_secrets, pass_socket_on},
     sys,
 };
 

@@ -12,7 +12,7 @@ use nodosum::unversioned::json;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::host::text;
-use crate::script_commands::{command_without_secrets, keep_exit_codes};
+use crate::children::environment::{command_without_secrets, keep_exit_codes};
 
 /// Returns the command `nodosum bench`.
 pub(super) fn bench_command() -> Result<Command, String> {

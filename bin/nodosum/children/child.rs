@@ -48,7 +48,7 @@ use crate::{
 
 /// How long the processes of a run have between SIGTERM and SIGKILL, and how often to look whether
 /// they have exited.
-pub(super) const KILL_AFTER: Duration = Duration::from_secs(2);
+pub(crate) const KILL_AFTER: Duration = Duration::from_secs(2);
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How much of the end of standard error is kept. The reason for a failure usually comes last.
@@ -59,18 +59,18 @@ const MAX_STDERR_BYTES: usize = 4 * 1024;
 const MAX_READ_BYTES: u64 = 1 << 20;
 
 /// What is the same for all runs.
-pub(super) struct Program {
+pub(crate) struct Program {
     /// The program and its arguments. Empty if the user has named none; then nothing may be run.
-    pub(super) words: Vec<OsString>,
-    pub(super) timeout: Duration,
-    pub(super) output: Output,
+    pub(crate) words: Vec<OsString>,
+    pub(crate) timeout: Duration,
+    pub(crate) output: Output,
     /// The socket that the user has named. The program's own calls of `nodosum` then reach the same
     /// node.
-    pub(super) admin: Option<PathBuf>,
+    pub(crate) admin: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Output {
+pub(crate) enum Output {
     /// The program writes where this process does.
     Inherit,
     Capture {
@@ -84,13 +84,13 @@ pub(super) enum Output {
 
 /// What one run gets.
 #[derive(Default)]
-pub(super) struct Job {
-    pub(super) input: Input,
-    pub(super) origin: Option<Origin>,
+pub(crate) struct Job {
+    pub(crate) input: Input,
+    pub(crate) origin: Option<Origin>,
 }
 
 #[derive(Default)]
-pub(super) enum Input {
+pub(crate) enum Input {
     #[default]
     Empty,
     Bytes(Vec<u8>),
@@ -100,15 +100,15 @@ pub(super) enum Input {
 
 /// What has caused a run.
 #[derive(Debug, Clone)]
-pub(super) struct Origin {
-    pub(super) kind: Kind,
+pub(crate) struct Origin {
+    pub(crate) kind: Kind,
     /// The name of the application, query or event.
-    pub(super) name: String,
-    pub(super) from: NodeId,
+    pub(crate) name: String,
+    pub(crate) from: NodeId,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Request,
     Query,
     Message,
@@ -135,15 +135,15 @@ impl fmt::Display for Origin {
     }
 }
 
-pub(super) struct Outcome {
+pub(crate) struct Outcome {
     /// The captured standard output.
-    pub(super) result: Result<Vec<u8>, RunError>,
+    pub(crate) result: Result<Vec<u8>, RunError>,
     /// The end of the captured standard error.
-    pub(super) stderr: String,
+    pub(crate) stderr: String,
 }
 
 impl Outcome {
-    pub(super) fn not_started(error: io::Error) -> Self {
+    pub(crate) fn not_started(error: io::Error) -> Self {
         Self {
             result: Err(RunError::NotStarted(error)),
             stderr: String::new(),
@@ -151,7 +151,7 @@ impl Outcome {
     }
 
     /// Returns true if the program has not had its chance: it never started, or a stop ended it.
-    pub(super) fn is_cut_short(&self) -> bool {
+    pub(crate) fn is_cut_short(&self) -> bool {
         matches!(
             self.result,
             Err(RunError::NotStarted(_) | RunError::Aborted)
@@ -160,7 +160,7 @@ impl Outcome {
 }
 
 #[derive(Debug)]
-pub(super) enum RunError {
+pub(crate) enum RunError {
     /// The program has done nothing.
     NotStarted(io::Error),
     /// The program has started, but this process could not follow it.
@@ -179,7 +179,7 @@ pub(super) enum RunError {
 
 impl RunError {
     /// Returns the error, followed by what the program has said about it.
-    pub(super) fn with(&self, stderr: &str) -> String {
+    pub(crate) fn with(&self, stderr: &str) -> String {
         match stderr.lines().count() {
             0 => self.to_string(),
             1 => format!("{self}: {stderr}"),
@@ -213,23 +213,23 @@ impl fmt::Display for RunError {
 }
 
 /// A flag for which `poll` can wait. It stays raised.
-pub(super) struct Flag {
+pub(crate) struct Flag {
     reader: PipeReader,
     writer: PipeWriter,
 }
 
 impl Flag {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         let (reader, writer) = io::pipe()?;
         Ok(Self { reader, writer })
     }
 
-    pub(super) fn raise(&self) {
+    pub(crate) fn raise(&self) {
         // This cannot fail or block: the reader is open, and a flag is raised only a few times.
         let _ = (&self.writer).write(&[1]);
     }
 
-    pub(super) fn is_raised(&self) -> bool {
+    pub(crate) fn is_raised(&self) -> bool {
         let mut fds = [self.poll_fd()];
         retry_on_intr(|| poll(&mut fds, Some(&Timespec::default()))).is_ok_and(|ready| ready > 0)
     }
@@ -242,7 +242,7 @@ impl Flag {
 impl Program {
     /// Fails if the program is not there. Otherwise a typing error would show only when a peer
     /// asks, perhaps days later.
-    pub(super) fn check(&self) -> Result<(), Failure> {
+    pub(crate) fn check(&self) -> Result<(), Failure> {
         let Some(name) = self.words.first() else {
             return Ok(());
         };
@@ -263,7 +263,7 @@ impl Program {
 
     /// Runs the program until it exits, exceeds a limit, or `abort` is raised, and passes the
     /// outcome to `report`. Returns later if a job in the background is still reading the input.
-    pub(super) fn run(&self, job: Arc<Job>, abort: &Flag, report: impl FnOnce(Outcome)) {
+    pub(crate) fn run(&self, job: Arc<Job>, abort: &Flag, report: impl FnOnce(Outcome)) {
         let bytes = match &job.input {
             Input::Empty => &[][..],
             Input::Bytes(bytes) => bytes,

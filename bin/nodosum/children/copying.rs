@@ -15,30 +15,30 @@ use super::child::Flag;
 use crate::admin::chunks::{CHUNK_BYTES, StreamCommand, write_chunk};
 
 /// Writes whole chunks to the node, from any thread.
-pub(super) struct Uplink<'a> {
+pub(crate) struct Uplink<'a> {
     socket: Mutex<&'a UnixStream>,
 }
 
 /// Why [`Uplink::send_all`] has not reached the end of its source.
-pub(super) enum Unsent {
+pub(crate) enum Unsent {
     Source(io::Error),
     /// The node takes no more. Its last reply says why.
     Refused,
 }
 
 impl<'a> Uplink<'a> {
-    pub(super) fn new(socket: &'a UnixStream) -> Self {
+    pub(crate) fn new(socket: &'a UnixStream) -> Self {
         Self {
             socket: Mutex::new(socket),
         }
     }
 
-    pub(super) fn send(&self, command: StreamCommand, payload: &[u8]) -> Result<(), Unsent> {
+    pub(crate) fn send(&self, command: StreamCommand, payload: &[u8]) -> Result<(), Unsent> {
         write_chunk(*self.socket.lock(), &command, payload).map_err(|_| Unsent::Refused)
     }
 
     /// Sends the bytes of `source` as they come, up to its end. Does not finish the stream.
-    pub(super) fn send_all(
+    pub(crate) fn send_all(
         &self,
         source: &mut (impl Read + AsFd),
         cancel: Option<&Flag>,
@@ -61,7 +61,7 @@ impl<'a> Uplink<'a> {
 
 /// Writes all bytes, also to a file that is nonblocking. Only for such a file can `cancel` end the
 /// wait.
-pub(super) fn write_all(
+pub(crate) fn write_all(
     sink: &mut (impl Write + AsFd),
     mut bytes: &[u8],
     cancel: Option<&Flag>,
