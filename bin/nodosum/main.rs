@@ -39,11 +39,12 @@ use clap::{FromArgMatches as _, error::ErrorKind};
 use crate::{
     args::{Cli, Command, LogFormat},
     node_commands::{
-        cluster, conns, debug, doctor, events, keys, leases, lock, members, messages, node, query,
-        reload, status, top, wait,
+        cluster, conns, debug, doctor, keys, leases, lock, members, messages, node, query, reload,
+        status, top, wait,
     },
     offline_commands::{bench, config, credentials, demo, manual, tls},
     print::{Exit, Failure, Paint},
+    script_commands::events,
     serve::{logging, run, variables},
 };
 

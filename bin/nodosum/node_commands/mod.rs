@@ -4,7 +4,6 @@ pub(crate) mod cluster;
 pub(crate) mod conns;
 pub(crate) mod debug;
 pub(crate) mod doctor;
-pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod keys;
 pub(crate) mod leases;

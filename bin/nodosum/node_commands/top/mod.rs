@@ -22,12 +22,12 @@ use nodosum::{ConnectionState, Severity};
 use regex::Regex;
 
 use self::sample::{Peer, Pending, Sample};
-use super::{events, status::counts};
+use super::status::counts;
 use crate::{
     args::{Top, TopOrder},
     print::{
         self, Cell, Deadline, Exit, Failure, Layout, Paint, align, bytes, cannot, cell, clean,
-        clock, duration, is_terminal, print, table,
+        clock, duration, events, is_terminal, print, table,
         terminal::{Key, Screen},
     },
 };

@@ -1,22 +1,15 @@
-//! `nodosum events` shows the events of a running node.
-
-use std::io;
+//! The table of events, for `nodosum events` and `nodosum top`.
 
 use nodosum::unversioned::json::Event;
 
-use crate::{
-    admin::{Client, Command, More, Reply},
-    args::Events,
-    print::{self, Cell, Exit, Failure, Format, cell, plural, print, render_one},
-    script_commands,
-};
+use crate::print::{self, Cell, cell, plural};
 
 type Column = print::Column<Event>;
 
 /// The columns of `nodosum events`. The command prints each event as it arrives, so it cannot fit
 /// the column widths to later events. The table format omits the columns after `REASON`, because
 /// the text in `REASON` includes their values.
-pub(super) const COLUMNS: [Column; 9] = [
+pub(crate) const COLUMNS: [Column; 9] = [
     Column::text("SEQ", "seq", |row| cell(row.seq)).min_width(4),
     Column::text("AT", "at", |row| cell(&row.at)).min_width(27),
     Column::text("EVENT", "event", |row| cell(&row.kind)).min_width(14),
@@ -39,62 +32,6 @@ pub(super) const COLUMNS: [Column; 9] = [
     })
     .wide(),
 ];
-
-pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
-    if !args.each.command.is_empty() {
-        return script_commands::events::run(args);
-    }
-
-    let command = Command::Events {
-        follow: args.follow,
-    };
-    let mut client = Client::ask(&args.read.admin, command, &[], None)?;
-
-    let mut layout = args.read.layout;
-    let mut columns = &COLUMNS[..];
-    match layout.output {
-        // For events, `-o wide` falls back to the normal table. The extra columns would not be
-        // aligned, because they follow `REASON`, whose width varies from row to row.
-        Format::Wide => layout.output = Format::Table,
-        // `-o name` prints only the first column. For events, it must print the kind, so the
-        // columns start at `EVENT`.
-        Format::Name => columns = &COLUMNS[2..],
-        _ => {}
-    }
-
-    loop {
-        if args.follow && client.await_more(io::stdout(), None)? == More::OutputClosed {
-            return Ok(Exit::Done);
-        }
-        let Reply::Event(event) = client.reply()? else {
-            return Ok(Exit::Done);
-        };
-        if concerns(args, &event) {
-            print(&render_one(layout, columns, &event))?;
-            layout.no_header = true;
-        }
-    }
-}
-
-/// Returns true if `event` passes the filters `--name` and `--event`. A `lagged` event, which has
-/// the key `missed`, always passes. It reports that the client has missed events, and these may
-/// have passed.
-pub(crate) fn concerns(args: &Events, event: &Event) -> bool {
-    if event.missed.is_some() {
-        return true;
-    }
-
-    let has_node = match (&args.name, &event.node) {
-        (Some(name), Some(node)) => name.is_match(node.as_str()),
-        (Some(_), None) => false,
-        (None, _) => true,
-    };
-    let has_name = match &event.user {
-        Some(user) => args.events.contains(&user.name),
-        None => false,
-    };
-    has_node && (has_name || args.events.is_empty())
-}
 
 /// Returns the text for the column `REASON`: the details of the event, such as its reason or its
 /// payload.
@@ -121,7 +58,7 @@ mod tests {
     use nodosum::{EventKind, unversioned::json};
 
     use super::*;
-    use crate::print::Layout;
+    use crate::print::{Layout, render_one};
 
     const AT: SystemTime = SystemTime::UNIX_EPOCH;
 

@@ -11,24 +11,24 @@ use std::{collections::VecDeque, mem};
 
 use nodosum::unversioned::json;
 
-use super::{
-    event_loop::{Event, EventLoop, Reading},
-    receive::{STOP_TIMEOUT_HINT, for_each, start, warn_if_failed, warn_of_refusal},
-    senders,
-};
+use super::concerns;
 use crate::{
     admin::{Command, Reply, replies::bytes_of, unexpected},
     args::Events,
     children::child::{Kind, Origin},
-    node_commands::events::concerns,
     print::{Exit, Failure, note, plural},
+    script_commands::{
+        event_loop::{Event, EventLoop, Reading},
+        receive::{STOP_TIMEOUT_HINT, for_each, start, warn_if_failed, warn_of_refusal},
+        senders,
+    },
 };
 
 /// The most events that wait for a slow command, which is the largest burst that a node sends.
 /// Further ones are dropped.
 const MAX_WAITING: usize = 1_024;
 
-pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
+pub(super) fn run(args: &Events) -> Result<Exit, Failure> {
     let request = Command::WatchEvents(senders(&args.senders)?);
     let settings = for_each(&args.read.admin, request, &args.each, Reading::Always);
     let mut events = EventLoop::new(settings)?;
