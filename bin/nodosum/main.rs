@@ -19,9 +19,13 @@ compile_error!("the nodosum program needs Linux or macOS; the library also works
 
 mod admin;
 mod args;
+mod authority;
+mod bench;
 mod children;
+mod demo;
 mod duplicate_signal;
 mod init;
+mod new_file;
 mod node_commands;
 mod offline_commands;
 mod pattern;
@@ -37,12 +41,12 @@ use std::{io::Write as _, process::ExitCode};
 use clap::{FromArgMatches as _, error::ErrorKind};
 
 use crate::{
-    args::{Cli, Command, LogFormat},
+    args::{Ca, Cert, Cli, Command, LogFormat, Tls},
     node_commands::{
-        cluster, conns, debug, doctor, keys, leases, lock, members, messages, node, query, reload,
-        status, top, wait,
+        cluster, conns, debug, doctor, keys, leases, lock, log_filter, members, messages, query,
+        reload, status, tags, top, trust, wait,
     },
-    offline_commands::{bench, config, credentials, demo, manual, tls},
+    offline_commands::{config, credentials, inspect, manual, tls},
     print::{Exit, Failure, Paint},
     script_commands::events,
     serve::{logging, run, variables},
@@ -165,7 +169,11 @@ fn execute(cli: Cli) -> Result<Exit, Failure> {
         Command::Demo(args) => demo::run(&args),
         Command::Secret(args) => credentials::secret(&args),
         Command::Token(args) => credentials::token(&args),
-        Command::Tls(args) => tls::run(&args),
+        Command::Tls(Tls::Ca(Ca::Create(args))) => tls::create_authority(&args),
+        Command::Tls(Tls::Cert(Cert::Create(args))) => tls::create_certificate(&args),
+        Command::Tls(Tls::Inspect { file, output }) => inspect::run(&file, output),
+        Command::Tls(Tls::Status(args)) => trust::status(&args),
+        Command::Tls(Tls::Renew(args)) => trust::renew(&args),
         Command::Members(args) => members::run(&args),
         Command::Conns(args) => conns::run(&args),
         Command::Status(args) => status::run(&args),
@@ -177,7 +185,7 @@ fn execute(cli: Cli) -> Result<Exit, Failure> {
         Command::Broadcast { message, read } => messages::broadcast(&message, &read),
         Command::Event(args) => messages::event(&args),
         Command::Query(args) => query::run(&args),
-        Command::Tags(args) => node::tags(&args),
+        Command::Tags(args) => tags::run(&args),
         Command::Owners(args) => cluster::owners(&args),
         Command::Act(command) => script_commands::run(&command),
         Command::Lock(args) => lock::run(&args),
@@ -187,7 +195,7 @@ fn execute(cli: Cli) -> Result<Exit, Failure> {
         Command::ForceLeave { node, admin } => cluster::force_leave(&admin, node),
         Command::Reload { admin } => reload::run(&admin),
         Command::Keys(args) => keys::run(&args),
-        Command::Log(args) => node::log(&args),
+        Command::Log(args) => log_filter::run(&args),
         Command::Top(args) => top::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Debug(args) => debug::run(&args),

@@ -34,9 +34,9 @@ mod threads;
 mod tls;
 
 // `scale` treats bare quiche by the rules of `nodosum bench`.
-#[path = "../../../bin/nodosum/offline_commands/bench/figures.rs"]
+#[path = "../../../bin/nodosum/bench/figures.rs"]
 mod figures;
-#[path = "../../../bin/nodosum/offline_commands/bench/window.rs"]
+#[path = "../../../bin/nodosum/bench/window.rs"]
 mod window;
 
 use std::{error::Error, process::ExitCode};

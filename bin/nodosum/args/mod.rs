@@ -7,6 +7,7 @@
 pub(crate) mod advice;
 mod bench;
 mod common;
+mod demo;
 pub(crate) mod ignored;
 mod node_commands;
 mod offline_commands;
@@ -22,7 +23,9 @@ use clap::{
 };
 use nodosum::NodeId;
 
-pub(crate) use self::{bench::*, common::*, node_commands::*, offline_commands::*, run::*};
+pub(crate) use self::{
+    bench::*, common::*, demo::*, node_commands::*, offline_commands::*, run::*,
+};
 use crate::values::timeout;
 
 /// What `nodosum` prints without a command.

@@ -30,8 +30,8 @@ use crate::{
         unexpected,
     },
     args::{Admin, Bundle, Debug},
+    new_file,
     node_commands::doctor,
-    offline_commands::tls,
     print::{Exit, Failure, duration, note, print},
     serve::{config_file, logging::LogFilter},
     sys,
@@ -59,11 +59,11 @@ pub(crate) fn run(args: &Debug) -> Result<Exit, Failure> {
         .clone()
         .unwrap_or_else(|| format!("{stem}.tar").into());
     let shown = path.display();
-    let failed = tls::unwritable(&path);
+    let failed = new_file::unwritable(&path);
 
     // Creates the file before collecting the data, so that a wrong path fails at once. Only the
     // owner may read the file, because it contains the names and addresses of nodes.
-    let file = tls::create(&path, 0o600).map_err(&failed)?;
+    let file = new_file::create(&path, 0o600).map_err(&failed)?;
     let archive = Archive {
         tar: tar::Builder::new(file),
         stem,

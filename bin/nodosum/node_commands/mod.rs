@@ -9,13 +9,14 @@ pub(crate) mod keys;
 pub(crate) mod leases;
 #[cfg_attr(not(target_os = "linux"), path = "lock/unsupported.rs")]
 pub(crate) mod lock;
+pub(crate) mod log_filter;
 pub(crate) mod members;
 pub(crate) mod messages;
-pub(crate) mod node;
 pub(crate) mod query;
 pub(crate) mod reload;
 pub(crate) mod state;
 pub(crate) mod status;
+pub(crate) mod tags;
 pub(crate) mod top;
 pub(crate) mod trust;
 pub(crate) mod wait;

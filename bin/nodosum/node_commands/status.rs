@@ -2,13 +2,17 @@
 
 use nodosum::{
     CertificateSource, SeedInfo, Severity,
-    unversioned::{Counters, json::Status},
+    unversioned::{Counters as _, json::Status},
 };
 
 use crate::{
     admin::client,
     args::Watch,
-    print::{Cell, Column, Exit, Failure, bytes, cell, clean, join, plural, render_one, watch},
+    print::{
+        Cell, Column, Exit, Failure, bytes, cell, clean,
+        counters::{counts, in_words},
+        join, plural, render_one, watch,
+    },
 };
 
 /// More problems would push the other lines off the screen. The worst come first.
@@ -208,25 +212,6 @@ fn or_unknown(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "unknown".to_owned(), |value| value.to_string())
 }
 
-/// Returns the counts with their names, such as `2 alive, 0 suspect`.
-fn in_words(counts: Vec<(&str, u64)>) -> String {
-    let words = counts
-        .into_iter()
-        .map(|(name, count)| format!("{count} {}", name.replace('_', " ")));
-    join(words, ", ")
-}
-
-/// Returns all counts that are not zero, sorted by name.
-pub(super) fn counts(counters: &impl Counters) -> String {
-    let mut counts = counters.by_name();
-    counts.retain(|(_, count)| *count > 0);
-    if counts.is_empty() {
-        return "none".to_owned();
-    }
-    counts.sort_unstable();
-    in_words(counts)
-}
-
 /// Returns a text with the number of connected seeds. For each seed that the node could not reach,
 /// the text also contains the reason.
 fn seeds_in_words(seeds: &[SeedInfo]) -> String {
@@ -269,49 +254,11 @@ fn certificate(status: &Status) -> String {
     }
 }
 
-/// Writes the status to the log, in a single line.
-pub(crate) fn log(status: &Status) {
-    log::info!(
-        target: "node",
-        node = status.node.as_str(),
-        cluster = status.cluster.as_str(),
-        uptime:% = status.uptime_seconds,
-        ready = status.ready,
-        alive = status.members.alive,
-        suspect = status.members.suspect,
-        dead = status.members.dead,
-        left = status.members.left,
-        established = status.connections.established,
-        handshaking = status.connections.handshaking,
-        draining = status.connections.draining,
-        down = status.connections.down,
-        health_score = status.health_score,
-        threads = status.threads,
-        open_fds = status.open_fds,
-        rss_bytes = status.rss_bytes,
-        roster_saves = status.roster_saves,
-        roster_failures = status.roster_failures,
-        refused = counts(&status.refused).as_str(),
-        lost = counts(&status.dropped).as_str(),
-        events = counts(&status.events).as_str();
-        "status"
-    );
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-
-    #[test]
-    fn of_many_counts_only_those_that_are_something_are_shown() {
-        // Each release can add counts, which a node of the one before omits.
-        let refused = |counts| serde_json::from_value::<nodosum::RefusedCounts>(counts).unwrap();
-        assert_eq!(counts(&refused(json!({"quic": 0}))), "none");
-        let some = json!({"unproven_records": 1, "quic": 0, "gossip": 3});
-        assert_eq!(counts(&refused(some)), "3 gossip, 1 unproven records");
-    }
 
     #[test]
     fn of_seeds_those_are_named_that_lead_nowhere() {

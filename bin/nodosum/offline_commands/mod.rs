@@ -1,10 +1,7 @@
 //! Commands that need no running node.
 
-pub(crate) mod authority;
-pub(crate) mod bench;
 pub(crate) mod config;
 pub(crate) mod credentials;
-pub(crate) mod demo;
 pub(crate) mod inspect;
 pub(crate) mod manual;
 pub(crate) mod tls;

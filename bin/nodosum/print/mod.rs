@@ -1,6 +1,7 @@
 //! Modules for the output of the commands: text, colours, times, exit codes and the terminal.
 
 pub(crate) mod clock;
+pub(crate) mod counters;
 pub(crate) mod events;
 mod exit;
 mod output;

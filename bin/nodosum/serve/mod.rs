@@ -19,6 +19,7 @@ mod review;
 pub(crate) mod run;
 pub(crate) mod settings;
 pub(crate) mod signals;
+mod status_line;
 pub(crate) mod upkeep;
 pub(crate) mod variables;
 pub(crate) mod watch;

@@ -22,12 +22,13 @@ use nodosum::{ConnectionState, Severity};
 use regex::Regex;
 
 use self::sample::{Peer, Pending, Sample};
-use super::status::counts;
 use crate::{
     args::{Top, TopOrder},
     print::{
         self, Cell, Deadline, Exit, Failure, Layout, Paint, align, bytes, cannot, cell, clean,
-        clock, duration, events, is_terminal, print, table,
+        clock,
+        counters::counts,
+        duration, events, is_terminal, print, table,
         terminal::{Key, Screen},
     },
 };

@@ -1,9 +1,9 @@
 //! Draws line plots and bar charts as SVG. Both use the canvas and axes of `nodosum bench`.
 
-#[path = "../../../../../bin/nodosum/offline_commands/bench/plot/axis.rs"]
+#[path = "../../../../../bin/nodosum/bench/plot/axis.rs"]
 mod axis;
 mod bars;
-#[path = "../../../../../bin/nodosum/offline_commands/bench/plot/canvas.rs"]
+#[path = "../../../../../bin/nodosum/bench/plot/canvas.rs"]
 #[expect(dead_code, reason = "`nodosum bench` draws other marks")]
 mod canvas;
 mod lines;

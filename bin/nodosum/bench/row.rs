@@ -97,7 +97,7 @@ impl Row<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::offline_commands::bench::compare::compare;
+    use crate::bench::compare::compare;
 
     fn render(value: Value, format: Format) -> String {
         let crowd = Crowd {
