@@ -25,6 +25,7 @@ mod children;
 mod demo;
 mod duplicate_signal;
 mod init;
+mod limits;
 mod new_file;
 mod node_commands;
 mod offline_commands;

@@ -14,6 +14,7 @@
 //!   events, and [`state`] serves the shared state. [`views`] paces the clients that follow.
 //! - [`relay`] carries a stream between a client and a peer, in [`chunks`], and [`offers`] has the
 //!   streams that wait for a client.
+//! - [`process`] is what the server asks of the process around the node: its log and settings.
 //! - [`callers`] remembers the load of the replicas that clients ask.
 //! - [`liveness`] notices that the node has stopped or left.
 //! - [`jobs`] lets the jobs of `nodosum lock` end before the node stops.
@@ -36,6 +37,7 @@ pub(crate) mod liveness;
 mod lock;
 mod offers;
 mod permits;
+pub(crate) mod process;
 pub(crate) mod protocol;
 mod relay;
 pub(crate) mod replies;

@@ -29,6 +29,7 @@ use serde_json::{Value, json};
 use super::{
     commands::{Common, execute},
     permits::{Kind, Permit, Permits},
+    process::Process,
     protocol::{Command, Envelope, MAX_REQUEST_LINE, VERSION, read_line, read_payload},
     replies::Reply,
     socket::Bound,
@@ -65,12 +66,16 @@ pub(crate) struct Server {
 
 impl Server {
     /// Starts the admin server of `node` on the socket `bound`.
-    pub(crate) fn start(node: Node, bound: Bound) -> Result<Self, Failure> {
+    pub(crate) fn start(
+        node: Node,
+        bound: Bound,
+        process: &'static dyn Process,
+    ) -> Result<Self, Failure> {
         let failed = cannot("start the admin server");
         let (running, stopped) = UnixStream::pair().map_err(&failed)?;
         let node = Arc::new(node);
         let users = Arc::downgrade(&node);
-        let shared = Arc::new(Common::default());
+        let shared = Arc::new(Common::new(process));
         let accepting = spawn_for_app("nd-admin", {
             let shared = Arc::clone(&shared);
             move || accept(&node, &shared, bound, &stopped)

@@ -8,6 +8,7 @@ pub(crate) mod advice;
 mod bench;
 mod common;
 mod demo;
+pub(crate) mod flags;
 pub(crate) mod ignored;
 mod node_commands;
 mod offline_commands;

@@ -46,7 +46,7 @@ use crate::{
     node_commands::members::COLUMNS,
     offline_commands::tls::write_identity,
     print::{Deadline, Exit, Failure, Layout, cannot, clock, duration, is_terminal, table},
-    serve::{logging, run, signals::Signals},
+    serve::{logging, process::ThisProcess, run, signals::Signals},
 };
 
 /// The default log filter of the demo. With this filter, the log contains only warnings and errors,
@@ -230,7 +230,7 @@ impl Demo {
     /// `nodosum members` can connect to this socket.
     fn open_admin(&mut self, path: &Path) {
         let node = self.members[0].node.clone();
-        let server = bind(path).and_then(|socket| Server::start(node, socket));
+        let server = bind(path).and_then(|socket| Server::start(node, socket, &ThisProcess));
         // An error is possible here, for example because the path is too long for a socket. This
         // code only logs the error, because the cluster works without an admin socket.
         let server = server.inspect_err(|failure| {

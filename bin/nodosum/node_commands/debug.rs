@@ -27,13 +27,14 @@ use crate::{
     admin::{
         Command, Reply, call,
         client::{self, CALL_TIMEOUT},
+        process::LogFilter,
         unexpected,
     },
     args::{Admin, Bundle, Debug},
     new_file,
     node_commands::doctor,
     print::{Exit, Failure, duration, note, print},
-    serve::{config_file, logging::LogFilter},
+    serve::config_file,
     sys,
 };
 

@@ -1,10 +1,9 @@
 //! `nodosum log` shows and changes the log filter of a running node.
 
 use crate::{
-    admin::{Command, Reply, call, protocol::LogChange, unexpected},
+    admin::{Command, Reply, call, process::LogFilter, protocol::LogChange, unexpected},
     args::Log,
     print::{Cell, Column, Exit, Failure, cell, print, render_one},
-    serve::logging::LogFilter,
 };
 
 const COLUMNS: [Column<LogFilter>; 3] = [

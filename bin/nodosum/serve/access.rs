@@ -11,10 +11,11 @@ use nodosum::unversioned::trust::identity::IdentityFiles;
 use rustix::process::geteuid;
 
 use crate::{
+    admin::process::Concern,
     args::Run,
     pipes,
     serve::{
-        credentials::{Concern, authority_file, certificate_dir},
+        credentials::{authority_file, certificate_dir},
         owner::Owner,
     },
     sys,

@@ -11,13 +11,14 @@ use log::Level;
 use toml::de::{DeTable, DeValue};
 
 use crate::{
-    args::{Run, variable},
+    args::{
+        Run,
+        flags::{Setting, check_values, flags, is_many},
+        variable,
+    },
     pipes,
     print::{Failure, clean, note},
-    serve::{
-        flags::{Setting, check_values, flags, is_many},
-        logging::between_lines,
-    },
+    serve::logging::between_lines,
 };
 
 /// The maximum size of a configuration file, in bytes. It limits the memory use if the user gives

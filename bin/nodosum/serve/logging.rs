@@ -35,10 +35,10 @@ use log::{
 use nodosum::{NodeId, unversioned::json::SCHEMA};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::fstat;
-use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use crate::{
+    admin::process::LogFilter,
     args::{self, LogFormat},
     print::{Paint, clean, clock, join},
     serve::log_writer::{self, LINES},
@@ -157,17 +157,6 @@ fn change(change: impl FnOnce(&mut Filters)) {
     if let Some(log) = LOG.get() {
         log.filters.lock().change(change);
     }
-}
-
-/// The answer to `nodosum log`.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct LogFilter {
-    pub(crate) schema: u32,
-    pub(crate) node: NodeId,
-    pub(crate) filter: String,
-    pub(crate) configured: String,
-    /// When the process returns to `configured`. `None` if `filter` has no time limit.
-    pub(crate) until: Option<String>,
 }
 
 /// Returns the log filter of this process, which runs `node`. Returns `None` if the process has not

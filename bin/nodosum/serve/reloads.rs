@@ -3,21 +3,14 @@
 use std::{sync::OnceLock, time::Duration};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use serde::{Deserialize, Serialize};
 
-use crate::print::{Deadline, Failure};
+use crate::{
+    admin::process::Reloaded,
+    print::{Deadline, Failure},
+};
 
 /// Unset in a process whose nodes have no settings, such as the demo.
 static REQUESTS: OnceLock<Sender<Sender<Reloaded>>> = OnceLock::new();
-
-/// The result of a reload.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Reloaded {
-    /// Why each part that the node has refused stays as it was.
-    pub(crate) refused: Vec<String>,
-    /// The changed settings that only a restart applies.
-    pub(crate) need_restart: Vec<String>,
-}
 
 /// Returns the requests, each with the channel for its result. A process calls this once.
 pub(crate) fn listen() -> Receiver<Sender<Reloaded>> {

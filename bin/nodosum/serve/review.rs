@@ -6,12 +6,10 @@ use std::time::Duration;
 use nodosum::{Node, Problem, Status, unversioned::credentials::Warning};
 
 use crate::{
+    admin::process::Concern,
     args::Run,
     print::Deadline,
-    serve::{
-        credentials::{self, Concern},
-        settings,
-    },
+    serve::{credentials, settings},
 };
 
 /// How often the node looks without a change of its files, because the answer also depends on the

@@ -6,9 +6,9 @@ use std::{collections::BTreeMap, env};
 use clap::Arg;
 
 use crate::{
-    args::variable,
+    args::{flags::flags, variable},
     print::clean,
-    serve::{config_file::nearest, flags::flags},
+    serve::config_file::nearest,
 };
 
 /// The variables that are no settings, but have a meaning: for the node, for its build, or for a

@@ -6,8 +6,9 @@ use nodosum::unversioned::{json::SCHEMA, trust::redact};
 use serde::Serialize;
 
 use crate::{
+    admin::process::Concern,
     print::{Failure, Paint, clean, duration, join, plural},
-    serve::{credentials::Concern, hints::NEW_CERTIFICATE},
+    serve::hints::NEW_CERTIFICATE,
 };
 
 pub(super) const CERTIFICATE: &str = "certificate";

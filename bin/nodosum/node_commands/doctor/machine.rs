@@ -1,7 +1,7 @@
 //! Checks the limits that the operating system sets for a node.
 
 use super::finding::{Finding, ok, warn};
-use crate::{admin::client, args::Admin, print::bytes, serve::limits::Limits, sys};
+use crate::{admin::client, args::Admin, limits::Limits, print::bytes, sys};
 
 /// The size of the socket buffers that a node requests from Linux, in bytes. Linux never grants
 /// more than `net.core.rmem_max` and `net.core.wmem_max`.

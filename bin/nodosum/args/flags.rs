@@ -67,7 +67,7 @@ pub(crate) fn check_values(arg: &Arg, values: Vec<String>) -> Result<Vec<String>
 
 /// Returns the error message of clap in one line. Removes the name of the flag from the message,
 /// because the value can also come from a file.
-pub(super) fn reason(error: &clap::Error) -> String {
+pub(crate) fn reason(error: &clap::Error) -> String {
     let text = error.to_string();
     let lines = text.lines().take_while(|line| !line.is_empty());
     let message = lines.map(str::trim).collect::<Vec<_>>().join(" ");
