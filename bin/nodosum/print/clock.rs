@@ -27,6 +27,11 @@ pub(crate) fn until(then: SystemTime) -> Duration {
     then.duration_since(SystemTime::now()).unwrap_or_default()
 }
 
+pub(crate) fn date(time: SystemTime) -> String {
+    let time = Timestamp::try_from(time).unwrap_or(Timestamp::MAX);
+    time.to_string()
+}
+
 /// Returns a function that formats an `Instant` as a date and time in UTC, such as
 /// `1970-01-01T00:02:00.000Z`. That function always gives the same text for the same instant, even
 /// if the wall clock changes between two calls.

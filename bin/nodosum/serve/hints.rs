@@ -3,13 +3,17 @@
 use std::io::ErrorKind;
 
 use jiff::Timestamp;
-use nodosum::{IdentityError, StartError, unversioned::trust::UNSAFE_CHAIN};
+use nodosum::{
+    EnrollError, IdentityError, IssuerRefusal, StartError, unversioned::trust::UNSAFE_CHAIN,
+};
 use rustix::process::geteuid;
 
 use crate::print::Failure;
 
 pub(crate) const NEW_CERTIFICATE: &str = "create one with 'nodosum tls cert create --ca DIR --node NODE --out DIR' \
                                           ('nodosum tls ca create' creates the CA), and put it there";
+
+pub(crate) const REPLACE_CA: &str = "docs/IDENTITIES.md has the steps, under 'Replacing the CA'";
 
 /// Returns a hint that tells the user how to fix `error`, a problem with the node's certificate or
 /// key.
@@ -98,6 +102,40 @@ pub(crate) fn start_failure(error: StartError) -> Failure {
         // The arm `_` also handles variants that later versions of the library add.
         _ => Failure::failed(message),
     }
+}
+
+pub(super) fn unusable(error: IdentityError) -> Failure {
+    Failure::configuration(&error).hint(identity_hint(&error))
+}
+
+pub(crate) fn enroll_failure(error: EnrollError) -> Failure {
+    let hint = match &error {
+        EnrollError::Identity(error) => identity_hint(error),
+        EnrollError::TokenExpired { .. } => {
+            "make a new one with 'nodosum token create'; no token outlasts its CA"
+        }
+        EnrollError::NoSeed => {
+            "add --seed HOST:PORT with the address of any member, such as 10.0.0.1:7946"
+        }
+        EnrollError::OtherCluster { .. } => {
+            "check --seed, and compare the CAs in 'nodosum token inspect' or 'nodosum tls inspect' with 'nodosum tls status'"
+        }
+        EnrollError::Save { .. } => "choose a writable --tls-dir DIR or --state-dir DIR",
+        EnrollError::Refused(IssuerRefusal::Name) => {
+            "leave out --node, or make a token for this name with 'nodosum token create --node'"
+        }
+        EnrollError::Refused(IssuerRefusal::Denied) => {
+            "the members' denied_file locks it out; if this host may join again, give it a new token and empty directories"
+        }
+        EnrollError::Refused(IssuerRefusal::Expired) => {
+            "'nodosum tls cert create' makes a certificate, and a token counts only with empty directories; docs/IDENTITIES.md has the steps, under 'A host that was off for too long'"
+        }
+        EnrollError::Refused(IssuerRefusal::CaExpiring) => REPLACE_CA,
+        _ => {
+            "check --ca and the clocks; or give the node a new certificate, or a new token and empty directories"
+        }
+    };
+    Failure::configuration(&error).hint(hint)
 }
 
 #[cfg(test)]

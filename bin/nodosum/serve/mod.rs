@@ -1,9 +1,11 @@
 //! The modules of the command `nodosum run`, which runs a node in the foreground.
 
 pub(crate) mod access;
+pub(crate) mod concerns;
 pub(crate) mod config_file;
 pub(crate) mod configure;
 pub(crate) mod credentials;
+pub(crate) mod decision;
 pub(crate) mod deny_list;
 pub(crate) mod hints;
 pub(crate) mod lists;

@@ -9,7 +9,7 @@ use crate::{
     admin::process::Concern,
     args::Run,
     print::Deadline,
-    serve::{credentials, settings},
+    serve::{concerns, credentials, decision, settings},
 };
 
 /// How often the node looks without a change of its files, because the answer also depends on the
@@ -52,8 +52,7 @@ impl Review {
         self.due_at = Deadline::after(REVIEW_INTERVAL);
 
         // The reload reports a conflict.
-        let decision =
-            credentials::read(run, Some(node)).and_then(|it| credentials::decide(run, &it));
+        let decision = credentials::read(run, Some(node)).and_then(|it| decision::decide(run, &it));
         let Ok(mut decision) = decision else {
             return;
         };
@@ -62,19 +61,19 @@ impl Review {
             self.repeat_at = Deadline::after(REPEAT_INTERVAL);
             self.concerns.clear();
         }
-        settings::publish_concerns(credentials::concerns(run, &decision));
+        settings::publish_concerns(concerns::of_decision(run, &decision));
 
         // The library logs the expiry of a CA.
         decision
             .warnings
             .retain(|warning| !matches!(warning, Warning::CaExpires(_)));
-        let concerns = credentials::concerns(run, &decision);
+        let concerns = concerns::of_decision(run, &decision);
         for concern in &concerns {
             if !self.concerns.contains(concern) {
                 log::warn!(target: "node", mend = concern.hint.as_str(); "{}", concern.message);
             }
         }
         self.concerns = concerns;
-        self.problems = credentials::problems(run, decision);
+        self.problems = concerns::problems(run, decision);
     }
 }

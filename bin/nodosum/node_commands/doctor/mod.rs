@@ -30,8 +30,8 @@ use crate::{
     args::{Admin, Doctor, Run, TextOrJson},
     print::{Exit, Failure, Paint, print, until, wall_clock},
     serve::{
-        access, configure::check_settings, credentials, deny_list::Denials, hints::identity_hint,
-        lists::read_seeds, settings,
+        access, concerns, configure::check_settings, credentials, decision, deny_list::Denials,
+        hints::identity_hint, lists::read_seeds, settings,
     },
 };
 
@@ -179,7 +179,7 @@ fn configured_address(run: &Run, seeds: &[String]) -> Option<Finding> {
 
 /// Checks what a node with these settings would start with.
 fn configured_identity(run: &Run) -> Vec<Finding> {
-    let decision = match credentials::read(run, None).and_then(|it| credentials::decide(run, &it)) {
+    let decision = match credentials::read(run, None).and_then(|it| decision::decide(run, &it)) {
         Ok(decision) => decision,
         Err(failure) => return vec![failed(CERTIFICATE, &failure)],
     };
@@ -203,10 +203,10 @@ fn configured_identity(run: &Run) -> Vec<Finding> {
         Plan::Start(own, _) => certificate(Ok(own.identity().clone())),
         first => ok(
             CERTIFICATE,
-            format!("none yet; {}", credentials::describe(first)),
+            format!("none yet; {}", decision::describe(first)),
         ),
     };
-    let concerns = credentials::concerns(run, &decision)
+    let concerns = concerns::of_decision(run, &decision)
         .into_iter()
         .map(concern);
     [own].into_iter().chain(concerns).collect()
