@@ -4,7 +4,8 @@
 //! [`args`] defines the command line. `main` calls the function for the command that the user has
 //! typed. The commands in [`node_commands`] connect to the [`admin`] socket of a running node. The
 //! commands `run`, `demo` and `bench` start new nodes. As process 1 of a container, the program
-//! runs its command in a child; see [`init`].
+//! runs its command in a child; see [`init`]. The modules form layers, which
+//! `docs/internals/ARCHITECTURE.md` lists.
 //!
 //! The commands do not end the process themselves. They return an [`Exit`], and `main` converts it
 //! to the exit code. There are two exceptions. If a second SIGTERM or SIGINT signal arrives,

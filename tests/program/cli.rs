@@ -1093,7 +1093,7 @@ fn sources(dir: &Path) -> Vec<(String, String)> {
 }
 
 #[test]
-fn the_program_uses_no_core_of_a_node_and_its_flags_know_no_command() {
+fn the_program_uses_no_core_of_a_node() {
     let internal = [
         "cluster",
         "lease",
@@ -1102,24 +1102,18 @@ fn the_program_uses_no_core_of_a_node_and_its_flags_know_no_command() {
         "roster",
         "schedule",
     ];
-    let commands = ["admin", "ask", "local", "serve"];
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("bin/nodosum");
     for (path, text) in sources(&root) {
-        for (source, forbidden) in [("nodosum::", &internal[..]), ("crate::", &commands[..])] {
-            if source == "crate::" && !path.contains("/nodosum/args/") {
-                continue;
-            }
-            // A path ends at the first character that no `use` declaration can contain.
-            let is_in_path = |c: char| c.is_alphanumeric() || "_:{}, \n".contains(c);
-            for rest in text.split(source).skip(1) {
-                let used = rest.split(|c| !is_in_path(c)).next().unwrap();
-                for module in forbidden {
-                    assert!(
-                        !used.contains(&format!("{module}::")),
-                        "{path} uses {module}"
-                    );
-                }
+        // A path ends at the first character that no `use` declaration can contain.
+        let is_in_path = |c: char| c.is_alphanumeric() || "_:{}, \n".contains(c);
+        for rest in text.split("nodosum::").skip(1) {
+            let used = rest.split(|c| !is_in_path(c)).next().unwrap();
+            for module in internal {
+                assert!(
+                    !used.contains(&format!("{module}::")),
+                    "{path} uses {module}"
+                );
             }
         }
     }

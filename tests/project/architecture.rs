@@ -254,6 +254,29 @@ const TRANSPORT_LAYERS: [&str; 8] = [
     "endpoint",
 ];
 
+/// The files and folders of `bin/nodosum`, the lowest first.
+const PROGRAM_LAYERS: &[&str] = &[
+    "sys",
+    "print",
+    "pipes",
+    "new_file",
+    "authority",
+    "limits",
+    "duplicate_signal",
+    "pattern",
+    "values",
+    "args",
+    "admin",
+    "children",
+    "init",
+    "serve",
+    "offline_commands",
+    "node_commands",
+    "script_commands",
+    "demo",
+    "bench",
+];
+
 /// Files that `Cargo.toml`, a script or an attribute names, and no `mod` line.
 const NAMED_BY_PATH: &[&str] = &[
     "main.rs",
@@ -427,15 +450,19 @@ fn the_table_has_no_cycle_among_layers() {
     }
 }
 
-/// Returns the imports inside the transport that lead to a higher layer. Its root, which exports
-/// from all layers, is the highest.
-fn upward_imports_of_the_transport(sources: &BTreeMap<String, String>) -> Vec<String> {
+/// Returns the imports inside the module `root` that lead to a higher one of its `layers`. The root
+/// itself uses all layers, so it is the highest.
+fn upward_imports(sources: &BTreeMap<String, String>, root: &str, layers: &[&str]) -> Vec<String> {
     let height = |module: &str| {
-        if module == "transport" {
-            return Some(TRANSPORT_LAYERS.len());
+        if module == root {
+            return Some(layers.len());
         }
-        let layer = head(module.strip_prefix("transport::")?);
-        let height = TRANSPORT_LAYERS.iter().position(|it| *it == layer);
+        let inside = match root {
+            "" => module,
+            _ => module.strip_prefix(root)?.strip_prefix("::")?,
+        };
+        let layer = head(inside);
+        let height = layers.iter().position(|it| *it == layer);
         Some(height.unwrap_or_else(|| panic!("{layer} is not among the layers")))
     };
 
@@ -454,7 +481,10 @@ fn upward_imports_of_the_transport(sources: &BTreeMap<String, String>) -> Vec<St
 #[test]
 fn no_import_inside_the_transport_points_upwards() {
     let mut sources = modules_under(&src());
-    assert_eq!(upward_imports_of_the_transport(&sources), [""; 0]);
+    assert_eq!(
+        upward_imports(&sources, "transport", &TRANSPORT_LAYERS),
+        [""; 0]
+    );
 
     for (code, imported) in [
         (
@@ -465,8 +495,24 @@ fn no_import_inside_the_transport_points_upwards() {
     ] {
         sources.insert("transport::session::host".to_owned(), code.to_owned());
         let expected = format!("transport::session::host imports {imported}");
-        assert_eq!(upward_imports_of_the_transport(&sources), [expected]);
+        assert_eq!(
+            upward_imports(&sources, "transport", &TRANSPORT_LAYERS),
+            [expected]
+        );
     }
+}
+
+#[test]
+fn no_import_inside_the_program_points_upwards() {
+    let mut sources = modules_under(&Path::new(env!("CARGO_MANIFEST_DIR")).join("bin/nodosum"));
+    assert_eq!(upward_imports(&sources, "", PROGRAM_LAYERS), [""; 0]);
+
+    let code = "use crate::{print::Failure, serve::logging};";
+    sources.insert("admin::replies".to_owned(), code.to_owned());
+    assert_eq!(
+        upward_imports(&sources, "", PROGRAM_LAYERS),
+        ["admin::replies imports serve::logging"]
+    );
 }
 
 /// Returns the live code of each module of a crate. The root module has the empty name.
