@@ -68,10 +68,12 @@ impl Rtts {
     }
 }
 
+/// Leaves out the guests, which would take the places of members.
 fn own_row(snapshot: &Snapshot) -> Row {
     snapshot
         .peers()
         .into_iter()
+        .filter(|(node, _)| !snapshot.is_guest(node))
         .take(MAX_ROWS)
         .filter_map(|(node, connection)| Some((node, connection.info().rtt?)))
         .collect()

@@ -23,7 +23,7 @@ pub struct Head {
     pub is_head: bool,
     /// The part of the request target before `?`.
     pub path: String,
-    /// The part of the request target after `?`.
+    /// The part of the request target after `?`, not yet decoded.
     pub query: String,
     /// The values of the `Accept` headers, joined by commas. Empty if the request has no such
     /// header.
@@ -34,13 +34,14 @@ pub struct Head {
 
 impl Head {
     /// Returns the value of `name` in the query, such as `1` in `?verbose=1`. In `?verbose`, the
-    /// value is empty.
-    pub fn value(&self, name: &str) -> Option<&str> {
+    /// value is empty. As in a form, `+` stands for a space.
+    pub fn value(&self, name: &str) -> Option<String> {
+        // Decoding comes last, because an escaped `&`, `=` or `+` is a part of the text.
         self.query
             .split('&')
             .map(|part| part.split_once('=').unwrap_or((part, "")))
-            .find(|(key, _)| *key == name)
-            .map(|(_, value)| value)
+            .find(|(key, _)| decoded(key) == name)
+            .map(|(_, value)| decoded(&value.replace('+', " ")))
     }
 }
 
@@ -150,30 +151,30 @@ fn read_request(request: &httparse::Request<'_, '_>, hosts: &[String]) -> Result
     Ok(Head {
         is_head,
         path: decoded(path),
-        query: decoded(query),
+        query: query.to_owned(),
         accept: accept.join(","),
         keep_alive: version == 1 && !wants_close && !has_body,
     })
 }
 
-/// Decodes percent escapes: `%6C` becomes `l` (RFC 3986, 2.1). An escape stays unchanged unless it
-/// stands for a visible ASCII character.
+/// Decodes percent escapes: `%6C` becomes `l` (RFC 3986, 2.1). The escape of a control character
+/// stays unchanged, because a path can get into the log.
 fn decoded(text: &str) -> String {
     let mut pieces = text.split('%');
-    let mut decoded = pieces.next().unwrap_or_default().to_owned();
+    let mut bytes = Vec::from(pieces.next().unwrap_or_default());
     for piece in pieces {
-        let byte = piece
-            .get(..2)
-            .and_then(|hex| u8::from_str_radix(hex, 16).ok());
-        match byte.filter(u8::is_ascii_graphic) {
-            Some(byte) => {
-                decoded.push(byte.into());
-                decoded.push_str(&piece[2..]);
-            }
-            None => decoded.extend(["%", piece]),
+        if let Some((hex, rest)) = piece.split_at_checked(2)
+            && let Ok(byte) = u8::from_str_radix(hex, 16)
+            && !byte.is_ascii_control()
+        {
+            bytes.push(byte);
+            bytes.extend(rest.bytes());
+        } else {
+            bytes.push(b'%');
+            bytes.extend(piece.bytes());
         }
     }
-    decoded
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]
@@ -203,8 +204,11 @@ mod tests {
         };
         assert_eq!(length, text.len() - "rest".len());
         assert_eq!(head.path, "/debug/quic");
-        assert_eq!(head.value("format"), Some("json"));
-        assert_eq!((head.value("x"), head.value("form")), (Some(""), None));
+        assert_eq!(head.value("format").as_deref(), Some("json"));
+        assert_eq!(
+            (head.value("x"), head.value("form")),
+            (Some(String::new()), None)
+        );
         assert_eq!(head.accept, "text/html,application/json");
         assert!(head.keep_alive && !head.is_head);
     }
@@ -219,6 +223,14 @@ mod tests {
         ] {
             assert_eq!(decoded(sent), path);
         }
+    }
+
+    #[test]
+    fn a_value_is_decoded_once_and_after_the_query_is_split() {
+        let text = "GET /?f%69nd=r%26d+c%2B%2B+%2541+k%C3%B6ln%ff&part HTTP/1.1\r\nHost: localhost\r\n\r\n";
+        let (head, _) = parsed(text).unwrap().unwrap();
+        assert_eq!(head.value("find").unwrap(), "r&d c++ %41 köln\u{fffd}");
+        assert!(head.value("part").is_some());
     }
 
     #[test]

@@ -31,7 +31,7 @@ impl Page<'_> {
 
         let content = html! {
             @if matrix.nodes.len() < 2 {
-                p class="none" { "Nobody else is there to be measured." }
+                p class="none" { "This needs two members." }
             } @else {
                 div.scroll.matrix.many[is_large] {
                     table {
@@ -58,17 +58,20 @@ impl Page<'_> {
                     }
                 }
                 p class="key" {
-                    span class="q0" { "near" }
-                    span class="q2" { "far" }
+                    span class="q0" { "near" } " "
+                    span class="q2" { "far" } " "
                     span class="q4" { "farthest" } " against the median · "
-                    span class=(no_link(matrix)) { "–" } "says it has no connection · "
-                    span class="silent" { "?" } "the row's node did not answer · "
-                    span class="q1 oneway" { "1.0" } "only one end has it"
+                    span class=(no_link(matrix)) { "–" } " says it has no connection · "
+                    span class="silent" { "?" } " the row's node did not answer · "
+                    span class="q1 oneway" { "1.0" } " only one end has it"
                 }
             }
         };
 
         let mut remark = "ms; rows from, columns to".to_owned();
+        if !self.peers.guests.is_empty() {
+            remark.push_str("; without guests");
+        }
         if matrix.left_out > 0 {
             remark.push_str(&format!("; {} more nodes are left out", matrix.left_out));
         }

@@ -23,6 +23,7 @@ pub mod json;
 mod matrix;
 mod metrics;
 mod page;
+mod peers;
 mod routes;
 mod server;
 mod sparkline;

@@ -58,11 +58,13 @@
       return old;
     });
 
-    // A node that moves loses its focus, and removing first saves most moves.
+    // A node that moves loses its focus and its selection. Removing first saves most moves, and
+    // the child in which the selection begins stays while the others move around it.
     for (const child of [...unmatched.values()].flat()) child.remove();
+    const selected = getSelection()?.anchorNode ?? null;
     let next = parent.firstChild;
     for (const child of children) {
-      if (child === next) next = next.nextSibling;
+      if (child === next || child.contains(selected)) next = child.nextSibling;
       else parent.insertBefore(child, next);
     }
   }
@@ -198,9 +200,8 @@
       document.title = `(paused) ${title}`;
     } else {
       // People with many tabs see from the title which node has a problem.
-      const problems = main.querySelectorAll('#health .bad').length;
       find('live').textContent = 'live';
-      document.title = problems > 0 ? `(${problems}) ${title}` : title;
+      document.title = pill.classList.contains('good') ? title : `(${pill.textContent}) ${title}`;
     }
   }
 

@@ -1,6 +1,6 @@
 //! Creates the page `/debug/quic`. The first part describes problems in sentences. The other parts
-//! show connections, round-trip times, gossip, applications, events, threads, members, and closed
-//! connections.
+//! show connections, round-trip times, gossip, applications, events, threads, members, guests, and
+//! closed connections.
 //!
 //! The node writes the complete HTML. So people can read the page without scripts, in a text
 //! browser or from a file. While the page is visible, a short script requests new data every second
@@ -28,7 +28,8 @@ use maud::{Markup, Render, html};
 use super::{
     filter::Filter,
     health::{Level, Sentence},
-    text::{bytes, clean, clock, count, duration},
+    peers::Peers,
+    text::{bytes, clean, clock, count, duration, plural},
     watch::{Memory, Watch},
 };
 use crate::{
@@ -36,7 +37,7 @@ use crate::{
     observe::{
         counts::{AppStats, Durations, Stats},
         problem::{Problem, Severity},
-        rows::{ClosedConnection, ConnectionInfo, MemberInfo, Status, by_peer},
+        rows::{ClosedConnection, ConnectionState, Status, by_peer},
     },
     snapshot::Stage,
     sys::process,
@@ -69,8 +70,7 @@ pub(crate) struct Page<'a> {
     pub(super) stage: Stage,
     pub(super) problems: Vec<Problem>,
     pub(super) status: Status,
-    pub(super) members: Vec<MemberInfo>,
-    pub(super) connections: Vec<ConnectionInfo>,
+    pub(super) peers: Peers,
     pub(super) closed: Vec<ClosedConnection>,
     pub(super) events: VecDeque<Arc<Event>>,
     pub(super) stats: Stats,
@@ -98,8 +98,7 @@ impl<'a> Page<'a> {
             stage: shared.snapshot.stage(),
             problems: shared.problems(),
             status: shared.status(),
-            members: shared.members(),
-            connections: shared.connections(),
+            peers: Peers::of(shared),
             closed: shared.snapshot.closed(),
             events: shared.subscribers.recent(),
             stats: shared.stats(),
@@ -117,7 +116,6 @@ impl<'a> Page<'a> {
             .replace("{{style}}", STYLE)
             .replace("{{script}}", SCRIPT)
             .replace("{{node}}", self.status.node.as_str())
-            .replace("{{time}}", &clock(self.wall))
             .replace("{{title}}", &clean(&self.title().0))
             .replace("{{parts}}", &clean(&self.parts().0))
     }
@@ -131,6 +129,7 @@ impl<'a> Page<'a> {
     fn parts(&self) -> Markup {
         let leases = self.leases();
         let state = self.shared_state();
+        let guests = self.guests();
         html! {
             nav id="jump" class="wide jump" data-part aria-label="Parts of this page" {
                 (link("connections", "Connections"))
@@ -142,6 +141,7 @@ impl<'a> Page<'a> {
                 (link("events", "Events"))
                 (link("threads", "Threads"))
                 (link("members", "Members"))
+                @if guests.is_some() { (link("guests", "Guests")) }
                 (link("closed", "Closed connections"))
             }
             (self.health())
@@ -155,7 +155,11 @@ impl<'a> Page<'a> {
             (self.events())
             (self.threads())
             (self.members())
+            (guests.unwrap_or_default())
             (self.closed())
+            p id="made" class="wide" data-part {
+                "Made by " (self.status.node) " at " (clock(self.wall)) " UTC."
+            }
         }
     }
 
@@ -164,10 +168,12 @@ impl<'a> Page<'a> {
             .problems
             .iter()
             .any(|problem| problem.severity() == Severity::Critical);
+        let has_warning = self.sentences().iter().any(|it| it.level == Level::Warning);
         let (mark, word, class) = match &self.stage {
             // A node counts as ready after its first attempt to join, even if that has failed.
             Stage::Started if is_critical => ("✕", "critical", "bad"),
             Stage::Started if self.status.contact.is_err() => ("▲", "no contact", "warn"),
+            Stage::Started if has_warning => ("▲", "warning", "warn"),
             Stage::Started => ("●", "ready", "good"),
             Stage::Joining => ("◌", "joining", "warn"),
             Stage::Draining => ("○", "leaving", "warn"),
@@ -178,7 +184,7 @@ impl<'a> Page<'a> {
         let status = &self.status;
         html! {
             h1 id="title" data-part {
-                (status.node) " " (pill(class, mark, word))
+                (status.node) " " (pill(class, mark, word)) " "
                 small {
                     "cluster " (status.cluster) " · nodosum " (status.version)
                     " · up " (duration(status.uptime))
@@ -215,19 +221,24 @@ impl<'a> Page<'a> {
         let members = status.members;
         let all = members.alive + members.suspect + members.dead;
         let wanted = self
+            .peers
             .members
             .iter()
             .filter(|member| !member.is_self && member.status.is_here())
             .filter(|member| member.connected || !member.on_demand)
             .count();
-        let others = also(&[
-            (members.suspect, "suspect"),
-            (members.dead, "dead"),
-            (status.guests, "as guests"),
-        ]);
+        let others = also(&[(members.suspect, "suspect"), (members.dead, "dead")]);
+        let guests = self.guests_in_words();
+        let connected = self.peers.count(ConnectionState::Established);
 
-        let peers = by_peer(&self.connections);
-        let rates = || peers.keys().map(|peer| self.memory.rates(peer));
+        let members_connected = by_peer(&self.peers.connections);
+        let peers = || {
+            members_connected
+                .keys()
+                .copied()
+                .chain(self.peers.guests.keys())
+        };
+        let rates = || peers().map(|peer| self.memory.rates(peer));
 
         let before = all_requests(self.before.apps.values());
         let requests = all_requests(self.stats.apps.values()).since(&before);
@@ -239,8 +250,8 @@ impl<'a> Page<'a> {
         html! {
             section id="overview" class="wide" data-part aria-label="Overview" {
                 div class="tiles" {
-                    (tile(format!("{} / {all}", members.alive), format!("members alive{others}")))
-                    (tile(format!("{} / {wanted}", status.connections.established), "peers connected"))
+                    (tile(format!("{} / {all}", members.alive), format!("members alive{others}{guests}")))
+                    (tile(format!("{connected} / {wanted}"), "peers connected"))
                     (tile(rate(rates().map(|rates| rates.sent).sum()), "sent to peers"))
                     (tile(rate(rates().map(|rates| rates.received).sum()), "received from peers"))
                     (tile(self.per_second(requests.count()), format!("requests sent{p99}")))
@@ -251,6 +262,18 @@ impl<'a> Page<'a> {
                     }
                 }
             }
+        }
+    }
+
+    /// Returns what `nodosum status` adds to its count of the members, such as `; 2 guests`.
+    pub(super) fn guests_in_words(&self) -> String {
+        let guests = &self.peers.guests;
+        if guests.contains_key(&self.status.node) {
+            "; this node is a guest".to_owned()
+        } else if guests.is_empty() {
+            String::new()
+        } else {
+            format!("; {}", plural(guests.len(), "guest"))
         }
     }
 
@@ -313,7 +336,7 @@ fn link(id: &str, title: &str) -> Markup {
 
 pub(super) fn tile(value: impl Render, what: impl Render) -> Markup {
     html! {
-        div class="tile" { b { (value) } span { (what) } }
+        div class="tile" { b { (value) } " " span { (what) } }
     }
 }
 

@@ -92,7 +92,7 @@ impl Watch {
 
     fn quic(&mut self, head: &Head) -> Response {
         let shared = &self.shared;
-        let wants_json = match head.value("format") {
+        let wants_json = match head.value("format").as_deref() {
             Some("") | None => prefers_json(&head.accept),
             Some(format) => format == "json",
         };
@@ -111,7 +111,7 @@ impl Watch {
         }
 
         self.refresh();
-        let filter = Filter::parse(head.value("find").unwrap_or_default());
+        let filter = Filter::parse(&head.value("find").unwrap_or_default());
         let page = Page::of(self, filter);
         let is_part = head.value("part").is_some();
         let body = if is_part { page.part() } else { page.whole() };

@@ -1,6 +1,11 @@
 //! Creates the tables of the page.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Duration,
+};
 
 use maud::{Markup, PreEscaped, html};
 
@@ -8,6 +13,7 @@ use super::{
     health::{dials, reasons},
     json::rfc3339,
     page::{Page, all_requests, also, pill, rate, section, tile},
+    peers::Guest,
     sparkline::sparkline,
     text::{bytes, clock, count, duration, maybe, natural, plural},
 };
@@ -30,6 +36,9 @@ const MAX_ROWS: usize = 200;
 /// remembers.
 const MAX_EVENTS: usize = 60;
 
+/// The maximum number of rows in the table of guests. They can be thousands, and are much alike.
+const MAX_GUESTS: usize = 10;
+
 /// An event's row shows this much of its payload. `/debug/events` has all of it.
 const MAX_PAYLOAD_CHARS: usize = 120;
 
@@ -44,20 +53,21 @@ use Heading::{Number, Text};
 
 impl Page<'_> {
     pub(super) fn connections(&self) -> Markup {
-        let mut rows: Vec<&ConnectionInfo> = self.connections.iter().collect();
+        let mut rows: Vec<&ConnectionInfo> = self.peers.connections.iter().collect();
         // Connections with problems come first. Connections with the same state are sorted by the
         // name of the peer.
         rows.sort_by_cached_key(|row| {
             let rank = look_of_connection(row.state).rank;
             (rank, natural(row.peer.as_ref().map_or("", NodeId::as_str)))
         });
-        let of = &self.status.connections;
+        let peers = &self.peers;
         let others = also(&[
-            (of.handshaking, "handshaking"),
-            (of.draining, "draining"),
-            (of.down, "down"),
+            (peers.count(ConnectionState::Handshaking), "handshaking"),
+            (peers.count(ConnectionState::Draining), "draining"),
+            (peers.count(ConnectionState::Down), "down"),
         ]);
-        let remark = format!("{} established{others}", of.established);
+        let established = peers.count(ConnectionState::Established);
+        let remark = format!("{established} established{others}");
 
         let columns = [
             Text("Peer"),
@@ -73,12 +83,20 @@ impl Page<'_> {
             Number("Up"),
             Text("Last error"),
         ];
-        let rows = rows.into_iter().map(|row| self.connection(row));
+        let addrs: BTreeMap<&NodeId, SocketAddr> = peers
+            .members
+            .iter()
+            .map(|member| (&member.node, member.quic_addr))
+            .collect();
+        let rows = rows.into_iter().map(|row| {
+            let advertised = row.peer.as_ref().and_then(|peer| addrs.get(peer));
+            self.connection(row, advertised.copied().unwrap_or(row.addr))
+        });
         let table = self.table(&columns, rows, "No peers: nobody to be connected to.");
         section("connections", "Connections", &remark, &table)
     }
 
-    fn connection(&self, row: &ConnectionInfo) -> Markup {
+    fn connection(&self, row: &ConnectionInfo, advertised: SocketAddr) -> Markup {
         let peer = row.peer.as_ref();
         let memory = self.memory;
         let rtts = peer.map(|peer| memory.rtts(peer)).unwrap_or_default();
@@ -89,10 +107,10 @@ impl Page<'_> {
 
         html! {
             th scope="row" {
-                (peer.map_or("not authenticated yet", NodeId::as_str)) small { (row.addr) }
+                (peer.map_or("not authenticated yet", NodeId::as_str)) (addresses(advertised, row))
             }
             td {
-                (pill(class, mark, row.state.as_str()))
+                (pill(class, mark, row.state.as_str())) " "
                 small {
                     @if let (Some(at), false) = (down, is_up) {
                         "for " (duration(self.ago(*at)))
@@ -107,7 +125,7 @@ impl Page<'_> {
                     span {
                         @if is_up {
                             (maybe(row.rtt))
-                            @if let Some(lowest) = row.min_rtt { small { "lowest " (duration(lowest)) } }
+                            @if let Some(lowest) = row.min_rtt { " " small { "lowest " (duration(lowest)) } }
                         } @else {
                             (maybe(None))
                         }
@@ -138,7 +156,7 @@ impl Page<'_> {
                     Some(error) => (error),
                     None => {},
                 }
-                @if !is_up { @if let Some(dials) = dials(row) { small { (dials) } } }
+                @if !is_up { @if let Some(dials) = dials(row) { " " small { (dials) } } }
             }
         }
     }
@@ -161,7 +179,7 @@ impl Page<'_> {
             html! {
                 th scope="row" { (membership.node) }
                 td { (status_pill(membership.status)) }
-                td class="n" data-l="For" { (duration(self.ago(membership.since))) }
+                td class="n" data-l="Known for" { (duration(self.ago(membership.since))) }
                 td class="wrap" { (reasons(explained)) }
             }
         });
@@ -169,7 +187,7 @@ impl Page<'_> {
         let columns = [
             Text("Suspected or dead"),
             Text("Status"),
-            Number("For"),
+            Number("Known for"),
             Text("Why"),
         ];
 
@@ -191,7 +209,7 @@ impl Page<'_> {
     }
 
     pub(super) fn members(&self) -> Markup {
-        let mut members: Vec<&MemberInfo> = self.members.iter().collect();
+        let mut members: Vec<&MemberInfo> = self.peers.members.iter().collect();
         members.sort_by_cached_key(|member| {
             let rank = look_of_member(member.status).rank;
             (rank, natural(member.node.as_str()))
@@ -204,19 +222,19 @@ impl Page<'_> {
                     (member.node) @if member.is_self { " " small { "this node" } }
                 }
                 td { (member_pill(member)) }
-                td class="full" data-l="Gossip" { (member.gossip_addr) }
+                td class="full" data-l="Address" {
+                    (member.quic_addr) " " small { "gossip " (member.gossip_addr) }
+                }
                 td class="n" data-l="Incarnation" { (member.incarnation) }
                 td data-l="Version" { (member.version) " " small { "protocol " (member.protocol) } }
-                td class="wrap" {
-                    @for (key, value) in &member.tags { span class="tag" { (key) "=" (value) } }
-                }
+                td class="wrap" { (tags(member)) }
             }
         });
 
         let columns = [
             Text("Member"),
             Text("Status"),
-            Text("Gossip address"),
+            Text("Address"),
             Number("Incarnation"),
             Text("Version"),
             Text("Tags"),
@@ -227,6 +245,47 @@ impl Page<'_> {
             &remark,
             &self.table(&columns, rows, ""),
         )
+    }
+
+    /// Returns the section with the guests, unless this node lists none.
+    pub(super) fn guests(&self) -> Option<Markup> {
+        if self.peers.guests.is_empty() {
+            return None;
+        }
+
+        let mut guests: Vec<&Guest> = self.peers.guests.values().collect();
+        guests.sort_by_cached_key(|guest| natural(guest.info.node.as_str()));
+        let remark = plural(guests.len(), "guest");
+
+        let rows = guests.into_iter().map(|Guest { info, connection }| {
+            let connection = connection.as_ref();
+            let rates = self.memory.rates(&info.node);
+            html! {
+                th scope="row" {
+                    (info.node)
+                    @if info.is_self { " " small { "this node" } }
+                    @if let Some(row) = connection { (addresses(info.quic_addr, row)) }
+                }
+                td data-l="Version" { (info.version) }
+                td class="n" data-l="RTT" { (maybe(connection.and_then(|it| it.rtt))) }
+                td class="n" data-l="Out" { (rate(rates.sent)) }
+                td class="n" data-l="In" { (rate(rates.received)) }
+                td class="n" data-l="Up" { (maybe(connection.and_then(|it| it.up))) }
+                td class="wrap" { (tags(info)) }
+            }
+        });
+
+        let columns = [
+            Text("Guest"),
+            Text("Version"),
+            Number("RTT"),
+            Number("Out"),
+            Number("In"),
+            Number("Up"),
+            Text("Tags"),
+        ];
+        let table = self.table_of_at_most(MAX_GUESTS, &columns, rows, "");
+        Some(section("guests", "Guests", &remark, &table))
     }
 
     pub(super) fn applications(&self) -> Markup {
@@ -368,19 +427,19 @@ impl Page<'_> {
                     @let capacity = inbox.capacity_bytes;
                     @let text = format!("{} of {}", bytes(held as u64), bytes(capacity as u64));
                     meter value=(held) max=(capacity) low=(capacity / 5 * 4) high=(capacity / 5 * 4)
-                        optimum="0" title=(text) { (text) }
+                        optimum="0" title=(text) { (text) } " "
                     small {
                         (inbox.messages + inbox.requests + inbox.streams + inbox.datagrams)
                         " waiting"
                     }
                 } @else {
-                    small { "not registered now" }
+                    small { "not registered" }
                 }
             }
             td class="n" data-l="Requests in" {
                 (since(of.requests_received, before.requests_received))
                 @if let Some(inbox) = of.inbox {
-                    small { (inbox.running_requests) " running" }
+                    " " small { (inbox.running_requests) " running" }
                 }
             }
             td class="n" data-l="Queue p99 ≤" { (maybe(queued.quantile(0.99))) }
@@ -391,7 +450,7 @@ impl Page<'_> {
             td class="n" data-l="p99 ≤" { (maybe(requests.quantile(0.99))) }
             td class="wrap" {
                 @for (why, number) in dropped.chain(failed) {
-                    span class="tag" { (count(number)) " " (why.replace('_', " ")) }
+                    span class="tag" { (count(number)) " " (why.replace('_', " ")) } " "
                 }
                 @if of.handler_panics > 0 {
                     span class="tag bad" { (plural(of.handler_panics, "panic")) }
@@ -436,12 +495,21 @@ impl Page<'_> {
     }
 
     pub(super) fn events(&self) -> Markup {
-        let events = self.events.iter().rev();
-        let evicted = CloseCode::EVICTED.to_string();
+        let mut events: Vec<_> = self.events.iter().rev().collect();
+        if self.filter.is_empty() {
+            let members = self.peers.members.iter().map(|it| &it.node).collect();
+            events.retain(|event| !is_visit(&event.kind, &members));
+        }
+        let visits = self.events.len() - events.len();
+        let harmless = CloseCode::HARMLESS.map(|code| format!(": {code}"));
 
-        let rows = events.map(|event| {
+        let rows = events.into_iter().map(|event| {
             let class = match &event.kind {
-                EventKind::Disconnected { reason, .. } if reason.ends_with(&evicted) => "",
+                EventKind::Disconnected { reason, .. }
+                    if harmless.iter().any(|it| reason.ends_with(it)) =>
+                {
+                    ""
+                }
                 EventKind::MemberDead { .. } | EventKind::Disconnected { .. } => "bad",
                 EventKind::MemberSuspect { .. }
                 | EventKind::Unacknowledged { .. }
@@ -476,7 +544,11 @@ impl Page<'_> {
         let columns = [Text("At"), Text("Event"), Text("Node"), Text("Details")];
         let table = self.table_of_at_most(MAX_EVENTS, &columns, rows, "Nothing has happened yet.");
         let remembered = count(self.events.len() as u64);
-        let remark = format!("the last {remembered}, the latest first; times in UTC");
+        let mut remark = format!("the last {remembered}, the latest first; times in UTC");
+        if visits > 0 {
+            remark +=
+                &format!("; only the filter finds {visits} about guests and forgotten members");
+        }
         section("events", "Recent events", &remark, &table)
     }
 
@@ -486,7 +558,7 @@ impl Page<'_> {
             html! {
                 th scope="row" {
                     (peer.map_or("not authenticated", NodeId::as_str))
-                    small { (closed.side.as_str()) " " (closed.addr) }
+                    " " small { (closed.side.as_str()) " " (closed.addr) }
                 }
                 td data-l="At" { (clock(closed.at)) }
                 td class="wrap" {
@@ -538,11 +610,16 @@ impl Page<'_> {
         }
 
         // The browser filters a short table by itself, which also works while the page is paused.
-        let is_long = rows.len() > max_rows;
-        let rows: Vec<Markup> = rows
-            .filter(|row| !is_long || self.filter.matches(row))
-            .collect();
-        let more = rows.len().saturating_sub(max_rows);
+        let mut found = rows.len();
+        let mut rows: Vec<Markup> = if found <= max_rows || self.filter.is_empty() {
+            rows.take(max_rows).collect()
+        } else {
+            let matching: Vec<Markup> = rows.filter(|row| self.filter.matches(row)).collect();
+            found = matching.len();
+            matching
+        };
+        rows.truncate(max_rows);
+        let more = found - rows.len();
 
         html! {
             div class="scroll" {
@@ -557,7 +634,7 @@ impl Page<'_> {
                             }
                         }
                     }
-                    tbody { @for row in rows.iter().take(max_rows) { tr data-row { (row) } } }
+                    tbody { @for row in &rows { tr data-row { (row) } } }
                 }
             }
             @if more > 0 { p class="none" { (more) " more are not shown; the filter finds them" } }
@@ -628,16 +705,43 @@ fn member_pill(member: &MemberInfo) -> Markup {
     if member.stopping && member.status == MemberStatus::Alive {
         return pill("warn", "▼", "stopping");
     }
-    if member.guest && member.status == MemberStatus::Alive {
-        let Look { class, mark, .. } = look_of_member(member.status);
-        return pill(class, mark, "guest");
-    }
     status_pill(member.status)
+}
+
+/// Shows the address by which people know a peer, and that of its connection. They differ if the
+/// peer has dialled.
+fn addresses(advertised: SocketAddr, row: &ConnectionInfo) -> Markup {
+    html! {
+        " " small { (advertised) }
+        @if row.addr != advertised { " " small { "via " (row.addr) } }
+    }
+}
+
+/// The spaces separate the tags in a browser without styles.
+fn tags(node: &MemberInfo) -> Markup {
+    html! { @for (key, value) in &node.tags { span class="tag" { (key) "=" (value) } " " } }
 }
 
 fn status_pill(status: MemberStatus) -> Markup {
     let Look { class, mark, .. } = look_of_member(status);
     pill(class, mark, status.as_str())
+}
+
+/// Returns true if the event is the coming or going of a node that is no member. Events do not say
+/// what a node was, and a guest is forgotten when it leaves.
+fn is_visit(event: &EventKind, members: &BTreeSet<&NodeId>) -> bool {
+    match event {
+        EventKind::MemberUp { node }
+        | EventKind::MemberUpdated { node }
+        | EventKind::MemberLeft { node, .. }
+        | EventKind::Connected { node }
+        | EventKind::Disconnected {
+            node,
+            unacknowledged: 0,
+            ..
+        } => !members.contains(node),
+        _ => false,
+    }
 }
 
 fn excerpt(payload: &[u8]) -> String {

@@ -18,7 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::text::natural;
+use super::{peers::Peers, text::natural};
 use crate::{
     apps::{leases::LeaseList, rtts::Row},
     names::NodeId,
@@ -66,7 +66,7 @@ const SECOND: Duration = Duration::from_secs(1);
 pub(crate) struct Sample {
     pub(crate) at: Instant,
     pub(crate) stats: Stats,
-    /// The round-trip time to each known peer. `None` if the peer was not connected.
+    /// The round-trip time to each member. `None` if the peer was not connected.
     pub(crate) rtts: BTreeMap<NodeId, Option<Duration>>,
 }
 
@@ -104,7 +104,7 @@ const RATE_SAMPLES: usize = 3;
 /// fewer packets, each lost packet would change this share a lot.
 const MIN_PACKETS: u64 = 20;
 
-/// The round-trip times between all pairs of nodes.
+/// The round-trip times between all pairs of members.
 #[derive(Default)]
 pub(crate) struct Matrix {
     /// The nodes that the matrix shows, sorted by name. There are at most [`MAX_MATRIX`].
@@ -228,8 +228,8 @@ impl Watch {
         if now >= self.next_sample {
             // Health checks alone may come too rarely to tell a hang from a pause.
             self.shared.snapshot.pulse.look(now);
-            self.memory
-                .sample(now, self.shared.stats(), &self.shared.connections());
+            let connections = Peers::connections_of(&self.shared);
+            self.memory.sample(now, self.shared.stats(), &connections);
             // `max(now)` skips the samples that were missed while the process was paused. They
             // would otherwise be taken in a burst.
             self.next_sample = (self.next_sample + SECOND).max(now);
@@ -249,7 +249,7 @@ impl Watch {
         }
         self.refreshed_at = Some(now);
 
-        let members = self.shared.members();
+        let members = Peers::of(&self.shared).members;
         self.memory.explained = self.explain(&members);
         self.memory.threads = self.threads(age);
 
@@ -321,7 +321,8 @@ impl Watch {
         nodes.truncate(MAX_MATRIX);
 
         let left_out = here.count() - nodes.len();
-        if left_out > 0 && !nodes.contains(me) {
+        let is_member = members.iter().any(|member| member.is_self);
+        if is_member && !nodes.contains(me) {
             nodes.pop();
             nodes.push(me.clone());
         }

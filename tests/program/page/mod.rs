@@ -9,6 +9,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
 mod browser;
+mod guests;
 mod open;
 
 use std::{net::SocketAddr, thread, time::Duration};
@@ -31,6 +32,10 @@ const HOSTILE: &str =
 
 /// Cloud providers give their hosts such long names.
 const LONG: &str = "ip-10-0-12-34-eu-central-1-compute-internal";
+
+/// Lists the sections whose table is cut off.
+const TOO_WIDE: &str = "[...document.querySelectorAll('.scroll')]
+    .filter(box => box.scrollWidth > box.clientWidth).map(box => box.parentElement.id)";
 
 /// Starts `n1` with an HTTP server, and `peers` other nodes: `n2`, `n3` and so on. `n2` has the tag
 /// `tag`. The fourth node has the name [`LONG`] instead of `n4`.
@@ -117,9 +122,7 @@ fn the_page_follows_can_be_filtered_and_shows_hostile_texts_as_texts() {
     browser.open(http, "");
     for width in [DESKTOP, 1_024, PHONE] {
         browser.resize(width);
-        let too_wide = "[...document.querySelectorAll('.scroll')]
-            .filter(box => box.scrollWidth > box.clientWidth).map(box => box.parentElement.id)";
-        assert_eq!(browser.eval(too_wide), json!([]), "{width} px");
+        assert_eq!(browser.eval(TOO_WIDE), json!([]), "{width} px");
     }
 
     // The text reaches the page a second time through the script.
@@ -160,7 +163,7 @@ fn the_page_of_a_node_alone_says_so() {
     for text in [
         "This node is alone and well",
         "No peers: nobody to be connected to",
-        "Nobody else is there",
+        "This needs two members",
     ] {
         browser.await_text("main", text);
     }
@@ -189,6 +192,65 @@ fn tiles_fill_their_rows_and_the_filter_stays_usable_at_every_width() {
         );
         let overhang = browser.eval("document.documentElement.scrollWidth - innerWidth");
         assert_eq!(overhang, 0, "{width} px");
+    }
+    stop(nodes);
+}
+
+#[test]
+fn an_application_that_is_not_registered_fits_and_keeps_its_words_whole() {
+    let Some(browser) = Browser::start() else {
+        return;
+    };
+    let lab = Lab::new("unregistered");
+    let (nodes, http) = cluster(&lab, 1, ROLE);
+    let _orders = nodes[0].register("orders").unwrap();
+    let caller = nodes[0].register("notifications").unwrap();
+    assert!(caller.request(nodes[1].id(), "", TIMEOUT).is_err());
+    drop(caller);
+    browser.open(http, "");
+    browser.await_text("#applications", "not registered");
+
+    let broken_words = "const walker = document.createTreeWalker($('#applications tbody'), 4);
+        const broken = [];
+        while (walker.nextNode()) {
+            for (const word of walker.currentNode.data.matchAll(/\\w+/g)) {
+                const range = new Range();
+                range.setStart(walker.currentNode, word.index);
+                range.setEnd(walker.currentNode, word.index + word[0].length);
+                if (range.getClientRects().length > 1) broken.push(word[0]);
+            }
+        }
+        broken";
+    for width in [900, 1_024, 1_200, DESKTOP, PHONE] {
+        browser.resize(width);
+        assert_eq!(browser.eval(TOO_WIDE), json!([]), "{width} px");
+        assert_eq!(browser.eval(broken_words), json!([]), "{width} px");
+    }
+    stop(nodes);
+}
+
+#[test]
+fn without_its_style_the_page_keeps_texts_apart() {
+    let lab = Lab::new("plain");
+    let (nodes, http) = cluster(&lab, 2, ROLE);
+
+    let mut page = get(http, "/debug/quic?part").body;
+    for inline in ["span", "small", "b"] {
+        page = page.replace(&format!("</{inline}>"), "");
+        while let Some(start) = page.find(&format!("<{inline}")) {
+            let length = page[start..].find('>').unwrap();
+            page.replace_range(start..=start + length, "");
+        }
+    }
+
+    for text in [
+        "role=store zone=z0",
+        "3 / 3 members alive",
+        "n2 127.0.0.1",
+        "● established accepted",
+        " cluster plain",
+    ] {
+        assert!(page.contains(text), "{text} is not in {page}");
     }
     stop(nodes);
 }

@@ -262,6 +262,9 @@ fn the_filter_keeps_cells_apart_says_that_nothing_matches_and_finds_old_events()
     let (cluster, http) = three(&[]);
     let n1 = cluster.node("n1");
     n1.emit_event("news", "Grüße aus Köln").unwrap();
+    for word in ["r&d", "r", "c++", "c", "100%41", "100A"] {
+        n1.emit_event("news", format!("about {word}")).unwrap();
+    }
     for number in 0..70 {
         n1.emit_event("news", format!("filler {number}.")).unwrap();
     }
@@ -283,4 +286,74 @@ fn the_filter_keeps_cells_apart_says_that_nothing_matches_and_finds_old_events()
 
     browser.filter("köln");
     browser.await_text("#events", "Grüße aus Köln");
+
+    for word in ["r&d", "c++", "100%41"] {
+        browser.filter(word);
+        browser.until(&format!(
+            "$('#events tbody').rows.length === 1 && $('#events').innerText.includes('about {word}')"
+        ));
+    }
+
+    // One end of each connection has dialled it, from another port.
+    let n2 = cluster.node("n2");
+    for (http, member) in [(http, n2), (n2.http_addr().unwrap(), n1)] {
+        browser.open(http, &format!("#{}", member.quic_addr()));
+        for section in ["#members", "#connections"] {
+            browser.await_text(section, member.id().as_str());
+            assert!(!browser.text(section).contains("n3"));
+        }
+    }
+}
+
+#[test]
+fn a_warning_shows_in_the_title_and_the_header_and_only_a_crash_is_red() {
+    const RED_EVENTS: &str = "[...new Set([...document.querySelectorAll('#events td.bad')]
+        .map(it => it.nextSibling.textContent))]";
+    let Some(browser) = Browser::start() else {
+        return;
+    };
+    let (mut cluster, http) = three(&[]);
+    cluster.add();
+    cluster.wait_converged();
+    browser.resize(PHONE);
+    browser.open(http, "");
+
+    cluster.stop("n4");
+    browser.await_text("#events", "shutdown");
+    browser.until("$('#title .pill').innerText === '● ready' && document.title === 'n1 · nodosum'");
+    assert_eq!(browser.eval(RED_EVENTS), json!([]));
+
+    browser.eval("scrollTo(0, 1000)");
+    cluster.crash("n3");
+    browser.await_text("#health", "n3 is dead");
+    assert_eq!(browser.text("#title .pill"), "▲ warning");
+    assert_eq!(browser.eval("document.title"), "(▲ warning) n1 · nodosum");
+    let is_pill_in_view = "$('#title .pill').getBoundingClientRect().top >= 0";
+    assert_eq!(browser.eval(is_pill_in_view), true);
+    browser.await_text("#events", "member dead");
+    assert_eq!(browser.eval(RED_EVENTS), json!(["n3"]));
+}
+
+#[test]
+fn a_selection_stays_in_a_row_that_moves_and_the_time_of_the_page_goes_on() {
+    let Some(browser) = Browser::start() else {
+        return;
+    };
+    let (_cluster, http) = three(&[]);
+    browser.open(http, "");
+
+    // The next refresh brings the row back to its place.
+    let selected = browser.eval(
+        "const rows = $('#members tbody');
+        window.row = rows.appendChild(rows.firstChild);
+        getSelection().selectAllChildren(row.cells[2]);
+        window.before = document.body.innerText.match(/Made by .*/)[0];
+        String(getSelection())",
+    );
+    assert_ne!(selected, "");
+    browser.until("$('#members tbody').firstChild === row");
+    assert_eq!(browser.eval("String(getSelection())"), selected);
+
+    browser.until("!document.body.innerText.includes(before)");
+    browser.await_text("body", "Made by n1 at ");
 }
