@@ -359,6 +359,27 @@ fn a_stream_that_nobody_may_take_is_refused_and_does_not_wait() {
 }
 
 #[test]
+fn the_built_in_echo_refuses_a_stream_instead_of_leaving_it_waiting() {
+    let site = Site::new(crate::PROGRAM, "stream-echo");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+
+    for node in [&n1, &n2] {
+        let args = [
+            "stream",
+            "--app",
+            "echo",
+            "--to",
+            "n1",
+            "--connect-timeout",
+            "60s",
+        ];
+        let mut stream = Running::job(node.command(&args));
+        stream.await_note("has no application \"echo\" that takes this stream");
+        assert_eq!(stream.exit_code(), Some(1));
+    }
+}
+
+#[test]
 fn accept_outlives_a_restart_of_its_node() {
     let site = Site::new(crate::PROGRAM, "stream-restart");
     let [mut n1] = cluster(&site, ["n1"]);
