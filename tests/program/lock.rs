@@ -848,7 +848,7 @@ fn the_log_has_the_gain_of_a_lease_and_the_reason_for_its_loss() {
     let mut stream = UnixStream::connect(site.short_path("n1.sock")).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = json!({
-        "version": 1, "command": "lock", "name": "job", "dialogue": true, "timeout_seconds": 60
+        "version": 1, "command": "lock", "name": "job", "timeout_seconds": 60
     });
     writeln!(stream, "{request}").unwrap();
     let mut reader = BufReader::new(&stream);

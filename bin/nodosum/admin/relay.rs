@@ -108,7 +108,7 @@ impl Relay<'_> {
     fn greet(&self) -> io::Result<()> {
         self.client.set_read_timeout(None)?;
         self.client.set_write_timeout(None)?;
-        write_reply(self.client, &Reply::DONE)
+        write_reply(self.client, &Reply::Done)
     }
 
     /// Passes the client's direction on. Finishes it only at the client's word, and resets it in

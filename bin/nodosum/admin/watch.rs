@@ -111,7 +111,7 @@ pub(super) fn user_events(
         .set_write_timeout(None)
         .map_err(cannot("set a timeout"))?;
     let events = subscribe(node)?;
-    let mut written = write_reply(client, &Reply::DONE);
+    let mut written = write_reply(client, &Reply::Done);
     let mut seq = 0;
 
     while written.is_ok() && !is_gone(client) {

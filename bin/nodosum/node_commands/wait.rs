@@ -51,7 +51,7 @@ fn attempt(admin: &Admin, conditions: &Conditions, deadline: Deadline) -> Result
     };
     let mut client = Client::ask(admin, command, &[], Some(deadline.remaining()))?;
     match client.reply()? {
-        Reply::Done { .. } => Ok(()),
+        Reply::Done => Ok(()),
         _ => Err(unexpected()),
     }
 }

@@ -37,10 +37,8 @@ pub(super) fn run(args: &Answer) -> Result<Exit, Failure> {
         admin: &args.admin,
         request: Command::Register(Registration {
             app: args.app.name.clone(),
-            // A node of 0.1.9 cannot refuse messages. They would fill its inbox, and nobody would
-            // learn of them.
-            accept: [Traffic::Requests, Traffic::Queries, Traffic::Messages].into(),
-            refuse_messages: true,
+            accept: [Traffic::Requests, Traffic::Queries].into(),
+            refuse_messages: false,
             parallel: match args.when_busy {
                 WhenBusy::Wait => NonZeroU16::new(args.parallel),
                 WhenBusy::Refuse => None,
@@ -110,9 +108,6 @@ impl<'a> Answerer<'a> {
                     self.admit(self.caller(Kind::Stream, id, from), Input::Stream(id));
                 }
                 Reply::Cancelled { id } => self.waiting.retain(|(caller, _)| caller.id != id),
-                Reply::Message { from, .. } => note(&format!(
-                    "warning: dropped a message from {from}; 'answer' runs its command only for requests and queries"
-                )),
                 Reply::Refused { from } => warn_of_refusal(&from),
                 _ => {}
             },
