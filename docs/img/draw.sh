@@ -54,7 +54,8 @@ sleep 20
 
 # Without its sandbox, which root cannot have: it sees nothing but this page.
 "$browser" --headless --no-sandbox --disable-gpu --hide-scrollbars --no-first-run --user-data-dir="$dir/browser" \
-    --disable-background-networking --disable-dev-shm-usage \
+    --disable-background-networking --disable-component-update --disable-dev-shm-usage \
+    --no-proxy-server '--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' \
     --blink-settings=preferredColorScheme=1 --window-size=1280,1420 \
     --virtual-time-budget=2500 --screenshot="$images/page-light.png" "$page" 2>/dev/null
 
