@@ -20,7 +20,11 @@ use std::{
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use parking_lot::Mutex;
 
-use super::{withdrawal::Withdrawal, workers::Workers};
+use super::{
+    routing::{self, Unsent},
+    withdrawal::Withdrawal,
+    workers::Workers,
+};
 use crate::{
     delivery::{
         inbox::{Inbox, Owner},
@@ -29,7 +33,7 @@ use crate::{
     error::{FromUnsent as _, RegisterError, RequestError},
     names::NodeId,
     schedule::Reservation,
-    snapshot::{Snapshot, Unsent},
+    snapshot::Snapshot,
     sys::clock::now,
     transport::{
         Callback, Connection, Rejected, RequestOptions, SentRequest, must_not_wait, run_inline,
@@ -292,11 +296,13 @@ impl DeferredRequests {
             run_inline(|| {
                 // With the present time as its deadline, `on_current` does not wait for the
                 // successor of a connection.
-                outcome =
-                    self.snapshot
-                        .offer_to_current(to, None, options.started_at, |connection| {
-                            caller.send(connection, payload, options)
-                        });
+                outcome = routing::offer_to_current(
+                    &self.snapshot,
+                    to,
+                    None,
+                    options.started_at,
+                    |connection| caller.send(connection, payload, options),
+                );
             });
             match outcome {
                 Err(error) if is_worth_a_retry(&error, &self.snapshot, options.app, to) => {}
@@ -459,13 +465,15 @@ impl Waiting {
             return Attempt::Done;
         }
         if now() >= self.deadline {
-            self.fail(match snapshot.connection(to) {
+            self.fail(match routing::find_connection(snapshot, to) {
                 Ok(_) => RequestError::Busy(to.clone()),
                 Err(error) => RequestError::from_unsent(error),
             });
             return Attempt::Done;
         }
-        if snapshot.peer(to).is_none() && snapshot.may_come(to, self.deadline, &mut self.ask_at) {
+        if snapshot.peer(to).is_none()
+            && routing::may_come(snapshot, to, self.deadline, &mut self.ask_at)
+        {
             return Attempt::NoConnection;
         }
 
@@ -491,9 +499,10 @@ impl Waiting {
 
         // With a deadline in the past, `on_current` does not hold up the other lanes for the
         // successor of a connection.
-        let sent = snapshot.offer_to_current(&self.to, None, self.started_at, |connection| {
-            self.caller.send(connection, &self.payload, &options)
-        });
+        let sent =
+            routing::offer_to_current(snapshot, &self.to, None, self.started_at, |connection| {
+                self.caller.send(connection, &self.payload, &options)
+            });
         self.tracking = options.tracking.take();
         self.reservation = options.reservation;
         sent

@@ -8,7 +8,7 @@ use std::{
 use kit::wait::eventually;
 
 use crate::{
-    apps::{app::PendingReply, events::EventKind, subscribers::Events},
+    apps::{app::PendingReply, events::EventKind, routing, subscribers::Events},
     ca::CertificateAuthority,
     error::{
         CommandError, IdentityError, NotReady, RegisterError, RequestError, SendErrorKind,
@@ -552,13 +552,18 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
             for _ in 0..5 {
                 let (snapshot, peer) = (&nodes[0].shared().snapshot, nodes[1].id());
                 let deadline = || Instant::now() + TIMEOUT;
-                let connection = snapshot.await_connection(peer, deadline()).unwrap();
+                let connection = routing::await_connection(snapshot, peer, deadline()).unwrap();
                 // This request may fail, because the nodes may be replacing the connection right
                 // now.
                 let _ = here.request(to, "x", TIMEOUT);
                 let cut = transport::Command::Close(CloseCode::Internal);
                 assert!(connection.command(cut));
-                assert!(snapshot.await_other(peer, connection.id, deadline()));
+                assert!(routing::await_other(
+                    snapshot,
+                    peer,
+                    connection.id,
+                    deadline()
+                ));
             }
             drop(running);
             callers.map(|caller| caller.join().unwrap()).concat()

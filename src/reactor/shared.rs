@@ -4,16 +4,13 @@ use std::{
     net::SocketAddr,
     sync::Arc,
     sync::atomic::AtomicU64,
-    thread,
     time::{Duration, Instant, SystemTime},
 };
 
 use crossbeam_channel::{RecvTimeoutError, SendTimeoutError, Sender};
 use parking_lot::Mutex;
 
-use super::{
-    Reactor, THREAD, commands::Command, issuing::Issuing, reports::Reports, writer::Writer,
-};
+use super::{Reactor, commands::Command, issuing::Issuing, reports::Reports, writer::Writer};
 use crate::{
     apps::{
         context::AppContext, leases::Leases, queries::Queries, rtts::Rtts,
@@ -29,7 +26,7 @@ use crate::{
     },
     snapshot::Snapshot,
     sys::{clock::deadline_after, fork},
-    transport::{Context, holds_lock},
+    transport::{Context, holds_lock, is_reactor},
 };
 
 /// The counters of a node.
@@ -143,7 +140,7 @@ impl Shared {
         // - This thread is the reactor itself.
         // - This thread holds the lock of a connection. The reactor may be waiting for that lock,
         //   inside its own call of the logger.
-        let is_here = thread::current().name() == Some(THREAD) || holds_lock();
+        let is_here = is_reactor() || holds_lock();
         let timeout = if is_here { Duration::ZERO } else { timeout };
         let deadline = deadline_after(Instant::now(), timeout);
         let (reply, answer) = crossbeam_channel::bounded(1);

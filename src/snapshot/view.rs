@@ -61,7 +61,7 @@ impl Snapshot {
     }
 
     /// Returns true if `node` is stopping or has left, so that its refusal of work is no failure.
-    pub(super) fn has_withdrawn(&self, node: &NodeId) -> bool {
+    pub(crate) fn has_withdrawn(&self, node: &NodeId) -> bool {
         self.view()
             .iter()
             .any(|it| it.node == *node && it.has_withdrawn())

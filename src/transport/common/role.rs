@@ -18,6 +18,7 @@ pub(in crate::transport) enum Role {
 
 thread_local! {
     static ROLE: Cell<Role> = const { Cell::new(Role::Free) };
+    static IS_REACTOR: Cell<bool> = const { Cell::new(false) };
 }
 
 impl Role {
@@ -60,4 +61,15 @@ pub(crate) fn run_inline(act: impl FnOnce()) {
         Role::Free => Role::Inline(None).play(act),
         Role::Inline(_) | Role::Locked => act(),
     }
+}
+
+/// Notes that the current thread is a reactor for the rest of its life, whatever roles it plays.
+pub(crate) fn become_reactor() {
+    IS_REACTOR.set(true);
+}
+
+/// Returns true on the thread of a reactor. The program's logger can call the library there, and
+/// must not wait for what only this thread could do.
+pub(crate) fn is_reactor() -> bool {
+    IS_REACTOR.get()
 }
