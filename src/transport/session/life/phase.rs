@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::drain::Drain;
 use crate::{
-    transport::session::{Refusal, Session},
+    transport::session::{Refusal, Session, outbox::Conditions},
     wire::{close::CloseReason, control::Hello},
 };
 
@@ -108,7 +108,19 @@ impl Phase {
 }
 
 impl Session {
-    /// Changes the phase, and notes that waiting callers must check the session again.
+    /// Returns true if the threads that wait for this session must be woken, and forgets that.
+    pub(crate) fn take_change(&mut self) -> bool {
+        self.outbox.take_change(Conditions {
+            is_in_use: self.phase.is_in_use(),
+            is_paused: self.is_paused(),
+            is_draining: self.phase.is_draining(),
+            extends_backlogs: self.extends_backlogs(),
+            is_drained: matches!(&self.phase, Phase::Draining(drain) if drain.is_drained),
+            is_parked: self.phase.is_parked(),
+            has_ended: self.phase.has_ended(),
+        })
+    }
+
     pub(crate) fn enter(&mut self, phase: Phase) {
         debug_assert!(
             phase.may_follow(&self.phase),
@@ -119,7 +131,5 @@ impl Session {
             self.life.was_in_use = true;
         }
         self.phase = phase;
-        self.outbox.has_changed = true;
-        self.outbox.dismiss_openers();
     }
 }

@@ -10,12 +10,12 @@ const MAX_SPARE_REQUESTS: usize = 64;
 /// Each application has a list of its own, so that the backlog of one takes neither places nor time
 /// from the others.
 #[derive(Default)]
-pub(crate) struct Awaiting {
+pub(super) struct Awaiting {
     apps: Vec<AppRequests>,
     len: usize,
     /// No request expires before this time. Blocking requests are left out, because their callers
     /// handle the timeout themselves.
-    pub(crate) next_expiry: Option<Instant>,
+    next_expiry: Option<Instant>,
 }
 
 struct AppRequests {
@@ -25,35 +25,40 @@ struct AppRequests {
 }
 
 impl Awaiting {
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Awaited> {
+    pub(super) fn next_expiry(&self) -> Option<Instant> {
+        self.next_expiry
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Awaited> {
         self.apps.iter().flat_map(|it| &it.requests)
     }
 
     /// Returns the requests of each application, the oldest first.
-    pub(crate) fn by_app(&self) -> impl Iterator<Item = (&str, &VecDeque<Awaited>)> {
+    pub(super) fn by_app(&self) -> impl Iterator<Item = (&str, &VecDeque<Awaited>)> {
         self.apps.iter().map(|it| (&*it.app, &it.requests))
     }
 
-    pub(crate) fn get(&self, id: u64) -> Option<&Awaited> {
+    pub(super) fn get(&self, id: u64) -> Option<&Awaited> {
         self.apps
             .iter()
             .find_map(|it| it.requests.get(it.place_of(id)?))
     }
 
     /// Returns true if fewer than `max` requests of `app` wait.
-    pub(crate) fn has_place(&self, app: &Arc<str>, max: usize) -> bool {
+    pub(super) fn has_place(&self, app: &Arc<str>, max: usize) -> bool {
         self.len < max || self.find(app).map_or(0, |at| self.apps[at].requests.len()) < max
     }
 
-    pub(crate) fn insert(&mut self, app: &Arc<str>, awaited: Awaited) {
+    pub(super) fn insert(&mut self, app: &Arc<str>, awaited: Awaited) {
+        debug_assert!(self.get(awaited.id).is_none(), "an id is used once");
         self.len += 1;
         if let Some(at) = awaited.expires_at()
             && self.next_expiry.is_none_or(|next| at < next)
@@ -86,7 +91,7 @@ impl Awaiting {
     }
 
     /// Returns the ids of the requests that have expired. The caller must remove them.
-    pub(crate) fn expire(&mut self, now: Instant) -> Vec<u64> {
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<u64> {
         self.next_expiry = self
             .iter()
             .filter_map(|it| it.expires_at())

@@ -58,7 +58,7 @@ impl Outbox {
     }
 
     /// Wakes all calls that wait to open a stream, because they need another connection.
-    pub(crate) fn dismiss_openers(&self) {
+    pub(super) fn dismiss_openers(&self) {
         self.byte_streams
             .places
             .wake_next(usize::MAX, |slot| slot.fill(()));
@@ -160,6 +160,7 @@ impl Outbox {
     }
 
     pub(crate) fn unblock_writer(&mut self) {
+        debug_assert!(self.blocked_writers > 0, "`block_writer` has counted it");
         self.blocked_writers -= 1;
     }
 

@@ -31,6 +31,11 @@ impl Outbox {
         self.asked.contains(&id)
     }
 
+    /// Returns the number of requests that handler threads have yet to answer.
+    pub(crate) fn owed_replies(&self) -> usize {
+        self.asked.len()
+    }
+
     /// Notes that the request needs no further reply. Returns true if it has needed one.
     pub(crate) fn settle_reply(&mut self, id: u64) -> bool {
         self.asked.remove(&id)

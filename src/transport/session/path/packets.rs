@@ -173,11 +173,11 @@ impl Session {
         // A program that works within one host must not find its datagrams too large between two.
         let size = size.clamp(MIN_DATAGRAM_BYTES, self.config.usual_packet_bytes());
         let max = size - DATAGRAM_OVERHEAD;
-        if max == self.outbox.max_datagram {
+        if max == self.outbox.max_datagram_bytes() {
             return;
         }
 
-        self.outbox.max_datagram = max;
+        self.outbox.set_max_datagram_bytes(max);
         // Removes the application datagrams that no longer fit into a packet. QUIC would never send
         // them, and they would block all later ones.
         let before = self.quic.dgram_send_queue_len();
