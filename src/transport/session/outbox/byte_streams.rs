@@ -4,6 +4,7 @@ use std::{io, sync::Arc};
 
 use super::{
     Outbox,
+    byte_table::{ByteStream, ByteStreams, Opener, Writing},
     content::Content,
     find,
     send_stream::{MAX_SMALL_BYTES, SendStream},
@@ -13,11 +14,7 @@ use crate::{
     delivery::stream::{Given, MAX_STREAMS, write_after_end},
     error::StreamError,
     schedule::Reservation,
-    transport::{
-        common::slot::Slot,
-        session::streams::byte_table::{ByteStream, Opener, Writing},
-        socket::buffers,
-    },
+    transport::{common::slot::Slot, socket::buffers},
     wire::{
         control::Done,
         framing::{self, StreamKind},
@@ -28,6 +25,20 @@ use crate::{
 pub(in super::super) const NOBODY_TAKES_IT: u64 = 1;
 
 impl Outbox {
+    pub(crate) fn byte_streams(&self) -> &ByteStreams {
+        &self.byte_streams
+    }
+
+    /// For the side that reads. What concerns sending, only the outbox can change.
+    pub(crate) fn byte_streams_mut(&mut self) -> &mut ByteStreams {
+        &mut self.byte_streams
+    }
+
+    /// Returns true if the connection has ever had a byte stream.
+    pub(crate) fn had_byte_streams(&self) -> bool {
+        self.had_byte_streams
+    }
+
     /// Opens a stream on which an application sends plain bytes, and returns its id. If the
     /// application has no place for it now, `reservation` keeps the call's turn, and the error is a
     /// slot that is filled when another try is worth it.
@@ -68,6 +79,9 @@ impl Outbox {
     pub(crate) fn adopt_byte_stream(&mut self, id: u64, app: &str) {
         let stream = SendStream::answer(id, StreamKind::ByteStream, &app.into(), &self.budgets);
         self.add_byte_stream(stream, Opener::Peer);
+        if let Some(done) = self.byte_streams.take_early(id) {
+            self.note_done(done);
+        }
     }
 
     fn add_byte_stream(&mut self, mut stream: SendStream, opener: Opener) {

@@ -1,10 +1,7 @@
 //! Handles the beginning and the end of byte streams: it accepts or refuses those of the peer,
 //! takes the peer's control frames about them, and reports those that are lost.
 
-use std::{
-    mem,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use super::{byte_read::Reset, incoming::Incoming};
 use crate::{
@@ -13,7 +10,7 @@ use crate::{
     observe::counts::DropReason,
     transport::{
         common::notice::Notice,
-        session::{Cycle, Host, Refusal, Session, refusal},
+        session::{Cycle, Host, Refusal, Session, outbox::byte_table::ByteStream, refusal},
     },
     wire::{
         close::{CloseCode, CloseReason},
@@ -40,7 +37,7 @@ impl Session {
         incoming: &mut Incoming,
         app: &str,
     ) {
-        let taken = if self.outbox.byte_streams.peer_may_open(app) {
+        let taken = if self.outbox.byte_streams().peer_may_open(app) {
             cycle.host.take_stream(app, id)
         } else {
             cycle.host.count_dropped(app, DropReason::InboxFull, 1);
@@ -49,9 +46,6 @@ impl Session {
 
         let Err(refusal) = taken else {
             self.outbox.adopt_byte_stream(id, app);
-            if let Some(done) = self.outbox.byte_streams.take_early(id) {
-                self.outbox.note_done(done);
-            }
             return;
         };
 
@@ -68,14 +62,11 @@ impl Session {
     /// Ends both directions of a stream that the application has dropped. With a code, the sending
     /// one is aborted.
     pub(crate) fn drop_byte_stream(&mut self, id: u64, abort: Option<u64>) {
-        if let Some(byte_stream) = self.outbox.byte_streams.get_mut(id) {
-            byte_stream.is_held = false;
-        }
+        self.outbox.byte_streams_mut().begin_release(id);
         self.stop_byte_stream(id, None);
 
-        let byte_stream = self.outbox.byte_streams.get(id);
-        let has_ignored_bytes =
-            byte_stream.is_some_and(|it| it.is_abandoned() && it.has_left_unread);
+        let byte_stream = self.outbox.byte_streams().get(id);
+        let has_ignored_bytes = byte_stream.is_some_and(ByteStream::has_ignored_bytes);
         match abort {
             Some(code) => self.outbox.abort_byte_stream(id, code),
             None if has_ignored_bytes => self.outbox.abort_byte_stream(id, DROPPED_UNREAD),
@@ -99,8 +90,9 @@ impl Session {
     /// Handles the frame `Done`: the peer reads no more of a byte stream.
     #[cold]
     pub(crate) fn on_done(&mut self, done: Done) {
-        if self.outbox.byte_streams.get(done.stream).is_none() && self.is_yet_to_open(done.stream) {
-            self.outbox.byte_streams.note_early(done);
+        if self.outbox.byte_streams().get(done.stream).is_none() && self.is_yet_to_open(done.stream)
+        {
+            self.outbox.byte_streams_mut().note_early(done);
         }
         self.outbox.note_done(done);
         self.path.pace.must_send = true;
@@ -148,7 +140,7 @@ impl Session {
 
     /// Returns when the streams that the peer has refused must be reported.
     pub(crate) fn refusals_due(&self) -> Option<Instant> {
-        if self.outbox.byte_streams.refused.is_empty() {
+        if !self.outbox.byte_streams().has_refusals() {
             return None;
         }
         self.inbound
@@ -166,7 +158,7 @@ impl Session {
     }
 
     fn report_refusals(&mut self) {
-        for ((app, refusal), streams) in mem::take(&mut self.outbox.byte_streams.refused) {
+        for ((app, refusal), streams) in self.outbox.byte_streams_mut().take_refusals() {
             let cause = StreamError::refused(refusal, &app);
             self.notices.push_back(Notice::StreamsLost {
                 app,
@@ -186,7 +178,7 @@ impl Session {
         };
 
         let is_own_shutdown = *reason == CloseReason::Local(CloseCode::Shutdown);
-        for (app, streams) in self.outbox.byte_streams.incomplete(is_own_shutdown) {
+        for (app, streams) in self.outbox.byte_streams().incomplete(is_own_shutdown) {
             let cause = StreamError::Disconnected {
                 peer: peer.clone(),
                 reason: reason.clone(),
@@ -198,14 +190,14 @@ impl Session {
             });
         }
 
-        let held = self.outbox.byte_streams.held_of_peer();
+        let held = self.outbox.byte_streams().held_of_peer();
         for id in &held {
             let leftover = self.incoming_at(*id).map_or(0, |it| it.leftover.len());
             let unread = leftover + self.quic.stream_readable_len(*id, usize::MAX);
             let bytes = unread + STREAM_BYTES + ENDED_CONNECTION_BYTES / held.len();
-            if let Some(byte_stream) = self.outbox.byte_streams.get_mut(*id) {
-                byte_stream.leftover = host.keep_stream(&byte_stream.app, bytes);
-            }
+            self.outbox
+                .byte_streams_mut()
+                .charge_leftover(*id, |app| host.keep_stream(app, bytes));
         }
     }
 }

@@ -8,7 +8,6 @@
 use std::{io, sync::Arc};
 
 use super::{
-    byte_table::ByteStream,
     incoming::{Incoming, Reading},
     read::read_quic,
 };
@@ -17,10 +16,13 @@ use crate::{
     error::StreamError,
     transport::{
         common::slot::Slot,
-        session::{Session, outbox::NOBODY_TAKES_IT},
+        session::{
+            Session,
+            outbox::{NOBODY_TAKES_IT, byte_table::ByteStream},
+        },
     },
     wire::{
-        control::{Control, Done, StreamRefusal},
+        control::{Control, StreamRefusal},
         framing::{END_FINISHED, StreamKind},
     },
 };
@@ -112,11 +114,7 @@ impl Session {
                     self.inbound.streams.remove(&id);
                 }
             }
-            ByteRead::Done(Ok(count)) => {
-                if let Some(byte_stream) = self.outbox.byte_streams.get_mut(id) {
-                    byte_stream.read_bytes += count as u64;
-                }
-            }
+            ByteRead::Done(Ok(count)) => self.outbox.byte_streams_mut().note_read(id, count),
             ByteRead::Done(Err(_)) | ByteRead::Wait(_) => {}
         }
 
@@ -191,7 +189,7 @@ impl Session {
             // The peer could not reset the stream if the unread bytes were still on their way.
             if self
                 .outbox
-                .byte_streams
+                .byte_streams()
                 .get(id)
                 .is_some_and(ByteStream::is_ignored_by_peer)
             {
@@ -246,10 +244,8 @@ impl Session {
 
     /// Stops reading a byte stream, because the application wants no more bytes from it.
     pub(crate) fn stop_byte_stream(&mut self, id: u64, refusal: Option<StreamRefusal>) {
-        if let ByteRead::Done(Ok(1..)) = self.take_bytes(id, &mut [0])
-            && let Some(byte_stream) = self.outbox.byte_streams.get_mut(id)
-        {
-            byte_stream.has_left_unread = true;
+        if let ByteRead::Done(Ok(1..)) = self.take_bytes(id, &mut [0]) {
+            self.outbox.byte_streams_mut().note_left_unread(id);
         }
 
         self.end_reading(id, refusal);
@@ -278,25 +274,10 @@ impl Session {
 
     /// Tells the peer how much the application has read, unless it was told before.
     fn end_reading(&mut self, id: u64, refusal: Option<StreamRefusal>) {
-        let Some(byte_stream) = self
-            .outbox
-            .byte_streams
-            .get_mut(id)
-            .filter(|it| it.is_reading)
-        else {
-            return;
-        };
-        byte_stream.is_reading = false;
-
-        let read_bytes = byte_stream.read_bytes;
-        let is_abandoned = byte_stream.is_abandoned();
-        if !self.phase.has_ended() {
-            self.outbox.push_control(Control::Done(Done {
-                stream: id,
-                read_bytes,
-                refusal: refusal.map_or(0, |it| it as u32),
-                is_abandoned,
-            }));
+        if let Some(done) = self.outbox.byte_streams_mut().end_reading(id, refusal)
+            && !self.phase.has_ended()
+        {
+            self.outbox.push_control(Control::Done(done));
         }
     }
 
@@ -305,8 +286,6 @@ impl Session {
     /// read the remaining bytes.
     pub(crate) fn forget_byte_stream(&mut self, id: u64) {
         self.inbound.streams.remove(&id);
-        if let Some(byte_stream) = self.outbox.byte_streams.get_mut(id) {
-            byte_stream.leftover = None;
-        }
+        self.outbox.byte_streams_mut().free_leftover(id);
     }
 }

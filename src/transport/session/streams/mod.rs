@@ -2,7 +2,6 @@
 
 mod byte_ends;
 pub(super) mod byte_read;
-pub(super) mod byte_table;
 pub(super) mod confirmations;
 mod datagrams;
 mod hand_over;

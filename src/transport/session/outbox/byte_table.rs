@@ -9,8 +9,9 @@
 //! - It tells the writer whether everything was read.
 //! - It brings the reason for a refusal.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
+use super::content::AppQueue;
 use crate::{
     delivery::{
         inbox::{MAX_APPS, Permit},
@@ -18,7 +19,7 @@ use crate::{
     },
     error::StreamError,
     schedule::Places,
-    transport::{common::slot::Slot, session::outbox::content::AppQueue},
+    transport::common::slot::Slot,
     wire::control::{Done, StreamRefusal},
 };
 
@@ -27,14 +28,14 @@ use crate::{
 const MAX_EARLY: usize = MAX_APPS * MAX_STREAMS;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Opener {
+pub(super) enum Opener {
     ThisNode,
     Peer,
 }
 
 /// The state of this node's direction of a stream.
 #[derive(Debug)]
-pub(crate) enum Writing {
+pub(super) enum Writing {
     Open,
     /// The last buffer of the stream holds a clone, until the peer has acknowledged all bytes.
     Finished(Arc<()>),
@@ -43,26 +44,26 @@ pub(crate) enum Writing {
 
 #[derive(Debug)]
 pub(crate) struct ByteStream {
-    pub(crate) app: Arc<str>,
-    pub(crate) opener: Opener,
+    pub(super) app: Arc<str>,
+    opener: Opener,
     /// True while the application or its inbox has the stream.
-    pub(crate) is_held: bool,
+    pub(super) is_held: bool,
     /// Its `written_bytes` when this node began to stop, if the stream was there by then.
-    pub(crate) written_at_stop: Option<u64>,
+    pub(super) written_at_stop: Option<u64>,
     /// False once this node reads no more.
-    pub(crate) is_reading: bool,
+    is_reading: bool,
     /// The bytes that the application has read.
-    pub(crate) read_bytes: u64,
+    read_bytes: u64,
     /// True if the application has stopped reading while bytes were there.
-    pub(super) has_left_unread: bool,
-    pub(crate) writing: Writing,
-    pub(crate) written_bytes: u64,
+    has_left_unread: bool,
+    pub(super) writing: Writing,
+    pub(super) written_bytes: u64,
     /// Set once the peer reads no more.
-    pub(crate) peer_done: Option<Done>,
+    pub(super) peer_done: Option<Done>,
     /// The threads that wait for that.
-    pub(crate) confirmers: Vec<Arc<Slot<()>>>,
+    pub(super) confirmers: Vec<Arc<Slot<()>>>,
     /// What the stream counts against its inbox after the end of the connection.
-    pub(crate) leftover: Option<Permit>,
+    leftover: Option<Permit>,
 }
 
 impl ByteStream {
@@ -76,22 +77,45 @@ impl ByteStream {
 
     /// Returns true if the application has dropped the stream, and had neither written nor
     /// finished.
-    pub(super) fn is_abandoned(&self) -> bool {
+    fn is_abandoned(&self) -> bool {
         !self.is_held && self.written_bytes == 0 && matches!(self.writing, Writing::Open)
+    }
+
+    /// Returns true if the application has abandoned the stream while bytes were there.
+    pub(crate) fn has_ignored_bytes(&self) -> bool {
+        self.is_abandoned() && self.has_left_unread
+    }
+
+    /// Returns true if this node has neither finished nor aborted its direction.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        matches!(self.writing, Writing::Open)
+    }
+
+    pub(crate) fn may_write(&self) -> bool {
+        self.is_unfinished() && self.peer_done.is_none()
+    }
+
+    pub(crate) fn is_of_peer(&self) -> bool {
+        self.opener == Opener::Peer
+    }
+
+    /// Returns the bytes that the application has read and written.
+    pub(crate) fn moved_bytes(&self) -> u64 {
+        self.read_bytes + self.written_bytes
     }
 
     /// Returns true if the peer has abandoned the stream before it had read all that this node has
     /// written.
-    pub(super) fn is_ignored_by_peer(&self) -> bool {
+    pub(crate) fn is_ignored_by_peer(&self) -> bool {
         self.peer_done
             .is_some_and(|done| done.is_abandoned && done.read_bytes < self.written_bytes)
     }
 
-    pub(crate) fn wake_confirmers(&mut self) {
+    pub(super) fn wake_confirmers(&mut self) {
         self.confirmers.drain(..).for_each(|it| it.fill(()));
     }
 
-    pub(crate) fn refusal(&self) -> Option<StreamError> {
+    pub(super) fn refusal(&self) -> Option<StreamError> {
         let refusal = self.peer_done?.refused()?;
         Some(StreamError::refused(refusal, &self.app))
     }
@@ -113,13 +137,13 @@ pub(crate) struct ByteStreams {
     apps: BTreeMap<Arc<str>, AppStreams>,
     /// The places of the streams that this node opens. Each call that waits has its own slot,
     /// because they can be very many.
-    pub(crate) places: Places<Arc<str>, Arc<Slot<()>>>,
+    pub(super) places: Places<Arc<str>, Arc<Slot<()>>>,
     /// The frames that have overtaken the first bytes of their streams.
     early: BTreeMap<u64, Done>,
     /// The highest number of streams so far.
-    pub(crate) most_streams: usize,
+    most_streams: usize,
     /// The refused streams that are not reported yet, by application and reason.
-    pub(crate) refused: BTreeMap<(Arc<str>, StreamRefusal), u64>,
+    refused: BTreeMap<(Arc<str>, StreamRefusal), u64>,
 }
 
 impl ByteStreams {
@@ -127,14 +151,91 @@ impl ByteStreams {
         self.streams.get(&id)
     }
 
-    pub(crate) fn get_mut(&mut self, id: u64) -> Option<&mut ByteStream> {
+    pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut ByteStream> {
         self.streams.get_mut(&id)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &ByteStream)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &ByteStream)> {
         self.streams.iter().map(|(id, stream)| (*id, stream))
     }
 
+    pub(super) fn most_streams(&self) -> usize {
+        self.most_streams
+    }
+
+    /// Returns the ids of the streams that the application or its inbox has. Unless `counts_all`,
+    /// only of those that were there when the stop began.
+    pub(crate) fn held(&self, counts_all: bool) -> Vec<u64> {
+        self.iter()
+            .filter(|(_, it)| it.is_held && (counts_all || it.written_at_stop.is_some()))
+            .map(|(id, _)| id)
+            .collect()
+    }
+
+    /// Returns true if the program reads a stream that it has opened since the stop began.
+    pub(crate) fn reads_new_stream(&self) -> bool {
+        self.streams.values().any(|it| {
+            let is_new = it.opener == Opener::ThisNode && it.written_at_stop.is_none();
+            is_new && it.is_held && it.is_reading
+        })
+    }
+
+    pub(crate) fn has_refusals(&self) -> bool {
+        !self.refused.is_empty()
+    }
+
+    pub(crate) fn take_refusals(&mut self) -> BTreeMap<(Arc<str>, StreamRefusal), u64> {
+        mem::take(&mut self.refused)
+    }
+
+    /// Notes that the application has read `count` more bytes.
+    pub(crate) fn note_read(&mut self, id: u64, count: usize) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            debug_assert!(stream.is_reading, "the peer has been told the total");
+            stream.read_bytes += count as u64;
+        }
+    }
+
+    /// Notes that the application stops reading although bytes are there.
+    pub(crate) fn note_left_unread(&mut self, id: u64) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.has_left_unread = true;
+        }
+    }
+
+    /// Notes that this node reads no more. The first time, returns the frame that tells the peer.
+    pub(crate) fn end_reading(&mut self, id: u64, refusal: Option<StreamRefusal>) -> Option<Done> {
+        let stream = self.streams.get_mut(&id).filter(|it| it.is_reading)?;
+        stream.is_reading = false;
+        Some(Done {
+            stream: id,
+            read_bytes: stream.read_bytes,
+            refusal: refusal.map_or(0, |it| it as u32),
+            is_abandoned: stream.is_abandoned(),
+        })
+    }
+
+    /// Notes that the application is dropping a stream, whose directions have yet to be ended.
+    pub(crate) fn begin_release(&mut self, id: u64) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.is_held = false;
+        }
+    }
+
+    /// Keeps what `charge` takes from the stream's application, until the stream is gone.
+    pub(crate) fn charge_leftover(&mut self, id: u64, charge: impl FnOnce(&str) -> Option<Permit>) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.leftover = charge(&stream.app);
+        }
+    }
+
+    pub(crate) fn free_leftover(&mut self, id: u64) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.leftover = None;
+        }
+    }
+
+    /// Notes that this node begins to stop.
     pub(crate) fn mark_accepted(&mut self) {
         for stream in self.streams.values_mut() {
             stream.written_at_stop = Some(stream.written_bytes);
@@ -143,7 +244,7 @@ impl ByteStreams {
 
     /// Returns false if the peer has more streams to `app` than an honest one would. That is twice
     /// its places, because a new stream can overtake the peer's `Done` for an old one.
-    pub(super) fn peer_may_open(&self, app: &str) -> bool {
+    pub(crate) fn peer_may_open(&self, app: &str) -> bool {
         let max = 2 * MAX_STREAMS;
         if self.apps.get(app).is_none_or(|it| it.theirs < max) {
             return true;
@@ -159,7 +260,7 @@ impl ByteStreams {
     }
 
     /// Adds a stream. Returns the counts of what its application has queued.
-    pub(crate) fn add(&mut self, id: u64, app: &Arc<str>, opener: Opener) -> Arc<AppQueue> {
+    pub(super) fn add(&mut self, id: u64, app: &Arc<str>, opener: Opener) -> Arc<AppQueue> {
         let stream = ByteStream {
             app: Arc::clone(app),
             opener,
@@ -174,7 +275,8 @@ impl ByteStreams {
             confirmers: Vec::new(),
             leftover: None,
         };
-        self.streams.insert(id, stream);
+        let earlier = self.streams.insert(id, stream);
+        debug_assert!(earlier.is_none(), "an id is used once");
         self.most_streams = self.most_streams.max(self.streams.len());
 
         let of_app = self.apps.entry(Arc::clone(app)).or_default();
@@ -186,7 +288,7 @@ impl ByteStreams {
     }
 
     /// Notes that the application has dropped a stream.
-    pub(crate) fn release(&mut self, id: u64) {
+    pub(super) fn release(&mut self, id: u64) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
@@ -198,7 +300,7 @@ impl ByteStreams {
     }
 
     /// Notes that the peer reads no more of a stream.
-    pub(crate) fn note_done(&mut self, done: Done) {
+    pub(super) fn note_done(&mut self, done: Done) {
         let Some(stream) = self.streams.get_mut(&done.stream) else {
             return;
         };
@@ -217,34 +319,34 @@ impl ByteStreams {
         }
     }
 
-    pub(super) fn note_early(&mut self, done: Done) {
+    pub(crate) fn note_early(&mut self, done: Done) {
         if self.early.len() < MAX_EARLY {
             self.early.insert(done.stream, done);
         }
     }
 
-    pub(crate) fn take_early(&mut self, id: u64) -> Option<Done> {
+    pub(super) fn take_early(&mut self, id: u64) -> Option<Done> {
         self.early.remove(&id)
     }
 
     /// Wakes the threads that wait for the peer, because the connection has ended.
-    pub(crate) fn wake_all(&mut self) {
+    pub(super) fn wake_all(&mut self) {
         self.streams
             .values_mut()
             .for_each(ByteStream::wake_confirmers);
     }
 
     /// Returns true if some finished stream has bytes that the peer has not acknowledged.
-    pub(crate) fn is_ending(&self) -> bool {
+    pub(super) fn is_ending(&self) -> bool {
         self.streams.values().any(ByteStream::is_ending)
     }
 
     /// Returns true if the peer has yet to say that it has read some finished stream.
-    pub(crate) fn awaits_done(&self) -> bool {
+    pub(super) fn awaits_done(&self) -> bool {
         self.awaiting_done().next().is_some()
     }
 
-    pub(crate) fn awaiting_done(&self) -> impl Iterator<Item = (u64, &ByteStream)> {
+    pub(super) fn awaiting_done(&self) -> impl Iterator<Item = (u64, &ByteStream)> {
         self.iter().filter(|(_, it)| {
             let is_finished = matches!(it.writing, Writing::Finished(_));
             is_finished && it.written_bytes > 0 && it.peer_done.is_none()
@@ -273,7 +375,7 @@ impl ByteStreams {
     }
 
     /// Returns the ids of the peer's streams that the application or its inbox still has.
-    pub(super) fn held_of_peer(&self) -> Vec<u64> {
+    pub(crate) fn held_of_peer(&self) -> Vec<u64> {
         self.streams
             .iter()
             .filter(|(_, it)| it.opener == Opener::Peer && it.is_held)
@@ -285,6 +387,11 @@ impl ByteStreams {
         let Some(stream) = self.streams.remove(&id) else {
             return;
         };
+        debug_assert!(
+            !stream.is_held && stream.peer_done.is_some(),
+            "both ends are done with it"
+        );
+
         let of_app = self
             .apps
             .get_mut(&stream.app)
@@ -295,6 +402,7 @@ impl ByteStreams {
         } else {
             self.places.give_back(&stream.app);
         }
+        debug_assert!(of_app.theirs <= of_app.all);
         if of_app.all == 0 {
             self.apps.remove(&stream.app);
         }
