@@ -29,10 +29,10 @@ use crate::{
     delivery::{
         inbox::{Inbox, Owner},
         tracking::Tracking,
+        wait_list::Reservation,
     },
     error::{FromUnsent as _, RegisterError, RequestError},
     names::NodeId,
-    schedule::Reservation,
     snapshot::Snapshot,
     sys::clock::now,
     transport::{

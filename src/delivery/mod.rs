@@ -9,6 +9,8 @@
 //!   applications of one node.
 //! - **Memory.** `memory` counts the bytes that all streams of the process buffer. `assembly`
 //!   bounds the large messages, requests and replies that have not reached their application yet.
+//! - **Waiting.** `wait_list` lines up the calls that wait for room, and `places` those that wait
+//!   to open a stream.
 //! - **Stopping.** `work` says what a stopping node still admits, and what it has yet to finish.
 //!   `late` follows the messages that arrive during a stop, and `stop_rule` decides what their
 //!   senders are told.
@@ -20,10 +22,12 @@ pub(crate) mod late;
 pub(crate) mod memory;
 pub(crate) mod order;
 pub(crate) mod pipe;
+pub(crate) mod places;
 pub(crate) mod refusals;
 pub(crate) mod request;
 pub(crate) mod request_queue;
 pub(crate) mod stop_rule;
 pub(crate) mod stream;
 pub(crate) mod tracking;
+pub(crate) mod wait_list;
 pub(crate) mod work;

@@ -14,14 +14,13 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{
     memory::{BUDGET_RECHECK_INTERVAL, Budgets, Charge},
+    places::Places,
     stream::{DROPPED_UNREAD, Given, MAX_STREAMS, Pipe, Stream, write_after_end},
+    wait_list::{Reservation, Turn},
     work::LocalWork,
 };
 use crate::{
-    error::StreamError,
-    names::NodeId,
-    schedule::{Places, Reservation, buffers},
-    sys::clock::now,
+    error::StreamError, names::NodeId, schedule::buffers, sys::clock::now,
     wire::control::StreamRefusal,
 };
 
@@ -40,7 +39,6 @@ const MAX_KEPT_BUFFERS: usize = 16;
 /// Counts the streams that one application has to its own node, and their unread bytes.
 pub(crate) struct OwnStreams {
     places: Mutex<Places<()>>,
-    freed: Condvar,
     unread: Charge,
 }
 
@@ -53,25 +51,18 @@ impl OwnStreams {
     pub(crate) fn new(budgets: &Budgets) -> Arc<Self> {
         Arc::new(Self {
             places: Mutex::default(),
-            freed: Condvar::new(),
             unread: Charge::on(&budgets.unread),
         })
     }
 
-    /// Waits until the application may have another stream. Returns `None` at `deadline`.
-    pub(crate) fn await_place(
+    /// Takes a place for another stream. If there is none for this call, `reservation` keeps its
+    /// turn.
+    pub(crate) fn take_place(
         self: &Arc<Self>,
         reservation: &Reservation,
-        deadline: Instant,
-    ) -> Option<StreamPlace> {
-        let mut places = self.places.lock();
-        while places.take(&(), MAX_STREAMS, reservation).is_err() {
-            if self.freed.wait_until(&mut places, deadline).timed_out() {
-                return None;
-            }
-        }
-
-        Some(StreamPlace {
+    ) -> Result<StreamPlace, Turn> {
+        self.places.lock().take(&(), MAX_STREAMS, reservation)?;
+        Ok(StreamPlace {
             streams: Arc::clone(self),
         })
     }
@@ -90,7 +81,6 @@ impl OwnStreams {
 impl Drop for StreamPlace {
     fn drop(&mut self) {
         self.streams.places.lock().give_back(&());
-        self.streams.freed.notify_all();
     }
 }
 
@@ -436,7 +426,7 @@ mod tests {
     }
 
     fn open_among(streams: &Arc<OwnStreams>) -> (Arc<Flows>, [Stream; 2]) {
-        let place = streams.await_place(&Reservation::default(), now());
+        let place = streams.take_place(&Reservation::default());
         pair(
             &"n1".parse().unwrap(),
             &"files".into(),

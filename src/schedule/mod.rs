@@ -5,7 +5,6 @@
 //! | Which request runs next, and which is refused? | [`Queue`] |
 //! | Which bytes leave next on a connection? | [`Shares`] and [`Congestion`] |
 //! | How much may a stream buffer? | `buffers` |
-//! | Which sender gets room next? | `WaitList` and `Places` |
 //! | Which replica is asked next? | [`Replicas`] |
 //!
 //! All are pure: they take the time as an argument, and know no thread or lock.
@@ -13,12 +12,10 @@
 pub(crate) mod buffers;
 mod congestion;
 mod overload;
-mod places;
 mod queue;
 mod replicas;
 mod shares;
 mod timing;
-mod wait_list;
 
 pub use self::{
     congestion::Congestion,
@@ -27,10 +24,6 @@ pub use self::{
     replicas::{CallEnd, Candidate, Health, Replicas},
     shares::{Claim, Flow, Shares},
     timing::Timing,
-};
-pub(crate) use self::{
-    places::Places,
-    wait_list::{Reservation, WaitList},
 };
 
 #[cfg(test)]

@@ -15,7 +15,10 @@ use std::{
 };
 
 use crate::{
-    delivery::work::Scope,
+    delivery::{
+        wait_list::{Reservation, WaitList},
+        work::Scope,
+    },
     schedule::MAX_WAITING_BYTES,
     sys::{
         AsFd as _,
@@ -58,6 +61,8 @@ struct BudgetState {
     epoch: u32,
     /// The queue of the waiting connections. Each connection has at most one entry.
     waiting: VecDeque<Waiter>,
+    /// The threads of this node that wait for room. Only the first of them is in `waiting`.
+    own_senders: WaitList<()>,
 }
 
 /// A connection that waits for room in an inbox.
@@ -153,11 +158,23 @@ impl Budget {
     ) -> Option<Permit> {
         let bytes = payload + ITEM_OVERHEAD_BYTES;
         let mut state = self.state.lock();
-        if state.first_needs().is_none() && state.fits(bytes) {
+        if state.first_needs().is_none_or(|first| state.fits(first)) && state.fits(bytes) {
             // Usually, there is room at once. This path avoids the cost of creating a waker.
             return Some(self.reserve(&mut state, bytes));
         }
         drop(state);
+
+        let reservation = Reservation::default();
+        loop {
+            let turn = self.state.lock().own_senders.join(&(), &reservation, 0);
+            if turn.is_first {
+                break;
+            }
+            if now() >= deadline {
+                return None;
+            }
+            turn.wait(deadline, deadline);
+        }
 
         let waker = Arc::new(Waker::new().ok()?);
         loop {

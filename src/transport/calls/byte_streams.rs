@@ -17,9 +17,9 @@ use crate::{
     delivery::stream::{Given, Pipe, Stream},
     error::StreamError,
     names::NodeId,
-    sys::{clock, lock::Mutex},
+    sys::{clock, lock::Mutex, slot::Slot},
     transport::{
-        common::{role::must_not_wait, slot::Slot},
+        common::role::must_not_wait,
         connection::{Connection, Guard, State},
         session::{ByteRead, Phase, Session, outbox::Outbox},
     },

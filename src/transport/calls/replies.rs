@@ -6,11 +6,14 @@ use std::{
 };
 
 use crate::{
-    delivery::request::{Answer, Replier},
+    delivery::{
+        request::{Answer, Replier},
+        wait_list::Reservation,
+    },
     observe::counts::DropReason,
     sys::{clock, threads::log_safely},
     transport::{
-        connection::{Connection, Guard, State},
+        connection::{Connection, Guard, State, waiting::Attempt},
         session::{
             Session,
             outbox::{Outbox, send_stream::Unit},
@@ -123,15 +126,16 @@ impl Connection {
         let (status, payload) = self.reply_of(answer);
         let head = framing::reply_head(id, status);
         let unit = Unit::new(&head, &payload);
+        let reservation = Reservation::default();
         let outcome = self.await_session(deadline, |Session { phase, outbox, .. }| {
             // If `id` is not among the peer's unanswered requests, the peer has withdrawn it and
             // expects no reply.
             if !outbox.owes_reply(id) {
-                return Some(Replied::Unwanted);
+                return Attempt::Done(Replied::Unwanted);
             }
 
             if phase.has_ended() {
-                return Some(Replied::Dropped);
+                return Attempt::Done(Replied::Dropped);
             }
             if outbox.offer(StreamKind::Replies, app, &unit, Some(id)) {
                 outbox.settle_reply(id);
@@ -139,14 +143,15 @@ impl Connection {
                     let inbox = self.context.registry.get(app)?;
                     Some(inbox.requests.pause(self.peer_name()))
                 });
-                return Some(Replied::Queued);
+                return Attempt::Done(Replied::Queued);
             }
             if !outbox.may_wait_for_room(app, clock::now()) {
-                return Some(Replied::Dropped);
+                return Attempt::Done(Replied::Dropped);
             }
 
-            None
+            Attempt::InLine(outbox.await_room_for_reply(app, &reservation))
         });
+        drop(reservation);
 
         if let Some((Replied::Queued | Replied::Unwanted, state)) = outcome {
             return Some(state);

@@ -5,8 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::slot::Slot;
-use crate::{delivery::tracking::Tracking, error::RequestError};
+use crate::{delivery::tracking::Tracking, error::RequestError, sys::slot::Slot};
 
 /// The result of a request: the reply or an error.
 pub(in crate::transport) type Outcome = Result<Vec<u8>, RequestError>;

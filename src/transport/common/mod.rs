@@ -6,5 +6,4 @@ pub(super) mod counters;
 pub(super) mod due;
 pub(super) mod notice;
 pub(super) mod role;
-pub(super) mod slot;
 mod sync;

@@ -11,10 +11,13 @@ use super::{
     take_id,
 };
 use crate::{
-    delivery::stream::{Given, MAX_STREAMS, write_after_end},
+    delivery::{
+        stream::{Given, MAX_STREAMS, write_after_end},
+        wait_list::{Reservation, Turn},
+    },
     error::StreamError,
-    schedule::Reservation,
-    transport::{common::slot::Slot, socket::buffers},
+    sys::slot::Slot,
+    transport::socket::buffers,
     wire::{
         control::Done,
         framing::{self, StreamKind},
@@ -40,13 +43,12 @@ impl Outbox {
     }
 
     /// Opens a stream on which an application sends plain bytes, and returns its id. If the
-    /// application has no place for it now, `reservation` keeps the call's turn, and the error is a
-    /// slot that is filled when another try is worth it.
+    /// application has no place for it now, `reservation` keeps the call's turn.
     pub(crate) fn open_byte_stream(
         &mut self,
         app: &Arc<str>,
         reservation: &Reservation,
-    ) -> Result<u64, Arc<Slot<()>>> {
+    ) -> Result<u64, Turn> {
         self.byte_streams
             .places
             .take(app, MAX_STREAMS, reservation)?;
@@ -57,22 +59,6 @@ impl Outbox {
         );
         self.give_turn(id);
         Ok(id)
-    }
-
-    /// Wakes as many of the calls that wait to open a stream as there are free places.
-    pub(crate) fn wake_openers(&self) {
-        if self.byte_streams.places.is_awaited() {
-            self.byte_streams
-                .places
-                .wake_next(MAX_STREAMS, |slot| slot.fill(()));
-        }
-    }
-
-    /// Wakes all calls that wait to open a stream, because they need another connection.
-    pub(super) fn dismiss_openers(&self) {
-        self.byte_streams
-            .places
-            .wake_next(usize::MAX, |slot| slot.fill(()));
     }
 
     /// Adds a stream that the peer has opened, so that this node can send on it.
@@ -104,13 +90,11 @@ impl Outbox {
         self.byte_streams.note_done(done);
         self.refuse(done.stream, NOBODY_TAKES_IT);
         self.has_changed = true;
-        self.wake_openers();
     }
 
     /// Notes that the application has dropped a byte stream.
     pub(crate) fn release_byte_stream(&mut self, id: u64) {
         self.byte_streams.release(id);
-        self.wake_openers();
     }
 
     /// Returns true if this node can still send on a byte stream. Also returns true if a finished

@@ -15,11 +15,11 @@ use super::content::AppQueue;
 use crate::{
     delivery::{
         inbox::{MAX_APPS, Permit},
+        places::Places,
         stream::MAX_STREAMS,
     },
     error::StreamError,
-    schedule::Places,
-    transport::common::slot::Slot,
+    sys::slot::Slot,
     wire::control::{Done, StreamRefusal},
 };
 
@@ -135,9 +135,8 @@ struct AppStreams {
 pub(crate) struct ByteStreams {
     streams: BTreeMap<u64, ByteStream>,
     apps: BTreeMap<Arc<str>, AppStreams>,
-    /// The places of the streams that this node opens. Each call that waits has its own slot,
-    /// because they can be very many.
-    pub(super) places: Places<Arc<str>, Arc<Slot<()>>>,
+    /// The places of the streams that this node opens.
+    pub(super) places: Places<Arc<str>>,
     /// The frames that have overtaken the first bytes of their streams.
     early: BTreeMap<u64, Done>,
     /// The highest number of streams so far.

@@ -41,6 +41,17 @@ impl Outbox {
         self.asked.remove(&id)
     }
 
+    /// Notes that the peer has withdrawn a request. Returns true if a handler thread has owed its
+    /// reply. That thread may be waiting for room, which it no longer needs.
+    pub(crate) fn waive_reply(&mut self, id: u64) -> bool {
+        let was_owed = self.settle_reply(id);
+        if was_owed {
+            self.wait_list
+                .wake_all(|(kind, _)| *kind == StreamKind::Replies);
+        }
+        was_owed
+    }
+
     /// Returns true if the peer awaits more replies than handler threads owe it. Its other requests
     /// are then still on their way, or unread.
     pub(crate) fn misses_requests(&self) -> bool {

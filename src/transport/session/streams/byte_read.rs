@@ -14,12 +14,10 @@ use super::{
 use crate::{
     delivery::stream::DROPPED_UNREAD,
     error::StreamError,
-    transport::{
-        common::slot::Slot,
-        session::{
-            Session,
-            outbox::{NOBODY_TAKES_IT, byte_table::ByteStream},
-        },
+    sys::slot::Slot,
+    transport::session::{
+        Session,
+        outbox::{NOBODY_TAKES_IT, byte_table::ByteStream},
     },
     wire::{
         control::{Control, StreamRefusal},

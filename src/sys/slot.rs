@@ -1,9 +1,9 @@
-//! A place for one result. One thread waits for the result, and another thread stores it.
+//! A place for one result. One thread stores it, and wakes those that wait for it.
 //! `tests/model` checks this code under every possible interleaving of the threads.
 
 use std::time::Instant;
 
-use super::sync::{Condvar, Mutex};
+use super::lock::{Condvar, Mutex};
 
 #[derive(Debug)]
 pub(crate) struct Slot<T> {
@@ -23,7 +23,7 @@ impl<T> Default for Slot<T> {
 impl<T> Slot<T> {
     pub(crate) fn fill(&self, outcome: T) {
         *self.outcome.lock() = Some(outcome);
-        self.filled.notify_one();
+        self.filled.notify_all();
     }
 
     pub(crate) fn is_done(&self) -> bool {
