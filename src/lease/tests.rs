@@ -1032,27 +1032,64 @@ fn a_watch_sees_a_brief_holder_after_the_node_has_asked_about_very_many_leases()
     );
 }
 
-#[test]
-fn a_handover_takes_one_message_from_a_voter_to_all_waiters_of_a_node() {
+/// Returns a cluster in which `n3` holds "report", its claim, and `count` claims of `n4` that wait.
+fn cluster_with_waiters(count: usize) -> (Cluster, Claim, Vec<Claim>) {
     let mut cluster = Cluster::new();
     let holder = cluster.claim(3, "report");
     let mut waiters = Vec::new();
-    for _ in 0..100 {
+    for _ in 0..count {
         cluster.elapsed += Duration::from_millis(1);
         waiters.push(cluster.claim(4, "report"));
     }
     cluster.pass(LEASE / 5);
+    (cluster, holder, waiters)
+}
 
+#[test]
+fn a_handover_takes_as_many_answers_among_many_waiters_as_among_few() {
+    let [few, many] = [3, 100].map(|count| {
+        let (mut cluster, holder, waiters) = cluster_with_waiters(count);
+        cluster.hosts[4].events.clear();
+        cluster.release(holder);
+
+        assert!(cluster.holds(waiters[0]));
+        for waiter in &waiters[1..] {
+            assert_eq!(cluster.obstacle(*waiter), Some(LeaseError::Taken(node(4))));
+        }
+        cluster.hosts[4].events.len()
+    });
+    assert_eq!(many, few);
+}
+
+#[test]
+fn waiters_learn_the_new_holder_although_the_claim_that_was_told_has_ended() {
+    let (mut cluster, holder, waiters) = cluster_with_waiters(3);
     let now = cluster.now(3);
     cluster.hosts[3].core.release(now, holder.id);
     cluster.deliver_from(3);
-    let messages = std::iter::from_fn(|| cluster.hosts[0].core.poll_transmit());
-    assert_eq!(messages.count(), 1);
+    for voter in 0..3 {
+        cluster.deliver_from(voter);
+    }
 
-    cluster.deliver();
-    assert!(cluster.holds(waiters[0]));
+    // The voters hear of the new holder, and answer the last claim, before they hear of its end.
+    cluster.release(waiters[2]);
     assert_eq!(
-        cluster.obstacle(waiters[99]),
+        cluster.obstacle(waiters[1]),
         Some(LeaseError::Taken(node(4)))
     );
+}
+
+#[test]
+fn a_claim_that_listens_hears_of_a_holder_that_is_named_to_another_claim() {
+    let (mut cluster, holder, waiters) = cluster_with_waiters(4);
+    cluster.hosts[4].core.listen_for_holder(waiters[1].id);
+    cluster.hosts[4].events.clear();
+    cluster.release(holder);
+
+    let is_answered = |claim: Claim| {
+        let question = Question::Claim(claim.id);
+        let mut events = cluster.hosts[4].events.iter();
+        events.any(|it| matches!(it, Event::Answered(answered) if *answered == question))
+    };
+    assert!(is_answered(waiters[1]) && !is_answered(waiters[2]));
 }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    iter,
     time::Duration,
 };
 
@@ -37,7 +38,7 @@ struct Vote {
 /// The part of a queue that proposers and watchers are told about when it changes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
-    vote: Option<Fence>,
+    pub(super) vote: Option<Fence>,
     is_recalled: bool,
     pub(super) occupancy: Occupancy,
 }
@@ -45,11 +46,13 @@ pub(super) struct Summary {
 #[derive(Debug)]
 pub(super) struct Queue {
     entries: BTreeMap<Fence, Entry>,
-    /// The entries in the order in which they expire. With this index and the next, a request costs
+    /// The entries in the order in which they expire. With these indexes, a request costs
     /// the same however many claims wait.
     by_expiry: BTreeSet<(Uptime, Fence)>,
     /// The entries that say that they hold the lease.
     holders: BTreeSet<Fence>,
+    /// The entries by their node and process.
+    by_proposer: BTreeSet<(NodeId, u64, Fence)>,
     vote: Option<Vote>,
     /// The highest fence that may have held the lease with an earlier vote of this voter.
     floor: Fence,
@@ -61,6 +64,7 @@ impl Queue {
             entries: BTreeMap::new(),
             by_expiry: BTreeSet::new(),
             holders: BTreeSet::new(),
+            by_proposer: BTreeSet::new(),
             vote: None,
             floor,
         }
@@ -68,6 +72,21 @@ impl Queue {
 
     pub(super) fn entries(&self) -> &BTreeMap<Fence, Entry> {
         &self.entries
+    }
+
+    /// Returns the last claim of each process.
+    pub(super) fn last_claims(&self) -> impl Iterator<Item = Fence> {
+        let lasts = iter::successors(self.by_proposer.last(), |(node, process, _)| {
+            let first = (node.clone(), *process, Fence(0));
+            self.by_proposer.range(..first).next_back()
+        });
+        lasts.map(|(_, _, fence)| *fence)
+    }
+
+    pub(super) fn last_claim_of(&self, node: &NodeId, process: u64) -> Option<Fence> {
+        let [first, last] = [0, u64::MAX].map(|it| (node.clone(), process, Fence(it)));
+        let (_, _, fence) = self.by_proposer.range(first..=last).next_back()?;
+        Some(*fence)
     }
 
     /// Returns true if nothing but the floor is left.
@@ -110,6 +129,8 @@ impl Queue {
         }
 
         self.by_expiry.insert((entry.expires_at, fence));
+        self.by_proposer
+            .insert((entry.node.clone(), entry.stamp.process, fence));
         if entry.held_since.is_some() {
             self.holders.insert(fence);
         }
@@ -282,6 +303,8 @@ impl Queue {
             .expect("the caller has found it");
         self.by_expiry.remove(&(entry.expires_at, fence));
         self.holders.remove(&fence);
+        self.by_proposer
+            .remove(&(entry.node.clone(), entry.stamp.process, fence));
         entry
     }
 }
