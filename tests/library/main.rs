@@ -63,3 +63,5 @@ mod streams;
 mod topics;
 mod uploads;
 mod user_events;
+#[cfg(target_os = "linux")]
+mod waiting;

@@ -15,7 +15,7 @@ use nodosum::{App, EventKind, Node, NodeId, unversioned::transport::Config};
 
 use kit::{
     nodes::{Lab, await_event, full_mesh},
-    wait::{TIMEOUT, for_a_while, retry},
+    wait::{TIMEOUT, eventually, for_a_while, retry},
 };
 
 /// What two hosts on Ethernet get.
@@ -109,6 +109,30 @@ fn the_messages_of_a_burst_share_packets_and_the_last_one_waits_for_nothing() {
             let echo = pair.here.messages().recv_timeout(TIMEOUT).unwrap();
             assert_eq!(echo.payload, [number; 64]);
         }
+    });
+}
+
+#[test]
+fn messages_share_packets_although_their_receipts_are_polled() {
+    const MESSAGES: usize = 200;
+
+    if Config::default().workers > 0 {
+        return kit::skip("a worker of many connections packs no bursts");
+    }
+    let pair = Pair::new("polls");
+    pair.there.on_message(1, drop).unwrap();
+
+    pair.assert_packets(MESSAGES as f64 / 2.0, || {
+        let mut last = None;
+        for _ in 0..MESSAGES {
+            let receipt = pair.here.send_async(pair.to(), [0; 64], TIMEOUT).unwrap();
+            let _ = receipt.wait(Duration::ZERO);
+            last = Some(receipt);
+        }
+        let last = last.unwrap();
+        eventually("polls alone learn the outcome", || {
+            last.wait(Duration::ZERO).is_ok()
+        });
     });
 }
 

@@ -8,23 +8,64 @@
 use std::{env, fs, path::Path};
 
 /// Only the stress test uses the copy of `sync.rs`. The model checker brings its own locks.
-const FILES: [&str; 5] = [
+const FILES: [&str; 7] = [
+    "apps/reserve.rs",
+    "delivery/wait_list.rs",
     "sys/lock/futex.rs",
     "transport/common/due.rs",
     "transport/connection/reader.rs",
-    "transport/common/slot.rs",
+    "sys/slot.rs",
     "transport/common/sync.rs",
 ];
 
-/// Gives `futex.rs` the locks and atomics of the model.
-const FUTEX_IN_A_MODEL: [(&str, &str); 2] = [
-    ("use parking_lot::{", "use crate::sync::{AtomicU32, "),
-    ("{AtomicU32, Ordering::SeqCst}", "Ordering::SeqCst"),
+/// Gives the files the locks and atomics of the model.
+const IN_A_MODEL: [(&str, &str, &str); 5] = [
+    (
+        "futex.rs",
+        "use parking_lot::{",
+        "use crate::sync::{AtomicU32, ",
+    ),
+    (
+        "futex.rs",
+        "{AtomicU32, Ordering::SeqCst}",
+        "Ordering::SeqCst",
+    ),
+    ("reserve.rs", "crate::sys::lock::", "crate::sync::"),
+    ("slot.rs", "super::lock::", "crate::sync::"),
+    (
+        "wait_list.rs",
+        "crate::sys::{lock::Mutex, slot::Slot}",
+        "{super::slot::Slot, crate::sync::Mutex}",
+    ),
 ];
 
 /// The name of each bug, its file, the original text and its replacement. `src/main.rs` says which
 /// test must find the bug.
-const PLANTED: [(&str, &str, &str, &str); 6] = [
+const PLANTED: [(&str, &str, &str, &str); 10] = [
+    (
+        "leaves_without_a_word",
+        "wait_list.rs",
+        "if was_first {",
+        "if false {",
+    ),
+    (
+        "keeps_its_old_slot",
+        "wait_list.rs",
+        "waiter.woken = Arc::clone(woken);",
+        "let _ = (waiter, woken);",
+    ),
+    (
+        "calls_nobody",
+        "reserve.rs",
+        "threads.listening == 1 && threads.resting > 0",
+        "false",
+    ),
+    (
+        "forgets_the_reserve",
+        "reserve.rs",
+        "self.call.notify_all();",
+        "",
+    ),
     (
         "wakes_before_the_sleep",
         "futex.rs",
@@ -74,8 +115,8 @@ fn main() {
             let (_, file) = path.rsplit_once('/').expect("it is in a folder");
             println!("cargo::rerun-if-changed={}", source.join(path).display());
             let mut code = fs::read_to_string(source.join(path)).expect("the library is here");
-            if file == "futex.rs" {
-                for (there, instead) in FUTEX_IN_A_MODEL {
+            for (place, there, instead) in IN_A_MODEL {
+                if place == file {
                     code = replace_once(&code, there, instead);
                 }
             }

@@ -1,9 +1,8 @@
 //! Checks how the threads of a connection hand work to each other. No thread may miss a wake-up or
 //! wait for ever, whatever the order of their steps.
 //!
-//! The code is the library's own, from `slot.rs`, `reader.rs` and `due.rs` in `src/transport`, and
-//! `src/sys/lock/futex.rs`. The module `sync` replaces its locks and atomics, so that this program
-//! decides which thread runs next.
+//! The code is the library's own, from the files that `build.rs` lists. The module `sync` replaces
+//! its locks and atomics, so that this program decides which thread runs next.
 //!
 //! A model is a small program with a few threads that use this code (`models.rs`). If a model has
 //! few steps, it runs in every possible order of its steps. Larger models have too many orders, so
@@ -41,6 +40,8 @@ macro_rules! code {
             mod futex { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/futex.rs")); }
             mod reader { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/reader.rs")); }
             mod slot { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/slot.rs")); }
+            mod reserve { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/reserve.rs")); }
+            mod wait_list { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/wait_list.rs")); }
             include!("models.rs");
         }
     )* };
@@ -48,6 +49,10 @@ macro_rules! code {
 
 code!(
     real,
+    leaves_without_a_word,
+    keeps_its_old_slot,
+    calls_nobody,
+    forgets_the_reserve,
     wakes_before_the_sleep,
     sleeps_although_filled,
     reads_before_it_sets,
@@ -108,7 +113,19 @@ fn main() {
         in_all_orders(name, model);
     }
 
-    let large: [(&str, fn()); 3] = [
+    let large: [(&str, fn()); 6] = [
+        (
+            "all who wait for one slot are woken",
+            real::all_who_wait_for_one_slot_are_woken,
+        ),
+        (
+            "each call in a line gets its room",
+            real::each_call_in_a_line_gets_its_room,
+        ),
+        (
+            "no item waits while a thread is in reserve",
+            real::no_item_waits_while_a_thread_is_in_reserve,
+        ),
         (
             "each thread gets the lock alone",
             real::each_thread_gets_the_lock_alone,
@@ -128,7 +145,23 @@ fn main() {
 
     println!("what the scheduler reports from here on are bugs that were planted");
     std::panic::set_hook(Box::new(|_| {}));
-    let planted: [(&str, fn()); 6] = [
+    let planted: [(&str, fn()); 10] = [
+        (
+            "leaves_without_a_word",
+            leaves_without_a_word::each_call_in_a_line_gets_its_room,
+        ),
+        (
+            "keeps_its_old_slot",
+            keeps_its_old_slot::each_call_in_a_line_gets_its_room,
+        ),
+        (
+            "calls_nobody",
+            calls_nobody::no_item_waits_while_a_thread_is_in_reserve,
+        ),
+        (
+            "forgets_the_reserve",
+            forgets_the_reserve::no_item_waits_while_a_thread_is_in_reserve,
+        ),
         (
             "wakes_before_the_sleep",
             wakes_before_the_sleep::each_thread_gets_the_lock_alone,

@@ -15,7 +15,9 @@ use self::{
     due::Due,
     futex::FutexLock,
     reader::{Reader, Reading},
+    reserve::Reserve,
     slot::Slot,
+    wait_list::{Reservation, WaitList},
 };
 use crate::{
     mpsc,
@@ -36,6 +38,95 @@ pub(crate) fn whoever_waits_for_a_slot_is_woken() {
     slot.wait(far());
     assert_eq!(slot.take(), Some(7));
     filler.join().expect("it does not panic");
+}
+
+/// Two threads wait for the receipt of one message.
+pub(crate) fn all_who_wait_for_one_slot_are_woken() {
+    let slot = Arc::new(Slot::default());
+    let threads = [(); 2].map(|()| {
+        let slot = Arc::clone(&slot);
+        thread::spawn(move || slot.wait(far()))
+    });
+    slot.fill(());
+    for thread in threads {
+        thread.join().expect("it does not panic");
+    }
+}
+
+/// Stands for an outbox.
+#[derive(Default)]
+struct Room {
+    free: usize,
+    waiting: WaitList<()>,
+}
+
+/// Takes `amount` of the room. A call that is not `patient` gives up after one attempt.
+fn take_room(room: &Mutex<Room>, amount: usize, is_patient: bool) {
+    let reservation = Reservation::default();
+    loop {
+        let mut room = room.lock();
+        let turn = room.waiting.join(&(), &reservation, amount);
+        if turn.ahead + amount <= room.free {
+            room.free -= amount;
+            return reservation.leave();
+        }
+
+        // As in the library, a call gives up without the lock.
+        drop(room);
+        if !is_patient {
+            return;
+        }
+        turn.wait(far(), far());
+    }
+}
+
+/// Room comes in two steps, and wakes only the first call. One call needs more than will ever come,
+/// and gives up at any place in the line.
+pub(crate) fn each_call_in_a_line_gets_its_room() {
+    let room = Arc::new(Mutex::<Room>::default());
+    let threads = [(9, false), (2, true), (1, true)].map(|(amount, is_patient)| {
+        let room = Arc::clone(&room);
+        thread::spawn(move || take_room(&room, amount, is_patient))
+    });
+    for amount in [1, 2] {
+        let mut room = room.lock();
+        room.free += amount;
+        room.waiting.wake_first(&());
+    }
+
+    for thread in threads {
+        thread.join().expect("it does not panic");
+    }
+    let mut room = room.lock();
+    assert!(room.free == 0 && !room.waiting.is_awaited(&()));
+}
+
+/// Of four threads, only one may wait at the channel. The handler of the first item blocks until
+/// the second has run. Then the channel ends, and so must all threads.
+pub(crate) fn no_item_waits_while_a_thread_is_in_reserve() {
+    let (sender, receiver) = mpsc::channel();
+    let shared = Arc::new((Reserve::new(1), Mutex::new(receiver), Slot::default()));
+    let threads = [(); 4].map(|()| {
+        let shared = Arc::clone(&shared);
+        thread::spawn(move || {
+            let (reserve, receiver, second) = &*shared;
+            while let Some(is_first) = reserve.next(|| receiver.lock().recv().ok()) {
+                if is_first {
+                    second.wait(far());
+                } else {
+                    second.fill(());
+                }
+            }
+        })
+    });
+
+    for is_first in [true, false] {
+        sender.send(is_first).expect("the threads are there");
+    }
+    drop(sender);
+    for thread in threads {
+        thread.join().expect("it does not panic");
+    }
 }
 
 /// Three threads contend for a lock, so that two can sleep at once.

@@ -1,4 +1,4 @@
-//! Replaces `src/transport/common/sync.rs` of the library. These locks let the model checker
+//! Replaces the locks and atomics of the library. These locks let the model checker
 //! decide at every step which thread runs next.
 
 use std::{

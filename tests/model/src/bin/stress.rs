@@ -24,6 +24,8 @@ mod sys {
 
 mod sync {
     pub(crate) use std::sync::atomic::AtomicU32;
+
+    pub(crate) use crate::sys::lock::{Condvar, Mutex};
     include!(concat!(env!("OUT_DIR"), "/real/sync.rs"));
 }
 
@@ -38,6 +40,12 @@ mod real {
     mod reader {
         include!(concat!(env!("OUT_DIR"), "/real/reader.rs"));
     }
+    mod reserve {
+        include!(concat!(env!("OUT_DIR"), "/real/reserve.rs"));
+    }
+    mod wait_list {
+        include!(concat!(env!("OUT_DIR"), "/real/wait_list.rs"));
+    }
     mod slot {
         include!(concat!(env!("OUT_DIR"), "/real/slot.rs"));
     }
@@ -47,7 +55,19 @@ mod real {
 const TIMES: usize = 2_000;
 
 fn main() {
-    let models: [(&str, fn()); 5] = [
+    let models: [(&str, fn()); 8] = [
+        (
+            "all who wait for one slot are woken",
+            real::all_who_wait_for_one_slot_are_woken,
+        ),
+        (
+            "each call in a line gets its room",
+            real::each_call_in_a_line_gets_its_room,
+        ),
+        (
+            "no item waits while a thread is in reserve",
+            real::no_item_waits_while_a_thread_is_in_reserve,
+        ),
         (
             "each thread gets the lock alone",
             real::each_thread_gets_the_lock_alone,
