@@ -1,6 +1,6 @@
 //! The workloads between two nodes: requests, messages, datagrams and streams.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 
 use kit::{
     processes::Running,
@@ -67,10 +67,25 @@ pub(crate) fn payloads(scene: &Scene<'_>, bytes: usize) {
             .await_reply("delivery");
     });
 
+    scene.time_command("request to any", &["request", "--app", "mirror", &text]);
+    scene.time("request to any", Interface::Socket, || {
+        let request = json!({"command": "request", "app": "mirror"});
+        scene
+            .socket(request, text.as_bytes())
+            .await_reply("payload");
+    });
+
     let host = scene.host_id();
     let answer = Running::start(scene.host.command(&["answer", "--app", "cat", "--", "cat"]));
     let app = caller(&scene.client, "cat", &host);
     scene.time_with("answer with cat", &answer, || {
+        app.request(&host, text.as_str(), TIMEOUT).unwrap();
+    });
+
+    let args = ["answer", "--app", "picky", "--from", "cli*", "--", "cat"];
+    let answer = Running::start(scene.host.command(&args));
+    let app = caller(&scene.client, "picky", &host);
+    scene.time_with("answer a pattern of senders", &answer, || {
         app.request(&host, text.as_str(), TIMEOUT).unwrap();
     });
 }
@@ -114,7 +129,7 @@ pub(crate) fn bursts(scene: &Scene<'_>, count: usize) {
     });
 }
 
-fn send_burst(app: &App, to: &NodeId, count: usize) {
+pub(crate) fn send_burst(app: &App, to: &NodeId, count: usize) {
     for number in 0..count {
         app.send(to, format!("order {number} has shipped"), TIMEOUT)
             .unwrap();
@@ -138,7 +153,7 @@ pub(crate) fn streams(scene: &Scene<'_>, bytes: usize) {
     let file = vec![7; bytes];
     source
         .on_stream(1, move |stream| {
-            stream.read_exact(&mut [0])?;
+            io::copy(stream, &mut io::sink())?;
             stream.write_all(&file)
         })
         .unwrap();
@@ -151,12 +166,46 @@ pub(crate) fn streams(scene: &Scene<'_>, bytes: usize) {
     ] {
         let app = caller(node, "files", server);
         scene.time("open and download", interface, || {
-            let mut stream = app.open_stream(server, TIMEOUT).unwrap();
-            stream.write_all(b"?").unwrap();
-            assert_eq!(
-                io::copy(&mut stream, &mut io::sink()).unwrap(),
-                bytes as u64
-            );
+            download(&app, server, bytes)
         });
     }
+
+    scene.time("open and download", Interface::Command, || {
+        let output = scene
+            .host
+            .client(&["stream", "--to", "server", "--app", "files"]);
+        assert!(output.status.success() && output.stdout.len() == bytes);
+    });
+    scene.time("open and download", Interface::Socket, || {
+        let request = json!({"command": "stream", "to": "server", "app": "files"});
+        let mut socket = scene.socket(request, b"");
+        socket.await_reply("done");
+        socket.send(&json!({"command": "finish"}));
+        socket.await_reply("end");
+    });
+
+    let host = scene.host_id();
+    let count = bytes.to_string();
+    let args = [
+        "accept",
+        "--app",
+        "zeros",
+        "--",
+        "head",
+        "-c",
+        &count,
+        "/dev/zero",
+    ];
+    let accept = Running::start(scene.host.command(&args));
+    let app = caller(&scene.client, "zeros", &host);
+    scene.time_with("accept with head", &accept, || download(&app, &host, bytes));
+}
+
+fn download(app: &App, from: &NodeId, bytes: usize) {
+    let mut stream = app.open_stream(from, TIMEOUT).unwrap();
+    stream.finish();
+    assert_eq!(
+        io::copy(&mut stream, &mut io::sink()).unwrap(),
+        bytes as u64
+    );
 }

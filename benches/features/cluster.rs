@@ -41,6 +41,11 @@ pub(crate) fn members(scene: &Scene<'_>, count: usize) {
         "owners",
     );
 
+    scene.time_command(
+        "wait for an application",
+        &["wait", "--app", "mirror", "--count", "2"],
+    );
+
     let ids: Vec<_> = others.iter().map(|other| other.id().clone()).collect();
     scene.time("request to any", Interface::Library, || {
         app.request_any(&ids, "hello", TIMEOUT).unwrap();
@@ -72,6 +77,10 @@ pub(crate) fn members(scene: &Scene<'_>, count: usize) {
             assert!(answers.count() >= others.len());
         });
         scene.time_command("query", &["query", "--app", "load"]);
+        scene.time_command(
+            "query, expecting two",
+            &["query", "--app", "load", "--expect", "2"],
+        );
         scene.time_socket(
             "query",
             &json!({"command": "query", "name": "load"}),
@@ -138,6 +147,15 @@ pub(crate) fn visits(scene: &Scene<'_>, count: usize) {
     // Meanwhile, the mesh forms, and gossip brings the seed the name of the application.
     scene.time_rest();
     time_visit(scene);
+
+    let identity = scene.identity("reader");
+    scene.client.state().set("config", "v2").unwrap();
+    scene.time("start, read a key and stop", Interface::Guest, || {
+        let visitor = scene.start_visitor(identity.clone());
+        visitor.state().wait_synced(TIMEOUT).unwrap();
+        black_box(visitor.state().get(scene.client.id(), "config"));
+        visitor.shutdown(TIMEOUT);
+    });
 }
 
 fn time_visit(scene: &Scene<'_>) {
@@ -154,6 +172,9 @@ fn time_visit(scene: &Scene<'_>) {
 fn time_lists(scene: &Scene<'_>) {
     scene.time("members", Interface::Library, || {
         black_box(scene.client.members());
+    });
+    scene.time("one member", Interface::Library, || {
+        black_box(scene.client.member(scene.server.id())).unwrap();
     });
     scene.time("status", Interface::Library, || {
         black_box(scene.client.status());

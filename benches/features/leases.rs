@@ -1,6 +1,6 @@
 //! The workloads of leases. Each times the same operations on a lease that nothing else uses.
 
-use kit::wait::TIMEOUT;
+use kit::wait::{TIMEOUT, eventually};
 use nodosum::{Campaign, Lease, LeaseWatch};
 use serde_json::json;
 
@@ -37,11 +37,24 @@ pub(crate) fn held(scene: &Scene<'_>, count: usize) {
 }
 
 pub(crate) fn waiters(scene: &Scene<'_>, count: usize) {
-    let _lease = scene.server.lease("leader", TIMEOUT).unwrap();
-    let _campaigns: Vec<Campaign> = (0..count)
-        .map(|_| scene.client.campaign("leader").unwrap())
+    let lease = scene.server.lease("leader", TIMEOUT).unwrap();
+    let campaigns: Vec<Campaign> = (0..count)
+        .map(|_| {
+            let campaign = scene.client.campaign("leader").unwrap();
+            eventually("it has its place in the queue", || {
+                campaign.waiting_for().is_some()
+            });
+            campaign
+        })
         .collect();
     time_other_lease(scene);
+
+    // A campaign queues again when its lease is dropped, so they take turns.
+    drop(lease);
+    let mut turns = campaigns.iter().cycle();
+    scene.time("hand over", Interface::Library, || {
+        drop(turns.next().unwrap().wait(TIMEOUT).unwrap());
+    });
 }
 
 pub(crate) fn watched(scene: &Scene<'_>, count: usize) {

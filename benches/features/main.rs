@@ -19,6 +19,7 @@ mod leases;
 mod scene;
 mod socket;
 mod state;
+mod waiting;
 
 use std::time::Duration;
 
@@ -50,6 +51,10 @@ const WORKLOADS: &[Workload] = &[
     Workload { name: "bursts", unit: "messages", usual_size: 200, play: calls::bursts },
     Workload { name: "datagrams", unit: "bytes", usual_size: 100, play: calls::datagrams },
     Workload { name: "streams", unit: "bytes", usual_size: 500_000, play: calls::streams },
+    Workload { name: "senders", unit: "blocked senders", usual_size: 100, play: waiting::senders },
+    Workload { name: "receipts", unit: "waiting threads", usual_size: 100, play: waiting::receipts },
+    Workload { name: "handlers", unit: "threads", usual_size: 25, play: waiting::handlers },
+    Workload { name: "polls", unit: "messages", usual_size: 1_000, play: waiting::polls },
     Workload { name: "members", unit: "members", usual_size: 4, play: cluster::members },
     Workload { name: "guests", unit: "guests", usual_size: 10, play: cluster::guests },
     Workload { name: "visits", unit: "members", usual_size: 4, play: cluster::visits },
@@ -58,7 +63,7 @@ const WORKLOADS: &[Workload] = &[
     Workload { name: "watches", unit: "watches", usual_size: 300, play: state::watches },
     Workload { name: "kept", unit: "kept entries", usual_size: 400, play: state::kept },
     Workload { name: "leases", unit: "held leases", usual_size: 100, play: leases::held },
-    Workload { name: "waiters", unit: "waiters", usual_size: 60, play: leases::waiters },
+    Workload { name: "waiters", unit: "waiters", usual_size: 100, play: leases::waiters },
     Workload { name: "observers", unit: "watched leases", usual_size: 300, play: leases::watched },
 ];
 

@@ -21,8 +21,8 @@ use crate::{
 const LEASE_TIME: Duration = Duration::from_secs(3);
 
 /// A node queues 1,024 events and queries for gossip, and refuses more. In a workload, each node
-/// sends them in at most four operations.
-const GOSSIPED_REPETITIONS: u32 = 250;
+/// sends them in at most five operations.
+const GOSSIPED_REPETITIONS: u32 = 200;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Interface {

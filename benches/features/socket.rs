@@ -26,6 +26,14 @@ impl Socket {
         Self(BufReader::new(stream))
     }
 
+    /// Sends a further line on this connection.
+    pub(crate) fn send(&mut self, line: &Value) {
+        self.0
+            .get_mut()
+            .write_all(format!("{line}\n").as_bytes())
+            .unwrap();
+    }
+
     /// Reads replies up to the next one of this kind.
     pub(crate) fn await_reply(&mut self, kind: &str) {
         loop {
