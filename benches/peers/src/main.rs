@@ -32,6 +32,7 @@ mod scale;
 mod sockets;
 mod threads;
 mod tls;
+mod tls_link;
 
 // `scale` treats bare quiche by the rules of `nodosum bench`.
 #[path = "../../../bin/nodosum/bench/figures.rs"]

@@ -15,6 +15,7 @@ mod run;
 pub(crate) mod switch;
 mod with_nodosum;
 mod with_quinn;
+mod with_shared_tls;
 mod with_tcp;
 mod with_tls;
 mod workloads;

@@ -186,6 +186,7 @@ const PATHS: &[Path] = &[
 pub(crate) enum Workload {
     Small,
     Callers(Cpus),
+    CallersOnOne,
     Flush,
     Stream,
     Mixed,
@@ -237,6 +238,7 @@ impl Choice for Workload {
         Self::Small,
         Self::Callers(Cpus::Idle),
         Self::Callers(Cpus::Busy),
+        Self::CallersOnOne,
         Self::Flush,
         Self::Stream,
         Self::Mixed,
@@ -250,6 +252,7 @@ impl Choice for Workload {
             Self::Small => "small",
             Self::Callers(Cpus::Idle) => "callers",
             Self::Callers(Cpus::Busy) => "callers_busy",
+            Self::CallersOnOne => "callers_on_one",
             Self::Flush => "flush",
             Self::Stream => "stream",
             Self::Mixed => "mixed",
@@ -264,6 +267,7 @@ impl Choice for Workload {
             Self::Small => "the time of small requests, one after the other",
             Self::Callers(Cpus::Idle) => "the rate of small requests from four threads",
             Self::Callers(Cpus::Busy) => "the same, while another process computes on each CPU",
+            Self::CallersOnOne => "as `callers`, but those of `tls` share one connection too",
             Self::Flush => "the rate of small messages, if each is confirmed before the next",
             Self::Stream => "the rate of one stream",
             Self::Mixed => "the rate of one stream, and the time of small requests beside it",
@@ -286,7 +290,7 @@ impl Workload {
     pub(crate) fn metrics(self) -> &'static [Metric] {
         match self {
             Self::Small => &[LONE_REQUEST_TIME],
-            Self::Callers(_) => &[ANSWER_RATE],
+            Self::Callers(_) | Self::CallersOnOne => &[ANSWER_RATE],
             Self::Flush => &[FLUSH_RATE],
             Self::Stream => &[STREAM_RATE],
             Self::Mixed => &[MIXED_STREAM_RATE, SMALL_REQUEST_TIME],

@@ -16,7 +16,7 @@ use super::{
         LARGE_REQUEST_TIME, LONE_REQUEST_TIME, MESSAGE_RATE, MIXED_STREAM_RATE, SHARE,
         SMALL_REQUEST_BYTES, SMALL_REQUEST_TIME, STREAM_RATE, WARM_UP, Workload,
     },
-    with_nodosum, with_quinn, with_tcp, with_tls,
+    with_nodosum, with_quinn, with_shared_tls, with_tcp, with_tls,
 };
 use crate::{Result, outcome::Outcome, threads::join};
 
@@ -49,7 +49,10 @@ pub(super) fn server_main(words: &[String]) -> Result<()> {
     with_tcp::serve()?;
     match job.candidate {
         Candidate::Nodosum => with_nodosum::serve(&job.dir)?,
-        Candidate::Tls => with_tls::serve(&job.dir)?,
+        Candidate::Tls => {
+            with_tls::serve(&job.dir)?;
+            with_shared_tls::serve(&job.dir)?;
+        }
         Candidate::Quinn => with_quinn::serve(&job.dir)?,
         Candidate::Tcp => {}
     }
@@ -70,7 +73,7 @@ pub(super) fn client_main(words: &[String]) -> Result<()> {
 
     let outcome = match job.workload {
         Workload::Small => small_requests(client, &job),
-        Workload::Callers(_) => callers(client, &job),
+        Workload::Callers(_) | Workload::CallersOnOne => callers(client, &job),
         Workload::Flush => flushes(client, &job),
         Workload::Stream => stream(client, &job),
         Workload::Mixed => stream_and_requests(client, &job),
@@ -104,10 +107,13 @@ fn small_requests(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
 }
 
 fn callers(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
-    const CALLERS: usize = 4;
-    let calls: Vec<Call> = (0..CALLERS)
-        .map(|_| client.caller())
-        .collect::<Result<_>>()?;
+    const CALLERS: u8 = 4;
+    let calls = match (job.candidate, job.workload) {
+        (Candidate::Tls, Workload::CallersOnOne) => with_shared_tls::callers(&job.dir, CALLERS)?,
+        _ => (0..CALLERS)
+            .map(|_| client.caller())
+            .collect::<Result<_>>()?,
+    };
     let threads: Vec<_> = calls
         .into_iter()
         .map(|call| measure_calls(call, job.duration))

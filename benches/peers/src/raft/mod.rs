@@ -3,13 +3,11 @@
 //! - `plan` lists the candidates and what is measured.
 //! - `run` starts three replicas and a client on a switch, each in its own namespace.
 //! - `roles` has what these processes do, and `usage` reads what they have used.
-//! - Each `with_*` gives them the network of one candidate. `tls_link` is one connection of
-//!   `with_tls`.
+//! - Each `with_*` gives them the network of one candidate.
 
 mod plan;
 mod roles;
 mod run;
-mod tls_link;
 mod usage;
 mod with_nodosum;
 mod with_tls;

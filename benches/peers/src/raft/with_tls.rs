@@ -21,14 +21,12 @@ use nodosum::crossbeam_channel::{Receiver, Sender, bounded, select};
 use nodosum_raft::{Caller, Input, Network, ReplicaId};
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
-use super::{
-    plan::{REPLICAS, TIMEOUT, replica_addr},
-    tls_link::{Frames, Link},
-};
+use super::plan::{REPLICAS, TIMEOUT, replica_addr};
 use crate::{
     Result,
     threads::warn_if_stopped,
     tls::{Rustls, server_name},
+    tls_link::{Frames, Link},
 };
 
 /// The first frame of a connection has the number of the replica that has dialled, or this.

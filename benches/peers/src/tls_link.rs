@@ -21,14 +21,14 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 /// 100 KiB.
 const MAX_FRAME_BYTES: usize = 1 << 20;
 
-pub(super) struct Link {
+pub(crate) struct Link {
     socket: TcpStream,
     tls: Mutex<Connection>,
 }
 
 impl Link {
     /// Completes the handshake, and returns the writing and the reading half.
-    pub(super) fn open(mut socket: TcpStream, mut tls: Connection) -> Result<(Arc<Self>, Frames)> {
+    pub(crate) fn open(mut socket: TcpStream, mut tls: Connection) -> Result<(Arc<Self>, Frames)> {
         socket.set_nodelay(true)?;
         while tls.is_handshaking() {
             tls.complete_io(&mut socket)?;
@@ -46,7 +46,7 @@ impl Link {
     }
 
     /// Sends all frames with one system call. Only one thread may do so at a time.
-    pub(super) fn send(&self, frames: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<()> {
+    pub(crate) fn send(&self, frames: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<()> {
         let mut bytes = Vec::new();
         for frame in frames {
             let frame = frame.as_ref();
@@ -70,10 +70,10 @@ impl Link {
     }
 }
 
-pub(super) struct Frames(BufReader<Plaintext>);
+pub(crate) struct Frames(BufReader<Plaintext>);
 
 impl Frames {
-    pub(super) fn read(&mut self) -> Result<Vec<u8>> {
+    pub(crate) fn read(&mut self) -> Result<Vec<u8>> {
         let mut length = [0; 4];
         self.0.read_exact(&mut length)?;
         let length = u32::from_le_bytes(length) as usize;
