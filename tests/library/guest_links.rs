@@ -71,6 +71,29 @@ fn the_event_of_a_short_job_reaches_every_server() {
 }
 
 #[test]
+fn a_new_guest_that_waits_for_a_server_gets_one_that_it_has_reached() {
+    let lab = Lab::new("visit-waits");
+    let servers = lab.start(3);
+    // All four names do not fit into a record, so a connection must bring the last.
+    let names = ["a", "b", "c", "d"].map(|letter| letter.repeat(60));
+    let mut apps = Vec::new();
+
+    for (number, name) in names.iter().enumerate() {
+        apps.extend(servers[1..].iter().map(|it| it.register(name).unwrap()));
+        let builder = lab.builder(&format!("guest{number}")).guest();
+        let guest = builder.seed(servers[0].quic_addr().to_string()).start();
+        let guest = guest.unwrap();
+
+        let found = guest.client(name).unwrap().wait_for_members(1, TIMEOUT);
+
+        let members = guest.members();
+        for node in found.unwrap() {
+            assert!(members.iter().any(|it| it.node == node && it.connected));
+        }
+    }
+}
+
+#[test]
 fn a_hung_guest_holds_up_no_write_until_the_idle_timeout() {
     let cluster = server_and_guest();
     let server = cluster.node("n1");
