@@ -528,9 +528,9 @@ impl Reactor {
         let mut records: Vec<_> = self
             .cluster
             .swim
-            .members()
+            .members_without_guests()
             .map(|member| &member.record.record)
-            .filter(|record| record.node != self.shared.node && !record.guest)
+            .filter(|record| record.node != self.shared.node)
             .collect();
         records.sort_by_cached_key(|record| {
             let is_other = !certificates.is_issuer(&record.certificate);

@@ -120,7 +120,7 @@ impl Cluster {
             self.audience.standing = encode_standing(standing);
             self.audience.listings = self
                 .swim
-                .members()
+                .members_without_guests()
                 .map(|member| &member.record.record.node)
                 .filter_map(|node| Some((node.clone(), self.listing_of(node)?)))
                 .collect();
