@@ -21,6 +21,8 @@ const RULES: &[&str] = &[
     "guest_outlives_all_members",
     "guests_are_served",
     "guests_fill_the_limit",
+    "guests_are_complete",
+    "contact_outlasts_guests",
     "guests_make_no_majority",
     "late_joiner_has_no_contact",
     "missing_are_kept",

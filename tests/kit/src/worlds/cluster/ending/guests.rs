@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use nodosum::{MemberStatus, NoContact};
+use nodosum::MemberStatus;
 
 use super::{
     POLL,
@@ -50,10 +50,15 @@ impl Simulation {
             self.tally.excused("guests_are_served");
         } else if guests.len() > self.config.mesh.max_guests {
             self.tally.applied("guests_fill_the_limit");
-            self.await_guests(|it| it.check_limit_is_used(&core));
+            self.await_settled(|it| it.check_limit_is_used(&core));
         } else {
             self.tally.applied("guests_are_served");
-            self.await_guests(|it| it.check_guests_agree(&core, &guests));
+            if self.owes_complete_views(&core) {
+                self.tally.applied("guests_are_complete");
+            } else {
+                self.tally.excused("guests_are_complete");
+            }
+            self.await_settled(|it| it.check_guests_agree(&core, &guests));
             self.exchange_events_with_guest(core[0], guests[0], &core);
             self.cut_off_with_guests(&core, &guests);
         }
@@ -70,7 +75,7 @@ impl Simulation {
             .collect()
     }
 
-    pub(super) fn await_guests(&mut self, check: impl Fn(&Self) -> Verdict) {
+    pub(super) fn await_settled(&mut self, check: impl Fn(&Self) -> Verdict) {
         let limit = self.agreement_bound();
         self.run_while(POLL, limit, |it| check(it).is_err());
         if let Err(why) = check(self) {
@@ -93,17 +98,22 @@ impl Simulation {
 
     fn check_guests_agree(&self, core: &[usize], guests: &[usize]) -> Verdict {
         self.check_agreement()?;
-        let has_contact = core.iter().all(|node| self.is_complete(*node));
+        if self.owes_complete_views(core) {
+            for &node in core.iter().chain(guests) {
+                if let Some(why) = &self.process(node).expect("it runs").state.incomplete {
+                    return Err(format!(
+                        "the view of {} is incomplete: {why}",
+                        name_of(node)
+                    ));
+                }
+            }
+        }
 
         for &guest in guests {
             let name = name_of(guest);
             let process = self.process(guest).expect("it runs");
             if process.cluster.swim.live_count() != core.len() + 1 {
                 return Err(format!("{name} does not list exactly the living members"));
-            }
-
-            if has_contact && let Some(why) = &process.state.incomplete {
-                return Err(format!("the view of {name} is incomplete: {why}"));
             }
 
             for &member in core {
@@ -120,9 +130,10 @@ impl Simulation {
         Ok(())
     }
 
-    fn is_complete(&self, node: usize) -> bool {
-        self.process(node)
-            .is_some_and(|process| process.state.incomplete.is_none())
+    /// Returns true if the nodes of a healthy cluster must be in contact and have complete views. A
+    /// lone member may reach none of its seeds, and an insider may have invented members.
+    fn owes_complete_views(&self, core: &[usize]) -> bool {
+        core.len() >= 2 && !self.script.has_insider()
     }
 
     /// Checks that `node` is connected to `other`, and lists it as alive with its latest record.
@@ -178,7 +189,7 @@ impl Simulation {
         let is_certain = majority.len() >= 2
             && core.len() <= self.config.mesh.max_connections
             && self.script.profile != Profile::Wan
-            && core.iter().all(|node| self.is_complete(*node));
+            && self.owes_complete_views(core);
         if !is_certain || self.has_failed() {
             self.tally.excused("guests_make_no_majority");
             return;
@@ -204,14 +215,19 @@ impl Simulation {
         }
 
         self.run_until(until);
-        self.await_guests(|it| it.check_guests_agree(core, guests));
+        self.await_settled(|it| it.check_guests_agree(core, guests));
     }
 
     fn crash_guests(&mut self, core: &[usize], guests: &[usize], is_healthy: bool) {
-        let mut in_contact = Vec::new();
         if is_healthy {
             self.await_calm();
-            in_contact.extend(core.iter().filter(|node| self.is_complete(**node)));
+        }
+        let mut in_contact = &[][..];
+        if is_healthy && self.owes_complete_views(core) {
+            self.tally.applied("contact_outlasts_guests");
+            in_contact = core;
+        } else {
+            self.tally.excused("contact_outlasts_guests");
         }
         let suspicions = self.tally.get(Group::Transitions, "suspect");
 
@@ -226,14 +242,7 @@ impl Simulation {
         };
         while !self.has_failed() && self.now() < until {
             self.run_for(POLL);
-            // A lone member whose seed leads now to itself and now to a dead node has contact only
-            // while its last dial has reached itself, with or without guests.
-            if let [lone] = *core
-                && self.contact_of(lone) == Err(NoContact::NoSeedReached)
-            {
-                continue;
-            }
-            self.expect_contact(&in_contact, "after guests have crashed");
+            self.expect_contact(in_contact, "after guests have crashed");
         }
         if is_healthy && self.tally.get(Group::Transitions, "suspect") != suspicions {
             self.fail("a member is suspected after guests have crashed".to_owned());
@@ -246,7 +255,7 @@ impl Simulation {
                 self.violate(node, &format!("still lists the guest {guest}"));
             }
         }
-        self.await_guests(Self::check_agreement);
+        self.await_settled(Self::check_agreement);
     }
 
     pub(super) fn expect_contact(&mut self, nodes: &[usize], when: &str) {
@@ -258,12 +267,8 @@ impl Simulation {
     }
 
     pub(in crate::worlds::cluster) fn is_in_contact(&mut self, node: usize) -> bool {
-        self.contact_of(node).is_ok()
-    }
-
-    fn contact_of(&mut self, node: usize) -> Result<(), NoContact> {
         let now = self.local_now(node);
         let cluster = self.cluster_mut(node).expect("it runs");
-        cluster.standing(now).contact
+        cluster.standing(now).contact.is_ok()
     }
 }

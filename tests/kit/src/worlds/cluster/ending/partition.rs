@@ -31,14 +31,12 @@ impl Simulation {
         if core.len() < 2 || self.rng.below(ONE_IN) != 0 {
             return;
         }
-        if self.script.profile == Profile::Wan
-            || self.has_permanent_faults()
-            || self.check_agreement().is_err()
-        {
+        if self.script.profile == Profile::Wan || self.has_permanent_faults() {
             self.tally.excused("partition_heals");
             return;
         }
         self.tally.applied("partition_heals");
+        self.await_settled(Self::check_agreement);
 
         self.rng.shuffle(&mut core);
         let (left, right) = core.split_at(1 + self.rng.index(core.len() - 1));

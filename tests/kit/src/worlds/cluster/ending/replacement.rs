@@ -44,7 +44,7 @@ impl Simulation {
         self.tally.applied("guest_outlives_all_members");
 
         self.start(guest, Hosts::of([old[0]]), Memory::Lost);
-        self.await_guests(|it| it.check_lists_only(guest, &old));
+        self.await_settled(|it| it.check_lists_only(guest, &old));
 
         let new = &spare[1..];
         let everybody = [&old[..], new].concat();
