@@ -44,6 +44,7 @@ quick_targets() {
 }
 
 build_quick_tests() {
+    build_at_once
     set -- --locked --profile dev --no-run $(quick_targets unit) --test library --test program --test simulation
     say "== build: cargo test $*"
     # The suite `program` runs the examples.

@@ -227,8 +227,9 @@ fn the_demo_passes_its_arguments_on_and_prints_nothing_else_on_stdout() {
     assert_eq!(
         lines,
         [
-            "cargo build --locked --bin nodosum",
-            "cargo run --quiet --locked --bin nodosum -- demo --for 30s -o json",
+            "cargo build --locked --features testing,x509-parser/verify --bin nodosum",
+            "cargo run --quiet --locked --features testing,x509-parser/verify --bin nodosum \
+             -- demo --for 30s -o json",
         ]
     );
 }
