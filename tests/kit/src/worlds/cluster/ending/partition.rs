@@ -8,6 +8,7 @@ use super::POLL;
 use crate::{
     sim::network::{Hosts, below},
     worlds::cluster::{
+        check::Verdict,
         event::Event,
         script::{Act, Kind, LinkFault, Memory, Profile},
         simulation::Simulation,
@@ -112,11 +113,30 @@ impl Simulation {
         self.now().saturating_sub(until)
     }
 
+    /// All nodes must soon be connected and alive for each other. Gossip can miss a node, which
+    /// then gets the latest record of a member only with a regular sync.
     fn await_healing(&mut self) {
-        self.run_while(POLL, HEALS_WITHIN, |it| it.check_agreement().is_err());
-        if let Err(why) = self.check_agreement() {
+        self.run_while(POLL, HEALS_WITHIN, |it| it.check_reunion().is_err());
+        if let Err(why) = self.check_reunion() {
             self.fail(format!("{HEALS_WITHIN:?} after a partition: {why}"));
+            return;
         }
+
+        let limit = 2 * self.config.swim.sync_every(self.script.nodes);
+        self.run_while(POLL, limit, |it| it.check_agreement().is_err());
+        if let Err(why) = self.check_agreement() {
+            self.fail(format!("{limit:?} after a partition has healed: {why}"));
+        }
+    }
+
+    fn check_reunion(&self) -> Verdict {
+        self.check_unity()?;
+        for lag in self.lags() {
+            if self.alive_record(&lag).is_none() {
+                return Err(lag.why);
+            }
+        }
+        Ok(())
     }
 
     pub(in crate::worlds::cluster) fn block(
