@@ -40,6 +40,8 @@ const PROGRAM: Program = Program {
 /// A guest with two members takes about eight file descriptors.
 const GUESTS_PER_PROCESS: usize = 1_000;
 
+const LOWEST_PRIORITY: i32 = 19;
+
 /// The run fails if the guests have not connected by then.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -96,6 +98,9 @@ fn main() {
 }
 
 fn run_guests(host: &Host, sends_requests: bool) -> ! {
+    // Real guests have hosts of their own, so their thousands of threads must not starve the members.
+    rustix::process::nice(LOWEST_PRIORITY).unwrap();
+
     let read = |name| fs::read_to_string(host.ca.join(name)).unwrap();
     let authority = CertificateAuthority::from_pem(&read("ca.pem"), &read("ca.key")).unwrap();
 
