@@ -1,16 +1,17 @@
 //! Collects the round-trip times between all nodes. Each node measures only the times to its own
 //! peers. So a node that needs all times must ask the other nodes.
 //!
-//! On every node, the internal application [`internal::RTTS`] answers these requests.
+//! On every node, the internal application [`InternalApp::Rtts`] answers these requests.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use prost::Message as _;
 
 use crate::{
-    apps::{app::App, context::AppContext, internal},
+    apps::{app::App, context::AppContext},
     names::NodeId,
     snapshot::Snapshot,
+    wire::internal::InternalApp,
 };
 
 /// The maximum number of peers in one answer. This is more than the web page needs: it shows at
@@ -34,7 +35,7 @@ impl Rtts {
     /// Registers a handler that answers other nodes' requests for this node's round-trip times. The
     /// handler stays registered until the returned value is dropped.
     pub(crate) fn serve(context: &Arc<AppContext>) -> Self {
-        let app = App::register_internal(context, internal::RTTS);
+        let app = App::register_internal(context, InternalApp::Rtts);
         // The handler holds `snapshot`, which in turn holds the handler. The cycle does not leak,
         // because the node drops the handler when it stops.
         let snapshot = Arc::clone(&context.snapshot);

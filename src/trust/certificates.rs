@@ -42,7 +42,10 @@ use super::{
     leaf::{Leaf, fingerprint},
     marks::{Ids, ids_of},
 };
-use crate::names::{CaId, Fingerprint, NodeId};
+use crate::{
+    grants::Grants,
+    names::{CaId, Fingerprint, NodeId},
+};
 
 /// The maximum number of certificates for one node. One of them is the current certificate. The
 /// other one is the previous or the next certificate.
@@ -298,6 +301,14 @@ impl Certificates {
     /// Returns whether the certificate with this fingerprint says that its node is an issuer.
     pub(crate) fn is_issuer(&self, fingerprint: &[u8; 32]) -> bool {
         self.get(fingerprint).is_some_and(|leaf| leaf.is_issuer)
+    }
+
+    /// Returns the grants of the certificate `der`, if it is a guest certificate.
+    pub(crate) fn grants(&self, fingerprint: &[u8; 32], der: &[u8]) -> Option<Grants> {
+        match self.get(fingerprint) {
+            Some(leaf) => leaf.grants.clone(),
+            None => super::grants_of(der).ok()?,
+        }
     }
 
     /// Returns the ids of the certificate `der`, which has this fingerprint. Parses it only if it

@@ -5,7 +5,9 @@
 pub mod close;
 pub mod control;
 pub mod enrollment;
+pub(crate) mod event;
 pub mod framing;
+pub(crate) mod internal;
 pub mod record;
 pub mod state;
 pub mod trust;

@@ -16,6 +16,7 @@ mod elections;
 #[cfg(target_os = "linux")]
 mod eviction;
 mod forgetting;
+mod grants;
 mod guest_admission;
 mod guest_callers;
 mod guest_links;

@@ -12,6 +12,7 @@ mod documents;
 mod enrollment;
 mod examples;
 mod files;
+mod grants;
 mod guest_commands;
 mod guests;
 mod guide;

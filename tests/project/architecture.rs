@@ -18,20 +18,24 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("rng", &[]),
     ("output_queue", &[]),
     ("lag", &[]),
+    ("grants", &[]),
     ("sys", &["names"]),
-    ("observe", &["names", "sys"]),
+    ("observe", &["names", "grants", "sys"]),
     ("wire", &["names", "observe"]),
-    ("error", &["names", "observe", "wire", "sys"]),
+    ("pass", &["names", "grants", "sys", "observe", "wire"]),
+    ("error", &["names", "grants", "observe", "wire", "sys"]),
     ("schedule", &["names", "rng", "output_queue"]),
     (
         "delivery",
-        &["names", "observe", "wire", "error", "schedule", "sys"],
+        &[
+            "names", "grants", "pass", "observe", "wire", "error", "schedule", "sys",
+        ],
     ),
     (
         "trust",
-        &["names", "rng", "observe", "wire", "error", "sys"],
+        &["names", "grants", "rng", "observe", "wire", "error", "sys"],
     ),
-    ("ca", &["names", "observe", "wire", "trust"]),
+    ("ca", &["names", "grants", "observe", "wire", "trust"]),
     // Only its tests use `ca`.
     (
         "credentials",
@@ -53,7 +57,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "mesh",
         &["names", "observe", "rng", "output_queue", "lag", "wire"],
     ),
-    ("lease", &["names", "rng", "output_queue"]),
+    ("lease", &["names", "grants", "rng", "output_queue"]),
     (
         "state",
         &["names", "observe", "rng", "wire", "error", "trust"],
@@ -76,13 +80,15 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "transport",
         &[
-            "names", "observe", "lag", "wire", "error", "schedule", "delivery", "sys", "trust",
+            "names", "grants", "pass", "observe", "lag", "wire", "error", "schedule", "delivery",
+            "sys", "trust",
         ],
     ),
     (
         "snapshot",
         &[
             "names",
+            "grants",
             "observe",
             "error",
             "delivery",
@@ -98,6 +104,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "apps",
         &[
             "names",
+            "grants",
             "observe",
             "wire",
             "error",
@@ -113,6 +120,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "reactor",
         &[
             "names",
+            "grants",
             "observe",
             "wire",
             "error",
@@ -134,6 +142,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "http",
         &[
             "names",
+            "grants",
             "observe",
             "wire",
             "sys",
@@ -150,6 +159,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "node",
         &[
             "names",
+            "grants",
+            "pass",
             "rng",
             "observe",
             "wire",

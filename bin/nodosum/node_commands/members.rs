@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use nodosum::{MemberStatus, unversioned::json::Member};
 
-use super::{explain, unknown_last, wanted_tags};
+use super::{explain, status::grants_in_words, unknown_last, wanted_tags};
 use crate::{
     admin::client,
     args::{MemberOrder, Members},
@@ -13,7 +13,7 @@ use crate::{
 
 type Column = print::Column<Member>;
 
-pub(crate) const COLUMNS: [Column; 13] = [
+pub(crate) const COLUMNS: [Column; 14] = [
     Column::text("NODE", "node", |row| cell(&row.node)).shown(marked_name),
     Column::state("STATUS", "status", |row| cell(row.status))
         .shown(|row| status_word(row).to_owned()),
@@ -34,6 +34,10 @@ pub(crate) const COLUMNS: [Column; 13] = [
     Column::text("CA", "ca", |row| Cell::optional(row.ca.as_ref())).wide(),
     Column::text("KEY", "key_sha256", |row| {
         Cell::optional(row.key_sha256.as_ref())
+    })
+    .wide(),
+    Column::text("GRANTS", "grants", |row| {
+        Cell::optional(row.grants.as_deref().map(grants_in_words))
     })
     .wide(),
 ];

@@ -106,6 +106,9 @@ fn page(status: &Status) -> String {
         ("roster", roster),
         ("certificate", certificate(status)),
     ]);
+    if let Some(grants) = &status.grants {
+        lines.push(("grants", grants_in_words(grants)));
+    }
     lines.extend(renewal(status));
     lines.extend([
         ("refused", counts(&status.refused)),
@@ -178,6 +181,13 @@ fn members(status: &Status) -> String {
         return format!("{members}; {}", plural(status.guests, "guest"));
     }
     members
+}
+
+pub(super) fn grants_in_words(grants: &[String]) -> String {
+    if grants.is_empty() {
+        return "nothing".to_owned();
+    }
+    grants.join(",")
 }
 
 fn shared_state(status: &Status) -> String {

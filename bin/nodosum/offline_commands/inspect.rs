@@ -7,7 +7,7 @@ use nodosum::{
     ClusterName, Fingerprint, NodeId,
     unversioned::{
         json, text_file,
-        trust::{fingerprint, identity::IdentityFiles, ids_of, pem, split_name},
+        trust::{fingerprint, grants_of, identity::IdentityFiles, ids_of, pem, split_name},
     },
 };
 use serde::Serialize;
@@ -44,6 +44,8 @@ struct Certificate {
     node: Option<NodeId>,
     cluster: Option<ClusterName>,
     names: Vec<String>,
+    /// `None` unless this is a guest certificate.
+    grants: Option<Vec<String>>,
     issuer: String,
     not_before: String,
     not_after: String,
@@ -150,6 +152,11 @@ fn describe(
         _ => (None, None),
     };
 
+    let grants = match node {
+        Some(_) => grants_of(der).map_err(|why| format!("the certificate {why}"))?,
+        None => None,
+    };
+
     let ids = ids_of(der);
     let ca_id = match ids {
         Some(ids) if certificate.is_ca() => Some(ids.own.to_string()),
@@ -161,6 +168,7 @@ fn describe(
         node,
         cluster,
         names,
+        grants: grants.map(|grants| grants.iter().map(str::to_owned).collect()),
         issuer: certificate.issuer().to_string(),
         not_before: not_before.to_string(),
         not_after: not_after.to_string(),
@@ -240,11 +248,17 @@ fn page(view: &Certificate) -> String {
         Some(_) | None => None,
     };
 
+    let role = view.grants.as_ref().map(|grants| match grants.as_slice() {
+        [] => "guest, with nothing".to_owned(),
+        grants => format!("guest, with {}", grants.join(",")),
+    });
+
     let lines = [
         ("subject", Some(view.subject.as_str())),
         ("node", view.node.as_ref().map(NodeId::as_str)),
         ("cluster", view.cluster.as_ref().map(ClusterName::as_str)),
         ("kind", Some(kind)),
+        ("role", role.as_deref()),
         ("CA id", view.ca_id.as_deref()),
         (label, Some(&names)),
         ("issuer", Some(&view.issuer)),

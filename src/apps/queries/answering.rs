@@ -2,7 +2,7 @@
 //!
 //! Each handler has its own thread and its own [queue](super::questions). So a slow handler does
 //! not delay other work. The thread sends the answer as a request to the internal application
-//! [`QUERIES`](super::internal::QUERIES) on the asking node, and does not wait for it. A node whose
+//! `nodosum.query` on the asking node, and does not wait for it. A node whose
 //! handler is missing or overloaded sends a refusal, so that the asking node does not wait for it.
 
 use std::{
@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     error::{RegisterError, RequestError},
+    grants::Right,
     names::{BootId, NodeId},
     observe::words::Length,
     schedule::{Rejection, RunEnd, Ticket, Timing},
@@ -236,6 +237,7 @@ impl Queries {
         name: &str,
         handle: impl Fn(QueryResponder) + Send + 'static,
     ) -> Result<(), RegisterError> {
+        self.context.check_grant(Right::Serve, name)?;
         let stats = Arc::clone(&self.app().inbox().stats);
         let mut handlers = self.handlers.lock();
         let by_name = &mut handlers.as_mut().ok_or(RegisterError::Stopped)?.by_name;

@@ -18,8 +18,9 @@ use parking_lot::Mutex;
 
 use self::answering::Handlers;
 use crate::{
-    apps::{app::App, context::AppContext, internal},
+    apps::{app::App, context::AppContext},
     names::BootId,
+    wire::internal::InternalApp,
 };
 
 pub(crate) use answering::Question;
@@ -68,7 +69,7 @@ impl Queries {
     /// must exist before the node sends a question, because it receives the answers.
     pub(crate) fn app(self: &Arc<Self>) -> &App {
         self.app.get_or_init(|| {
-            let app = App::register_internal(&self.context, internal::QUERIES);
+            let app = App::register_internal(&self.context, InternalApp::Queries);
             let queries = Arc::downgrade(self);
             app.set_inline_requests(move |request| {
                 let queries = queries.upgrade().ok_or("node is shut down")?;

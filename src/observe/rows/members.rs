@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use crate::names::{BootId, CaId, Fingerprint, NodeId};
+use crate::{
+    grants::Grants,
+    names::{BootId, CaId, Fingerprint, NodeId},
+};
 
 named! {
     /// The status of a member in the view of this node. Other nodes can see a different status.
@@ -80,6 +83,8 @@ pub struct MemberInfo {
     pub stopping: bool,
     /// True if the member is a [guest](crate::Builder::guest), which other nodes may not list.
     pub guest: bool,
+    /// What the member may do if it has a guest certificate. `None` with any other certificate.
+    pub grants: Option<Grants>,
     pub(crate) apps: Option<Arc<[String]>>,
     /// The lowest round-trip time. Unlike `rtt`, it does not include the delays of a busy host.
     pub(crate) min_rtt: Option<Duration>,

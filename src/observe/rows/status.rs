@@ -10,6 +10,7 @@ use super::{
     TransportCounts,
 };
 use crate::{
+    grants::Grants,
     names::{ClusterName, NodeId},
     observe::{
         certificates::CertificateStatus,
@@ -55,6 +56,8 @@ pub struct Status {
     pub guests: usize,
     /// True if this node is a guest.
     pub is_guest: bool,
+    /// What this node may do if it has a guest certificate. `None` with any other certificate.
+    pub grants: Option<Grants>,
     /// The number of connections in each state.
     pub connections: ConnectionCounts,
     /// The seeds, in alphabetical order: the addresses through which this node joins its cluster.

@@ -17,10 +17,19 @@ pub(crate) struct Counters {
     pub(crate) refused_datagrams: AtomicU64,
     /// Connections that this node closed because the peer had started too many syncs.
     pub(crate) sync_floods: AtomicU64,
+    /// What the connections of guest certificates hold, and how many this node has closed for that.
+    pub(in crate::transport) guest_holdings: Mutex<GuestHoldings>,
+    pub(crate) guest_floods: AtomicU64,
     /// How long the handshake of each successful connection took.
     pub(crate) handshakes: Mutex<Durations>,
     /// The round-trip times of the health pings that peers answered.
     pub(crate) pings: Mutex<Durations>,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::transport) struct GuestHoldings {
+    pub(in crate::transport) bytes: usize,
+    pub(in crate::transport) connections: usize,
 }
 
 impl Counters {

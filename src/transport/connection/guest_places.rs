@@ -21,6 +21,10 @@ pub(crate) struct GuestPlaces {
     connections: BTreeMap<NodeId, usize>,
     /// The living members, whose names no guest may take.
     members: BTreeSet<NodeId>,
+    /// The members that are dead, and the voters. No guest certificate may have their names,
+    /// because handlers and leases would take its holder for them.
+    dead: BTreeSet<NodeId>,
+    voters: BTreeSet<NodeId>,
     /// The guests that the reactor has admitted. Those of 0.2.0 are among them and have no place,
     /// because their HELLO does not show their role.
     admitted: usize,
@@ -33,6 +37,8 @@ impl GuestPlaces {
             guest_of: BTreeMap::new(),
             connections: BTreeMap::new(),
             members: BTreeSet::new(),
+            dead: BTreeSet::new(),
+            voters: BTreeSet::new(),
             admitted: 0,
         }
     }
@@ -79,6 +85,23 @@ impl GuestPlaces {
         } else {
             self.members.remove(node);
         }
+    }
+
+    pub(crate) fn set_dead(&mut self, node: &NodeId, is_dead_member: bool) {
+        if is_dead_member {
+            self.dead.insert(node.clone());
+        } else {
+            self.dead.remove(node);
+        }
+    }
+
+    pub(crate) fn with_voters(self, voters: BTreeSet<NodeId>) -> Self {
+        Self { voters, ..self }
+    }
+
+    /// Returns true if no guest certificate may have this name.
+    pub(super) fn is_reserved(&self, node: &NodeId) -> bool {
+        self.members.contains(node) || self.dead.contains(node) || self.voters.contains(node)
     }
 
     pub(crate) fn set_admitted(&mut self, guests: usize) {

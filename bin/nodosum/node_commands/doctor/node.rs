@@ -18,6 +18,7 @@ use super::{
 use crate::{
     admin::client,
     args::Admin,
+    node_commands::status::grants_in_words,
     print::{Failure, join, plural},
 };
 
@@ -52,6 +53,11 @@ pub(super) fn check(admin: &Admin, status: Result<Status, Failure>) -> Vec<Findi
     findings.extend(own_seed(&status));
     if !status.guest {
         findings.extend(behind_nat(status.quic_addr));
+    }
+    if let Some(grants) = &status.grants {
+        // The remaining checks would need grants of their own.
+        findings.push(ok("grants", grants_in_words(grants)));
+        return findings;
     }
     findings.extend(voters(admin, problems));
     if status.members.alive + status.guests > 1 {

@@ -424,7 +424,11 @@ impl Session {
                 Err(quiche::Error::InvalidStreamState(_)) if !self.quic.stream_closed(id) => {
                     return Reading::Waiting;
                 }
-                Ok(_) => {}
+                Ok((bytes, false)) => {
+                    if let Some(holdings) = &mut self.holdings {
+                        holdings.note_discarded(id, bytes);
+                    }
+                }
                 Err(_) => return Reading::Reset,
             }
         }

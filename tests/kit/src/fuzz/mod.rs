@@ -13,6 +13,7 @@ mod connection;
 mod cores;
 mod credentials;
 mod gossip;
+mod grants;
 mod http;
 mod input;
 mod names;
@@ -22,7 +23,7 @@ mod state;
 /// The name and the function of a fuzz target.
 pub type Target = (&'static str, fn(&[u8]));
 
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 13] = [
     ("gossip_sealed", gossip::sealed),
     ("gossip", gossip::plaintext),
     ("frames", connection::frames),
@@ -30,6 +31,7 @@ pub const TARGETS: [Target; 12] = [
     ("retry_token", connection::retry_token),
     ("credentials", credentials::secret_or_token),
     ("certificate_request", credentials::certificate_request),
+    ("grants", grants::parse),
     ("roster", roster::decode),
     ("http_head", http::parse_head),
     ("state", state::play),

@@ -6,8 +6,9 @@ mod chatter;
 use std::time::{Duration, Instant};
 
 use nodosum::{
-    Builder, ClusterName, Event, EventKind, Events, Identity, Node, NodeId, Profile, Ready,
-    ca::CertificateAuthority, unversioned::raise_open_files_limit,
+    Builder, ClusterName, Event, EventKind, Events, Grants, Identity, Node, NodeId, Profile, Ready,
+    ca::{CertificateAuthority, Issued},
+    unversioned::raise_open_files_limit,
 };
 
 pub use self::{
@@ -45,6 +46,24 @@ impl Lab {
         self.authority
             .identity(&id(node), CERTIFICATE_LIFETIME)
             .unwrap()
+    }
+
+    /// Creates a guest certificate for `node` with these grants.
+    pub fn issue_guest(&self, node: &str, grants: &[&str]) -> Issued {
+        let grants = Grants::new(grants).unwrap();
+        self.authority
+            .issue_guest(&id(node), &grants, CERTIFICATE_LIFETIME)
+            .unwrap()
+    }
+
+    /// Returns the identity of a certificate from this lab's authority.
+    pub fn load(&self, issued: &Issued) -> Identity {
+        Identity::from_pem(
+            issued.certificate_pem.as_bytes(),
+            issued.key_pem.as_bytes(),
+            self.authority.certificate_pem().as_bytes(),
+        )
+        .unwrap()
     }
 
     /// Prepares a node with short timers. It has fixed ports, so it can start again at the same

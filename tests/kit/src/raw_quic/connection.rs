@@ -49,9 +49,9 @@ struct Unsent {
 /// One end of a connection. It makes progress only during [`Raw::cycle`].
 pub struct Raw {
     pub quic: quiche::Connection,
-    socket: UdpSocket,
+    pub(super) socket: UdpSocket,
     pub local: SocketAddr,
-    peer: SocketAddr,
+    pub(super) peer: SocketAddr,
     unsent: Vec<Unsent>,
     /// True if this end reads the data that arrives on streams.
     pub reads: bool,

@@ -2,6 +2,7 @@
 //! bytes at any time.
 
 mod connection;
+mod forger;
 mod frames;
 
 use boring::{
@@ -13,6 +14,7 @@ use nodosum::ca::Issued;
 
 pub use self::{
     connection::{End, Raw, RawServer},
+    forger::{Forger, KeyLog},
     frames::{control, hello, preamble, request, unit},
 };
 

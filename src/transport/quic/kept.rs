@@ -1,0 +1,154 @@
+//! Finds what quiche may keep of a packet that it has accepted.
+//!
+//! quiche copies each STREAM frame into an allocation of its own, and keeps that until its last
+//! byte is read. It reports neither their number, nor those behind a gap, nor how much they
+//! overlap. But it decrypts a packet in the caller's buffer, so the frames can be read there (RFC
+//! 9000 §19).
+
+use super::token::ID_BYTES;
+
+/// The length of the authentication tag, with each cipher of QUIC.
+const TAG_BYTES: usize = 16;
+
+/// The data of one STREAM frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::transport) struct Piece {
+    pub(in crate::transport) stream: u64,
+    /// The offset after its last byte.
+    pub(in crate::transport) end: u64,
+    pub(in crate::transport) bytes: usize,
+}
+
+/// Calls `keep` for each STREAM frame of a decrypted packet. Returns `None` if the packet has
+/// anything that a client does not send after its handshake, such as a CRYPTO frame.
+pub(in crate::transport) fn for_each_piece(
+    packet: &[u8],
+    mut keep: impl FnMut(Piece),
+) -> Option<()> {
+    let first = *packet.first()?;
+    if first & 0x80 != 0 {
+        return None;
+    }
+    let number_bytes = usize::from(first & 0x03) + 1;
+    let end = packet.len().checked_sub(TAG_BYTES)?;
+    let mut frames = Frames(packet.get(1 + ID_BYTES + number_bytes..end)?);
+
+    while !frames.0.is_empty() {
+        match frames.number()? {
+            // PADDING and PING
+            0x00 | 0x01 => {}
+            kind @ (0x02 | 0x03) => frames.skip_ack(kind == 0x03)?,
+            kind @ 0x08..=0x0f => keep(frames.piece(kind)?),
+            // The frames of flow control, and the ends of streams and connection ids.
+            0x10 | 0x12..=0x14 | 0x16 | 0x17 | 0x19 => frames.skip_numbers(1)?,
+            0x05 | 0x11 | 0x15 => frames.skip_numbers(2)?,
+            0x04 => frames.skip_numbers(3)?,
+            // PATH_CHALLENGE and PATH_RESPONSE
+            0x1a | 0x1b => frames.skip(8)?,
+            // CONNECTION_CLOSE, after which quiche takes no frame, and a DATAGRAM without a length.
+            0x1c | 0x1d | 0x30 => break,
+            // quiche's queue of datagrams has a limit.
+            0x31 => {
+                let length = frames.length()?;
+                frames.skip(length)?;
+            }
+            _ => return None,
+        }
+    }
+    Some(())
+}
+
+/// The rest of a packet's payload.
+struct Frames<'a>(&'a [u8]);
+
+impl Frames<'_> {
+    /// Reads a variable-length integer (RFC 9000 §16).
+    fn number(&mut self) -> Option<u64> {
+        let first = *self.0.first()?;
+        let (bytes, rest) = self.0.split_at_checked(1 << (first >> 6))?;
+        self.0 = rest;
+
+        let mut number = u64::from(first & 0x3f);
+        for byte in &bytes[1..] {
+            number = (number << 8) | u64::from(*byte);
+        }
+        Some(number)
+    }
+
+    fn length(&mut self) -> Option<usize> {
+        self.number()?.try_into().ok()
+    }
+
+    fn skip(&mut self, bytes: usize) -> Option<()> {
+        self.0 = self.0.get(bytes..)?;
+        Some(())
+    }
+
+    fn skip_numbers(&mut self, count: u64) -> Option<()> {
+        for _ in 0..count {
+            self.number()?;
+        }
+        Some(())
+    }
+
+    fn skip_ack(&mut self, has_ecn_counts: bool) -> Option<()> {
+        self.skip_numbers(2)?;
+        let ranges = self.number()?;
+        self.skip_numbers(1 + 2 * ranges)?;
+        self.skip_numbers(if has_ecn_counts { 3 } else { 0 })
+    }
+
+    fn piece(&mut self, kind: u64) -> Option<Piece> {
+        let stream = self.number()?;
+        let offset = if kind & 0x04 != 0 { self.number()? } else { 0 };
+        let bytes = if kind & 0x02 != 0 {
+            self.length()?
+        } else {
+            self.0.len()
+        };
+        self.skip(bytes)?;
+
+        let end = offset + bytes as u64;
+        Some(Piece { stream, end, bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pieces(frames: &[u8]) -> Option<Vec<(u64, u64, usize)>> {
+        let packet = [
+            &[0x41][..],
+            &[7; ID_BYTES],
+            &[0, 1],
+            frames,
+            &[0; TAG_BYTES],
+        ]
+        .concat();
+        let mut pieces = Vec::new();
+        for_each_piece(&packet, |it| pieces.push((it.stream, it.end, it.bytes)))?;
+        Some(pieces)
+    }
+
+    #[test]
+    fn the_pieces_of_streams_are_found_among_other_frames() {
+        let ack = [0x02, 9, 0, 1, 0, 0, 0];
+        let with_offset = [0x0e, 4, 0x41, 0x00, 2, b'h', b'i'];
+        let datagram = [0x31, 2, 0x08, 0x08];
+        let to_the_end = [0x08, 8, b'a', b'b', b'c'];
+        let frames = [&ack[..], &with_offset, &[0, 1], &datagram, &to_the_end].concat();
+        assert_eq!(pieces(&frames), Some(vec![(4, 258, 2), (8, 3, 3)]));
+    }
+
+    #[test]
+    fn a_packet_with_an_unexpected_or_short_frame_is_not_read() {
+        let crypto = [0x06, 9, 1, 0];
+        let endless_ack = [0x02, 9, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
+        for frames in [&crypto[..], &endless_ack, &[0x0a, 4, 9, 0], &[0x0e, 4]] {
+            assert_eq!(pieces(frames), None, "{frames:?}");
+        }
+        assert_eq!(for_each_piece(&[0x40; 9], |_| ()), None);
+        assert_eq!(for_each_piece(&[0xc0; 99], |_| ()), None);
+    }
+}

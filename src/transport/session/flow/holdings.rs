@@ -1,0 +1,174 @@
+//! Bounds the memory that the holders of guest certificates can make this node use.
+//!
+//! [Windows](super::windows) rely on the peer, and do not count what quiche
+//! [keeps](crate::transport::quic::kept) besides readable bytes. So this node notes each piece that
+//! such a guest sends, until that piece is read. It adds the units that are unfinished.
+//!
+//! All these connections share one limit. Above it, each that holds more than an equal share is
+//! closed: when its next bytes arrive, or at its next health ping.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use crate::{
+    transport::{common::counters::Counters, quic::kept, session::Session},
+    wire::close::CloseCode,
+};
+
+/// The limit, in budgets for receiving. Honest peers stay below it, even if they send large
+/// payloads to readers that pause.
+const MAX_BUDGETS: usize = 2;
+
+/// What quiche needs for a piece besides its bytes, and what this module needs to note it.
+const PIECE_BYTES: usize = 224;
+
+/// What quiche and the session need for a stream that has not ended.
+const STREAM_BYTES: usize = 1_024;
+
+/// A STREAM frame can be as short as this.
+const MIN_FRAME_BYTES: usize = 4;
+
+/// A connection may always hold this much. It is also the least that arrives between two counts.
+const FREE_BYTES: usize = 64 << 10;
+
+/// A count visits every piece. So the next one waits until they could have grown by this part.
+const COUNT_AFTER_PART: usize = 16;
+
+/// What the connection of one guest holds.
+pub(crate) struct Holdings {
+    streams: BTreeMap<u64, Unread>,
+    /// The most that the packets can cost whose frames are unknown. That is never given back.
+    unknown_bytes: usize,
+    /// The result of the last count, and the cost of what has arrived since.
+    counted_bytes: usize,
+    new_bytes: usize,
+    counters: Arc<Counters>,
+}
+
+#[derive(Default)]
+struct Unread {
+    /// The end and the cost of each piece.
+    pieces: Vec<(u64, usize)>,
+    /// The bytes that the session has dropped, which the stream's progress does not count.
+    discarded_bytes: u64,
+}
+
+impl Holdings {
+    pub(crate) fn new(counters: &Arc<Counters>) -> Box<Self> {
+        Box::new(Self {
+            streams: BTreeMap::new(),
+            unknown_bytes: 0,
+            counted_bytes: 0,
+            new_bytes: 0,
+            counters: Arc::clone(counters),
+        })
+    }
+
+    pub(crate) fn note_discarded(&mut self, id: u64, bytes: usize) {
+        self.streams.entry(id).or_default().discarded_bytes += bytes as u64;
+    }
+
+    fn note_packet(&mut self, packet: &[u8]) {
+        let read = kept::for_each_piece(packet, |piece| {
+            let unread = self.streams.entry(piece.stream).or_insert_with(|| {
+                self.new_bytes += STREAM_BYTES;
+                Unread::default()
+            });
+            let cost = piece.bytes + PIECE_BYTES;
+            unread.pieces.push((piece.end, cost));
+            self.new_bytes += cost;
+        });
+
+        if read.is_none() {
+            let cost = packet.len() / MIN_FRAME_BYTES * (PIECE_BYTES + STREAM_BYTES);
+            self.unknown_bytes = self.unknown_bytes.saturating_add(cost);
+            self.new_bytes += cost;
+        }
+    }
+
+    /// Publishes a count. Returns the bytes of all guests, and how many have more than is free.
+    fn set(&mut self, bytes: usize) -> (usize, usize) {
+        let before = std::mem::replace(&mut self.counted_bytes, bytes);
+        self.new_bytes = 0;
+
+        let mut all = self.counters.guest_holdings.lock();
+        if before > FREE_BYTES {
+            all.bytes -= before;
+            all.connections -= 1;
+        }
+        if bytes > FREE_BYTES {
+            all.bytes += bytes;
+            all.connections += 1;
+        }
+        (all.bytes, all.connections)
+    }
+}
+
+impl Drop for Holdings {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+impl Session {
+    /// Gives quiche a datagram of a guest, and notes what it may keep of that.
+    #[cold]
+    pub(crate) fn receive_from_guest(&mut self, datagram: &mut [u8], info: quiche::RecvInfo) {
+        if self.is_closing() {
+            return;
+        }
+        let received = self.quic.stats().recv;
+        let _ = self.quic.recv(datagram, info);
+        // Anybody can send a datagram that quiche drops.
+        if self.quic.stats().recv == received {
+            return;
+        }
+
+        let holdings = self.holdings.as_mut().expect("the peer is such a guest");
+        holdings.note_packet(datagram);
+        if holdings.new_bytes > FREE_BYTES.max(holdings.counted_bytes / COUNT_AFTER_PART) {
+            self.limit_holdings();
+        }
+    }
+
+    /// Counts what a guest's connection holds, and closes it if that is too much.
+    #[cold]
+    pub(crate) fn limit_holdings(&mut self) {
+        let Some(mut holdings) = self.holdings.take() else {
+            return;
+        };
+
+        let mut bytes = holdings.unknown_bytes;
+        holdings.streams.retain(|id, unread| {
+            if self.quic.stream_finished(*id) {
+                return false;
+            }
+            let taken = self
+                .incoming_at(*id)
+                .map_or(0, |it| it.progress.taken_bytes);
+            let read = taken + unread.discarded_bytes;
+            unread.pieces.retain(|(end, _)| *end > read);
+            unread.pieces.shrink_to(2 * unread.pieces.len());
+            bytes += STREAM_BYTES + unread.pieces.iter().map(|(_, cost)| cost).sum::<usize>();
+            true
+        });
+        for (_, stream) in self.incoming() {
+            bytes += stream.partial_bytes();
+        }
+
+        let (all_bytes, connections) = holdings.set(bytes);
+        self.holdings = Some(holdings);
+        let limit = self
+            .config
+            .budgets
+            .unread
+            .limit()
+            .saturating_mul(MAX_BUDGETS);
+        if all_bytes > limit && bytes > FREE_BYTES.max(limit / connections) && !self.is_closing() {
+            self.counters.guest_floods.fetch_add(1, Relaxed);
+            self.close(CloseCode::HOLDS_TOO_MUCH);
+        }
+    }
+}
