@@ -17,6 +17,7 @@ long_in_program="
     commands::the_commands_are_right_beyond_max_connections
     deploys::
     enrollment::
+    grants::floods::
     guests::guests_that_come
     http::the_filter_finds_members_beyond_the_rows
     identities::rotation::the_manual_replaces_the_ca

@@ -1,11 +1,12 @@
-//! Logs what this node has refused the holders of guest certificates.
+//! Logs what this node has refused the holders of guest certificates, and gives back the memory
+//! that they have held.
 
 use std::{
     collections::VecDeque,
     time::{Duration, Instant},
 };
 
-use crate::{names::NodeId, reactor::Reactor};
+use crate::{names::NodeId, reactor::Reactor, sys::allocator};
 
 /// The log gets one line for each guest and grant in this period, and [`MAX_LINES`] in all.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -34,6 +35,17 @@ impl RefusalLog {
 }
 
 impl Reactor {
+    /// Without this, a series of floods would leave the process with many times their limit.
+    pub(super) fn return_memory_of_guests(&self) {
+        let context = &self.shared.context;
+        if context
+            .counters
+            .have_guests_freed_much(&context.config.budgets)
+        {
+            allocator::return_free_pages();
+        }
+    }
+
     pub(super) fn log_refusals(&mut self, now: Instant) {
         for (guest, needs) in self.shared.context.refusals.take_unlogged() {
             if self.refusal_log.try_acquire(now, &guest, &needs) {

@@ -1,10 +1,23 @@
-//! Makes the allocator of the program give large blocks back to the system.
+//! Makes the allocator give memory back to the system.
+
+/// Gives the pages of freed blocks back. glibc would keep them for the threads of one arena, so the
+/// same amount could pile up in each.
+pub(crate) fn return_free_pages() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    #[expect(unsafe_code, reason = "this function of glibc has no safe wrapper")]
+    // SAFETY: `malloc_trim` takes an integer and the allocator's own locks, and touches only free
+    // blocks.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
 
 /// glibc raises its threshold for `mmap` to the largest block that was freed. Each thread's arena
 /// then keeps such a block, so a node would hold a large request for each peer for ever. This
 /// function fixes the threshold, unless the user tunes glibc.
 ///
 /// This affects the whole process, so only the program calls it, before it starts a thread.
+#[cfg(feature = "node")]
 pub fn return_large_blocks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     #[expect(unsafe_code, reason = "this function of glibc has no safe wrapper")]

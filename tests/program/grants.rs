@@ -167,8 +167,11 @@ mod floods {
 
     use super::*;
 
-    /// Guests may hold half of this, without a container.
-    const LIMIT_KIB: u64 = 1 << 20;
+    /// Without a container, guests may hold 512 MiB and an overdraft. The node needs some itself.
+    const MAX_RESIDENT_KIB: u64 = 700 << 10;
+
+    /// This limit also counts the addresses whose pages the node has given back.
+    const LIMIT_KIB: u64 = 1_536 << 10;
 
     const PACKET_BYTES: usize = 30_000;
     const TIMEOUT: Duration = Duration::from_secs(120);
@@ -222,7 +225,7 @@ mod floods {
                 for guest in &mut *guests {
                     guest.send(frames.clone());
                 }
-                // What the member's socket drops would only use up the window of the connection.
+                // What the member's socket drops only uses up the window of the connection.
                 thread::sleep(Duration::from_micros(500));
             }
         }
@@ -253,8 +256,9 @@ mod floods {
 
         assert!(honest.asks("n1"));
         let status = fs::read_to_string(format!("/proc/{}/status", member.pid())).unwrap();
-        let peak = status.lines().find(|line| line.starts_with("VmHWM"));
-        log::info!("{}", peak.unwrap());
-        eprintln!("{}", peak.unwrap());
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+        let peak_kib: u64 = peak.unwrap().trim_end_matches("kB").trim().parse().unwrap();
+        eprintln!("peak {peak_kib}"); // TMP
+        assert!(peak_kib < MAX_RESIDENT_KIB, "{peak_kib} KiB");
     }
 }

@@ -30,6 +30,8 @@ pub(crate) struct Counters {
 pub(in crate::transport) struct GuestHoldings {
     pub(in crate::transport) bytes: usize,
     pub(in crate::transport) connections: usize,
+    /// The most that `bytes` has been since the allocator last gave memory back.
+    pub(in crate::transport) peak_bytes: usize,
 }
 
 impl Counters {
@@ -41,6 +43,16 @@ impl Counters {
             unread_budget_bytes: budgets.unread.limit() as u64,
             ..*self.counts.lock()
         }
+    }
+
+    /// Returns true, once, if guests have freed half a budget for receiving since their peak.
+    pub(crate) fn have_guests_freed_much(&self, budgets: &Budgets) -> bool {
+        let mut holdings = self.guest_holdings.lock();
+        if holdings.peak_bytes - holdings.bytes <= budgets.unread.limit() / 2 {
+            return false;
+        }
+        holdings.peak_bytes = holdings.bytes;
+        true
     }
 
     /// Changes the counters. A lock is cheap enough here, because they count only rare events.

@@ -155,6 +155,7 @@ fn without_its_grant_the_state_never_looks_complete_and_no_write_waits() {
     assert_lacks!(blind.state().wait_synced(TIMEOUT), StateError, "state:*");
     assert!(blind.state().scan("").is_empty());
     let watch = blind.state().watch("");
+    let _ = watch.try_recv();
     assert_eq!(watch.incomplete(), Some(Incomplete::NotGranted));
 
     reader.state().wait_synced(TIMEOUT).unwrap();

@@ -5,7 +5,8 @@
 //! such a guest sends, until that piece is read. It adds the units that are unfinished.
 //!
 //! All these connections share one limit. Above it, each that holds more than an equal share is
-//! closed: when its next bytes arrive, or at its next health ping.
+//! closed: when its next bytes arrive, or at its next health ping. Until that has freed the memory,
+//! the others can overdraw the limit only by an eighth.
 
 use std::{
     collections::BTreeMap,
@@ -20,6 +21,9 @@ use crate::{
 /// The limit, in budgets for receiving. Honest peers stay below it, even if they send large
 /// payloads to readers that pause.
 const MAX_BUDGETS: usize = 2;
+
+/// The part of the limit by which the connections within their share can exceed it.
+const OVERDRAFT_PART: usize = 8;
 
 /// What quiche needs for a piece besides its bytes, and what this module needs to note it.
 const PIECE_BYTES: usize = 224;
@@ -102,6 +106,7 @@ impl Holdings {
             all.bytes += bytes;
             all.connections += 1;
         }
+        all.peak_bytes = all.peak_bytes.max(all.bytes);
         (all.bytes, all.connections)
     }
 }
@@ -166,9 +171,34 @@ impl Session {
             .unread
             .limit()
             .saturating_mul(MAX_BUDGETS);
-        if all_bytes > limit && bytes > FREE_BYTES.max(limit / connections) && !self.is_closing() {
+        if is_too_much(bytes, all_bytes, connections, limit) && !self.is_closing() {
             self.counters.guest_floods.fetch_add(1, Relaxed);
             self.close(CloseCode::HOLDS_TOO_MUCH);
         }
+    }
+}
+
+/// Returns true if a connection with `bytes` must end. It is one of the `connections` that hold
+/// `all_bytes`, unless its bytes are free.
+fn is_too_much(bytes: usize, all_bytes: usize, connections: usize, limit: usize) -> bool {
+    if bytes <= FREE_BYTES || all_bytes <= limit {
+        return false;
+    }
+    bytes > limit / connections || all_bytes - limit > limit / OVERDRAFT_PART
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn above_the_limit_only_a_large_share_ends_a_connection_until_the_overdraft_is_used() {
+        const MIB: usize = 1 << 20;
+        let ends = |bytes, all| is_too_much(bytes, all * MIB, 4, 80 * MIB);
+        assert!(!ends(79 * MIB, 80));
+        assert!(ends(21 * MIB, 81));
+        assert!(!ends(20 * MIB, 90));
+        assert!(ends(MIB, 91));
+        assert!(!ends(FREE_BYTES, 1_000));
     }
 }
