@@ -258,7 +258,6 @@ mod floods {
         let status = fs::read_to_string(format!("/proc/{}/status", member.pid())).unwrap();
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         let peak_kib: u64 = peak.unwrap().trim_end_matches("kB").trim().parse().unwrap();
-        eprintln!("peak {peak_kib}"); // TMP
         assert!(peak_kib < MAX_RESIDENT_KIB, "{peak_kib} KiB");
     }
 }

@@ -10,7 +10,7 @@ use super::token::ID_BYTES;
 /// The length of the authentication tag, with each cipher of QUIC.
 const TAG_BYTES: usize = 16;
 
-/// The data of one STREAM frame.
+/// The data of one STREAM frame. Other frames that can open a stream count as an empty piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::transport) struct Piece {
     pub(in crate::transport) stream: u64,
@@ -19,12 +19,13 @@ pub(in crate::transport) struct Piece {
     pub(in crate::transport) bytes: usize,
 }
 
-/// Calls `keep` for each STREAM frame of a decrypted packet. Returns `None` if the packet has
-/// anything that a client does not send after its handshake, such as a CRYPTO frame.
+/// Calls `keep` for each piece of a decrypted packet, and returns the highest packet number that it
+/// acknowledges, or 0. Returns `None` if the packet has anything that a client does not send after
+/// its handshake, such as a CRYPTO frame.
 pub(in crate::transport) fn for_each_piece(
     packet: &[u8],
     mut keep: impl FnMut(Piece),
-) -> Option<()> {
+) -> Option<u64> {
     let first = *packet.first()?;
     if first & 0x80 != 0 {
         return None;
@@ -33,16 +34,26 @@ pub(in crate::transport) fn for_each_piece(
     let end = packet.len().checked_sub(TAG_BYTES)?;
     let mut frames = Frames(packet.get(1 + ID_BYTES + number_bytes..end)?);
 
+    let mut acknowledged = 0;
     while !frames.0.is_empty() {
         match frames.number()? {
             // PADDING and PING
             0x00 | 0x01 => {}
-            kind @ (0x02 | 0x03) => frames.skip_ack(kind == 0x03)?,
+            kind @ (0x02 | 0x03) => acknowledged = acknowledged.max(frames.ack(kind == 0x03)?),
             kind @ 0x08..=0x0f => keep(frames.piece(kind)?),
-            // The frames of flow control, and the ends of streams and connection ids.
+            // RESET_STREAM, STOP_SENDING and MAX_STREAM_DATA
+            kind @ (0x04 | 0x05 | 0x11) => {
+                let stream = frames.number()?;
+                frames.skip_numbers(if kind == 0x04 { 2 } else { 1 })?;
+                keep(Piece {
+                    stream,
+                    end: 0,
+                    bytes: 0,
+                });
+            }
+            // The other frames of flow control, and RETIRE_CONNECTION_ID.
             0x10 | 0x12..=0x14 | 0x16 | 0x17 | 0x19 => frames.skip_numbers(1)?,
-            0x05 | 0x11 | 0x15 => frames.skip_numbers(2)?,
-            0x04 => frames.skip_numbers(3)?,
+            0x15 => frames.skip_numbers(2)?,
             // PATH_CHALLENGE and PATH_RESPONSE
             0x1a | 0x1b => frames.skip(8)?,
             // CONNECTION_CLOSE, after which quiche takes no frame, and a DATAGRAM without a length.
@@ -55,7 +66,7 @@ pub(in crate::transport) fn for_each_piece(
             _ => return None,
         }
     }
-    Some(())
+    Some(acknowledged)
 }
 
 /// The rest of a packet's payload.
@@ -91,11 +102,14 @@ impl Frames<'_> {
         Some(())
     }
 
-    fn skip_ack(&mut self, has_ecn_counts: bool) -> Option<()> {
-        self.skip_numbers(2)?;
+    /// Returns the highest packet number of an ACK frame.
+    fn ack(&mut self, has_ecn_counts: bool) -> Option<u64> {
+        let highest = self.number()?;
+        self.skip_numbers(1)?;
         let ranges = self.number()?;
         self.skip_numbers(1 + 2 * ranges)?;
-        self.skip_numbers(if has_ecn_counts { 3 } else { 0 })
+        self.skip_numbers(if has_ecn_counts { 3 } else { 0 })?;
+        Some(highest)
     }
 
     fn piece(&mut self, kind: u64) -> Option<Piece> {
@@ -137,8 +151,18 @@ mod tests {
         let with_offset = [0x0e, 4, 0x41, 0x00, 2, b'h', b'i'];
         let datagram = [0x31, 2, 0x08, 0x08];
         let to_the_end = [0x08, 8, b'a', b'b', b'c'];
-        let frames = [&ack[..], &with_offset, &[0, 1], &datagram, &to_the_end].concat();
-        assert_eq!(pieces(&frames), Some(vec![(4, 258, 2), (8, 3, 3)]));
+        let frames = [
+            &ack[..],
+            &with_offset,
+            &[0, 1, 0x11, 12, 1],
+            &datagram,
+            &to_the_end,
+        ]
+        .concat();
+        assert_eq!(
+            pieces(&frames),
+            Some(vec![(4, 258, 2), (12, 0, 0), (8, 3, 3)])
+        );
     }
 
     #[test]

@@ -199,6 +199,12 @@ fn a_guest_sends_many_times_the_limit_of_memory_and_keeps_its_connection() {
         }
     }
 
+    for _ in 0..300 {
+        let mut stream = upload.open_stream(member.id(), TIMEOUT).unwrap();
+        stream.write_all(&[0; 128 << 10]).unwrap();
+        drop(server.streams().recv_timeout(TIMEOUT).unwrap());
+    }
+
     let mut writer = upload.open_stream(member.id(), TIMEOUT).unwrap();
     let mut reader = server.streams().recv_timeout(TIMEOUT).unwrap();
     std::thread::scope(|scope| {

@@ -387,7 +387,11 @@ fn it_tells_nothing_about_other_nodes_and_forces_nobody_out() {
     assert_eq!(listed(member, "n9"), None);
     assert_eq!(listed(member, "n3").unwrap().status, MemberStatus::Dead);
     assert_eq!(incarnations(), before);
-    assert_eq!(member.status().refused.unproven_records, 1, "only its own");
+    assert_eq!(
+        member.status().refused.unproven_records,
+        1,
+        "only the invented one"
+    );
     assert_eq!(refusals(member), 3);
 }
 
@@ -743,4 +747,25 @@ fn unfinished_messages_count_towards_the_limit_of_memory() {
         End::Code(CloseCode::HOLDS_TOO_MUCH.to_wire())
     );
     assert_eq!(member.status().refused.guest_floods, 1);
+}
+
+#[test]
+fn streams_without_any_byte_count_towards_the_limit_of_memory() {
+    let lab = Lab::new("empty");
+    let config = Config {
+        budgets: Budgets::new(Some(8 << 20)),
+        ..Config::default()
+    };
+    let member = in_contact(lab.builder("n1").transport(config));
+    let mut guest = Hostile::join(&lab, &[], &member);
+
+    for stream in (1..=6_000).map(|number| CONTROL + 4 * number) {
+        guest.raw.quic.stream_priority(stream, 0, false).unwrap();
+        let read = quiche::Shutdown::Read;
+        guest.raw.quic.stream_shutdown(stream, read, 0).unwrap();
+    }
+    assert_eq!(
+        guest.raw.end(),
+        End::Code(CloseCode::HOLDS_TOO_MUCH.to_wire())
+    );
 }

@@ -2,7 +2,8 @@
 //!
 //! [Windows](super::windows) rely on the peer, and do not count what quiche
 //! [keeps](crate::transport::quic::kept) besides readable bytes. So this node notes each piece that
-//! such a guest sends, until that piece is read. It adds the units that are unfinished.
+//! such a guest sends, until that piece is read. It adds the streams, the units that are
+//! unfinished, and the packets that the guest has not acknowledged.
 //!
 //! All these connections share one limit. Above it, each that holds more than an equal share is
 //! closed: when its next bytes arrive, or at its next health ping. Until that has freed the memory,
@@ -28,8 +29,11 @@ const OVERDRAFT_PART: usize = 8;
 /// What quiche needs for a piece besides its bytes, and what this module needs to note it.
 const PIECE_BYTES: usize = 224;
 
-/// What quiche and the session need for a stream that has not ended.
+/// What quiche and the session need for a stream.
 const STREAM_BYTES: usize = 1_024;
+
+/// What quiche keeps about a packet that it has sent, even if that has only an acknowledgement.
+const SENT_PACKET_BYTES: usize = 256;
 
 /// A STREAM frame can be as short as this.
 const MIN_FRAME_BYTES: usize = 4;
@@ -45,6 +49,8 @@ pub(crate) struct Holdings {
     streams: BTreeMap<u64, Unread>,
     /// The most that the packets can cost whose frames are unknown. That is never given back.
     unknown_bytes: usize,
+    /// The highest packet number that the guest has acknowledged.
+    acknowledged: u64,
     /// The result of the last count, and the cost of what has arrived since.
     counted_bytes: usize,
     new_bytes: usize,
@@ -64,6 +70,7 @@ impl Holdings {
         Box::new(Self {
             streams: BTreeMap::new(),
             unknown_bytes: 0,
+            acknowledged: 0,
             counted_bytes: 0,
             new_bytes: 0,
             counters: Arc::clone(counters),
@@ -75,20 +82,27 @@ impl Holdings {
     }
 
     fn note_packet(&mut self, packet: &[u8]) {
-        let read = kept::for_each_piece(packet, |piece| {
+        // This node may answer each packet.
+        self.new_bytes += SENT_PACKET_BYTES;
+        let acknowledged = kept::for_each_piece(packet, |piece| {
             let unread = self.streams.entry(piece.stream).or_insert_with(|| {
                 self.new_bytes += STREAM_BYTES;
                 Unread::default()
             });
-            let cost = piece.bytes + PIECE_BYTES;
-            unread.pieces.push((piece.end, cost));
-            self.new_bytes += cost;
+            if piece.end > 0 {
+                let cost = piece.bytes + PIECE_BYTES;
+                unread.pieces.push((piece.end, cost));
+                self.new_bytes += cost;
+            }
         });
 
-        if read.is_none() {
-            let cost = packet.len() / MIN_FRAME_BYTES * (PIECE_BYTES + STREAM_BYTES);
-            self.unknown_bytes = self.unknown_bytes.saturating_add(cost);
-            self.new_bytes += cost;
+        match acknowledged {
+            Some(number) => self.acknowledged = self.acknowledged.max(number),
+            None => {
+                let cost = packet.len() / MIN_FRAME_BYTES * (PIECE_BYTES + STREAM_BYTES);
+                self.unknown_bytes = self.unknown_bytes.saturating_add(cost);
+                self.new_bytes += cost;
+            }
         }
     }
 
@@ -145,10 +159,14 @@ impl Session {
             return;
         };
 
-        let mut bytes = holdings.unknown_bytes;
+        let unacknowledged = (self.quic.stats().sent as u64).saturating_sub(holdings.acknowledged);
+        let mut bytes = holdings.unknown_bytes + unacknowledged as usize * SENT_PACKET_BYTES;
         holdings.streams.retain(|id, unread| {
-            if self.quic.stream_finished(*id) {
+            if let Err(quiche::Error::InvalidStreamState(_)) = self.quic.stream_capacity(*id) {
                 return false;
+            }
+            if self.quic.stream_finished(*id) {
+                unread.pieces.clear();
             }
             let taken = self
                 .incoming_at(*id)
