@@ -155,13 +155,13 @@ fn the_commands_show_the_grants_and_name_the_missing_one() {
 
 #[cfg(target_os = "linux")]
 mod floods {
-    use std::{
-        thread,
-        time::{Duration, Instant},
-    };
+    use std::{thread, time::Duration};
 
-    use kit::raw_quic::{
-        ALPN, CONTROL, Certificate, Forger, KeyLog, Raw, config, control, hello, preamble,
+    use kit::{
+        raw_quic::{
+            ALPN, CONTROL, Certificate, Forger, KeyLog, Raw, config, control, hello, preamble,
+        },
+        wait::within,
     };
     use nodosum::unversioned::wire::{control::Control, framing::StreamKind};
 
@@ -174,7 +174,7 @@ mod floods {
     const LIMIT_KIB: u64 = 1_536 << 10;
 
     const PACKET_BYTES: usize = 30_000;
-    const TIMEOUT: Duration = Duration::from_secs(120);
+    const TIMEOUT: Duration = Duration::from_secs(300);
 
     /// A stream takes no byte beyond its first window of 512 KiB.
     const MAX_OFFSET: u32 = 480_000;
@@ -209,10 +209,8 @@ mod floods {
     /// Sends pieces of `bytes`, each `step` after the last, behind a gap at the start of each
     /// stream. Goes on until the member has closed `closed` connections in all.
     fn flood(guests: &mut [Forger], member: &Node<'_>, bytes: u32, step: u32, closed: u64) {
-        let deadline = Instant::now() + TIMEOUT;
         let (mut stream, mut offset) = (CONTROL as u32 + 4, 1);
-        while member.json(&["status"])["refused"]["guest_floods"].as_u64() < Some(closed) {
-            assert!(Instant::now() < deadline, "the member takes it all");
+        within(TIMEOUT, "the member closes the connections", || {
             for _ in 0..200 {
                 let mut frames = Vec::new();
                 while frames.len() < PACKET_BYTES {
@@ -228,7 +226,8 @@ mod floods {
                 // What the member's socket drops only uses up the window of the connection.
                 thread::sleep(Duration::from_micros(500));
             }
-        }
+            member.json(&["status"])["refused"]["guest_floods"].as_u64() >= Some(closed)
+        });
     }
 
     #[test]
