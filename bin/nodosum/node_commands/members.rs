@@ -8,7 +8,7 @@ use super::{explain, status::grants_in_words, unknown_last, wanted_tags};
 use crate::{
     admin::client,
     args::{MemberOrder, Members},
-    print::{self, Cell, Exit, Failure, cell, render, watch},
+    print::{self, Cell, Exit, Failure, Format, cell, render, watch},
 };
 
 type Column = print::Column<Member>;
@@ -69,6 +69,16 @@ fn connection(member: &Member) -> String {
     word.to_owned()
 }
 
+/// Returns the columns to show. Few clusters have guest certificates, so a table for people has
+/// their grants only if it lists one.
+fn columns(format: Format, members: &[Member]) -> &'static [Column] {
+    let [without_grants @ .., _] = &COLUMNS;
+    if format == Format::Wide && members.iter().all(|it| it.grants.is_none()) {
+        return without_grants;
+    }
+    &COLUMNS
+}
+
 pub(crate) fn run(args: &Members) -> Result<Exit, Failure> {
     wanted_tags(&args.tags)?;
     let read = &args.watch.read;
@@ -81,14 +91,12 @@ pub(crate) fn run(args: &Members) -> Result<Exit, Failure> {
     watch(read.layout.output, args.watch.interval, || {
         let mut answer = client::members(&read.admin)?;
         select(args, &mut answer.members);
+        let columns = columns(read.layout.output, &answer.members);
 
         // An empty list gives the exit code `Unmet`. Only a filter can empty the list, because the
         // node itself is a member.
         let exit = Exit::found(&answer.members);
-        Ok((
-            render(read.layout, &COLUMNS, &answer.members, &answer),
-            exit,
-        ))
+        Ok((render(read.layout, columns, &answer.members, &answer), exit))
     })
 }
 
