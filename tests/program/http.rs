@@ -789,7 +789,10 @@ fn no_counter_runs_backwards_when_connections_are_replaced() {
             app.send(&id("n2"), vec![7; 10_000], TIMEOUT).unwrap();
             look("while sending");
         }
-        eventually("all messages arrive", || other.messages().len() == 20);
+        // A shutdown would wait for unread messages.
+        for _ in 0..20 {
+            other.messages().recv_timeout(TIMEOUT).unwrap();
+        }
         let events = nodes[0].events();
         if life % 2 == 0 {
             nodes[1].abort();
