@@ -98,7 +98,8 @@ fn main() {
 }
 
 fn run_guests(host: &Host, sends_requests: bool) -> ! {
-    // Real guests have hosts of their own, so their thousands of threads must not starve the members.
+    // Real guests have hosts of their own, so their thousands of threads must not starve the
+    // members.
     rustix::process::nice(LOWEST_PRIORITY).unwrap();
 
     let read = |name| fs::read_to_string(host.ca.join(name)).unwrap();

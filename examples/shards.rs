@@ -22,7 +22,7 @@
 //! - A node has at most 256 subscribers to its events. With hundreds of shards, let one loop follow
 //!   the events for all of them.
 
-#![expect(clippy::print_stdout, reason = "it talks to a person")]
+#![allow(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::{
     env,

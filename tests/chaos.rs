@@ -8,8 +8,6 @@
 //! But the tests also start the same program on each simulated host. There, the program is an
 //! application that uses nodosum.
 
-#![expect(clippy::print_stderr, reason = "what was seen is worth reading")]
-
 use std::{env, process::ExitCode, thread, time::Duration};
 
 use kit::{

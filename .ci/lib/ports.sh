@@ -25,7 +25,7 @@ setup_wine() {
 # are skipped, and the bindings are those of RELATIVE, a target with the same C types.
 type_check() {
     target=$1
-    bindings=$(find "$cross/$2/debug/build" -path '*/boring-sys-*/out/bindings.rs' | head -n 1)
+    bindings=$(find "$cross/$2/debug/build" -path '*/boring-sys/*/out/bindings.rs' | head -n 1)
     shift 2
     if [ -z "$bindings" ]; then
         say "BoringSSL has not been built."

@@ -136,7 +136,7 @@ impl Charge {
     pub(crate) fn release(&self, bytes: usize) {
         let (Ok(before) | Err(before)) = self
             .bytes
-            .fetch_update(Relaxed, Relaxed, |held| Some(held.saturating_sub(bytes)));
+            .try_update(Relaxed, Relaxed, |held| Some(held.saturating_sub(bytes)));
         self.budget.release(before.min(bytes));
     }
 

@@ -414,7 +414,7 @@ impl Pipe for Half {
 #[cfg(test)]
 mod tests {
     use std::{
-        io::{ErrorKind, Read as _, Write as _},
+        io::{ErrorKind, Write as _},
         thread,
         time::Duration,
     };

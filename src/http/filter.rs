@@ -1,7 +1,7 @@
 //! Finds the rows that the reader of the page looks for, in tables that are too long to be sent
 //! whole. The page's script applies the same rule to the rows that it has.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::clean;
 
@@ -30,9 +30,10 @@ impl Filter {
     }
 
     /// Returns true if the text of the row contains every word.
-    pub(super) fn matches(&self, row: &Markup) -> bool {
+    pub(super) fn matches(&self, row: &Html) -> bool {
         // Texts and attributes are escaped, so each angle bracket begins or ends a tag.
-        let texts: Vec<&str> = row.0.split(['<', '>']).step_by(2).collect();
+        let row = row.clone().into_string();
+        let texts: Vec<&str> = row.split(['<', '>']).step_by(2).collect();
         let text = clean(&texts.join(" ")).to_lowercase();
         self.words.iter().all(|word| text.contains(word))
     }

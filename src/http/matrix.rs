@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     page::{Page, section},
@@ -19,7 +19,7 @@ const MANY_NODES: usize = 13;
 const MAX_HEADING: usize = 12;
 
 impl Page<'_> {
-    pub(super) fn matrix(&self) -> Markup {
+    pub(super) fn matrix(&self) -> Html {
         let matrix = &self.memory.matrix;
         let median = median(matrix);
         let is_large = matrix.nodes.len() >= MANY_NODES;
@@ -116,7 +116,7 @@ fn no_link(matrix: &Matrix) -> &'static str {
     if matrix.is_sparse { "self" } else { "nolink" }
 }
 
-fn cell(matrix: &Matrix, median: Duration, from: &NodeId, to: &NodeId) -> Markup {
+fn cell(matrix: &Matrix, median: Duration, from: &NodeId, to: &NodeId) -> Html {
     if from == to {
         return html! { td class="self" { "·" } };
     }

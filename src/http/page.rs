@@ -23,7 +23,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use super::{
     filter::Filter,
@@ -116,17 +116,17 @@ impl<'a> Page<'a> {
             .replace("{{style}}", STYLE)
             .replace("{{script}}", SCRIPT)
             .replace("{{node}}", self.status.node.as_str())
-            .replace("{{title}}", &clean(&self.title().0))
-            .replace("{{parts}}", &clean(&self.parts().0))
+            .replace("{{title}}", &clean(&self.title().into_string()))
+            .replace("{{parts}}", &clean(&self.parts().into_string()))
     }
 
     /// Returns only the parts of the page that change. The script in the page requests these parts
     /// every second.
     pub(crate) fn part(&self) -> String {
-        clean(&(self.title().0 + &self.parts().0))
+        clean(&(self.title().into_string() + &self.parts().into_string()))
     }
 
-    fn parts(&self) -> Markup {
+    fn parts(&self) -> Html {
         let leases = self.leases();
         let state = self.shared_state();
         let guests = self.guests();
@@ -163,7 +163,7 @@ impl<'a> Page<'a> {
         }
     }
 
-    fn title(&self) -> Markup {
+    fn title(&self) -> Html {
         let is_critical = self
             .problems
             .iter()
@@ -193,7 +193,7 @@ impl<'a> Page<'a> {
         }
     }
 
-    fn health(&self) -> Markup {
+    fn health(&self) -> Html {
         let look = |level| match level {
             Level::Bad => ("bad", "✕", "Problem"),
             Level::Warning => ("warn", "▲", "Note"),
@@ -216,7 +216,7 @@ impl<'a> Page<'a> {
         }
     }
 
-    fn overview(&self) -> Markup {
+    fn overview(&self) -> Html {
         let status = &self.status;
         let members = status.members;
         let all = members.alive + members.suspect + members.dead;
@@ -318,7 +318,7 @@ pub(super) fn also(numbers: &[(usize, &str)]) -> String {
 
 /// Returns a part of the page with its heading. `remark` is a remark in small print beside the
 /// title.
-pub(super) fn section(id: &str, title: &str, remark: &str, content: &Markup) -> Markup {
+pub(super) fn section(id: &str, title: &str, remark: &str, content: &Html) -> Html {
     // These form two pairs. A section that comes and goes would leave a hole beside its partner.
     let is_wide = !matches!(id, "matrix" | "gossip" | "events" | "threads");
     html! {
@@ -330,18 +330,18 @@ pub(super) fn section(id: &str, title: &str, remark: &str, content: &Markup) -> 
 }
 
 /// Returns a link to a section. The space separates the links in a browser without styles.
-fn link(id: &str, title: &str) -> Markup {
+fn link(id: &str, title: &str) -> Html {
     html! { a href={ "#" (id) } { (title) } " " }
 }
 
-pub(super) fn tile(value: impl Render, what: impl Render) -> Markup {
+pub(super) fn tile(value: impl ToHtml, what: impl ToHtml) -> Html {
     html! {
         div class="tile" { b { (value) } " " span { (what) } }
     }
 }
 
 /// Shows a state as a coloured shape and a word.
-pub(super) fn pill(class: &str, mark: &str, word: &str) -> Markup {
+pub(super) fn pill(class: &str, mark: &str, word: &str) -> Html {
     html! {
         span class={ "pill " (class) } { (mark) " " (word) }
     }

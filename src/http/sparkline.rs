@@ -2,7 +2,7 @@
 
 use std::{mem::discriminant, time::Duration};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     text::duration,
@@ -19,7 +19,7 @@ const STEP: f64 = WIDTH / (MINUTE as f64 - 1.0);
 
 /// Draws the readings of the last minute, on a scale that starts at zero. A red block marks the
 /// time in which the connection was down, and a gap the time in which none was wanted.
-pub(super) fn sparkline(readings: &[Reading]) -> Markup {
+pub(super) fn sparkline(readings: &[Reading]) -> Html {
     let highest = readings.iter().filter_map(rtt_of).max().unwrap_or_default();
 
     let mut shapes = Vec::new();
@@ -46,7 +46,7 @@ pub(super) fn sparkline(readings: &[Reading]) -> Markup {
     }
 }
 
-fn line(left: f64, stretch: &[Reading], highest: Duration) -> Markup {
+fn line(left: f64, stretch: &[Reading], highest: Duration) -> Html {
     let top = highest.max(Duration::from_micros(1));
     let mut points = Vec::new();
     for (index, rtt) in stretch.iter().filter_map(rtt_of).enumerate() {

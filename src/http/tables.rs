@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 
 use super::{
     health::{dials, reasons},
@@ -52,7 +52,7 @@ enum Heading {
 use Heading::{Number, Text};
 
 impl Page<'_> {
-    pub(super) fn connections(&self) -> Markup {
+    pub(super) fn connections(&self) -> Html {
         let mut rows: Vec<&ConnectionInfo> = self.peers.connections.iter().collect();
         // Connections with problems come first. Connections with the same state are sorted by the
         // name of the peer.
@@ -96,7 +96,7 @@ impl Page<'_> {
         section("connections", "Connections", &remark, &table)
     }
 
-    fn connection(&self, row: &ConnectionInfo, advertised: SocketAddr) -> Markup {
+    fn connection(&self, row: &ConnectionInfo, advertised: SocketAddr) -> Html {
         let peer = row.peer.as_ref();
         let memory = self.memory;
         let rtts = peer.map(|peer| memory.rtts(peer)).unwrap_or_default();
@@ -161,7 +161,7 @@ impl Page<'_> {
         }
     }
 
-    pub(super) fn gossip(&self) -> Markup {
+    pub(super) fn gossip(&self) -> Html {
         let now = &self.stats.gossip;
         let before = &self.before.gossip;
         let since = |key: &str| {
@@ -208,7 +208,7 @@ impl Page<'_> {
         section("gossip", "Gossip", remark, &content)
     }
 
-    pub(super) fn members(&self) -> Markup {
+    pub(super) fn members(&self) -> Html {
         let mut members: Vec<&MemberInfo> = self.peers.members.iter().collect();
         members.sort_by_cached_key(|member| {
             let rank = look_of_member(member.status).rank;
@@ -248,7 +248,7 @@ impl Page<'_> {
     }
 
     /// Returns the section with the guests, unless this node lists none.
-    pub(super) fn guests(&self) -> Option<Markup> {
+    pub(super) fn guests(&self) -> Option<Html> {
         if self.peers.guests.is_empty() {
             return None;
         }
@@ -288,7 +288,7 @@ impl Page<'_> {
         Some(section("guests", "Guests", &remark, &table))
     }
 
-    pub(super) fn applications(&self) -> Markup {
+    pub(super) fn applications(&self) -> Html {
         // Readers look for their own applications, so those of the library come last.
         let mut apps: Vec<_> = self.stats.apps.iter().collect();
         apps.sort_by_key(|(app, _)| app.starts_with("nodosum."));
@@ -314,7 +314,7 @@ impl Page<'_> {
     }
 
     /// Returns the section with the leases that nodes hold, unless this node knows no voters.
-    pub(super) fn leases(&self) -> Option<Markup> {
+    pub(super) fn leases(&self) -> Option<Html> {
         let list = self.memory.leases.as_ref()?;
 
         let rows = list.leases.iter().map(|(lease, holder)| {
@@ -356,7 +356,7 @@ impl Page<'_> {
     }
 
     /// Returns the section with the sizes of shared state, unless no member has any.
-    pub(super) fn shared_state(&self) -> Option<Markup> {
+    pub(super) fn shared_state(&self) -> Option<Html> {
         let state = &self.stats.state;
         let has_keys = state.members.values().any(|of| of.keys > 0);
         if !has_keys && state.omitted.is_empty() && state.behind == 0 {
@@ -396,7 +396,7 @@ impl Page<'_> {
         Some(section("state", "Shared state", &remark, &table))
     }
 
-    fn application(&self, app: &str, of: &AppStats) -> Markup {
+    fn application(&self, app: &str, of: &AppStats) -> Html {
         let before = self.before.apps.get(app).cloned().unwrap_or_default();
         let since = |now: u64, then: u64| self.per_second(now.saturating_sub(then));
         let requests = all_requests([of]).since(&all_requests([&before]));
@@ -459,7 +459,7 @@ impl Page<'_> {
         }
     }
 
-    pub(super) fn threads(&self) -> Markup {
+    pub(super) fn threads(&self) -> Html {
         let mut threads: Vec<_> = self.memory.threads.values().collect();
         threads.sort_by_key(|busy| Reverse((busy.load, busy.thread.cpu)));
         let mut remark = format!("{} of nodosum in this process", threads.len());
@@ -494,7 +494,7 @@ impl Page<'_> {
         section("threads", "Threads", &remark, &table)
     }
 
-    pub(super) fn events(&self) -> Markup {
+    pub(super) fn events(&self) -> Html {
         let mut events: Vec<_> = self.events.iter().rev().collect();
         if self.filter.is_empty() {
             let members = self.peers.members.iter().map(|it| &it.node).collect();
@@ -552,7 +552,7 @@ impl Page<'_> {
         section("events", "Recent events", &remark, &table)
     }
 
-    pub(super) fn closed(&self) -> Markup {
+    pub(super) fn closed(&self) -> Html {
         let rows = self.closed.iter().rev().map(|closed| {
             let peer = closed.peer.as_ref();
             html! {
@@ -590,9 +590,9 @@ impl Page<'_> {
     fn table(
         &self,
         columns: &[Heading],
-        rows: impl ExactSizeIterator<Item = Markup>,
+        rows: impl ExactSizeIterator<Item = Html>,
         none: &str,
-    ) -> Markup {
+    ) -> Html {
         self.table_of_at_most(MAX_ROWS, columns, rows, none)
     }
 
@@ -602,19 +602,19 @@ impl Page<'_> {
         &self,
         max_rows: usize,
         columns: &[Heading],
-        rows: impl ExactSizeIterator<Item = Markup>,
+        rows: impl ExactSizeIterator<Item = Html>,
         none: &str,
-    ) -> Markup {
+    ) -> Html {
         if rows.len() == 0 {
             return html! { p class="none" { (none) } };
         }
 
         // The browser filters a short table by itself, which also works while the page is paused.
         let mut found = rows.len();
-        let mut rows: Vec<Markup> = if found <= max_rows || self.filter.is_empty() {
+        let mut rows: Vec<Html> = if found <= max_rows || self.filter.is_empty() {
             rows.take(max_rows).collect()
         } else {
-            let matching: Vec<Markup> = rows.filter(|row| self.filter.matches(row)).collect();
+            let matching: Vec<Html> = rows.filter(|row| self.filter.matches(row)).collect();
             found = matching.len();
             matching
         };
@@ -628,8 +628,8 @@ impl Page<'_> {
                         tr {
                             @for column in columns {
                                 @match column {
-                                    Text(title) => th scope="col" { (PreEscaped(title)) },
-                                    Number(title) => th scope="col" class="n" { (PreEscaped(title)) },
+                                    Text(title) => th scope="col" { (Html::from_already_escaped_const(title)) },
+                                    Number(title) => th scope="col" class="n" { (Html::from_already_escaped_const(title)) },
                                 }
                             }
                         }
@@ -701,7 +701,7 @@ fn look_of_member(status: MemberStatus) -> Look {
     }
 }
 
-fn member_pill(member: &MemberInfo) -> Markup {
+fn member_pill(member: &MemberInfo) -> Html {
     if member.stopping && member.status == MemberStatus::Alive {
         return pill("warn", "▼", "stopping");
     }
@@ -710,7 +710,7 @@ fn member_pill(member: &MemberInfo) -> Markup {
 
 /// Shows the address by which people know a peer, and that of its connection. They differ if the
 /// peer has dialled.
-fn addresses(advertised: SocketAddr, row: &ConnectionInfo) -> Markup {
+fn addresses(advertised: SocketAddr, row: &ConnectionInfo) -> Html {
     html! {
         " " small { (advertised) }
         @if row.addr != advertised { " " small { "via " (row.addr) } }
@@ -718,11 +718,11 @@ fn addresses(advertised: SocketAddr, row: &ConnectionInfo) -> Markup {
 }
 
 /// The spaces separate the tags in a browser without styles.
-fn tags(node: &MemberInfo) -> Markup {
+fn tags(node: &MemberInfo) -> Html {
     html! { @for (key, value) in &node.tags { span class="tag" { (key) "=" (value) } " " } }
 }
 
-fn status_pill(status: MemberStatus) -> Markup {
+fn status_pill(status: MemberStatus) -> Html {
     let Look { class, mark, .. } = look_of_member(status);
     pill(class, mark, status.as_str())
 }

@@ -778,10 +778,8 @@ impl Cluster {
 
     /// Lets each node compare its list with that of the next one, and lets half a lease time pass.
     fn compare_lists(&mut self) {
-        for number in 0..6 {
-            self.hosts[number]
-                .core
-                .compare_voters(&node((number + 1) % 6));
+        for (number, host) in self.hosts[..6].iter_mut().enumerate() {
+            host.core.compare_voters(&node((number + 1) % 6));
         }
         self.pass(LEASE / 2);
     }

@@ -1,7 +1,7 @@
 //! Lets threads share a struct that contains a value which only one of them can use.
 
 /// Gives its value only to the holder of a mutable reference. It stands in for
-/// `std::sync::Exclusive`, which is not stable in the oldest Rust that nodosum supports.
+/// `std::sync::SyncView`, which is not stable yet.
 pub(crate) struct Exclusive<T>(T);
 
 impl<T> Exclusive<T> {

@@ -23,10 +23,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Asks the nodes in `names` until the node `end` is a member. Then prints how many requests were
 /// answered and refused, the longest time in milliseconds that one took, and the longest time that
 /// a mere sleep of the timeout took.
-#[expect(
-    clippy::print_stdout,
-    reason = "the case reads it in the log of the container"
-)]
 pub(crate) fn main(names: impl Iterator<Item = String>) -> ExitCode {
     let names: Vec<NodeId> = names.filter_map(|name| NodeId::new(&name).ok()).collect();
     let identity = Identity::from_dir(Path::new("/tls")).expect("the certificate is mounted");

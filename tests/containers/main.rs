@@ -8,7 +8,6 @@
 //! This file has its own `main`, because the program has two roles: one case runs it in a
 //! container, where it asks all nodes all the time.
 
-#![expect(clippy::print_stderr, reason = "what was seen is worth reading")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
 mod asker;

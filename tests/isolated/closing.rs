@@ -4,7 +4,6 @@
     clippy::disallowed_methods,
     reason = "real nodes run against the real clock"
 )]
-#![expect(clippy::unwrap_used, reason = "a test may panic, in its helpers too")]
 #![cfg(all(feature = "ca", target_os = "linux"))]
 
 use std::{

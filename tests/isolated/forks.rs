@@ -1,10 +1,5 @@
 //! Tests that a forked child never acts for the node of its parent, and never hangs on it.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
-
 use std::{
     collections::BTreeMap,
     fmt::{Debug, Display},

@@ -3,8 +3,6 @@
 //!
 //! The allocator counts for the whole process, so each figure covers both nodes.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{
     io::{Read as _, Write as _},
     time::Duration,

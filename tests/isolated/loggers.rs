@@ -1,10 +1,5 @@
 //! Tests nodes in a program whose logger panics or blocks.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
-
 use std::{thread, time::Duration};
 
 use kit::{

@@ -1,10 +1,5 @@
 //! Runs a test's process, or a child of it, under a filter for system calls.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
-
 use std::{collections::BTreeMap, env::consts::ARCH, path::Path, process::Command};
 
 use kit::{nodes::Lab, processes::Site, wait::TIMEOUT};

@@ -5,7 +5,6 @@
 //! The cases are the days in the life of one installation, so each begins where the last one has
 //! ended. The first failure ends the run.
 
-#![expect(clippy::print_stderr, reason = "what was seen is worth reading")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
 mod cases;

@@ -1,8 +1,6 @@
 //! The results of receipts and of `send_confirmed` are true, also if the receiver closes its
 //! application, and if several threads send through one.
 
-#![expect(clippy::unwrap_used, reason = "tests panic in their helpers too")]
-
 use std::{
     panic::{RefUnwindSafe, UnwindSafe},
     thread,

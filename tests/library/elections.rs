@@ -1,7 +1,6 @@
 //! Tests leader election on real nodes: campaigns, watches and lists, and what a node does for
 //! leases when it starts and stops. `src/lease/tests.rs` and the simulator test the rules.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
 use std::{

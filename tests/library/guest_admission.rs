@@ -1,7 +1,5 @@
 //! Which guests a member refuses, and what both ends say about it.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use nodosum::{
     Builder, EventKind, MemberStatus, Node, ProblemKind, Ready,
     testing::{TIMEOUT, eventually},

@@ -1,7 +1,5 @@
 //! What a member expects of its guests when it broadcasts, asks a query or waits for a write.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{thread, time::Duration};
 
 use nodosum::{

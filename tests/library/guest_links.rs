@@ -1,7 +1,5 @@
 //! What happens when the connections of a guest come late, hang or return.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{net::UdpSocket, sync::Arc, time::Duration};
 
 use nodosum::{

@@ -1,7 +1,5 @@
 //! When a guest fetches the shared state.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use nodosum::{
     Incomplete, Node,
     testing::{Cluster, TIMEOUT, eventually},

@@ -1,9 +1,8 @@
 //! Tests clusters with more members than each node can have connections.
 
 #![expect(
-    clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test that cannot start has failed, and real nodes run against the real clock"
+    reason = "real nodes run against the real clock"
 )]
 
 use std::{

@@ -1,7 +1,5 @@
 //! Tests the requests that never wait.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{
     pin::pin,
     sync::Arc,

@@ -4,7 +4,6 @@
     clippy::disallowed_methods,
     reason = "a test starts its own threads, and reads the clock"
 )]
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -81,7 +81,7 @@ fn streams_wait_while_all_threads_are_busy() {
         })
         .unwrap();
 
-    let streams = [b'a', b'b', b'c'].map(|question| ask(&here, &nodes[1], question));
+    let streams = (*b"abc").map(|question| ask(&here, &nodes[1], question));
     eventually("one stream waits", || there.streams().len() == 1);
     for _ in &streams {
         release.send_timeout((), TIMEOUT).unwrap();

@@ -4,7 +4,6 @@
     clippy::disallowed_methods,
     reason = "the tests and the module start their own threads"
 )]
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
 #[path = "../../examples/topics/topics.rs"]
 mod copy;

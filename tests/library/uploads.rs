@@ -1,7 +1,6 @@
 //! Runs the manual's code for streams.
 
 #![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
 use std::{
     error::Error,

@@ -9,7 +9,6 @@
     clippy::unwrap_used,
     reason = "real nodes run against the real clock; tests panic, in their helpers too"
 )]
-#![expect(clippy::print_stdout, reason = "the differences are its result")]
 
 mod batch;
 mod calls;

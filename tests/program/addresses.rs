@@ -4,8 +4,6 @@
 //! If `KIT_EARLIER_PROGRAM` names the program of an earlier release, each test that calls [`form`]
 //! starts its cluster with that program, and then upgrades one node after the other.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{env, fs, os::fd::AsFd as _, thread, time::Duration};
 
 use nodosum::{App, Identity, NodeId, ProblemKind, Ready};

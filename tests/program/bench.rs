@@ -1,10 +1,5 @@
 //! Tests `nodosum bench` with tiny measurements.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
-
 use std::{
     collections::BTreeMap,
     fs,

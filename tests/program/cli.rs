@@ -1,7 +1,5 @@
 //! Tests the command line: help, exit codes, and commands that need no running node.
 
-#![expect(clippy::unwrap_used, reason = "what a test cannot set up ends it")]
-
 use std::{
     ffi::OsStr,
     fs,

@@ -1,8 +1,6 @@
 //! Runs every command that asks a node about its cluster twice, with the same expectations: in a
 //! full mesh, and in a cluster that is larger than `max_connections`.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

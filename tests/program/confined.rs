@@ -1,10 +1,6 @@
 //! Tests nodes that their service manager confines.
 
 #![cfg(target_os = "linux")]
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
 
 use std::{
     fs,

@@ -1,8 +1,6 @@
 //! Checks that the documents are right about the command line. It runs the commands that they show,
 //! and compares the output with their description.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,

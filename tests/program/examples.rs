@@ -1,6 +1,5 @@
 //! Runs the programs in `examples` as several processes, and kills some of them.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(
     clippy::disallowed_methods,
     reason = "tests wait against the real clock"

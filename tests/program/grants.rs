@@ -1,7 +1,5 @@
 //! Guest certificates on real processes: the guide, the commands, and the limit of memory.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{fs, process::Command};
 
 use kit::{

@@ -1,6 +1,5 @@
 //! Guests of real processes: their commands, their identities, and what they leave behind.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "real threads and the real clock")]
 
 use std::{

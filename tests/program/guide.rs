@@ -1,7 +1,5 @@
 //! Follows the guide to the library, with the program that it shows.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{
     path::{Path, PathBuf},
     process::{self, Command, Stdio},

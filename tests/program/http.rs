@@ -1,7 +1,6 @@
 //! Tests a node's HTTP server from outside: paths, refused requests, limits, health checks and
 //! metrics. Slow clients must not delay others. `program/page.rs` tests the page in a browser.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
 use std::{

@@ -1,8 +1,6 @@
 //! Tests leases on real nodes, and the command `nodosum lock`. `src/lease/tests.rs` and the
 //! simulator test the rules.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{
     io::{BufRead as _, BufReader},
     thread,

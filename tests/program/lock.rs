@@ -1,7 +1,5 @@
 //! Tests `nodosum lock` on real processes, and the other commands about leases.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},

@@ -4,7 +4,6 @@
 //! This needs root and the programs `ip` and `nft`. Without them, each test prints that it was
 //! skipped. No packet leaves the namespaces, because the bridge is in a namespace too.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
 use std::{

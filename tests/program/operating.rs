@@ -1,7 +1,6 @@
 //! Tests the program as an operator uses it: configuration, reload, new certificates, a file with
 //! seeds, the log filter, `doctor` and `debug bundle`.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(
     clippy::disallowed_methods,
     reason = "a certificate ends by the real clock"

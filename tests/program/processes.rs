@@ -1,7 +1,6 @@
 //! Tests the program as several processes on loopback: they form clusters, answer, leave, are
 //! killed and return.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
 use std::{

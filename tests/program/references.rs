@@ -2,8 +2,6 @@
 //! and its source, and compares them with those pages. With `NODOSUM_UPDATE_REFERENCES=1`, the
 //! tests rewrite the tables instead.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     env, fs,

@@ -1,8 +1,6 @@
 //! Readiness follows from whether the voters answer, problems from what they answer, and the
 //! manual's steps keep a job running.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 use std::{fs, process::Child, time::Duration};
 
 use rustix::process::Signal;

@@ -4,11 +4,6 @@
 //! These tests do not look for known vulnerabilities, because they would have to download a list of
 //! vulnerabilities. The command `cargo deny check advisories` does this.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
-
 use std::process::Command;
 
 use serde_json::Value;

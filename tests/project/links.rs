@@ -1,10 +1,5 @@
 //! Checks that the links of the manual lead to files and headings that exist.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
-
 use std::{
     fs,
     path::{Path, PathBuf},

@@ -3,10 +3,6 @@
 //! installed or built, and the real machine does not matter.
 
 #![cfg(unix)]
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -207,7 +203,7 @@ fn cargo_is_found_where_rustup_puts_it() {
 #[test]
 fn a_cargo_that_is_too_old_is_refused() {
     let machine = Machine::complete("old-cargo");
-    machine.script("cargo", "echo 'cargo 1.74.0 (ecb9851af 2023-10-18)'");
+    machine.script("cargo", "echo 'cargo 1.99.0'");
     let run = machine.run(&["setup"]);
     assert_eq!(run.code, 5, "{}", run.said);
     assert!(run.said.contains("rustup update stable"), "{}", run.said);
@@ -618,7 +614,7 @@ fn promtool_comes_from_its_own_package_where_there_is_one() {
 fn each_linter_of_scripts_can_fail_the_checks() {
     for linter in ["shellcheck", "ruff", "mypy"] {
         let machine = Machine::complete("linters");
-        machine.script("cargo", "case $1 in --version) echo cargo 1.95.0 ;; esac");
+        machine.script("cargo", "case $1 in --version) echo cargo 1.100.1 ;; esac");
         machine.script(linter, "exit 1");
         let run = machine.without_installing().run(&["lint"]);
         assert_eq!(run.code, 1, "{}", run.said);
@@ -802,7 +798,7 @@ impl Machine {
         machine.script("apt-get", "echo apt-get \"$@\" >>\"$JOURNAL\"");
         machine.script(
             "cargo",
-            "[ \"$1\" != --version ] || { echo 'cargo 1.95.0 (f2d3ce0bd 2026-03-21)'; exit 0; }
+            "[ \"$1\" != --version ] || { echo 'cargo 1.100.1'; exit 0; }
              echo cargo \"$@\" >>\"$JOURNAL\"
              [ -z \"${BINDGEN_EXTRA_CLANG_ARGS:-}\" ] ||
                  echo BINDGEN_EXTRA_CLANG_ARGS=$BINDGEN_EXTRA_CLANG_ARGS >>\"$JOURNAL\"
@@ -823,7 +819,7 @@ impl Machine {
 
     /// Lets cargo succeed silently, except for these arms of a `case` over its arguments.
     fn suites(&self, arms: &str) {
-        let body = format!("cd /; case $* in --version) echo cargo 1.95.0 ;; {arms} esac");
+        let body = format!("cd /; case $* in --version) echo cargo 1.100.1 ;; {arms} esac");
         self.script("cargo", &body);
     }
 

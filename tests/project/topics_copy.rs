@@ -45,12 +45,14 @@ fn an_unchanged_copy_needs_only_nodosum_and_log() {
     fs::write(dir.join("topics.rs"), module).unwrap();
 
     // A package of its own would compile the library once more, so this takes that of the tests.
-    let deps = env::current_exe().unwrap().with_file_name("");
+    let outputs = output_dirs();
     let mut rustc = Command::new(Path::new(env!("CARGO")).with_file_name("rustc"));
     rustc.args(["main.rs", "--edition=2021", "--deny=warnings"]);
-    rustc.arg(format!("-Ldependency={}", deps.display()));
+    for output in &outputs {
+        rustc.arg(format!("-Ldependency={}", output.display()));
+    }
     for name in ["nodosum", "log"] {
-        let library = newest_library(&deps, name).unwrap();
+        let library = newest_library(&outputs, name).unwrap();
         rustc.arg(format!("--extern={name}={}", library.display()));
     }
     let built = rustc.current_dir(&dir).output().unwrap();
@@ -69,11 +71,23 @@ fn an_unchanged_copy_needs_only_nodosum_and_log() {
     fs::remove_dir_all(dir).unwrap();
 }
 
-fn newest_library(deps: &Path, name: &str) -> Option<PathBuf> {
+/// Returns the directory of each crate that cargo has built for the tests.
+fn output_dirs() -> Vec<PathBuf> {
+    entries(&kit::tools::build_dir())
+        .flat_map(|package| entries(&package.path()))
+        .map(|build| build.path().join("out"))
+        .collect()
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
+fn newest_library(outputs: &[PathBuf], name: &str) -> Option<PathBuf> {
     let prefix = format!("lib{name}-");
-    fs::read_dir(deps)
-        .ok()?
-        .flatten()
+    outputs
+        .iter()
+        .flat_map(|output| entries(output))
         .filter(|entry| {
             let file = entry.file_name().to_string_lossy().into_owned();
             file.starts_with(&prefix) && file.ends_with(".rlib")

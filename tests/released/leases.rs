@@ -125,15 +125,9 @@ mod lease_warning {
             node: any::<NodeId>(),
             voters: any::<Vec<NodeId>>(),
         };
-        let _ = |warning: LeaseWarning| {
-            matches!(
-                warning,
-                LeaseWarning::ConflictingVoters {
-                    one: _,
-                    other: _,
-                    ..
-                }
-            )
+        let _ = |warning: LeaseWarning| match warning {
+            LeaseWarning::ConflictingVoters { one, other, .. } => Some((one, other)),
+            _ => None,
         };
     }
 }

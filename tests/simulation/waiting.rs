@@ -1,10 +1,5 @@
 //! Tests how the threads of whole nodes wait for each other, on the simulated kernel.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
-
 use std::{
     sync::{Arc, Mutex},
     thread,

@@ -12,7 +12,7 @@ runs:
     # The checks deny warnings, and each new compiler brings new ones.
     - shell: bash
       env:
-        RUSTUP_TOOLCHAIN: 1.95.0
+        RUSTUP_TOOLCHAIN: 1.100.1
       run: |
         rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt --no-self-update
         echo "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" >> "$GITHUB_ENV"

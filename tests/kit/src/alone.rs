@@ -34,7 +34,6 @@ pub fn alone(test: impl FnOnce()) {
 
 /// Like [`alone`], for a test that may need more than ten minutes.
 #[track_caller]
-#[expect(clippy::print_stdout, reason = "libtest captures only what is printed")]
 pub fn alone_within(timeout: Duration, test: impl FnOnce()) {
     let name = test_name(type_name_of_val(&test));
     if env::var(TEST_VARIABLE).as_deref() == Ok(name) {

@@ -47,7 +47,6 @@ impl Log for Recorder {
         true
     }
 
-    #[expect(clippy::print_stderr, reason = "a warning may explain a failure")]
     fn log(&self, record: &Record<'_>) {
         let mut fields = Fields::default();
         record.key_values().visit(&mut fields).unwrap();

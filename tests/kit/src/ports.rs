@@ -1,12 +1,13 @@
 //! Finds free ports for nodes that must have the same address after a restart.
 
 use std::{
-    env,
     fs::File,
     hash::{DefaultHasher, Hash as _, Hasher as _},
     io::{Seek as _, Write as _},
     net::{Ipv4Addr, SocketAddr, UdpSocket},
 };
+
+use crate::tools::build_dir;
 
 /// These ports lie below the ephemeral range, so the system never gives one away while its node
 /// restarts.
@@ -31,7 +32,7 @@ pub fn free_addr() -> SocketAddr {
 /// A port still looks free until its node has bound it. So the suites of a build, which run at
 /// once, share one counter: the length of a file, to which each call appends a byte.
 fn next_candidate() -> u16 {
-    let path = env::current_exe().unwrap().with_file_name("ports-taken");
+    let path = build_dir().join("ports-taken");
     let mut counter = File::options()
         .create(true)
         .append(true)

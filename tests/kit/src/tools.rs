@@ -1,4 +1,4 @@
-//! Finds the programs of others that some tests need, such as nginx.
+//! Finds what some tests need: the programs of others, such as nginx, and what cargo has built.
 
 use std::{
     env,
@@ -27,4 +27,14 @@ pub fn find(name: &str) -> Option<PathBuf> {
         crate::skip(format!("{name} is not installed"));
     }
     found
+}
+
+/// Returns the directory below which cargo has built all crates of this test's profile, each in
+/// `PACKAGE/HASH/out`. A test program that was copied elsewhere gets its own directory.
+pub fn build_dir() -> PathBuf {
+    let program = env::current_exe().unwrap();
+    match program.ancestors().nth(4) {
+        Some(dir) if dir.ends_with("build") => dir.to_owned(),
+        _ => program.with_file_name(""),
+    }
 }

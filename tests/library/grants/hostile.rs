@@ -347,7 +347,7 @@ fn it_tells_nothing_about_other_nodes_and_forces_nobody_out() {
     })));
     guest.tell(Control::Record(record));
     guest.tell(Control::Gone(Processes::default()));
-    guest.tell(Control::View(Box::new(View::default())));
+    guest.tell(Control::View(Box::<View>::default()));
 
     let mut forced = known.remove("n3").unwrap();
     let statement = ForcedLeave {
@@ -430,7 +430,7 @@ fn it_neither_gets_nor_plants_a_gossip_key() {
 fn it_sends_and_gets_only_granted_events_and_queries_and_relays_none() {
     let lab = Lab::new("events");
     let member = in_contact(lab.builder("n1"));
-    let (asked, questions) = crossbeam_channel::unbounded();
+    let (asked, questions) = crossbeam_channel::bounded(64);
     for name in ["payroll", "orders"] {
         let asked = asked.clone();
         let handler =
@@ -611,6 +611,7 @@ fn it_takes_and_watches_only_granted_leases_and_its_list_of_voters_blocks_none()
     let member = in_contact(lab.builder("n1").voters(["n1"]).lease_time(lease_time));
     let _held = member.lease("payroll", 2 * TIMEOUT).unwrap();
     let mut guest = Hostile::join(&lab, &["lease:ci/*"], &member);
+    #[expect(clippy::disallowed_methods, reason = "the members read this clock too")]
     let now = Now {
         uptime: Uptime::from_micros(1_000_000),
         wall: SystemTime::now()

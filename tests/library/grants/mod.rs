@@ -1,7 +1,5 @@
 //! Guest certificates: what an honest holder meets, and what a member refuses a hostile one.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-
 mod honest;
 mod hostile;
 mod issuing;

@@ -1,6 +1,5 @@
 //! Tests shared state, and `nodosum::testing`.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
 
 mod completeness;

@@ -1,7 +1,5 @@
 //! Runs the first example of the manual's page on shared state.
 
-#![expect(clippy::print_stdout, reason = "the example prints its result")]
-
 use std::{error::Error, fs, path::Path, process, time::Duration};
 
 use nodosum::{MemberStatus, Node, Ready};

@@ -1,7 +1,6 @@
 //! Runs `watch`, `answer`, `receive`, `events`, `stream`, `accept` and `state` against real nodes,
 //! speaks to the admin socket as its manual says, and follows the recipes of the manual.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(
     clippy::disallowed_methods,
     reason = "real processes run against the real clock"

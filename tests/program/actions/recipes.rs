@@ -187,7 +187,6 @@ fn await_exit_of_old_workers(site: &Site) {
 }
 
 /// Makes a change, and waits until the node knows it and the proxy uses exactly `backends`.
-#[expect(clippy::print_stderr, reason = "the full run reports its times")]
 fn follow(
     site: &Site,
     node: &Node<'_>,

@@ -3,10 +3,6 @@
 //! - `lists`: a deny-list or a seeds file that a tool is rewriting.
 //! - `owners`: files that another user has put into a node's directory.
 //! - `text`: encodings, quotes and spaces.
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
 
 mod lists;
 mod owners;

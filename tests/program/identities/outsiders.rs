@@ -346,7 +346,7 @@ fn a_key_a_secret_or_a_token_in_the_wrong_setting_is_never_printed() {
             let shown = printed(&output);
             assert!(!output.status.success(), "{shown}");
             let middle = &text.as_bytes()[35..text.len() - 10];
-            for piece in middle.chunks_exact(16) {
+            for piece in middle.as_chunks::<16>().0 {
                 let piece = str::from_utf8(piece).unwrap();
                 assert!(!shown.contains(piece), "{piece} in {shown}");
             }

@@ -5,7 +5,6 @@
 //! This needs Chromium, which `./run test --thorough` installs. Without it, the tests print that
 //! they were skipped.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
 mod browser;

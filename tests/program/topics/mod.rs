@@ -3,7 +3,6 @@
 //! No test publishes between the end of a fault and its check, so no later message can be what
 //! starts the catch-up.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(
     clippy::disallowed_methods,
     reason = "threads read the processes' output"

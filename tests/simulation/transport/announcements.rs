@@ -156,7 +156,6 @@ fn new_roots() -> Roots {
 
 /// Calls `test` with a member and its peer in the middle of each step of a replacement, whichever
 /// of them has dialled, and whichever has the lower id.
-#[expect(clippy::print_stdout, reason = "a failed test shows the step")]
 fn in_each_step(test: impl Fn(&Roots, &mut Member, &mut Member)) {
     kernel::run(1, || {
         let roots = new_roots();

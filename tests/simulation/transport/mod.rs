@@ -1,10 +1,5 @@
 //! Tests whole nodes on the simulated kernel: with random scripts, and in single situations.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot set its scene has failed"
-)]
-
 mod announcements;
 mod guests;
 mod healthy;

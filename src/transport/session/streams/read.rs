@@ -463,7 +463,7 @@ impl Session {
 
 /// Reads a stream. Returns the number of bytes, and whether the stream has ended.
 ///
-/// `stream_recv` of quiche 0.30 misses a FIN that comes with a retransmission of bytes that have
+/// `stream_recv` of quiche 0.30.0 misses a FIN that comes with a retransmission of bytes that have
 /// already arrived. So this function also asks `stream_finished`.
 pub(super) fn read_quic(
     quic: &mut Quic,

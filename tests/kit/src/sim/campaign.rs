@@ -117,7 +117,7 @@ pub(crate) fn in_parallel(
             scope.spawn(|| {
                 loop {
                     let advance = |number| (number < numbers.end).then(|| number + 1);
-                    let Ok(number) = next.fetch_update(Relaxed, Relaxed, advance) else {
+                    let Ok(number) = next.try_update(Relaxed, Relaxed, advance) else {
                         return;
                     };
                     if work(number).is_break() {
