@@ -58,8 +58,8 @@ run_quick_suites() {
 
     # Suites with real nodes mostly wait, so they run at once, and the simulation gets the CPU time that they leave.
     in_background simulation nice -n 19 "$@" --test simulation -- campaigns:: $(skip_options $long_in_simulation)
-    in_background program "$@" --test program -- --test-threads=7 $(skip_options $long_in_program)
-    in_background library "$@" --test library -- --test-threads=5 $(skip_options $long_in_library)
+    in_background program "$@" --test program -- --test-threads=10 $(skip_options $long_in_program)
+    in_background library "$@" --test library -- --test-threads=7 $(skip_options $long_in_library)
     in_background unit "$@" $(quick_targets unit) -- --test-threads=2
     await_suites unit
     in_background documentation "$@" --doc -- --test-threads=2

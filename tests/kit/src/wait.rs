@@ -5,15 +5,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub use nodosum::testing::{TIMEOUT, eventually};
+pub use nodosum::testing::TIMEOUT;
 
-/// The pause between two attempts is at least this long.
+/// The limits of the pause between two attempts.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
+const MAX_PAUSE: Duration = Duration::from_millis(300);
 
 /// Repeats `attempt` until it succeeds. After `timeout`, returns its last error.
 ///
-/// Each pause lasts at least as long as the attempt before it. So an attempt that starts a process
-/// leaves CPU time to what it waits for.
+/// Each pause lasts four times as long as the attempt before it. So an attempt that starts a
+/// process leaves CPU time to what it waits for.
 pub fn retry<T, E>(timeout: Duration, mut attempt: impl FnMut() -> Result<T, E>) -> Result<T, E> {
     let deadline = Instant::now() + timeout;
     loop {
@@ -23,8 +24,15 @@ pub fn retry<T, E>(timeout: Duration, mut attempt: impl FnMut() -> Result<T, E>)
         if result.is_ok() || remaining.is_zero() {
             return result;
         }
-        thread::sleep(began.elapsed().max(MIN_PAUSE).min(remaining));
+        let pause = (4 * began.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE);
+        thread::sleep(pause.min(remaining));
     }
+}
+
+/// Waits until `holds` is true. Panics after [`TIMEOUT`].
+#[track_caller]
+pub fn eventually(what: &str, holds: impl FnMut() -> bool) {
+    within(TIMEOUT, what, holds);
 }
 
 /// Like [`eventually`], where the time limit is what the test checks.
@@ -41,7 +49,7 @@ pub fn poll(what: &str, mut holds: impl FnMut() -> bool) {
     within(2 * TIMEOUT, what, || {
         let is_true = holds();
         if !is_true {
-            thread::sleep(Duration::from_millis(300));
+            thread::sleep(MAX_PAUSE);
         }
         is_true
     });
