@@ -59,15 +59,18 @@ struct BudgetState {
     /// this `epoch`.
     accepted_items: usize,
     epoch: u32,
-    /// The queue of the waiting connections. Each connection has at most one entry.
+    /// The queue of the waiting connections, by their tickets. Each has at most one entry.
     waiting: VecDeque<Waiter>,
-    /// The threads of this node that wait for room. Only the first of them is in `waiting`.
+    /// The threads of this node that wait for room. Only the first of them is in `waiting`, with
+    /// the ticket that it drew when it came.
     own_senders: WaitList<()>,
+    last_ticket: u64,
 }
 
 /// A connection that waits for room in an inbox.
 #[derive(Debug)]
 struct Waiter {
+    ticket: u64,
     waker: Weak<Waker>,
     /// The size in bytes of the largest message or request that the connection waits to deliver.
     bytes: usize,
@@ -84,6 +87,22 @@ impl Waiter {
 impl BudgetState {
     fn fits(&self, bytes: usize) -> bool {
         self.held == 0 || self.held + bytes <= MAX_INBOX_BYTES
+    }
+
+    fn draw_ticket(&mut self) -> u64 {
+        self.last_ticket += 1;
+        self.last_ticket
+    }
+
+    fn enqueue(&mut self, ticket: u64, waker: &Arc<Waker>, bytes: usize) {
+        let place = self.waiting.partition_point(|it| it.ticket < ticket);
+        let waiter = Waiter {
+            ticket,
+            waker: Arc::downgrade(waker),
+            bytes,
+            wake_ups: 0,
+        };
+        self.waiting.insert(place, waiter);
     }
 
     /// Removes the closed connections from `waiting`. Returns the bytes that the first remaining
@@ -114,11 +133,10 @@ impl Budget {
                     let waiter = &mut state.waiting[place];
                     waiter.bytes = waiter.bytes.max(bytes);
                 }
-                None => state.waiting.push_back(Waiter {
-                    waker: Arc::downgrade(waker),
-                    bytes,
-                    wake_ups: 0,
-                }),
+                None => {
+                    let ticket = state.draw_ticket();
+                    state.enqueue(ticket, waker, bytes);
+                }
             }
             return None;
         }
@@ -162,6 +180,7 @@ impl Budget {
             // Usually, there is room at once. This path avoids the cost of creating a waker.
             return Some(self.reserve(&mut state, bytes));
         }
+        let ticket = state.draw_ticket();
         drop(state);
 
         let reservation = Reservation::default();
@@ -177,6 +196,7 @@ impl Budget {
         }
 
         let waker = Arc::new(Waker::new().ok()?);
+        self.state.lock().enqueue(ticket, &waker, bytes);
         loop {
             if let Some(permit) = self.take(payload, &waker) {
                 return Some(permit);
@@ -324,6 +344,36 @@ mod tests {
         assert!(budget.take(10, &small).is_some());
         assert!(budget.take(10, &late).is_some());
         assert_eq!(budget.state.lock().waiting.len(), 0);
+    }
+
+    #[test]
+    fn own_senders_get_room_before_a_connection_that_came_later_and_not_before_an_earlier_one() {
+        const SENDERS: u64 = 8;
+        let budget = Arc::new(Budget::default());
+        let [earlier, later] = [(); 2].map(|()| Arc::new(Waker::new().unwrap()));
+        let held = budget.take(10, &earlier).expect("there is room");
+        assert!(budget.take(MAX_INBOX_BYTES, &earlier).is_none());
+
+        let deadline = now() + Duration::from_secs(20);
+        std::thread::scope(|scope| {
+            let senders: Vec<_> = (0..SENDERS)
+                .map(|_| scope.spawn(|| budget.await_room(10, deadline, || false)))
+                .collect();
+            while budget.state.lock().last_ticket < 1 + SENDERS {
+                assert!(now() < deadline, "the senders did not wait");
+                std::thread::yield_now();
+            }
+            assert!(budget.take(MAX_INBOX_BYTES, &later).is_none());
+            assert_eq!(budget.state.lock().items, 1);
+
+            // As if the earlier connection had got its room, and the application had read its item.
+            drop(earlier);
+            drop(budget.charge(0));
+            for sender in senders {
+                assert!(sender.join().unwrap().is_some());
+            }
+        });
+        drop(held);
     }
 
     #[test]
