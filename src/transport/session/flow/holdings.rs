@@ -19,8 +19,8 @@ use crate::{
     wire::close::CloseCode,
 };
 
-/// The limit, in budgets for receiving. Honest peers stay below it, even if they send large
-/// payloads to readers that pause.
+/// The limit, in budgets for receiving. Large payloads for readers that pause stay below it. Many
+/// thousands of unread streams do not, because flow control leaves each a packet.
 const MAX_BUDGETS: usize = 2;
 
 /// The part of the limit by which the connections within their share can exceed it.
