@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use super::{Mesh, dialling::Redial};
 use crate::names::NodeId;
 
-/// A guest that stays this long can afford its handshakes, and members may be waiting for it.
-pub(super) const VISIT: Duration = Duration::from_secs(1);
+/// Enough for a few calls on a LAN. It is also the longest time for which dials of dead nodes keep
+/// a guest from trying the others.
+pub(super) const VISIT: Duration = Duration::from_millis(250);
 
 /// With two, one dead seed delays nothing.
 const SEEDS_AT_ONCE: usize = 2;

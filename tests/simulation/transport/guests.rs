@@ -192,9 +192,56 @@ fn a_guest_that_needs_all_members_does_not_wait_for_the_end_of_its_visit() {
                 let _app = need(&guest);
 
                 time_until(|| guest.peers().len() == usize::from(MEMBERS));
-                assert!(now() - began_at < SECOND / 2);
+                assert!(now() - began_at < SECOND / 5);
                 guest.shutdown(LONG);
             }
+        });
+    });
+}
+
+#[test]
+fn silent_seeds_delay_a_visit_only_briefly() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let ca = nodes::new_ca();
+            let (members, _prices) = members_with_one_server(&ca);
+            for host in 0..4 {
+                network::change_both(MEMBERS, host, |link| link.is_down = true);
+            }
+
+            let began_at = now();
+            let guest = start_guest(&ca, &members);
+            let prices = guest.client("prices").unwrap();
+            prices.wait_for_members(1, LONG).unwrap();
+
+            let took = now() - began_at;
+            assert!(took < SECOND / 3, "{took:?}");
+        });
+    });
+}
+
+#[test]
+fn a_whole_burst_of_events_reaches_the_members_that_a_guest_had_not_dialled() {
+    const EVENTS: usize = 300;
+
+    kit::alone(|| {
+        kernel::run(1, || {
+            let ca = nodes::new_ca();
+            let (members, _prices) = members_with_one_server(&ca);
+            let last = members.last().unwrap();
+            network::change_both(MEMBERS, MEMBERS - 1, |link| link.delay = SECOND / 20);
+            let events = last.events();
+
+            let guest = start_guest(&ca, &members);
+            guest.wait_ready(Ready::InContact, LONG).unwrap();
+            for _ in 0..EVENTS {
+                guest.emit_event("done", vec![0; 400]).unwrap();
+            }
+            guest.shutdown(LONG);
+
+            let received = events.receiver().try_iter();
+            let count = received.filter(|it| it.kind.name() == "user_event").count();
+            assert_eq!(count, EVENTS);
         });
     });
 }
