@@ -25,6 +25,7 @@ use std::{
 use kit::{
     nodes::{Lab, full_mesh},
     ports::free_addr,
+    processes::Running,
     resources::{Held, descriptors, node_threads, resident_bytes},
     wait::{TIMEOUT, eventually, retry},
 };
@@ -589,6 +590,9 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         let to = &kit::nodes::id("n2");
         let events = node.events();
         let app = node.register("echo").unwrap();
+        let acceptor = Running::script(&victim, &["accept", "--app", "stalls"], "exec sleep 600");
+        let stalls = node.client("stalls").unwrap();
+        stalls.wait_for_members(1, TIMEOUT).unwrap();
         let answered = AtomicU64::new(0);
         let ended = Mutex::new(Vec::new());
         let end = |call, error: String, is_typed| {
@@ -665,8 +669,8 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
                 end("send", error, is_typed);
             });
             scope.spawn(|| {
-                // The peer never accepts this stream, so `read` waits.
-                let stream = app.open_stream(to, TIMEOUT).unwrap();
+                // The peer never answers on this stream, so `read` waits.
+                let stream = stalls.open_stream(to, TIMEOUT).unwrap();
                 stream.set_read_timeout(Some(TIMEOUT));
                 (&stream).write_all(b"hello").unwrap();
                 let error = (&stream).read(&mut [0; 1]).unwrap_err();
@@ -674,7 +678,7 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
                 end("read", error.to_string(), is_typed);
             });
             scope.spawn(|| {
-                let stream = app.open_stream(to, TIMEOUT).unwrap();
+                let stream = stalls.open_stream(to, TIMEOUT).unwrap();
                 stream.set_write_timeout(Some(TIMEOUT));
                 let error = loop {
                     if let Err(error) = (&stream).write(&[3; 10_000]) {
@@ -717,7 +721,7 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         eprintln!("the last call ended {:?} after the kill", last - killed_at);
         let report = node.shutdown(10 * SECOND);
         assert!(report.threads_stuck.is_empty(), "{report:?}");
-        drop((app, node));
+        drop((app, stalls, acceptor, node));
         held.assert_restored(TIMEOUT);
     });
 }

@@ -49,7 +49,7 @@ pub struct Status {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("postcard can encode all types of this program")
+    postcard::to_vec(value).expect("postcard can encode all types of this program")
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {

@@ -822,7 +822,7 @@ fn visitor() -> Transcript {
 fn a_visitor_dials_two_seeds_and_what_it_calls_and_all_others_only_if_it_stays() {
     let mut node = visitor();
     node.cluster.mesh.ask(node.now, &name(7), node.now + SECOND);
-    node.wait(SECOND - TICK);
+    node.wait(SECOND / 4 - TICK);
     assert_eq!(dialled(&node), [2, 3, 7]);
 
     node.wait(4 * TICK);
