@@ -7,7 +7,8 @@
 //!
 //! quiche takes that acknowledgement for a very long round trip, and needs some dozen more to
 //! forget it. So only a node with [`keep_streams_for`](crate::transport::Config::keep_streams_for)
-//! does this.
+//! does this. On a path that has reordered packets, BBR detects losses only by time. Its window
+//! then stays full for up to two such round trips.
 
 use std::time::{Duration, Instant};
 

@@ -18,7 +18,7 @@ pub(super) struct Fault {
     pub(super) kind: Kind,
     direction: Direction,
     /// Counted from the start of the programs.
-    begins_after: Duration,
+    pub(super) begins_after: Duration,
     pub(super) duration: Duration,
 }
 

@@ -62,6 +62,24 @@ fn end_of_bearable_outages(program: &Program<'_>) -> Option<Duration> {
     end
 }
 
+/// Returns how much longer the stream may have `waited`. Once packets have overtaken each other,
+/// BBR declares a packet lost only after up to two round trips, and it takes an outage for one.
+fn delay_by_reordering(program: &Program<'_>, waited: Duration) -> Duration {
+    let faults = || program.scene.faults_of(program.peer);
+    let follows_reordering = |begins_after| {
+        faults().any(|it| it.kind == Kind::Reordering && it.begins_after < begins_after)
+    };
+    let delay: Duration = faults()
+        .filter(|it| it.kind == Kind::Outage && follows_reordering(it.begins_after))
+        .map(|it| it.duration)
+        .sum();
+
+    if waited > PROMPT && !delay.is_zero() {
+        count(Group::Excused, "a stream outlives an outage");
+    }
+    delay
+}
+
 fn write(mut stream: &Stream, bytes: usize) -> io::Result<()> {
     for number in 0..RECORDS {
         stream.write_all(&payload::make(number, bytes))?;
@@ -87,7 +105,7 @@ fn read(
         if let Some(back_at) = back_at {
             let waited = now().saturating_sub(began_at.max(back_at));
             assert!(
-                waited <= PROMPT,
+                waited <= PROMPT + delay_by_reordering(program, waited),
                 "a kept stream is slow to resume: {} has waited {waited:.1?}",
                 program.name()
             );
