@@ -49,7 +49,10 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(600);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Parser)]
-#[command(name = "./run bench fleet")]
+#[command(
+    name = "./run bench fleet",
+    about = "Measures what guests cost a member"
+)]
 struct Arguments {
     /// The sizes of the fleets
     #[arg(default_values_t = [500, 5_000])]

@@ -33,6 +33,7 @@ impl Rustls {
     }
 
     /// ring is the default of quinn.
+    #[expect(deprecated, reason = "no candidate uses a post-quantum key exchange")]
     pub(crate) fn with_ring(dir: &Path) -> Result<Self> {
         Self::read(dir, ring::default_provider())
     }
