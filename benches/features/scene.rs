@@ -95,7 +95,10 @@ impl<'site> Scene<'site> {
     }
 
     pub(crate) fn identity(&self, name: &str) -> Identity {
-        self.site.certify(name);
+        // The scenes of all sizes share the site.
+        if !self.site.path(name).exists() {
+            self.site.certify(name);
+        }
         Identity::from_dir(self.site.path(name)).unwrap()
     }
 
