@@ -95,11 +95,7 @@ impl<'site> Scene<'site> {
     }
 
     pub(crate) fn identity(&self, name: &str) -> Identity {
-        // The scenes of all sizes share the site.
-        if !self.site.path(name).exists() {
-            self.site.certify(name);
-        }
-        Identity::from_dir(self.site.path(name)).unwrap()
+        identity(self.site, name)
     }
 
     /// Prepares a further node with a process of its own.
@@ -181,11 +177,16 @@ impl<'site> Scene<'site> {
     }
 }
 
-fn builder(site: &Site, name: &str) -> Builder {
+fn identity(site: &Site, name: &str) -> Identity {
+    // The scenes of all sizes share the site.
     if !site.path(name).exists() {
         site.certify(name);
     }
-    Node::builder(Identity::from_dir(site.path(name)).unwrap())
+    Identity::from_dir(site.path(name)).unwrap()
+}
+
+fn builder(site: &Site, name: &str) -> Builder {
+    Node::builder(identity(site, name))
         .voters(["server"])
         .lease_time(LEASE_TIME)
 }
