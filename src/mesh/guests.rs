@@ -10,7 +10,7 @@
 
 use std::{net::SocketAddr, time::Instant};
 
-use super::{Event, Link, Mesh, Role, peers::PeerKind};
+use super::{DIAL_GRACE, Event, Link, Mesh, Role, peers::PeerKind};
 use crate::{
     names::{BootId, ConnectionId, NodeId},
     observe::rows::Side,
@@ -44,6 +44,7 @@ impl Mesh {
             .is_some_and(|peer| peer.kind == PeerKind::Alive)
         {
             self.close(connection, CloseCode::NAME_OF_MEMBER);
+            self.handle_namesake(now, node);
         } else if !self.has_room_for_guest(node) {
             self.close(connection, CloseCode::TOO_MANY_GUESTS);
         } else if let Some(refusal) = self.refusal(node, connection, boot, Role::Guest) {
@@ -56,6 +57,14 @@ impl Mesh {
             let link = Link::new(node, Side::Accepted, addr, now);
             self.add_link(now, connection, boot, link, Role::Guest);
         }
+    }
+
+    /// Handles the refusal of a guest that has the name of the living member `node`.
+    ///
+    /// The member may have restarted as that guest. The nodes that have admitted the guest have
+    /// forgotten the member, so no gossip tells of its end. A dial shows whether it still runs.
+    pub fn handle_namesake(&mut self, now: Instant, node: &NodeId) {
+        self.ask(now, node, now + DIAL_GRACE);
     }
 
     fn has_room_for_guest(&self, node: &NodeId) -> bool {

@@ -17,7 +17,7 @@ use std::{
 };
 
 use nodosum::{
-    App, Builder, MemberStatus, Node, NodeId, Profile, QueryFilter, Ready, RequestError,
+    App, Builder, EventKind, MemberStatus, Node, NodeId, Profile, QueryFilter, Ready, RequestError,
     SendErrorKind, testing::Cluster, unversioned::transport,
 };
 
@@ -151,6 +151,28 @@ fn a_broadcast_reaches_the_members_whose_connections_give_way_meanwhile() {
             app.messages().len() == ROUNDS * (MEMBERS - 1)
         });
     }
+}
+
+#[test]
+fn a_node_dials_the_member_whose_name_a_guest_has_and_keeps_it_if_it_answers() {
+    let lab = Lab::new("large-namesake");
+    let nodes = start_with(&lab, MEMBERS, |builder| {
+        with_slow_timers(builder).max_connections(4)
+    });
+    let (node, _) = &nodes[MEMBERS - 1];
+    let events = node.events();
+    let mut members = node.members().into_iter();
+    let member = members.find(|it| !it.is_self && !it.connected).unwrap().node;
+
+    let namesake = lab.builder(member.as_str()).guest();
+    let _namesake = namesake.seed(node.quic_addr().to_string()).start().unwrap();
+
+    eventually("the node connects to the member", || {
+        let mut kinds = events.receiver().try_iter().map(|event| event.kind);
+        kinds.any(|kind| matches!(kind, EventKind::Connected { node } if node == member))
+    });
+    let listed = node.member(&member).unwrap();
+    assert_eq!((listed.status, listed.guest), (MemberStatus::Alive, false));
 }
 
 #[test]

@@ -5,7 +5,8 @@
 //!    the process could learn of: from a seed whose dial and connection have not failed, or from
 //!    its own roster. A seed that a peer lists is reachable only if it answers within a second. In
 //!    a large cluster, a busy seed sends only the names of most members, which have 10 s to arrive.
-//!    A guest takes the word of one member, so all of its seeds must know the map.
+//!    A guest takes the word of one member, so its roster does not count, and all of its seeds must
+//!    know the map.
 //! 2. It also holds each map that it has held before, as long as it lists that process as living.
 //! 3. A node that declares a member dead while it is cut off from everybody has no complete view.
 //! 4. After the faults, every view becomes complete, and has the last version of each map. A node
@@ -130,11 +131,13 @@ impl Simulation {
                     routes.push(Route::Seed(seed));
                 }
             }
+        }
 
-            let is_guest = self.nodes[self.identity(node)].role == Role::Guest;
-            if is_guest && routes.len() < self.nodes[node].seeds.iter().count() {
+        if self.nodes[self.identity(node)].role == Role::Guest {
+            if routes.len() < self.nodes[node].seeds.iter().count() {
                 routes.clear();
             }
+            return routes;
         }
 
         for entry in image.iter().flat_map(|image| &image.entries) {

@@ -47,7 +47,7 @@ pub(super) fn add_guests(script: &mut Script) {
 
     for _ in 0..rng.below(4) {
         let node = rng.index(script.nodes);
-        if !seeds.contains(node) && !script.acts.iter().any(|act| is_overlap_of(act, node)) {
+        if !seeds.contains(node) && may_change_role(script, node) {
             change_role(script, &mut rng, window, node);
         }
     }
@@ -61,8 +61,15 @@ fn seeds_of(script: &Script) -> Option<Hosts> {
     })
 }
 
-fn is_overlap_of(act: &Act, node: usize) -> bool {
-    act.kind == Kind::Overlap { node }
+/// A node that becomes a member is new to all others. It does not dial those that died before it
+/// joined, so it never meets one that is cut off from its seeds for good. No other late joiner
+/// would.
+fn may_change_role(script: &Script, node: usize) -> bool {
+    !script.acts.iter().any(|act| match act.kind {
+        Kind::Overlap { node: overlapping } => overlapping == node,
+        Kind::Link { .. } => act.until.is_none(),
+        _ => false,
+    })
 }
 
 /// Puts a guest on the side of `member` in each fault of links that ends.
