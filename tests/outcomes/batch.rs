@@ -1,5 +1,4 @@
-//! Sends messages with receipts. For a library without them, `build-earlier` puts
-//! `batch_with_flush.rs` in place of this file.
+//! Sends a batch of messages with receipts.
 
 use std::time::Duration;
 

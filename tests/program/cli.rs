@@ -526,7 +526,7 @@ fn a_reply_passes_through_byte_for_byte() {
 const MEMBERS: &[u8] = b"{\"reply\":\"members\",\"schema\":1,\"node\":\"n1\",\
 \"cluster\":\"c\",\"members\":[{\"node\":\"n1\",\"status\":\"alive\",\"quic_addr\":\"127.0.0.1:1\",\
 \"gossip_addr\":\"127.0.0.1:2\",\"incarnation\":1,\"tags\":{},\"self\":true,\"connected\":false,\
-\"on_demand\":false,\"stopping\":false,\"protocol\":6,\
+\"on_demand\":false,\"stopping\":false,\"guest\":false,\"protocol\":6,\
 \"rtt_seconds\":null,\"version\":\"0\",\"fingerprint_sha256\":\"\"}]}\n";
 
 #[test]

@@ -296,7 +296,6 @@ const NAMED_BY_PATH: &[&str] = &[
     "sys/linux/mod.rs",
     "sys/portable/mod.rs",
     "lock/unsupported.rs",
-    "outcomes/batch_with_flush.rs",
 ];
 
 pub(crate) fn source_files(folder: &Path) -> Vec<PathBuf> {

@@ -65,6 +65,7 @@ mod samples {
             "status": "alive", "quic_addr": "127.0.0.1:7946", "gossip_addr": "127.0.0.1:7947",
             "incarnation": 1, "tags": {}, "self": false, "connected": false, "version": "0.1.0",
             "fingerprint_sha256": "", "on_demand": false, "stopping": false, "protocol": 6,
+            "guest": false,
         });
         changed(row, changes)
     }

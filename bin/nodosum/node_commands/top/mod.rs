@@ -539,6 +539,7 @@ mod tests {
             "schema": 1, "node": "n1", "cluster": "c", "version": "0", "pid": 1,
             "uptime_seconds": 90.0, "ready": true,
             "members": {"alive": 3, "suspect": 0, "dead": 0, "left": 0},
+            "guests": 0, "guest": false,
             "connections": {"established": 1, "handshaking": 0, "draining": 0, "down": 1},
             "health_score": 0, "threads": 5, "open_fds": 9, "rss_bytes": 1024,
             "leaving": false, "seeds": [], "roster_saves": 0, "roster_failures": 0,
