@@ -162,7 +162,10 @@ fn a_node_dials_the_member_whose_name_a_guest_has_and_keeps_it_if_it_answers() {
     let (node, _) = &nodes[MEMBERS - 1];
     let events = node.events();
     let mut members = node.members().into_iter();
-    let member = members.find(|it| !it.is_self && !it.connected).unwrap().node;
+    let member = members
+        .find(|it| !it.is_self && !it.connected)
+        .unwrap()
+        .node;
 
     let namesake = lab.builder(member.as_str()).guest();
     let _namesake = namesake.seed(node.quic_addr().to_string()).start().unwrap();

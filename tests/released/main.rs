@@ -15,6 +15,7 @@
 mod certificates;
 mod events;
 mod explain;
+mod guests;
 mod leases;
 mod messaging;
 mod node;
@@ -46,19 +47,19 @@ use nodosum::{
     CommandError, ConnectionCounts, ConnectionInfo, ConnectionState, ConnectionStats,
     CredentialError, Datagram, DatagramError, Delivery, DropReason, DroppedCounts, Durations,
     EnrollError, Enrollment, Event, EventCounts, EventError, EventKind, Events, Explanation,
-    Fingerprint, GossipStats, Identity, IdentityError, InboxStats, Incomplete, InvalidFingerprint,
-    InvalidKeyId, InvalidName, IssuerRefusal, JoinOutcome, JoinToken, KeyId, KeyInfo, Keys, Lease,
-    LeaseError, LeaseHolder, LeaseList, LeaseLoss, LeaseState, LeaseWarning, LeaseWatch,
-    LeaveReport, MAX_ANSWER_BYTES, MAX_EVENT_BYTES, MAX_QUERY_TIMEOUT, MAX_STATE_BYTES,
-    MAX_STATE_KEY_BYTES, MAX_STATE_KEYS, MAX_TAG_BYTES, MemberCounts, MemberInfo, MemberState,
-    MemberStatus, Message, MissingMember, Moment, NoContact, Node, NodeId, NotReady, OTHERS,
-    PeerInfo, PeerStats, PendingReply, Problem, ProblemKind, Profile, Query, QueryFilter,
-    QueryHandler, QueryReport, QueryResponder, QueueStats, Ready, Receipt, RefusedCounts,
-    RegisterError, RenewError, ReplyFuture, Request, RequestError, RequestOutcome, Responder,
-    Secret, SeedInfo, SendError, SendErrorKind, Severity, ShutdownReport, Side, SomeNodes,
-    StartError, State, StateChange, StateEntry, StateError, StateStats, StateUpdate, StateWatch,
-    Stats, Status, Stream, StreamError, TokenScope, TransportCounts, Unfinished, VoterState,
-    WeakNode,
+    Fingerprint, GossipStats, Grants, Identity, IdentityError, InboxStats, Incomplete,
+    InvalidFingerprint, InvalidGrant, InvalidKeyId, InvalidName, IssuerRefusal, JoinOutcome,
+    JoinToken, KeyId, KeyInfo, Keys, Lease, LeaseError, LeaseHolder, LeaseList, LeaseLoss,
+    LeaseState, LeaseWarning, LeaseWatch, LeaveReport, MAX_ANSWER_BYTES, MAX_EVENT_BYTES,
+    MAX_QUERY_TIMEOUT, MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS, MAX_TAG_BYTES,
+    MemberCounts, MemberInfo, MemberState, MemberStatus, Message, MissingMember, Moment, NoContact,
+    Node, NodeId, NotGranted, NotReady, OTHERS, PeerInfo, PeerStats, PendingReply, Problem,
+    ProblemKind, Profile, Query, QueryFilter, QueryHandler, QueryReport, QueryResponder,
+    QueueStats, Ready, Receipt, RefusedCounts, RegisterError, RenewError, ReplyFuture, Request,
+    RequestError, RequestOutcome, Responder, Secret, SeedInfo, SendError, SendErrorKind, Severity,
+    ShutdownReport, Side, SomeNodes, StartError, State, StateChange, StateEntry, StateError,
+    StateStats, StateUpdate, StateWatch, Stats, Status, Stream, StreamError, TokenScope,
+    TransportCounts, Unfinished, VoterState, WeakNode,
     ca::{CaError, CertificateAuthority, Issued},
     crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError},
     explain::{

@@ -497,6 +497,10 @@ mod node {
         Node::wait_ready(this, ready, timeout)
     }
 
+    fn member(this: &Node, node: &NodeId) -> Option<MemberInfo> {
+        Node::member(this, node)
+    }
+
     fn members(this: &Node) -> Vec<MemberInfo> {
         Node::members(this)
     }

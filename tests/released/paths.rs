@@ -2,13 +2,14 @@
 
 use nodosum::{
     certificates::{
-        CaExpiry, CaId, CertificateSource, CertificateStatus, Enrollment, Fingerprint,
+        CaExpiry, CaId, CertificateSource, CertificateStatus, Enrollment, Fingerprint, Grants,
         IssuerRefusal, JoinToken, KeyId, KeyInfo, Keys, TokenScope,
     },
     errors::{
         CommandError, CredentialError, DatagramError, EnrollError, EventError, IdentityError,
-        InvalidFingerprint, InvalidKeyId, InvalidName, LeaseError, NotReady, RegisterError,
-        RenewError, RequestError, SendError, SendErrorKind, StartError, StateError, StreamError,
+        InvalidFingerprint, InvalidGrant, InvalidKeyId, InvalidName, LeaseError, NotGranted,
+        NotReady, RegisterError, RenewError, RequestError, SendError, SendErrorKind, StartError,
+        StateError, StreamError,
     },
     events::{Event, EventKind, Events, MAX_EVENT_BYTES},
     explain::{Explanation, Moment},

@@ -29,6 +29,11 @@ implement! {
 }
 
 implement! {
+    [Clone + Debug + Default + Display + Eq + Send + Sync]
+    Grants
+}
+
+implement! {
     [Clone + Debug + Eq + Send + Sync]
     Accusation, Suspicion, OutcomeKind, Event, EventKind, KeyInfo, Keys, LeaseHolder, LeaseList, MemberInfo,
     Membership, PeerInfo, ProbeReport, StateChange, StateEntry, TokenScope, Outcome
@@ -61,8 +66,9 @@ implement! {
 
 implement! {
     [Clone + Eq + Error + Send + Sync]
-    CaError, CommandError, DatagramError, EventError, InvalidFingerprint, InvalidKeyId, InvalidName,
-    LeaseError, NotReady, RegisterError, RequestError, SendError, SendErrorKind, StateError
+    CaError, CommandError, DatagramError, EventError, InvalidFingerprint, InvalidGrant, InvalidKeyId,
+    InvalidName, LeaseError, NotGranted, NotReady, RegisterError, RequestError, SendError,
+    SendErrorKind, StateError
 }
 
 implement! {
