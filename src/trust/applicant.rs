@@ -8,11 +8,11 @@ use std::time::SystemTime;
 use boring::pkey::{PKey, Private};
 
 use super::{
-    Bundle, Identity, JoinToken, Proof,
+    Bundle, DenyList, Identity, JoinToken, Proof,
     bundle::ca_id,
     chain::append_missing,
     identity::Home,
-    keys,
+    is_denied, keys,
     load::{MAX_PEM_CERTIFICATES, unusable_key},
     proof::parse_chain,
 };
@@ -57,6 +57,7 @@ pub struct Applicant {
     proof: Proof,
     request: Request,
     purpose: Purpose,
+    denied: DenyList,
 }
 
 enum Purpose {
@@ -112,6 +113,7 @@ impl Applicant {
                 token_expires_at: token.expires(),
                 trusts_token: trusted.is_none(),
             }),
+            denied: DenyList::default(),
         })
     }
 
@@ -127,7 +129,19 @@ impl Applicant {
             proof,
             request: identity.renewal_request()?,
             purpose: Purpose::Renew(identity.clone()),
+            denied: DenyList::default(),
         })
+    }
+
+    /// Keeps the applicant from asking the members on this deny-list. A denied issuer may sign with
+    /// a CA that all others refuse.
+    pub(crate) fn avoiding(self, denied: DenyList) -> Self {
+        Self { denied, ..self }
+    }
+
+    /// Returns true if the applicant must not ask the member that has shown this chain.
+    pub(crate) fn avoids(&self, chain: &[&[u8]]) -> bool {
+        chain.iter().any(|der| is_denied(der, &self.denied))
     }
 
     /// Returns the request.

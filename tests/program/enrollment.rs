@@ -982,6 +982,32 @@ fn a_start_keeps_a_certificate_that_is_not_due_or_that_nobody_renews() {
 }
 
 #[test]
+fn a_start_asks_no_denied_issuer_for_a_renewal_but_any_other() {
+    let site = Site::new(crate::PROGRAM, "wary-job");
+    let ca = authority(&site);
+    let denied = issuer(&ca).start().unwrap();
+    let other = nodosum::Node::builder(ca.identity(&id("other"), 100 * HOUR).unwrap());
+    let other = other.issuer(&ca).start().unwrap();
+    let stored = store_aged(&site, 20 * HOUR, None);
+    let run = |seeds: &[&nodosum::Node]| {
+        let job = nodosum::Node::builder(stored.clone())
+            .denied([Fingerprint::of_node(denied.id())])
+            .seeds(seeds.iter().map(|it| it.quic_addr().to_string()))
+            .start()
+            .unwrap();
+        let expires_at = job.status().certificate_expires();
+        job.shutdown(Duration::ZERO);
+        expires_at
+    };
+
+    assert_eq!(run(&[&denied]), stored.not_after());
+    eventually("the other issuer renews the certificate", || {
+        run(&[&denied, &other]) > stored.not_after()
+    });
+    assert_eq!(denied.status().certificate.issued, 0);
+}
+
+#[test]
 fn a_node_that_restarts_without_the_ca_no_longer_counts_as_an_issuer() {
     let site = Site::new(crate::PROGRAM, "retired");
     let ca = new_authority(100_000 * HOUR);

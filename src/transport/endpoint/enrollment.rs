@@ -30,7 +30,7 @@ use crate::{
     wire::{
         close::{CloseCode, CloseReason},
         control::{Control, MAX_CONTROL_BYTES},
-        enrollment::{Reply, Request, decode_reply},
+        enrollment::{Reply, decode_reply},
         framing::{self, Decoder, Preamble, StreamKind},
     },
 };
@@ -209,7 +209,7 @@ fn exchange(
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Reply, Failure> {
     let mut client = Client::connect(applicant.proof(), socket, addr, is_cancelled)?;
-    let reply = client.ask(applicant.request());
+    let reply = client.ask(applicant);
 
     // The member frees the connection at its deadline, so a lost packet does no harm.
     let _ = client.quic.close(true, CloseCode::Shutdown.to_wire(), b"");
@@ -262,19 +262,23 @@ impl<'a> Client<'a> {
     }
 
     /// Returns the encoded reply.
-    fn ask(&mut self, request: &Request) -> Result<Vec<u8>, Failure> {
+    fn ask(&mut self, applicant: &Applicant) -> Result<Vec<u8>, Failure> {
         while !self.quic.is_established() {
             self.cycle()?;
         }
         certified_names(self.quic.peer_cert().unwrap_or_default())
             .map_err(|why| Failure::Other(format!("its certificate {why}")))?;
+        if applicant.avoids(&self.quic.peer_cert_chain().unwrap_or_default()) {
+            let why = "its certificate is on this node's deny-list";
+            return Err(Failure::Other(why.to_owned()));
+        }
 
         let preamble = Preamble {
             kind: StreamKind::Control,
             app: String::new(),
         };
         let mut bytes = preamble.encode();
-        let frame = Control::Enroll(request.to_bytes()).encode_to_vec();
+        let frame = Control::Enroll(applicant.request().to_bytes()).encode_to_vec();
         framing::append_unit(&[], &frame, &mut bytes);
 
         let mut unsent = bytes.as_slice();
