@@ -51,6 +51,10 @@ use crate::{
 pub(crate) const KILL_AFTER: Duration = Duration::from_secs(2);
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
+/// How long the filters of a program that has failed get to finish. No reply waits for their
+/// output, but they may be writing a log.
+const OUTPUT_TIMEOUT_AFTER_FAILURE: Duration = Duration::from_secs(1);
+
 /// How much of the end of standard error is kept. The reason for a failure usually comes last.
 const MAX_STDERR_BYTES: usize = 4 * 1024;
 
@@ -317,10 +321,18 @@ impl Program {
 
             let supervised = self
                 .supervise(&mut pipes, exited, abort, deadline)
-                .inspect_err(|_| terminate(group))
-                .and_then(|()| self.await_end_of_output(&mut pipes, abort, deadline))
-                .and_then(|()| feeder.check().map_err(RunError::Unsupervised));
+                .inspect_err(|_| terminate(group));
             let status = waiter.join().expect("nd-wait does not panic");
+
+            let output_deadline = match status {
+                Ok(status) if status.success() => deadline,
+                Ok(_) | Err(_) => {
+                    Deadline::after(deadline.remaining().min(OUTPUT_TIMEOUT_AFTER_FAILURE))
+                }
+            };
+            let supervised = supervised
+                .and_then(|()| self.await_end_of_output(&mut pipes, abort, output_deadline))
+                .and_then(|()| feeder.check().map_err(RunError::Unsupervised));
 
             let result = match (supervised, status) {
                 (_, Err(error)) => Err(RunError::Unsupervised(error)),

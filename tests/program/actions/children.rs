@@ -201,6 +201,26 @@ fn only_a_server_that_keeps_the_output_open_fails_the_request_and_none_is_ended(
 }
 
 #[test]
+fn the_error_of_a_command_does_not_wait_for_its_server_but_its_filter_finishes() {
+    let site = Site::new(crate::PROGRAM, "output-failure");
+    let [n1] = cluster(&site, ["n1"]);
+    let script = format!(
+        "({GATE}; echo > ended) &
+        exec > >(sort && echo > logged); echo line; echo bad >&2; exit 2"
+    );
+    let args = ["answer", "--app", "job", "--timeout", "1h", "--"];
+    let answer = n1.command(&[&args[..], &["bash", "-c", &script]].concat());
+    let _answer = Running::start(answer).ready();
+
+    let error = error_of(&with_input(request(&n1), b""), 1);
+    assert!(error.contains("exited with 2: bad"), "{error}");
+
+    await_file(&site, "logged");
+    open_gate(&site);
+    await_file(&site, "ended");
+}
+
+#[test]
 fn a_stop_ends_the_wait_for_the_output_of_a_server() {
     let site = Site::new(crate::PROGRAM, "output-stop");
     let [n1] = cluster(&site, ["n1"]);
