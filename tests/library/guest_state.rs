@@ -21,11 +21,11 @@ fn members_with_state() -> Cluster {
 }
 
 fn received_bytes(node: &Node) -> u64 {
-    node.state().stats().received_bytes
+    node.stats().state.received_bytes
 }
 
 #[test]
-fn a_guest_that_never_reads_the_state_gets_none_and_holds_up_no_writer() {
+fn a_guest_that_never_uses_the_state_gets_none_and_holds_up_no_writer() {
     let cluster = members_with_state();
     let [writer, guest] = ["n1", "n3"].map(|name| cluster.node(name));
 
@@ -64,10 +64,40 @@ fn the_first_read_of_a_guest_finds_what_the_members_have() {
 }
 
 #[test]
+fn a_guest_that_has_taken_the_handle_can_read_during_a_later_outage() {
+    let cluster = members_with_state();
+    let guest = cluster.node("n3");
+    let state = guest.state();
+
+    eventually("the guest has the state without a read", || {
+        guest.status().state_incomplete.is_none()
+    });
+    cluster.partition(&["n3"]);
+
+    assert_eq!(state.scan("large").len(), 2);
+}
+
+#[test]
+fn a_handle_from_the_builder_counts_also_if_the_role_is_set_later() {
+    let cluster = Cluster::start_with(2, |name, builder| {
+        let state = builder.state();
+        if name.as_str() == "n2" {
+            return builder.guest();
+        }
+        state.set("colour", "red").unwrap();
+        builder
+    });
+
+    eventually("the guest fetches the state", || {
+        received_bytes(cluster.node("n2")) > 0
+    });
+}
+
+#[test]
 fn the_view_of_a_guest_is_incomplete_while_its_first_fetch_hangs() {
     let cluster = members_with_state();
-    let state = cluster.node("n3").state();
     cluster.partition(&["n3"]);
+    let state = cluster.node("n3").state();
 
     assert!(state.incomplete().is_some());
     let watch = state.watch("");

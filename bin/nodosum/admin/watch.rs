@@ -64,9 +64,9 @@ fn member_view(node: &Node, timeout: Duration, earlier: Option<String>) -> Membe
     let deadline = Deadline::after(timeout);
     let (members, doubt) = loop {
         // The answer can change in either direction while the members are read.
-        let before = doubt_about_members(node);
+        let before = node.incomplete_members();
         let members = node.members();
-        let doubt = before.or_else(|| doubt_about_members(node));
+        let doubt = before.or_else(|| node.incomplete_members());
         let is_final = matches!(doubt, None | Some(Incomplete::NoContact(NoContact::Left)));
         if is_final || deadline.is_over() {
             break (members, doubt);
@@ -92,10 +92,6 @@ fn member_view(node: &Node, timeout: Duration, earlier: Option<String>) -> Membe
         incomplete: in_steady_words(earlier, doubt),
         members: members.collect(),
     }
-}
-
-fn doubt_about_members(node: &Node) -> Option<Incomplete> {
-    node.state().incomplete_members()
 }
 
 /// Writes the user events that arrive from now on, and reports gaps. Never writes an event from the

@@ -72,14 +72,15 @@ pub(crate) struct StateStore {
     /// True if this node's map has changed since the reactor last took it.
     is_unpublished: AtomicBool,
     progress: Mutex<Progress>,
+    /// When the program first took a handle. A builder can hand one out before it knows its role.
+    first_use: OnceLock<Instant>,
     /// Only a guest has this.
     on_demand: OnceLock<FirstFetch>,
 }
 
-/// How far a guest has come with the state, which it fetches when its program first reads it.
+/// How far a guest has come with the state, which it fetches at the program's first use.
 #[derive(Debug, Default)]
 pub(crate) struct FirstFetch {
-    pub(crate) asked_at: OnceLock<Instant>,
     /// Set once readers see all that the guest's peers had.
     pub(crate) is_over: AtomicBool,
 }
@@ -148,10 +149,18 @@ impl StateStore {
         self.on_demand.get()
     }
 
-    /// Returns true if this node is a guest whose program has not read the state yet.
+    /// Notes that the program takes a handle. Returns true the first time.
+    pub(crate) fn note_use(&self, now: Instant) -> bool {
+        self.first_use.set(now).is_ok()
+    }
+
+    pub(crate) fn first_use(&self) -> Option<Instant> {
+        self.first_use.get().copied()
+    }
+
+    /// Returns true if this node is a guest whose program has not used the state yet.
     pub(crate) fn is_unused(&self) -> bool {
-        self.first_fetch()
-            .is_some_and(|fetch| fetch.asked_at.get().is_none())
+        self.first_fetch().is_some() && self.first_use().is_none()
     }
 
     pub(crate) fn view(&self) -> View {
