@@ -104,6 +104,29 @@ fn a_kept_denial_and_its_remedy_are_named_wherever_an_operator_looks() {
 }
 
 #[test]
+fn a_start_warns_of_a_list_without_the_mark_unless_it_has_saved_one() {
+    const UNFINISHED: &str = "the deny-list may be unfinished";
+    let count = |node: &Node<'_>| {
+        let lines = node.log().into_iter();
+        lines
+            .filter(|it| it.to_string().contains(UNFINISHED))
+            .count()
+    };
+
+    let marked = Site::new(crate::PROGRAM, "start-marked");
+    assert_eq!(count(&guard(&marked, "node n2\n# end\n")), 0);
+
+    let site = Site::new(crate::PROGRAM, "start-unmarked");
+    let mut n1 = guard(&site, "node n2\n");
+    eventually("the first start warns", || count(&n1) == 1);
+
+    n1.kill();
+    n1.start();
+    n1.text(&["reload"]);
+    assert_eq!(count(&n1), 1);
+}
+
+#[test]
 fn a_line_after_the_mark_adds_without_a_complaint() {
     let site = Site::new(crate::PROGRAM, "appended");
     let n1 = guard(&site, "node n2\n# end\n");
