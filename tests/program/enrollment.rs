@@ -1008,6 +1008,33 @@ fn a_start_asks_no_denied_issuer_for_a_renewal_but_any_other() {
 }
 
 #[test]
+fn an_expired_node_asks_no_issuer_whose_key_it_has_noted_as_denied() {
+    let site = Site::new(crate::PROGRAM, "wary-expired");
+    let ca = new_authority(1_000 * HOUR);
+    let identity = ca.identity(&id("issuer"), HOUR).unwrap();
+    let earlier_certificate = Fingerprint([7; 32]);
+    let note = format!("{earlier_certificate} {}\n", identity.key_fingerprint());
+    fs::create_dir(site.path("state")).unwrap();
+    write(&site, "state/denied-keys", note);
+
+    let issuer = nodosum::Node::builder(identity).issuer(&ca);
+    let issuer = issuer.renewal_grace(2 * HOUR).start().unwrap();
+    let renew = |denied: &[Fingerprint]| {
+        nodosum::Node::builder(identity_of(&ca, &expired(&ca, "job", HOUR)))
+            .state_dir(site.path("state"))
+            .denied(denied.iter().copied())
+            .seed(issuer.quic_addr().to_string())
+            .renew_if_expired(TIMEOUT)
+    };
+
+    assert!(renew(&[earlier_certificate]).is_err());
+    assert_eq!(issuer.status().certificate.issued, 0);
+    eventually("the issuer renews once it is not denied", || {
+        renew(&[]).is_ok()
+    });
+}
+
+#[test]
 fn a_node_that_restarts_without_the_ca_no_longer_counts_as_an_issuer() {
     let site = Site::new(crate::PROGRAM, "retired");
     let ca = new_authority(100_000 * HOUR);
