@@ -505,6 +505,8 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
             .on_inline_request(|request| Ok(request.payload.clone()))
             .unwrap();
         there.on_inline_message(drop).unwrap();
+        // Streams that nobody takes would reach their limit on a connection that lasts.
+        there.on_stream(1, |_| Ok(())).unwrap();
         let to = nodes[1 - asking].id();
         fn failure<T>(outcome: Result<T, impl Error>) -> Option<String> {
             outcome.err().map(|error| error.to_string())
