@@ -136,7 +136,7 @@ impl Simulation {
 fn is_failure(reason: &CloseReason) -> bool {
     match reason {
         CloseReason::Local(_) => false,
-        CloseReason::Peer(code) => *code == CloseCode::Overloaded,
+        CloseReason::Peer(code) => matches!(*code, CloseCode::Overloaded | CloseCode::Shutdown),
         _ => true,
     }
 }
