@@ -1035,6 +1035,46 @@ fn an_expired_node_asks_no_issuer_whose_key_it_has_noted_as_denied() {
 }
 
 #[test]
+fn an_expired_node_names_the_kept_denial_that_prevents_its_renewal() {
+    const KEPT: &str = "keeps 1 denial that the deny-list no longer has: node issuer";
+
+    let site = Site::new(crate::PROGRAM, "kept-denial");
+    let issuer = issuer(&authority(&site)).renewal_grace(2 * HOUR);
+    let issuer = issuer.start().unwrap();
+    let seed = issuer.quic_addr().to_string();
+
+    site.create_dir("state");
+    write(&site, "state/last-deny-list", "node issuer\n");
+    write(&site, "denied", "");
+    let flags = [
+        "--seed",
+        &seed,
+        "--state-dir",
+        "state",
+        "--denied-file",
+        "denied",
+    ];
+
+    // With a certificate that was made by hand, the node asks only once.
+    store_aged(&site, Duration::ZERO, None);
+    let error = refusal(&site, &[&flags[..], &["--tls-dir", "job"]].concat());
+    assert!(error.contains(KEPT) && error.contains("# end"), "{error}");
+
+    store_aged(&site, Duration::ZERO, Some(Fingerprint([7; 32])));
+    let mut node = site.node("job").flags(&flags);
+    node.spawn();
+    eventually("the node says that it waits", || {
+        logged(&site, &node, "waiting for a certificate") > 0
+    });
+    assert_eq!(logged(&site, &node, KEPT), 1);
+
+    // The node reads the deny-list in each round, and must not repeat the warning each time.
+    store_aged(&site, 90 * HOUR, None);
+    eventually("the node starts", || site.path("job.ports").exists());
+    assert_eq!(logged(&site, &node, KEPT), 1);
+}
+
+#[test]
 fn a_node_that_restarts_without_the_ca_no_longer_counts_as_an_issuer() {
     let site = Site::new(crate::PROGRAM, "retired");
     let ca = new_authority(100_000 * HOUR);
