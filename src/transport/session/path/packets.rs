@@ -60,8 +60,14 @@ impl Session {
             };
         }
 
-        let sizes = self.packet_sizes();
+        let mut sizes = self.packet_sizes();
         let is_searching = sizes.probe > sizes.full;
+        // Since quiche 0.30.2, a probe costs the first stream in the send queue its turn. A request
+        // would then overtake the announcement of its application, so the probe waits for a cycle.
+        if self.path.pace.is_announcing {
+            sizes = Sizes::without_probe(sizes.full);
+        }
+
         // QUIC probes only in a packet without an acknowledgement, and a probe must begin its
         // batch. So the first packet of a cycle leaves alone.
         let is_first = std::mem::take(&mut self.path.pace.is_first_batch);
@@ -90,6 +96,9 @@ impl Session {
             Some(bytes)
         };
         let mut batch = gather(buffer, sizes, together, make);
+        if batch.is_last || paused_until.is_some() {
+            self.path.pace.is_announcing = false;
+        }
         if is_paced && batch.bytes == 0 {
             return self.end_sending(buffer);
         }
