@@ -1069,6 +1069,7 @@ fn an_expired_node_names_the_kept_denial_that_prevents_its_renewal() {
     assert_eq!(logged(&site, &node, KEPT), 1);
 
     // The node reads the deny-list in each round, and must not repeat the warning each time.
+    write(&site, "denied", "node other\n");
     store_aged(&site, 90 * HOUR, None);
     eventually("the node starts", || site.path("job.ports").exists());
     assert_eq!(logged(&site, &node, KEPT), 1);
