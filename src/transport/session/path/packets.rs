@@ -62,9 +62,8 @@ impl Session {
 
         let mut sizes = self.packet_sizes();
         let is_searching = sizes.probe > sizes.full;
-        // Since quiche 0.30.2, a probe costs the first stream in the send queue its turn. A request
-        // would then overtake the announcement of its application, so the probe waits for a cycle.
-        if self.path.pace.is_announcing {
+        let is_probe_held = is_searching && self.path.pace.probe_goes_last;
+        if is_probe_held {
             sizes = Sizes::without_probe(sizes.full);
         }
 
@@ -96,8 +95,9 @@ impl Session {
             Some(bytes)
         };
         let mut batch = gather(buffer, sizes, together, make);
-        if batch.is_last || paused_until.is_some() {
-            self.path.pace.is_announcing = false;
+        if is_probe_held && batch.bytes == 0 {
+            self.path.pace.probe_goes_last = false;
+            return self.fill(buffer, together, now);
         }
         if is_paced && batch.bytes == 0 {
             return self.end_sending(buffer);
