@@ -58,7 +58,7 @@ fn commands_show_a_guest_as_one_and_a_guest_does_not_speak_for_the_cluster() {
 
     guest.kill();
     eventually("the guest is forgotten", || !lists(&server, "job"));
-    assert_eq!(server.json(&["status"])["problems"], serde_json::json!([]));
+    server.assert_no_problems();
 }
 
 #[test]

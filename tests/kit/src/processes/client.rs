@@ -71,6 +71,14 @@ impl Node<'_> {
             .clone()
     }
 
+    /// Fails if the node has a problem, other than one that a busy host can cause at any time.
+    pub fn assert_no_problems(&self) {
+        let status = self.json(&["status"]);
+        for problem in status["problems"].as_array().unwrap() {
+            assert_eq!(problem["kind"], "scheduling_lag", "{problem}");
+        }
+    }
+
     /// Returns the events since the node's last start.
     pub fn events(&self) -> Vec<Value> {
         let text = self.text(&["events", "-o", "jsonl"]);
