@@ -64,10 +64,14 @@ pub fn wait_at_start(
     if remaining > validity(identity) / 2 {
         return None;
     }
-    if remaining > validity(identity) / 4 {
-        return Some(DUE_WAIT);
-    }
-    Some(URGENT_WAIT)
+    let wait = if remaining > validity(identity) / 4 {
+        DUE_WAIT
+    } else {
+        URGENT_WAIT
+    };
+
+    // If the seeds that it asks are silent, the node must still join before the expiry.
+    Some(wait.min(remaining / 4))
 }
 
 /// The renewals of one process.

@@ -75,6 +75,18 @@ fn a_start_waits_only_for_a_renewal_that_is_due_and_possible() {
 }
 
 #[test]
+fn a_start_leaves_most_of_the_last_seconds_for_joining() {
+    let own = member(&authority());
+    let wait_with = |seconds: u32| {
+        let wall = own.identity().not_after() - SECOND * seconds;
+        wait_at_start(&own, None, wall)
+    };
+
+    assert_eq!(wait_with(4), Some(SECOND));
+    assert_eq!(wait_with(20), Some(5 * SECOND));
+}
+
+#[test]
 fn failures_warn_once_an_hour_and_each_look_tries_again() {
     let own = member(&authority());
     let start = Instant::now();
