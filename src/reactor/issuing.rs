@@ -322,7 +322,8 @@ impl Issuing {
         identity: &Identity,
         mut seeds: Vec<String>,
     ) -> Result<Identity, Setback> {
-        let applicant = Applicant::renew(identity).map_err(failed)?;
+        let denied = Arc::clone(&shared.context.denied.lock());
+        let applicant = Applicant::renew(identity).map_err(failed)?.avoiding(denied);
         let request = applicant.request().to_bytes();
         match self.ask_issuers(shared, &request, |reply| {
             applicant.accept(reply, SystemTime::now())

@@ -133,8 +133,8 @@ impl Applicant {
         })
     }
 
-    /// Keeps the applicant from asking the members on this deny-list. A denied issuer may sign with
-    /// a CA that all others refuse.
+    /// Keeps the applicant from asking the members on this deny-list, and from taking a certificate
+    /// that the list refuses. A member without the list may pass the request on to a denied issuer.
     pub(crate) fn avoiding(self, denied: DenyList) -> Self {
         Self { denied, ..self }
     }
@@ -176,7 +176,11 @@ impl Applicant {
         };
 
         identity
-            .and_then(|identity| identity.check(now).map(|()| identity))
+            .and_then(|identity| {
+                identity.check(now)?;
+                identity.check_not_denied(&self.denied)?;
+                Ok(identity)
+            })
             .map_err(|error| Setback::Unusable(error.to_string()))
     }
 

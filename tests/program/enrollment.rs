@@ -34,6 +34,7 @@ use nodosum::{
     },
 };
 use prost::Message as _;
+use rcgen::CertifiedIssuer;
 use rustix::process::Signal;
 
 use kit::{
@@ -1075,6 +1076,115 @@ fn an_expired_node_names_the_kept_denial_that_prevents_its_renewal() {
     assert_eq!(logged(&site, &node, KEPT), 1);
 }
 
+/// A member without a deny-list, whose only issuer signs with an intermediate CA.
+struct Relay {
+    root: CertificateAuthority,
+    intermediate: Fingerprint,
+    issuer: nodosum::Node,
+    member: nodosum::Node,
+}
+
+impl Relay {
+    fn start() -> Self {
+        let root_key = kit::certificates::p256_key();
+        let root_key_pem = root_key.serialize_pem();
+        let signer = CertifiedIssuer::self_signed(shop_ca("root"), root_key).unwrap();
+        let root = CertificateAuthority::from_pem(&signer.pem(), &root_key_pem).unwrap();
+
+        let key = kit::certificates::p256_key();
+        let certificate = shop_ca("intermediate").signed_by(&key, &signer).unwrap();
+        let both = certificate.pem() + &signer.pem();
+        let ca = CertificateAuthority::from_pem(&both, &key.serialize_pem()).unwrap();
+
+        let member = nodosum::Node::builder(root.identity(&id("member"), 100 * HOUR).unwrap())
+            .start()
+            .unwrap();
+        let issuer = nodosum::Node::builder(root.identity(&id("issuer"), 100 * HOUR).unwrap())
+            .issuer(&ca)
+            .renewal_grace(HOUR)
+            .seed(member.quic_addr().to_string())
+            .start()
+            .unwrap();
+        eventually("the member knows the issuer", || {
+            !member.status().certificate.issuers.is_empty()
+        });
+
+        Self {
+            root,
+            intermediate: Fingerprint(boring::sha::sha256(certificate.der())),
+            issuer,
+            member,
+        }
+    }
+
+    /// Returns an identity of the root CA that has this much of its 100 hours left.
+    fn aged(&self, remaining: Duration) -> Identity {
+        let (certificate_pem, key_pem) = kit::certificates::issue(&self.root, "job", |params| {
+            let not_after = SystemTime::now() + remaining;
+            params.not_before = (not_after - 100 * HOUR).into();
+            params.not_after = not_after.into();
+        });
+        let certificate = Certificate {
+            certificate_pem,
+            key_pem,
+        };
+        identity_of(&self.root, &certificate)
+    }
+
+    fn issued(&self) -> u64 {
+        self.issuer.status().certificate.issued
+    }
+}
+
+#[test]
+fn a_start_takes_no_certificate_of_a_denied_ca_that_a_member_passes_on() {
+    let site = Site::new(crate::PROGRAM, "relayed-job");
+    let relay = Relay::start();
+    let aged = relay.aged(20 * HOUR);
+    let mut runs = 0;
+    let mut is_renewed = |denied: Fingerprint| {
+        runs += 1;
+        let job = nodosum::Node::builder(aged.clone())
+            .state_dir(site.path(&format!("state-{runs}")))
+            .denied([denied])
+            .seed(relay.member.quic_addr().to_string())
+            .start()
+            .unwrap();
+        let expires_at = job.status().certificate_expires();
+        job.shutdown(Duration::ZERO);
+        expires_at > aged.not_after()
+    };
+
+    // A busy host can miss the time limit of one start.
+    eventually("the request reaches the issuer", || {
+        assert!(!is_renewed(relay.intermediate));
+        relay.issued() > 0
+    });
+    eventually("another denial does not prevent the renewal", || {
+        is_renewed(Fingerprint([7; 32]))
+    });
+}
+
+#[test]
+fn an_expired_node_takes_a_certificate_that_a_member_passes_on_once_its_ca_is_not_denied() {
+    let relay = Relay::start();
+    let aged = relay.aged(Duration::from_secs(4));
+    let job = nodosum::Node::builder(aged.clone())
+        .denied([relay.intermediate, Fingerprint::of_node(relay.issuer.id())])
+        .seed(relay.member.quic_addr().to_string())
+        .start()
+        .unwrap();
+
+    // The second request shows that the node has judged the first reply.
+    eventually("the node asks twice", || relay.issued() >= 2);
+    assert_eq!(job.status().certificate_expires(), aged.not_after());
+
+    job.set_denied([]).unwrap();
+    eventually("the node renews its certificate", || {
+        job.status().certificate_expires() > aged.not_after()
+    });
+}
+
 #[test]
 fn a_node_that_restarts_without_the_ca_no_longer_counts_as_an_issuer() {
     let site = Site::new(crate::PROGRAM, "retired");
@@ -1181,28 +1291,33 @@ fn a_program_renews_under_an_intermediate_ca_and_keeps_that_in_its_state_directo
 /// Returns the certificate of a company's root CA, and an intermediate CA with a P-384 key for the
 /// cluster.
 fn intermediate_authority() -> (String, CertificateAuthority) {
-    use rcgen::{
-        BasicConstraints, CertificateParams, CertifiedIssuer, DnType, GeneralSubtree, IsCa,
-        KeyPair, NameConstraints,
-    };
-    let params = |name: &str| {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params
-    };
-    let root =
-        CertifiedIssuer::self_signed(params("company"), kit::certificates::p256_key()).unwrap();
+    let mut company = shop_ca("company");
+    company.name_constraints = None;
+    let root = CertifiedIssuer::self_signed(company, kit::certificates::p256_key()).unwrap();
 
-    let mut own = params("shop");
-    own.name_constraints = Some(NameConstraints {
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+    let certificate = shop_ca("shop").signed_by(&key, &root).unwrap();
+    let ca = CertificateAuthority::from_pem(&certificate.pem(), &key.serialize_pem()).unwrap();
+    (root.pem(), ca)
+}
+
+/// Describes a CA that is limited to the cluster `shop`.
+fn shop_ca(owner: &str) -> rcgen::CertificateParams {
+    use rcgen::{
+        BasicConstraints, CertificateParams, DnType, GeneralSubtree, IsCa, NameConstraints,
+    };
+
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, "shop");
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, owner);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.name_constraints = Some(NameConstraints {
         permitted_subtrees: vec![GeneralSubtree::DnsName("shop.nodosum".into())],
         excluded_subtrees: Vec::new(),
     });
-    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
-    let certificate = own.signed_by(&key, &root).unwrap();
-    let ca = CertificateAuthority::from_pem(&certificate.pem(), &key.serialize_pem()).unwrap();
-    (root.pem(), ca)
+    params
 }
 
 // ---- join tokens
