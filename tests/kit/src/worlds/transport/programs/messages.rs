@@ -180,11 +180,12 @@ fn is_loss_reported(program: &Program<'_>, missing: u64) -> bool {
 
 /// One thread keeps the send queue full of small messages, while another sends one that needs the
 /// whole queue.
-pub(super) fn large_among_small(program: &Program<'_>, _: &mut Rng) {
+pub(super) fn large_among_small(program: &Program<'_>, rng: &mut Rng) {
     const SMALL_BYTES: usize = 50_000;
     // The calls line up anew on a new connection, so some can overtake. These are three full
     // queues.
     const MAX_OVERTAKING: usize = 63;
+    const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
     let app = &program.sender.app;
     let messages = program.receiver.app.messages().clone();
@@ -201,12 +202,21 @@ pub(super) fn large_among_small(program: &Program<'_>, _: &mut Rng) {
         .is_ok()
     {}
 
+    // A sender that waits sleeps behind the large message. One that polls sees each new room.
+    let is_polling = rng.one_in(2);
     let overtaking = AtomicUsize::new(0);
     let is_taken = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
-            while !is_taken.load(Relaxed) && overtaking.fetch_add(1, Relaxed) < MAX_OVERTAKING {
-                program.expect(app.send(program.to(), small.clone(), LONG));
+            while !is_taken.load(Relaxed) && overtaking.load(Relaxed) < MAX_OVERTAKING {
+                let send = |timeout| app.send(program.to(), small.clone(), timeout);
+                if !is_polling {
+                    program.expect(send(LONG));
+                } else if send(Duration::ZERO).is_err() {
+                    thread::sleep(POLL_INTERVAL);
+                    continue;
+                }
+                overtaking.fetch_add(1, Relaxed);
             }
         });
         program.expect(app.send(program.to(), payload::make(1, MAX_PAYLOAD_BYTES), LONG));
