@@ -44,6 +44,7 @@ mod payloads;
 mod refusals;
 #[cfg(unix)]
 mod requests;
+mod restarts;
 #[cfg(unix)]
 mod roster;
 mod shards;

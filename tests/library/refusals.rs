@@ -40,8 +40,8 @@ use kit::{
     nodes::{Lab, await_event, id},
     ports::free_addr,
     raw_quic::{
-        ALPN, CONTROL, Certificate, End, Raw, RawServer, config, control, hello, preamble, request,
-        unit,
+        ALPN, CONTROL, Certificate, End, Raw, RawServer, config, control, hello, introduction,
+        preamble, request, unit,
     },
     wait::{TIMEOUT, eventually},
 };
@@ -883,7 +883,7 @@ fn two_processes_of_one_identity_refuse_each_other() {
 }
 
 #[test]
-fn nothing_of_an_application_is_read_before_hello_and_use() {
+fn nothing_of_an_application_is_read_before_hello_use_and_the_record() {
     let lab = Lab::new("haste");
     let witness = Witness::new(lab.builder("n1").start().unwrap());
     // Only the node with the lower id may send USE, which allows application data. `a0` is lower
@@ -917,6 +917,20 @@ fn nothing_of_an_application_is_read_before_hello_and_use() {
     assert_eq!(witness.node.peers(), []);
 
     raw.push(CONTROL, control(Control::Use(true)));
+    raw.until("the connection is in use", |_| {
+        !witness.node.peers().is_empty()
+    });
+    raw.push(CONTROL, control(Control::Ping(Ping { id: 78 })));
+    raw.until("pong before the record", |raw| answered(raw, 78));
+    assert!(witness.app.messages().is_empty());
+    assert_eq!(witness.requests.load(SeqCst), 0);
+
+    let identity = Identity::from_pem(
+        certificate.certificate_pem.as_bytes(),
+        certificate.key_pem.as_bytes(),
+        lab.authority.certificate_pem().as_bytes(),
+    );
+    raw.push(CONTROL, introduction(&identity.unwrap()));
     raw.until("the message", |_| !witness.app.messages().is_empty());
     let message = witness.app.messages().recv_timeout(TIMEOUT).unwrap();
     assert_eq!(

@@ -61,9 +61,6 @@ impl Connection {
         }
         *self.history.lock() = history;
         self.was_chosen.store(true, Release);
-
-        // What the peer has already sent can be delivered now.
-        self.wake();
     }
 
     /// Returns true once the connection has [taken over](Self::take_over).

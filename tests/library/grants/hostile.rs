@@ -23,7 +23,7 @@ use nodosum::{
         wire::{
             control::{Apps, Control, Count, Entry, Join, Known, Processes, SyncFrame, View},
             framing::{Decoder, LEASES_APP, NOT_GRANTED, StreamKind},
-            record::{PROTOCOL_VERSIONS, Record, Signed},
+            record::{Record, Signed},
             state::{Fetch, Offer, StateFrame},
         },
     },
@@ -226,21 +226,8 @@ fn units(mut input: &[u8]) -> Vec<Vec<u8>> {
 
 fn record_of(identity: &Identity, incarnation: u64) -> Record {
     Record {
-        cluster: identity.cluster().clone(),
-        node: identity.node().clone(),
         incarnation,
-        boot: hello(NAME, identity.cluster()).boot,
-        quic_addr: free_addr(),
-        gossip_addr: free_addr(),
-        tags: BTreeMap::new(),
-        left: false,
-        protocol: PROTOCOL_VERSIONS,
-        version: "evil".to_owned(),
-        certificate: [0; 32],
-        apps: None,
-        state_version: 0,
-        stopping: false,
-        guest: false,
+        ..kit::raw_quic::record(identity)
     }
 }
 

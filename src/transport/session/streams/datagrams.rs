@@ -8,7 +8,7 @@ use crate::transport::{
 impl Session {
     /// Delivers the received datagrams to the applications.
     pub(crate) fn read_datagrams(&mut self, host: &mut dyn Host) {
-        if !self.may_deliver(host) {
+        if !self.may_deliver() {
             return;
         }
 

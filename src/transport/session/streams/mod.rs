@@ -28,6 +28,8 @@ pub(super) struct Inbound {
     /// The streams that this node has paused reading, for example because an application's inbox is
     /// full.
     stalled: BTreeSet<u64>,
+    /// True once applications may get what arrives.
+    pub(super) is_open: bool,
     pub(super) confirmations: Confirmations,
     /// When the reactor was last told of streams that the peer has refused.
     refusals_reported_at: Option<Instant>,

@@ -53,7 +53,7 @@ impl Session {
 
         incoming.decoder.set_max_unit_bytes(max_unit);
         if kind == StreamKind::ByteStream {
-            if !self.may_deliver(cycle.host) {
+            if !self.may_deliver() {
                 return Ok(false);
             }
             self.open_byte_stream_of_peer(cycle, id, incoming, &preamble.app);
@@ -95,10 +95,11 @@ impl Session {
         live.count() < max
     }
 
-    /// Gives applications the byte streams that wait for the choice of this connection, because it
-    /// is about to end. QUIC has acknowledged their bytes, so the peer may take them for delivered.
+    /// Gives applications the byte streams that wait for the reactor, because the connection is
+    /// about to end. QUIC has acknowledged their bytes, so the peer may take them for delivered.
     #[cold]
     pub(crate) fn open_waiting_byte_streams(&mut self, cycle: &mut Cycle<'_>) {
+        self.inbound.is_open = true;
         let waiting: Vec<u64> = self
             .incoming()
             .filter(|(_, it)| {

@@ -83,7 +83,7 @@ impl Session {
         if readable.len() > 0 {
             self.path.acks.note_data();
         }
-        if readable.len() > MAX_UNREAD_LISTED && self.may_deliver(cycle.host) {
+        if readable.len() > MAX_UNREAD_LISTED && self.may_deliver() {
             // quiche lists a stream again when it was read empty and gets new bytes.
             while self.quic.stream_readable_next().is_some() {}
         }
@@ -129,16 +129,13 @@ impl Session {
         self.notices.len() > MAX_KEPT_NOTICES && is_bidirectional(id)
     }
 
-    /// Returns true if applications may get what the peer sends. After the peer's USE, it waits for
-    /// the reactor's decision, because an answer that cannot wait, such as a datagram, would find
-    /// no connection to travel on.
-    pub(super) fn may_deliver(&self, host: &dyn Host) -> bool {
-        match self.phase {
-            // Once the peer has closed, whatever still waits would be lost.
-            Phase::InUse => host.has_chosen() || self.quic.peer_error().is_some(),
-            Phase::Draining(_) => true,
-            _ => false,
-        }
+    /// Returns true if applications may get what the peer sends. That waits for the reactor's
+    /// `Command::Deliver`, so that a handler finds its caller among the members, and a connection
+    /// on which to answer.
+    pub(super) fn may_deliver(&self) -> bool {
+        // Once the peer has closed, whatever still waits would be lost.
+        (self.phase.is_in_use() || self.phase.is_draining())
+            && (self.inbound.is_open || self.quic.peer_error().is_some())
     }
 
     /// Reads a stream. Does nothing if it is too early to read this stream, for example during the
@@ -155,7 +152,7 @@ impl Session {
             // This node reads the control stream and the sync streams, which are bidirectional.
             // Byte streams are bidirectional too, but `Session::open` holds them back.
             Phase::Up | Phase::InUse | Phase::Draining(_) => {
-                is_bidirectional(id) || self.may_deliver(cycle.host)
+                is_bidirectional(id) || self.may_deliver()
             }
         };
 

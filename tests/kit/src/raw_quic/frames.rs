@@ -1,13 +1,17 @@
 //! Encodes what an honest node writes to its streams.
 
+use std::collections::BTreeMap;
+
 use nodosum::{
-    BootId, ClusterName, NodeId,
+    BootId, ClusterName, Identity, NodeId,
     unversioned::wire::{
         control::{Control, Hello},
         framing::{self, Preamble, StreamKind},
-        record::PROTOCOL_VERSIONS,
+        record::{PROTOCOL_VERSIONS, Record},
     },
 };
+
+use crate::ports::free_addr;
 
 /// Returns the HELLO that an honest node with this name sends.
 pub fn hello(node: &str, cluster: &ClusterName) -> Hello {
@@ -19,6 +23,34 @@ pub fn hello(node: &str, cluster: &ClusterName) -> Hello {
         // Only a guest sends none.
         keyring_digest: vec![0; 32],
     }
+}
+
+/// Returns the record that belongs to [`hello`]. No node runs at its addresses.
+pub fn record(identity: &Identity) -> Record {
+    let hello = hello(identity.node().as_str(), identity.cluster());
+    Record {
+        cluster: hello.cluster,
+        node: hello.node,
+        incarnation: 1,
+        boot: hello.boot,
+        quic_addr: free_addr(),
+        gossip_addr: free_addr(),
+        tags: BTreeMap::new(),
+        left: false,
+        protocol: hello.protocol,
+        version: "raw".to_owned(),
+        certificate: [0; 32],
+        apps: None,
+        state_version: 0,
+        stopping: false,
+        guest: false,
+    }
+}
+
+/// Encodes the frame with which a member gets itself listed. Until then, no application hears it.
+pub fn introduction(identity: &Identity) -> Vec<u8> {
+    let signed = identity.sign(record(identity)).unwrap();
+    control(Control::Record(signed.signed.clone()))
 }
 
 /// Returns the bytes that begin a stream.

@@ -15,7 +15,7 @@ use nodosum::ca::Issued;
 pub use self::{
     connection::{End, Raw, RawServer},
     forger::{Forger, KeyLog},
-    frames::{control, hello, preamble, request, unit},
+    frames::{control, hello, introduction, preamble, record, request, unit},
 };
 
 pub const ALPN: &[u8] = b"nodosum/1";
