@@ -199,6 +199,39 @@ fn a_request_of_a_guest_outlasts_new_ports_of_its_nat() {
 }
 
 #[test]
+fn a_member_sends_no_stateless_reset_to_the_port_to_which_it_has_followed_a_guest() {
+    const RESET_BYTES: usize = 40;
+    let mut config = Config::default();
+    config.offload.connected_accept = false;
+    let lab = Lab::new("followed");
+    let path = Path::recording(free_addr());
+    let [server, guest] = through(&lab, &path, config);
+    let orders = server.register("orders").unwrap();
+    orders.on_request(1, |_| Ok(Vec::new())).unwrap();
+    let client = guest.client("orders").unwrap();
+    let ask = || client.request(server.id(), vec![0; 100], TIMEOUT).unwrap();
+
+    // A reset has random bytes in place of the connection id, which all other packets repeat.
+    let count_resets = || {
+        let (short, others): (Vec<_>, Vec<_>) = path
+            .recorded()
+            .into_iter()
+            .partition(|it| it.len() == RESET_BYTES);
+        let is_reset = |packet: &&Vec<u8>| others.iter().all(|it| it[1..9] != packet[1..9]);
+        short.iter().filter(is_reset).count()
+    };
+
+    path.rebind_silently();
+    ask();
+    ask();
+    let before = count_resets();
+    for _ in 0..20 {
+        ask();
+    }
+    assert_eq!(count_resets(), before);
+}
+
+#[test]
 fn copies_of_the_packets_of_a_guest_do_not_move_its_connection() {
     let lab = Lab::new("copied-packets");
     let path = Path::recording(free_addr());

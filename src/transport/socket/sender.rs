@@ -62,6 +62,16 @@ impl Path {
         }
     }
 
+    /// Returns true if this path sends to `addr` now.
+    pub(in crate::transport) fn leads_to(&self, addr: SocketAddr) -> bool {
+        match self {
+            Self::Own(socket) => socket.peer_addr().is_ok_and(|peer| peer == addr),
+            Self::Shared(_, peer, _) => *peer.lock() == addr,
+            #[cfg(feature = "testing")]
+            Self::Gated(path, ..) => path.leads_to(addr),
+        }
+    }
+
     /// Sends again after "too large", because that may be a router's ICMP message about an earlier
     /// datagram. The kernel reports such a message once, in place of the next send. An error that
     /// stays is about these bytes.
