@@ -94,6 +94,60 @@ fn both_ends_of_an_idle_guest_outlast_a_short_outage_and_notice_a_long_one() {
     });
 }
 
+/// A NAT that has forgotten a mapping drops what the member sends, until the guest speaks again.
+#[test]
+fn a_call_to_a_guest_waits_for_its_next_keepalive() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            for profile in [Profile::Lan, Profile::Wan] {
+                let [member, guest] = member_and_guest([profile; 2]);
+                let jobs = guest.register("jobs").unwrap();
+                jobs.on_request(1, |_| Ok(Vec::new())).unwrap();
+                let client = member.client("jobs").unwrap();
+                let await_guest = || {
+                    network::take_traffic(1, 0);
+                    time_until(|| network::take_traffic(1, 0).packets > 0);
+                };
+
+                for _ in 0..4 {
+                    thread::sleep(10 * SECOND);
+                    await_guest();
+                    thread::sleep(SECOND / 5);
+                    network::change(0, 1, |link| link.is_down = true);
+                    thread::scope(|scope| {
+                        scope.spawn(|| {
+                            await_guest();
+                            network::change(0, 1, |link| link.is_down = false);
+                        });
+                        client.request(guest.id(), "", LONG).unwrap();
+                    });
+                }
+                assert_eq!(member.closed_connections(), [], "{profile:?}");
+            }
+        });
+    });
+}
+
+#[test]
+fn a_call_to_a_crashed_guest_fails_soon_after_its_keepalive_was_due() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            for (profile, limit) in [(Profile::Lan, 9 * SECOND), (Profile::Wan, 39 * SECOND)] {
+                let [member, guest] = member_and_guest([profile; 2]);
+                let _jobs = guest.register("jobs").unwrap();
+                thread::sleep(SECOND);
+                network::change_both(0, 1, |link| link.is_down = true);
+
+                let began_at = now();
+                let client = member.client("jobs").unwrap();
+                client.request(guest.id(), "", LONG).unwrap_err();
+                let took = now() - began_at;
+                assert!(took <= limit, "{profile:?}: {took:?}");
+            }
+        });
+    });
+}
+
 #[test]
 fn the_keepalive_of_guests_does_not_stretch_the_idle_timeout_between_members() {
     kit::alone(|| {
