@@ -12,7 +12,7 @@ use crate::names::NodeId;
 
 /// Enough for a few calls on a LAN. It is also the longest time for which dials of dead nodes keep
 /// a guest from trying the others.
-pub(super) const VISIT: Duration = Duration::from_millis(250);
+pub(crate) const VISIT: Duration = Duration::from_millis(250);
 
 /// With two, one dead seed delays nothing.
 const SEEDS_AT_ONCE: usize = 2;

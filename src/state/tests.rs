@@ -104,6 +104,24 @@ fn asked(node: &mut Replicator) -> Vec<ConnectionId> {
 }
 
 #[test]
+fn a_dormant_node_sends_nothing_until_it_is_due_to_wake() {
+    let start = Instant::now();
+    let due = start + std::time::Duration::from_millis(250);
+    let mut node = Replicator::new(start, id("me"), 1_000, 1).into_dormant(due);
+    node.handle_up(FIRST, id("first"));
+    node.handle_kept(FIRST, true);
+    node.handle_timeout(start, &Everybody);
+
+    assert!(node.poll_transmit().is_none() && !node.is_due_to_wake(start));
+    assert_eq!(node.poll_timeout(), Some(due));
+    assert!(node.is_due_to_wake(due));
+
+    node.wake(due, &Everybody, [id("owner")].iter());
+    assert!(node.poll_transmit().is_some());
+    assert_ne!(node.poll_timeout(), Some(due));
+}
+
+#[test]
 fn a_run_spans_no_number_that_was_given_out_during_a_step() {
     let mut removals = removals::Removals::default();
     removals.push(5, Vec::new(), 1_000);

@@ -1,7 +1,9 @@
 //! When a guest fetches the shared state.
 
+use std::{thread, time::Duration};
+
 use nodosum::{
-    Incomplete, Node,
+    Ready,
     testing::{Cluster, TIMEOUT, eventually},
 };
 
@@ -20,27 +22,36 @@ fn members_with_state() -> Cluster {
     })
 }
 
-fn received_bytes(node: &Node) -> u64 {
-    node.stats().state.received_bytes
+#[test]
+fn a_guest_that_has_never_taken_the_handle_can_read_during_an_outage() {
+    let cluster = members_with_state();
+    let guest = cluster.node("n3");
+
+    eventually("the guest has the state without a use", || {
+        guest.status().state_incomplete.is_none()
+    });
+    cluster.partition(&["n3"]);
+
+    assert_eq!(guest.state().scan("large").len(), 2);
 }
 
 #[test]
-fn a_guest_that_never_uses_the_state_gets_none_and_holds_up_no_writer() {
+fn the_first_read_in_an_inline_handler_finds_a_confirmed_write() {
     let cluster = members_with_state();
     let [writer, guest] = ["n1", "n3"].map(|name| cluster.node(name));
+    let gate = guest.register("gate").unwrap();
+    let node = guest.downgrade();
+    gate.on_inline_request(move |_| {
+        let state = node.upgrade().ok_or("stopped")?.state();
+        Ok(state.get(&id("n1"), "colour").ok_or("missing")?.to_vec())
+    })
+    .unwrap();
 
     writer.state().set("colour", "red").unwrap();
     writer.state().wait_replicated(TIMEOUT).unwrap();
 
-    assert_eq!(received_bytes(guest), 0);
-    eventually("the guest says why its view is incomplete", || {
-        guest.status().state_incomplete == Some(Incomplete::NotFetched)
-    });
-    let problems = guest.problems();
-    assert!(
-        !problems.iter().any(|it| it.message.contains("state")),
-        "{problems:?}"
-    );
+    let client = writer.client("gate").unwrap();
+    assert_eq!(client.request(guest.id(), "", TIMEOUT).unwrap(), b"red");
 }
 
 #[test]
@@ -64,46 +75,17 @@ fn the_first_read_of_a_guest_finds_what_the_members_have() {
 }
 
 #[test]
-fn a_guest_that_has_taken_the_handle_can_read_during_a_later_outage() {
-    let cluster = members_with_state();
+fn a_read_right_after_a_late_join_waits_for_the_fetch() {
+    let mut cluster = members_with_state();
+    cluster.partition(&["n3"]);
+    cluster.restart("n3");
     let guest = cluster.node("n3");
-    let state = guest.state();
-
-    eventually("the guest has the state without a read", || {
-        guest.status().state_incomplete.is_none()
-    });
-    cluster.partition(&["n3"]);
-
-    assert_eq!(state.scan("large").len(), 2);
-}
-
-#[test]
-fn a_handle_from_the_builder_counts_also_if_the_role_is_set_later() {
-    let cluster = Cluster::start_with(2, |name, builder| {
-        let state = builder.state();
-        if name.as_str() == "n2" {
-            return builder.guest();
-        }
-        state.set("colour", "red").unwrap();
-        builder
-    });
-
-    eventually("the guest fetches the state", || {
-        received_bytes(cluster.node("n2")) > 0
-    });
-}
-
-#[test]
-fn the_view_of_a_guest_is_incomplete_while_its_first_fetch_hangs() {
-    let cluster = members_with_state();
-    cluster.partition(&["n3"]);
-    let state = cluster.node("n3").state();
-
-    assert!(state.incomplete().is_some());
-    let watch = state.watch("");
-    assert!(watch.try_recv().is_err() && watch.incomplete().is_some());
+    // The guest's visit ends while it reaches nobody.
+    thread::sleep(Duration::from_millis(500));
+    assert!(guest.status().state_incomplete.is_some());
 
     cluster.heal();
-    state.wait_synced(TIMEOUT).unwrap();
-    assert_eq!(state.scan("large").len(), 2);
+    guest.wait_ready(Ready::InContact, TIMEOUT).unwrap();
+
+    assert_eq!(guest.state().scan("large").len(), 2);
 }

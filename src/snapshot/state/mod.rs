@@ -75,12 +75,13 @@ pub(crate) struct StateStore {
     /// When the program first took a handle. A builder can hand one out before it knows its role.
     first_use: OnceLock<Instant>,
     /// Only a guest has this.
-    on_demand: OnceLock<FirstFetch>,
+    first_fetch: OnceLock<FirstFetch>,
 }
 
-/// How far a guest has come with the state, which it fetches at the program's first use.
+/// How far a guest has come with the state, which it fetches after its visit, or at an earlier use.
 #[derive(Debug, Default)]
 pub(crate) struct FirstFetch {
+    has_begun: AtomicBool,
     /// Set once readers see all that the guest's peers had.
     pub(crate) is_over: AtomicBool,
 }
@@ -140,13 +141,13 @@ impl Inner {
 
 impl StateStore {
     /// Makes this the store of a guest.
-    pub(crate) fn fetch_on_demand(&self) {
-        self.on_demand.get_or_init(FirstFetch::default);
+    pub(crate) fn make_guest(&self) {
+        self.first_fetch.get_or_init(FirstFetch::default);
     }
 
     /// Returns `None` unless this node is a guest.
     pub(crate) fn first_fetch(&self) -> Option<&FirstFetch> {
-        self.on_demand.get()
+        self.first_fetch.get()
     }
 
     /// Notes that the program takes a handle. Returns true the first time.
@@ -158,9 +159,19 @@ impl StateStore {
         self.first_use.get().copied()
     }
 
-    /// Returns true if this node is a guest whose program has not used the state yet.
-    pub(crate) fn is_unused(&self) -> bool {
-        self.first_fetch().is_some() && self.first_use().is_none()
+    /// Notes that a guest begins to fetch the state.
+    pub(crate) fn note_fetching(&self) {
+        if let Some(fetch) = self.first_fetch() {
+            fetch.has_begun.store(true, SeqCst);
+        }
+    }
+
+    /// Returns true if this node is a guest that neither fetches nor reads the state yet.
+    pub(crate) fn is_dormant(&self) -> bool {
+        self.first_use().is_none()
+            && self
+                .first_fetch()
+                .is_some_and(|fetch| !fetch.has_begun.load(SeqCst))
     }
 
     pub(crate) fn view(&self) -> View {
