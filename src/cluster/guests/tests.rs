@@ -10,7 +10,7 @@ use crate::{
         push::{FLUSH_TIMEOUT, MAX_WAITING},
         tests::{addr, event, first_of_two, name, record},
     },
-    membership::{self, FailureSign, SyncEntry},
+    membership::{self, FailureSign, QueryFilter, SyncEntry},
     mesh,
     names::BootId,
     observe::rows::{MemberStatus, Side},
@@ -244,6 +244,29 @@ impl Transcript {
         self.cluster.handle_keyless(connection);
         self.establish(connection, Side::Accepted, guest);
         connection
+    }
+
+    /// Returns the origin and number of each event that the node has sent on a connection since the
+    /// last call.
+    fn take_user_events(&mut self, connection: ConnectionId) -> Vec<(NodeId, u64)> {
+        self.settle();
+        let mut sent = Vec::new();
+        for frame in self.frames_on(connection) {
+            if let Control::UserEvent(signed) = frame {
+                let event = membership::UserEvent::decode(&signed.payload).unwrap();
+                sent.push((event.origin, event.number));
+            }
+        }
+
+        self.actions.retain(
+            |action| !matches!(action, Action::Tell { connection: it, .. } if *it == connection),
+        );
+        sent
+    }
+
+    fn answer_sync(&mut self, connection: ConnectionId) {
+        self.cluster
+            .handle_sync_request(self.now, connection, 4, Known::default());
     }
 
     fn views_on(&self, connection: ConnectionId) -> Vec<View> {
@@ -722,6 +745,77 @@ fn a_guest_dials_a_member_that_is_back_with_a_lower_incarnation() {
     node.hear(seed, vec![entry(record(3, 1, 30), MemberStatus::Alive)]);
     node.wait(SECOND);
     assert!(node.dial_of(3).is_some());
+}
+
+fn query(origin: u8, number: u64, filter: QueryFilter) -> membership::VerifiedEvent {
+    let mut query = event(origin, number);
+    let timeout = SECOND;
+    query.event.query = Some(membership::Query { filter, timeout });
+    query.signed.payload = query.event.encode();
+    query
+}
+
+#[test]
+fn a_guest_is_sent_only_the_queries_that_select_it() {
+    let mut node = Transcript::of_member();
+    let peer = node.accept(member(2));
+    let mut tagged = VerifiedRecord::clone(&guest(8, 8));
+    tagged.record.tags.insert("site".into(), "oslo".into());
+    let [tagged, plain] = [Arc::new(tagged), guest(9, 9)].map(|it| node.admit(it));
+
+    let all = QueryFilter::all;
+    for origin in [1, 2] {
+        let filters = [all().node(name(9)), all().tag("site", "oslo"), all()];
+        for (number, filter) in (1..).zip(filters) {
+            let query = query(origin, number, filter);
+            node.cluster.handle_user_event(node.now, query);
+        }
+    }
+
+    assert_eq!(node.take_user_events(peer).len(), 3, "members pass all on");
+    for (link, number) in [(plain, 1), (tagged, 2)] {
+        let of = |origin| [(name(origin), number), (name(origin), 3)];
+        assert_eq!(node.take_user_events(link), of(1));
+        node.answer_sync(link);
+        assert_eq!(node.take_user_events(link), [of(1), of(2)].concat());
+    }
+}
+
+#[test]
+fn a_guest_is_sent_no_event_of_another_guest_and_none_from_before_it_came() {
+    let mut node = Transcript::of_member();
+    node.accept(member(2));
+    let others = [7, 8].map(|number| node.admit(guest(number, number)));
+    for origin in [1, 2] {
+        node.cluster.handle_user_event(node.now, event(origin, 1));
+    }
+    node.wait(TICK);
+
+    let link = node.admit(guest(9, 9));
+    assert_eq!(node.take_user_events(link), []);
+
+    for origin in [2, 7, 8] {
+        node.cluster.handle_user_event(node.now, event(origin, 2));
+    }
+    node.lose(others[0], &CloseReason::Idle);
+    node.answer_sync(link);
+    assert_eq!(node.take_user_events(link), [(name(2), 2)]);
+}
+
+#[test]
+fn a_guest_that_returns_gets_the_events_that_it_has_missed_and_its_successor_does_not() {
+    for (boot, missed) in [(9, vec![(name(1), 1)]), (10, vec![])] {
+        let mut node = Transcript::of_member();
+        let link = node.admit(guest(9, 9));
+        node.lose(link, &CloseReason::Idle);
+        node.cluster.handle_user_event(node.now, event(1, 1));
+        node.wait(3 * SECOND);
+
+        let link = node.admit(guest(9, boot));
+        node.answer_sync(link);
+
+        assert_eq!(node.take_user_events(link), missed);
+    }
 }
 
 /// Returns a job that is connected only to its seed `n2`, which has listed `others`.

@@ -47,18 +47,14 @@ impl UserEvents {
 }
 
 impl Swim {
-    /// Returns the recent events, which this node sends again in each sync. The oldest event comes
-    /// first.
-    pub fn recent_events(&mut self, now: Instant) -> impl Iterator<Item = &VerifiedEvent> {
+    /// Returns the recent events, which this node sends again in each sync, each with the time of
+    /// its arrival. The oldest event comes first.
+    pub fn recent_events(&self, now: Instant) -> impl Iterator<Item = (Instant, &VerifiedEvent)> {
         let keep = self.config.sync_every(self.members.live()) * 2;
-        let events = &mut self.user_events;
-        while events
+        self.user_events
             .recent
-            .front()
-            .is_some_and(|recent| now >= recent.arrived_at + keep)
-        {
-            events.recent.pop_front();
-        }
-        events.recent.iter().map(|recent| &recent.event)
+            .iter()
+            .filter(move |recent| now < recent.arrived_at + keep)
+            .map(|recent| (recent.arrived_at, &recent.event))
     }
 }

@@ -1,0 +1,95 @@
+//! Decides which events and queries a member sends to a guest.
+//!
+//! A guest passes nothing on, so it needs only what its program may get. It would drop the rest,
+//! but its host could read that. So it gets no query that does not select it, nothing that another
+//! guest has created, and nothing that was here before it first connected. `pass` checks its
+//! grants.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Instant,
+};
+
+use crate::{
+    cluster::Cluster,
+    membership::UserEvent,
+    names::{BootId, NodeId},
+};
+
+/// The most lost guests that a member remembers, at about 150 bytes each. If an earlier one
+/// returns, it does not get the events that it has missed.
+const MAX_LOST: usize = 8_192;
+
+/// When the process of each guest first connected to this member.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct Arrivals {
+    by_name: BTreeMap<NodeId, Arrival>,
+    /// The guests that have lost their connection and may return, the earliest first.
+    lost: VecDeque<NodeId>,
+}
+
+#[derive(Debug)]
+struct Arrival {
+    boot: BootId,
+    at: Instant,
+}
+
+impl Cluster {
+    /// Handles a new link, which may be the first of a guest's process.
+    pub(in crate::cluster) fn note_guest_link(
+        &mut self,
+        now: Instant,
+        peer: &NodeId,
+        boot: BootId,
+    ) {
+        let known = &mut self.arrivals.by_name;
+        if self.mesh.has_guest(peer) && known.get(peer).is_none_or(|it| it.boot != boot) {
+            known.insert(peer.clone(), Arrival { boot, at: now });
+        }
+    }
+
+    /// Handles a guest whose process has lost its last link, while its entry is still there.
+    pub(super) fn note_guest_departure(&mut self, guest: &NodeId) {
+        if self.living_process(guest).is_none() {
+            return self.forget_arrival(guest);
+        }
+
+        if self.arrivals.lost.len() == MAX_LOST
+            && let Some(earliest) = self.arrivals.lost.pop_front()
+        {
+            self.forget_arrival(&earliest);
+        }
+        self.arrivals.lost.push_back(guest.clone());
+    }
+
+    fn forget_arrival(&mut self, guest: &NodeId) {
+        // The guest may be back, or another process may have its name.
+        if !self.mesh.has_guest(guest) {
+            self.arrivals.by_name.remove(guest);
+        }
+    }
+
+    /// Returns whether this node may send `peer` an event that it has had since `had_at`.
+    pub(in crate::cluster) fn may_hear(
+        &self,
+        peer: &NodeId,
+        event: &UserEvent,
+        had_at: Instant,
+    ) -> bool {
+        if !self.mesh.has_guest(peer) {
+            return true;
+        }
+
+        let arrival = self.arrivals.by_name.get(peer);
+        let was_here = arrival.is_some_and(|arrival| arrival.at <= had_at);
+        let is_from_member = self.swim.member(&event.origin).is_some_and(|origin| {
+            let record = &origin.record.record;
+            !record.guest && record.boot == event.boot
+        });
+        let is_selected = event.query.as_ref().is_none_or(|query| {
+            let guest = self.swim.member(peer);
+            guest.is_some_and(|it| query.filter.matches(peer, &it.record.record.tags))
+        });
+        was_here && is_from_member && is_selected
+    }
+}
