@@ -26,15 +26,8 @@ expose!(
 // Parts of further modules.
 #[cfg(all(unix, feature = "testing"))]
 pub use crate::sys::clock::simulate_lease_clocks;
-#[cfg(feature = "http")]
 pub use crate::{
-    http::{
-        head, json,
-        text::{bytes, clean, duration, plural},
-    },
-    sys::process::cpu_time,
-};
-pub use crate::{
+    apps::queries::RefusalKind,
     lag::SchedulingLag,
     names::ConnectionId,
     node::{StateLock, check_seed, roster_in},
@@ -50,6 +43,14 @@ pub use crate::{
         threads::spawn as spawn_for_app,
         udp::forbid_fragments,
     },
+};
+#[cfg(feature = "http")]
+pub use crate::{
+    http::{
+        head, json,
+        text::{bytes, clean, duration, plural},
+    },
+    sys::process::cpu_time,
 };
 #[cfg(feature = "node")]
 pub use crate::{

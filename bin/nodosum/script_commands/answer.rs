@@ -26,11 +26,11 @@ use crate::{
     },
     args::script_commands::{Answer, WhenBusy},
     children::child::{Input, Job, Kind, Origin, Outcome, Output, Program},
-    node_commands::query::NOT_RUN_WHILE_STOPPING,
     print::{Deadline, Exit, Failure, clean_lines, note},
 };
 
 const BUSY: &str = "busy: the command was not run, because it is running already";
+const STOPPING: &str = "the command was not run, because nodosum is stopping";
 
 pub(super) fn run(args: &Answer) -> Result<Exit, Failure> {
     let events = EventLoop::new(Settings {
@@ -115,7 +115,7 @@ impl<'a> Answerer<'a> {
             Event::Disconnected => self.waiting.clear(),
             Event::Stopping => {
                 for (caller, _) in self.waiting.drain(..) {
-                    caller.reply(Err(NOT_RUN_WHILE_STOPPING.to_owned()));
+                    caller.refuse_while_stopping();
                 }
             }
             Event::Connected => note(&format!("ready for {} to {}", self.traffic, self.app)),
@@ -147,7 +147,7 @@ impl<'a> Answerer<'a> {
 
     fn admit(&mut self, caller: Caller, input: Input) {
         if self.events.is_stopping() {
-            caller.reply(Err(NOT_RUN_WHILE_STOPPING.to_owned()));
+            caller.refuse_while_stopping();
         } else if self.when_busy == WhenBusy::Refuse && !self.events.has_room() {
             caller.reply(Err(BUSY.to_owned()));
         } else {
@@ -210,7 +210,18 @@ impl Caller {
             id: self.id,
             payload_bytes: payload.len() as u64,
             error,
+            stopping: false,
         };
         self.connection.send(&reply, &payload);
+    }
+
+    fn refuse_while_stopping(&self) {
+        let reply = AppCommand::Reply {
+            id: self.id,
+            payload_bytes: 0,
+            error: Some(STOPPING.to_owned()),
+            stopping: true,
+        };
+        self.connection.send(&reply, &[]);
     }
 }

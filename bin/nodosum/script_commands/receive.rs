@@ -114,6 +114,7 @@ impl Run {
             id: self.id,
             payload_bytes: 0,
             error: None,
+            stopping: false,
         };
         self.connection.send(&reply, &[]);
     }

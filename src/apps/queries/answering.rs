@@ -19,7 +19,7 @@ use prost::Message as _;
 use super::{
     Queries,
     questions::Questions,
-    wire::{AnswerWire, MAX_REASON, NO_HANDLER, Outcome, STOPPING},
+    wire::{AnswerWire, DECLINED, NO_HANDLER, Outcome, RefusalKind, STOPPING},
 };
 use crate::{
     error::{RegisterError, RequestError},
@@ -40,9 +40,6 @@ const REFUSAL_CAPACITY: usize = 1_024;
 
 /// The reason that the asking node gets from a handler that could not have answered in time.
 const OVERLOADED: &str = "overloaded";
-
-/// The reason from a handler that has chosen not to answer. `nodosum query` knows this text.
-const DECLINED: &str = "no answer";
 
 const PANICKED: &str = "the handler panicked";
 
@@ -111,8 +108,15 @@ impl QueryResponder {
     pub fn reply(self, outcome: Result<Vec<u8>, String>) {
         self.finish(match outcome {
             Ok(answer) => Outcome::of_answer(answer),
-            Err(reason) => Outcome::Refusal(reason.chars().take(MAX_REASON).collect()),
+            Err(reason) => Outcome::failure(&reason),
         });
+    }
+
+    /// Declines the query as a drop does, but with a reason. Only the program `nodosum` uses this
+    /// call.
+    #[doc(hidden)]
+    pub fn decline(self, reason: &str) {
+        self.finish(Outcome::refusal(RefusalKind::Declined, reason));
     }
 
     fn finish(mut self, outcome: Outcome) {
@@ -120,7 +124,7 @@ impl QueryResponder {
             return;
         }
         self.end = Some(match outcome {
-            Outcome::Refusal(_) => RunEnd::Error,
+            Outcome::Refusal(..) => RunEnd::Error,
             Outcome::Answer(_) => RunEnd::Reply,
         });
         self.queries.answer(&self.question, outcome);
@@ -143,12 +147,11 @@ impl Drop for QueryResponder {
             self.queries.counters.unanswered.fetch_add(1, Relaxed);
         } else {
             // A panic must not pass for a handler that declines.
-            let reason = if thread::panicking() {
-                PANICKED
+            let refusal = if thread::panicking() {
+                Outcome::failure(PANICKED)
             } else {
-                DECLINED
+                Outcome::refusal(RefusalKind::Declined, DECLINED)
             };
-            let refusal = Outcome::Refusal(reason.to_owned());
             self.queries.answer(&self.question, refusal);
         }
     }
@@ -194,7 +197,7 @@ pub(super) struct Handlers {
     pub(super) by_name: BTreeMap<String, Arc<Questions<Question>>>,
     /// The channel to the thread that sends the refusals of arriving questions, because the reactor
     /// must not wait for a connection. The thread starts at the first refusal.
-    refuser: Option<Sender<(Question, &'static str)>>,
+    refuser: Option<Sender<(Question, Outcome)>>,
 }
 
 impl Queries {
@@ -279,7 +282,7 @@ impl Queries {
                 if rejection == Rejection::Expired {
                     self.counters.unanswered.fetch_add(1, Relaxed);
                 } else {
-                    self.answer(&question, Outcome::Refusal(OVERLOADED.to_owned()));
+                    self.answer(&question, Outcome::failure(OVERLOADED));
                 }
             }
 
@@ -297,10 +300,10 @@ impl Queries {
     /// Queues an incoming query for its handler, or has it refused. Never waits.
     pub(crate) fn deliver(self: &Arc<Self>, question: Question) {
         if self.context.snapshot.registry.is_stopping() {
-            return self.refuse(question, STOPPING);
+            return self.refuse(question, RefusalKind::Stopping, STOPPING);
         }
         let Some(questions) = self.handler_of(&question.query.name) else {
-            return self.refuse(question, NO_HANDLER);
+            return self.refuse(question, RefusalKind::NoHandler, NO_HANDLER);
         };
 
         let timing = Timing {
@@ -311,7 +314,7 @@ impl Queries {
         let from = question.query.from.clone();
         let bytes = question.query.payload.len();
         if let Err((question, _)) = questions.push(from, timing, bytes, question) {
-            self.refuse(question, OVERLOADED);
+            self.refuse(question, RefusalKind::Failure, OVERLOADED);
         }
     }
 
@@ -319,10 +322,11 @@ impl Queries {
         self.handlers.lock().as_ref()?.by_name.get(name).cloned()
     }
 
-    fn refuse(self: &Arc<Self>, question: Question, reason: &'static str) {
+    fn refuse(self: &Arc<Self>, question: Question, kind: RefusalKind, reason: &str) {
+        let refusal = Outcome::refusal(kind, reason);
         let is_queued = self
             .refuser()
-            .is_ok_and(|refuser| refuser.try_send((question, reason)).is_ok());
+            .is_ok_and(|refuser| refuser.try_send((question, refusal)).is_ok());
         if !is_queued {
             log_safely(|| {
                 log::debug!(target: "nodosum::node", reason; "cannot refuse a query");
@@ -332,23 +336,23 @@ impl Queries {
     }
 
     /// Returns the channel to the thread that sends refusals. Starts the thread if necessary.
-    fn refuser(self: &Arc<Self>) -> Result<Sender<(Question, &'static str)>, RegisterError> {
+    fn refuser(self: &Arc<Self>) -> Result<Sender<(Question, Outcome)>, RegisterError> {
         let mut handlers = self.handlers.lock();
         let refuser = &mut handlers.as_mut().ok_or(RegisterError::Stopped)?.refuser;
         if let Some(sender) = refuser {
             return Ok(sender.clone());
         }
 
-        let (sender, refused) = crossbeam_channel::bounded::<(Question, &str)>(REFUSAL_CAPACITY);
+        let (sender, refused) = crossbeam_channel::bounded::<(Question, Outcome)>(REFUSAL_CAPACITY);
         let queries = Arc::clone(self);
         self.context.workers.start(move || {
             while !queries.context.snapshot.is_stopped()
-                && let Ok((question, reason)) = refused.recv()
+                && let Ok((question, refusal)) = refused.recv()
             {
                 if now() >= question.deadline {
                     queries.counters.unanswered.fetch_add(1, Relaxed);
                 } else {
-                    queries.answer(&question, Outcome::Refusal(reason.to_owned()));
+                    queries.answer(&question, refusal);
                 }
             }
         })?;
@@ -387,12 +391,7 @@ impl Queries {
 
     /// Sends an answer to the asking node, which can also be this node.
     fn answer(self: &Arc<Self>, question: &Question, outcome: Outcome) {
-        let answer = AnswerWire {
-            boot: question.boot.0.to_vec(),
-            number: question.number,
-            outcome: Some(outcome),
-        };
-        let answer = answer.encode_to_vec();
+        let answer = AnswerWire::new(question.boot, question.number, outcome).encode_to_vec();
         let timeout = question.deadline.saturating_duration_since(now());
         let to = &question.query.from;
 
@@ -432,13 +431,13 @@ impl Queries {
 fn run_handler(handler: &Handler, query: &Query) -> Outcome {
     match catch_handler(|| handler(query)) {
         Ok(Some(answer)) => Outcome::of_answer(answer),
-        Ok(None) => Outcome::Refusal(DECLINED.to_owned()),
+        Ok(None) => Outcome::refusal(RefusalKind::Declined, DECLINED),
         Err(why) => {
             log_safely(|| {
                 log::error!(target: "nodosum::node", query = query.name.as_str(), panic = why.as_str();
                     "a query handler panicked");
             });
-            Outcome::Refusal(PANICKED.to_owned())
+            Outcome::failure(PANICKED)
         }
     }
 }
@@ -461,7 +460,7 @@ mod tests {
             lamport: 1,
         };
         let refusal = |outcome| match outcome {
-            Outcome::Refusal(reason) => reason,
+            Outcome::Refusal(_, reason) => reason,
             Outcome::Answer(_) => panic!("answered"),
         };
         assert_eq!(

@@ -27,7 +27,7 @@ pub(crate) use answering::Question;
 pub use answering::{Query, QueryHandler, QueryResponder};
 pub use asking::{Answers, QueryReport};
 pub(crate) use asking::{MAX_QUERIES, Slot};
-pub use wire::MAX_ANSWER_BYTES;
+pub use wire::{MAX_ANSWER_BYTES, RefusalKind};
 
 /// Counts lost questions and answers.
 #[derive(Debug, Default)]

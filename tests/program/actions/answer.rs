@@ -172,6 +172,33 @@ fn a_handler_that_declines_fails_no_query_but_one_that_panics_does() {
 }
 
 #[test]
+fn the_error_of_a_handler_fails_a_query_whatever_its_text() {
+    let site = Site::new(crate::PROGRAM, "answer-texts");
+    let [n1] = cluster(&site, ["n1"]);
+    let _answer = answer(&n1, &[], "cat");
+    let rust = program(&site, "rust", &n1);
+    let _handler = rust
+        .on_query_later("job", |query, responder| {
+            responder.reply(Err(String::from_utf8(query.payload).unwrap()));
+        })
+        .unwrap();
+    n1.wait(2, 1, TIMEOUT);
+
+    for text in [
+        "stopping",
+        "no handler",
+        "no answer",
+        "the command was not run, because nodosum is stopping",
+    ] {
+        for flags in [&[][..], &["--strict"]] {
+            let query = n1.client(&[&["query", "--app", "job", text], flags, &LONG].concat());
+            assert_eq!(error_of(&query, 1), "error: the query failed on rust\n");
+            assert!(String::from_utf8_lossy(&query.stdout).contains(text));
+        }
+    }
+}
+
+#[test]
 fn a_query_fails_if_its_worker_is_killed_in_the_middle() {
     let site = Site::new(crate::PROGRAM, "answer-query-killed");
     let [n1, n2] = cluster(&site, ["n1", "n2"]);
