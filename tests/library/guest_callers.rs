@@ -3,7 +3,8 @@
 use std::{thread, time::Duration};
 
 use nodosum::{
-    Node, QueryFilter,
+    MAX_QUERY_TIMEOUT, Node, QueryFilter,
+    crossbeam_channel::RecvTimeoutError,
     testing::{Cluster, TIMEOUT, eventually},
     unversioned::transport::Config,
 };
@@ -94,6 +95,31 @@ fn a_query_misses_a_silent_guest_only_if_that_has_a_handler() {
     let missing = answers.report().missing;
     assert!(missing.contains(&id("n4")), "{missing:?}");
     assert!(!missing.contains(&id("n3")), "{missing:?}");
+}
+
+#[test]
+fn a_query_does_not_wait_until_its_timeout_for_a_sleeping_guest_without_a_handler() {
+    let cluster = members_and_guests(2);
+    let asker = cluster.node("n1");
+    let _app = announce(cluster.node("n3"), "other", asker);
+    cluster.pause("n3");
+    // The asker may not know of this handler yet, and its answer takes long.
+    let slow = |_: &nodosum::Query| {
+        thread::sleep(3 * SHORT);
+        Some(Vec::new())
+    };
+    cluster.node("n4").on_query("load", slow).unwrap();
+
+    let answers = asker
+        .query("load", "", QueryFilter::all(), MAX_QUERY_TIMEOUT)
+        .unwrap();
+
+    assert_eq!(answers.recv_timeout(TIMEOUT), Ok((id("n4"), Vec::new())));
+    assert_eq!(
+        answers.recv_timeout(TIMEOUT),
+        Err(RecvTimeoutError::Disconnected)
+    );
+    assert_eq!(answers.report().missing, []);
 }
 
 #[test]
