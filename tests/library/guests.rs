@@ -93,7 +93,12 @@ fn a_guest_refuses_what_only_a_member_can_do() {
     let lab = Lab::new("unfit");
     let voter = lab.builder("g1").guest().voters(["g1"]);
     let issuer = lab.builder("g2").guest().issuer(&lab.authority);
-    for (builder, cause) in [(voter, "a voter"), (issuer, "an issuer")] {
+    let impatient = lab.builder("g3").give_up_after(TIMEOUT).guest();
+    for (builder, cause) in [
+        (voter, "a voter"),
+        (issuer, "an issuer"),
+        (impatient, "on the members"),
+    ] {
         let error = builder.start().unwrap_err();
         assert!(matches!(error, StartError::Config(_)), "{error}");
         assert!(error.to_string().contains(cause), "{error}");
