@@ -23,7 +23,8 @@ pub(crate) const EVERYTHING: &str = "*";
 
 /// The kind of a grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Right {
+#[expect(missing_docs, reason = "the manual describes each grant")]
+pub enum Right {
     Call,
     Serve,
     Lease,

@@ -28,6 +28,7 @@ expose!(
 pub use crate::sys::clock::simulate_lease_clocks;
 pub use crate::{
     apps::queries::RefusalKind,
+    grants::Right,
     lag::SchedulingLag,
     names::ConnectionId,
     node::{StateLock, check_seed, roster_in},

@@ -4,7 +4,7 @@ use std::{fs, process::Command};
 
 use kit::{
     ports::free_addr,
-    processes::{Node, Site},
+    processes::{Node, Running, Site},
     tools::find,
     wait::eventually,
 };
@@ -128,7 +128,14 @@ fn the_commands_show_the_grants_and_name_the_missing_one() {
         ("request --to n1 --app echo x", 5, "call:echo"),
         ("request --app echo x", 5, "call:echo"),
         ("query --app echo x", 5, "call:echo"),
-        ("send --to n1 --app echo x", 1, "call:echo"),
+        ("send --to n1 --app echo x", 5, "call:echo"),
+        ("broadcast --app echo x", 5, "call:echo"),
+        ("stream --to n1 --app echo", 5, "call:echo"),
+        ("wait --app echo", 5, "call:echo"),
+        ("events --event deploy", 5, "hear:deploy"),
+        ("events --event deploy --follow", 5, "hear:deploy"),
+        ("events --event deploy -- cat", 5, "hear:deploy"),
+        ("events -- cat", 5, "hear:*"),
         ("event deploy x", 5, "emit:deploy"),
         ("tags --set role=web", 5, "tag:role=web"),
         ("leases", 5, "watch:*"),
@@ -149,6 +156,34 @@ fn the_commands_show_the_grants_and_name_the_missing_one() {
             .filter(|line| line["guest"] == "edge" && line["needs"] == "call:echo")
     };
     eventually("the member logs the refusal", || lines().count() == 1);
+}
+
+#[test]
+fn a_guest_waits_and_listens_for_all_that_it_may_and_a_member_names_what_it_lacks() {
+    let site = Site::new(crate::PROGRAM, "granted");
+    certify(&site, "edge", "call:echo,serve:agent,hear:conf*");
+    let mut member = site.node("n1").flags(&["--voter", "n1"]);
+    member.start();
+    let guest = join(&site, "edge", &member);
+    let wait = |app, timeout| guest.client(&["wait", "--app", app, "--timeout", timeout]);
+
+    assert!(wait("echo", "60s").status.success());
+    guest.text(&["events"]);
+    for flags in [&["events"][..], &["events", "--event", "config"]] {
+        let _events = Running::script(&guest, flags, "cat").ready();
+    }
+
+    // Without `call`, only the guest's own application counts.
+    let _remote = Running::script(&member, &["answer", "--app", "agent"], "cat").ready();
+    let unmet = wait("agent", "500ms");
+    assert_eq!(unmet.status.code(), Some(4), "{unmet:?}");
+    assert!(format!("{unmet:?}").contains("call:agent"), "{unmet:?}");
+    let _own = Running::script(&guest, &["answer", "--app", "agent"], "cat").ready();
+    assert!(wait("agent", "60s").status.success());
+
+    let sent = member.client(&["send", "--to", "edge", "--app", "news", "x"]);
+    assert_eq!(sent.status.code(), Some(5), "{sent:?}");
+    assert!(format!("{sent:?}").contains("serve:news"), "{sent:?}");
 }
 
 #[cfg(target_os = "linux")]

@@ -91,7 +91,7 @@ impl Source {
     fn of(request: &Command) -> Self {
         match request {
             Command::Register(_) => Self::Application,
-            Command::WatchEvents(_) => Self::UserEvents,
+            Command::WatchEvents { .. } => Self::UserEvents,
             _ => Self::Views,
         }
     }

@@ -29,7 +29,10 @@ use crate::{
 const MAX_WAITING: usize = 1_024;
 
 pub(super) fn run(args: &Events) -> Result<Exit, Failure> {
-    let request = Command::WatchEvents(senders(&args.senders)?);
+    let request = Command::WatchEvents {
+        senders: senders(&args.senders)?,
+        needs: args.events.clone(),
+    };
     let settings = for_each(&args.read.admin, request, &args.each, Reading::Always);
     let mut events = EventLoop::new(settings)?;
     let mut queue = Queue::default();

@@ -19,6 +19,7 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
 
     let command = Command::Events {
         follow: args.follow,
+        needs: args.events.clone(),
     };
     let mut client = Client::ask(&args.read.admin, command, &[], None)?;
 
