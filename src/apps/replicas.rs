@@ -314,7 +314,10 @@ fn outweighs(earlier: &RequestError, later: &RequestError) -> bool {
     match (earlier, later) {
         // `App::members` lists the callers that have registered too. They would hide that the
         // caller should back off.
-        (RequestError::Overloaded(_), RequestError::NoHandler { .. }) => true,
+        (
+            RequestError::Overloaded(_),
+            RequestError::NoHandler { .. } | RequestError::NotAllowed { .. },
+        ) => true,
         _ => earlier.may_have_run() && !later.may_have_run(),
     }
 }

@@ -385,6 +385,27 @@ fn only_the_allowed_nodes_make_the_command_run() {
 }
 
 #[test]
+fn a_request_that_a_replica_does_not_allow_has_not_run_and_goes_to_the_next() {
+    let site = Site::new(crate::PROGRAM, "answer-from-any");
+    let [n1, n2, n3] = cluster(&site, ["n1", "n2", "n3"]);
+    let wait_for =
+        |count| n1.text(&[&["wait", "--app", "job", "--count", count][..], &LONG].concat());
+    let request = |payload| n1.client(&[&["request", "--app", "job", payload][..], &LONG].concat());
+
+    let _closed = answer(&n2, &["--from", "ci"], "true");
+    wait_for("1");
+    let error = error_of(&request("0"), 4);
+    assert!(error.contains("is not allowed to ask \"job\""), "{error}");
+
+    let _open = answer(&n3, &[], "exit $(cat)");
+    wait_for("2");
+    for _ in 0..5 {
+        error_of(&request("0"), 0);
+    }
+    error_of(&request("3"), 1);
+}
+
+#[test]
 fn a_request_that_expires_in_the_queue_is_never_run() {
     let site = Site::new(crate::PROGRAM, "answer-expires");
     let [n1] = cluster(&site, ["n1"]);
