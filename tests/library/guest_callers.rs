@@ -123,6 +123,47 @@ fn a_query_does_not_wait_until_its_timeout_for_a_sleeping_guest_without_a_handle
 }
 
 #[test]
+fn a_member_lists_a_guest_at_the_address_of_its_connection() {
+    let lab = Lab::new("guest-address");
+    let addr = kit::ports::free_addr();
+    let relay = kit::path::Path::to(addr);
+    let member = lab
+        .builder("n1")
+        .bind(addr)
+        .advertise(relay.addr)
+        .start()
+        .unwrap();
+    let guest = lab
+        .builder("edge")
+        .guest()
+        .seed(relay.addr.to_string())
+        .start()
+        .unwrap();
+
+    guest
+        .wait_ready(nodosum::Ready::InContact, TIMEOUT)
+        .unwrap();
+
+    eventually("the guest has the address of its connection", || {
+        let Some(listed) = member.member(guest.id()) else {
+            return false;
+        };
+        let peers = member.peers();
+        peers
+            .iter()
+            .any(|it| [listed.quic_addr, listed.gossip_addr] == [it.addr; 2])
+    });
+    assert_eq!(
+        guest.member(guest.id()).unwrap().quic_addr,
+        guest.quic_addr()
+    );
+    assert_eq!(
+        guest.member(member.id()).unwrap().quic_addr,
+        member.quic_addr()
+    );
+}
+
+#[test]
 fn a_write_waits_for_the_guests_that_were_there_and_for_no_later_one() {
     let lab = Lab::new("later-guest");
     let writer = lab.builder("n1").start().unwrap();

@@ -45,7 +45,8 @@ pub struct MemberInfo {
     pub node: NodeId,
     /// The member's status.
     pub status: MemberStatus,
-    /// The address at which the member accepts QUIC connections.
+    /// The address at which the member accepts QUIC connections. For another node that is a guest,
+    /// both addresses are the one from which it connects.
     pub quic_addr: SocketAddr,
     /// The address to which other nodes send gossip datagrams for the member.
     pub gossip_addr: SocketAddr,
