@@ -32,7 +32,9 @@ use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fs::{Access, access},
     io::{Errno, ioctl_fionbio, retry_on_intr},
-    process::{Pid, Signal, kill_process_group, test_kill_process_group},
+    process::{
+        Pid, Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process_group, waitid,
+    },
 };
 
 use super::{
@@ -320,7 +322,7 @@ impl Program {
             hand_over.send(child).expect("nd-wait waits for the child");
 
             let supervised = self
-                .supervise(&mut pipes, exited, abort, deadline)
+                .supervise(group, &mut pipes, exited, abort, deadline)
                 .inspect_err(|_| terminate(group));
             let status = waiter.join().expect("nd-wait does not panic");
 
@@ -387,6 +389,7 @@ impl Program {
     /// Reads the output until the program exits. After an error, it may still be running.
     fn supervise(
         &self,
+        program: Pid,
         pipes: &mut Pipes,
         exited: &Flag,
         abort: &Flag,
@@ -397,11 +400,11 @@ impl Program {
             let mut fds = vec![exited.poll_fd(), abort.poll_fd()];
             fds.extend(pipes.poll_fds());
             poll_until(&mut fds, deadline);
-            let has_exited = !fds[0].revents().is_empty();
+            let is_over = !fds[0].revents().is_empty() || has_exited(program);
             let is_aborted = !fds[1].revents().is_empty();
 
             self.read_output(pipes)?;
-            if has_exited {
+            if is_over {
                 return Ok(());
             }
             if is_aborted {
@@ -443,6 +446,17 @@ impl Program {
         }
         Ok(())
     }
+}
+
+/// Asks the system whether a child has exited, and leaves its status to `nd-wait`. That thread may
+/// not have had the CPU yet, and a stop must not end what such a program has left running.
+pub(super) fn has_exited(child: Pid) -> bool {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    // An error means that `nd-wait` has the status.
+    !matches!(
+        retry_on_intr(|| waitid(WaitId::Pid(child), options)),
+        Ok(None)
+    )
 }
 
 /// Can return early. Not every system can wait for years.
@@ -547,4 +561,40 @@ impl Capture {
 
 fn file(pipe: impl Into<OwnedFd>) -> File {
     File::from(pipe.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_stop_aborts_only_a_program_that_still_runs_although_nobody_has_reported_an_exit() {
+        let program = Program {
+            words: Vec::new(),
+            timeout: MAX_TIMEOUT,
+            output: Output::Inherit,
+            admin: None,
+        };
+        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let pid = Pid::from_child(&child);
+        let mut pipes = Pipes::take(&mut child);
+        let [exited, abort] = [(); 2].map(|()| Flag::new().unwrap());
+        abort.raise();
+        let deadline = Deadline::after(MAX_TIMEOUT);
+        let mut supervise = || program.supervise(pid, &mut pipes, &exited, &abort, deadline);
+
+        assert!(matches!(supervise(), Err(RunError::Aborted)));
+
+        drop(child.stdin.take());
+        waitid(
+            WaitId::Pid(pid),
+            WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+        )
+        .unwrap();
+        assert!(supervise().is_ok());
+        assert!(child.wait().unwrap().success());
+        assert!(supervise().is_ok());
+    }
 }

@@ -25,7 +25,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use rustix::process::Pid;
 
 use super::{
-    child::{Flag, Job, Outcome, Program, RunError, poll_until, terminate},
+    child::{Flag, Job, Outcome, Program, RunError, has_exited, poll_until, terminate},
     copying::{Unsent, Uplink, write_all},
     sentry::GuardedPipe,
 };
@@ -127,7 +127,7 @@ impl Run<'_> {
             self.over.raise();
             let _ = self.socket.shutdown(Shutdown::Both);
             let own_status = self.status.get().copied();
-            if own_status.is_none() {
+            if own_status.is_none() && !has_exited(group) {
                 terminate(group);
             }
 
