@@ -93,13 +93,15 @@ pub fn ask_in_turn<Issuer, Success>(
     issuers: impl IntoIterator<Item = Issuer>,
     mut ask: impl FnMut(Issuer) -> Result<Success, Setback>,
 ) -> Result<Success, Setback> {
-    use IssuerRefusal::{Denied, Invalid, Name, NoIssuer};
+    use IssuerRefusal::{Denied, HandMadeGuest, Invalid, Name, NoIssuer};
 
     let mut kept: Option<Setback> = None;
     for issuer in issuers {
         let setback = match ask(issuer) {
             Ok(success) => return Ok(success),
-            Err(setback @ Setback::Refused(Denied | Invalid | Name)) => return Err(setback),
+            Err(setback @ Setback::Refused(Denied | HandMadeGuest | Invalid | Name)) => {
+                return Err(setback);
+            }
             Err(setback) => setback,
         };
         if kept.as_ref().is_none_or(|it| it.final_refusal().is_some()) {

@@ -11,10 +11,12 @@
 //! - `issuing` signs within quotas, and combines the replies of several issuers.
 //! - `denials` widens the denial of a certificate to its key, and `rekey` decides when a new gossip
 //!   key follows.
+//! - `expiries` decides when the connection of a guest certificate has lasted too long.
 //! - `rounds` tells who lags in a rotation.
 
 mod decision;
 mod denials;
+mod expiries;
 mod held;
 mod issuing;
 mod rekey;
@@ -27,6 +29,7 @@ mod tests;
 
 pub use decision::{Conflict, Decision, Inputs, Plan, Roster, Warning, decide};
 pub use denials::Denials;
+pub(crate) use expiries::Expiries;
 pub use held::{Credentials, Idle, Leftover, Step};
 pub use issuing::{Counter, Issued, TokenEntries, ask_in_turn};
 pub use rekey::Rekey;

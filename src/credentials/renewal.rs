@@ -53,6 +53,7 @@ pub fn wait_at_start(
     let may_find_issuer = match identity.source() {
         CertificateSource::Secret => false,
         CertificateSource::Issuer => true,
+        CertificateSource::Manual if identity.is_hand_made_guest() => false,
         CertificateSource::Manual => has_met_issuers != Some(false),
     };
     // An issuer can sign its own certificate even after the expiry.
@@ -198,6 +199,7 @@ impl Renewal {
         match own.identity().source() {
             CertificateSource::Secret => false,
             CertificateSource::Issuer => true,
+            CertificateSource::Manual if own.identity().is_hand_made_guest() => false,
             CertificateSource::Manual => {
                 self.expects_issuer(own) || wall >= own.identity().not_after()
             }

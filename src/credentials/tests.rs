@@ -11,9 +11,10 @@ use std::{
 use super::*;
 use crate::{
     ca::CertificateAuthority,
-    names::{CaId, Fingerprint},
+    grants::Grants,
+    names::{BootId, CaId, ConnectionId, Fingerprint},
     observe::certificates::{IssuerRefusal, TrustReport},
-    trust::{Applicant, Secret, Setback, TokenScope},
+    trust::{Applicant, GuestTerms, Secret, Setback, TokenScope},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -349,4 +350,33 @@ fn round_two_waits_until_all_have_seen_the_new_certificates() {
         [Lag::OldView]
     );
     assert_eq!(lags(report(new, &[new]), report(new, &[new])), []);
+}
+
+#[test]
+fn only_a_record_of_the_same_process_with_the_same_grants_postpones_an_expiry() {
+    let start = SystemTime::now();
+    let guest = "ci".parse().unwrap();
+    let terms = |grant, days: u32| GuestTerms {
+        grants: Grants::new([grant]).unwrap(),
+        expires_at: start + DAY * days,
+    };
+    let mut expiries = Expiries::default();
+    for (number, boot, grant) in [
+        (1, 1, "call:a"),
+        (2, 2, "call:a"),
+        (3, 1, "call:*"),
+        (4, 2, "call:a"),
+    ] {
+        let boot = BootId([boot; 16]);
+        expiries.handle_up(&guest, ConnectionId(number), boot, terms(grant, 1));
+    }
+
+    expiries.handle_record(&guest, BootId([1; 16]), &terms("call:a", 2));
+    expiries.handle_down(&guest, ConnectionId(4));
+    assert_eq!(expiries.poll(start + DAY - SECOND), []);
+    assert_eq!(expiries.poll(start + DAY), [2, 3].map(ConnectionId));
+
+    assert_eq!(expiries.poll_timeout(), Some(start + 2 * DAY));
+    assert_eq!(expiries.poll(start + 2 * DAY), [ConnectionId(1)]);
+    assert_eq!(expiries.poll_timeout(), None);
 }

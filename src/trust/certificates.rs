@@ -78,6 +78,13 @@ struct Stored {
     signed: Option<u64>,
 }
 
+/// What a guest certificate allows, and for how long.
+#[derive(Debug, Clone)]
+pub(crate) struct GuestTerms {
+    pub(crate) grants: Grants,
+    pub(crate) expires_at: SystemTime,
+}
+
 /// A table that holds a limited number of certificates. The key of each entry is a hash of the
 /// certificate, the *fingerprint*.
 #[derive(Debug)]
@@ -308,6 +315,20 @@ impl Certificates {
         match self.get(fingerprint) {
             Some(leaf) => leaf.grants.clone(),
             None => super::grants_of(der).ok()?,
+        }
+    }
+
+    /// Returns the terms of the certificate `der`, if it is a guest certificate.
+    pub(crate) fn guest_terms(&self, der: &[u8]) -> Option<GuestTerms> {
+        let terms_of = |leaf: &Leaf| {
+            Some(GuestTerms {
+                grants: leaf.grants.clone()?,
+                expires_at: leaf.not_after,
+            })
+        };
+        match self.get(&fingerprint(der)) {
+            Some(leaf) => terms_of(leaf),
+            None => terms_of(&Leaf::parse(der).ok()?.0),
         }
     }
 

@@ -39,7 +39,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     // Only its tests use `ca`.
     (
         "credentials",
-        &["names", "observe", "wire", "error", "trust", "ca"],
+        &["names", "grants", "observe", "wire", "error", "trust", "ca"],
     ),
     (
         "membership",

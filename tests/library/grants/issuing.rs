@@ -5,6 +5,7 @@ use std::time::Duration;
 use kit::{certificates::issue, nodes::Lab};
 use nodosum::{Grants, Identity, JoinToken, TokenScope, unversioned::trust};
 use rcgen::{
+    DnType,
     ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth},
     SanType,
 };
@@ -14,6 +15,9 @@ use super::{guest_builder, in_contact};
 fn load(lab: &Lab, usages: &[ExtendedKeyUsagePurpose], uri: &str) -> Result<Identity, String> {
     let (certificate, key) = issue(&lab.authority, "edge", |params| {
         params.extended_key_usages = usages.to_vec();
+        // An issuer names the token in this way.
+        let subject = &mut params.distinguished_name;
+        subject.push(DnType::OrganizationalUnitName, "0a".repeat(32));
         let uri = SanType::URI(uri.try_into().unwrap());
         params.subject_alt_names.push(uri);
     });
@@ -54,6 +58,20 @@ fn a_renewal_keeps_the_grants_even_those_of_a_later_version() {
         let grants = trust::grants_of(renewed).unwrap();
         assert_eq!(grants.as_ref(), Some(identity.grants().unwrap()));
     }
+}
+
+#[test]
+fn an_issuer_renews_what_was_made_by_hand_only_for_a_member() {
+    let lab = Lab::new("hand-made");
+    let renew = |identity: Identity| {
+        let request = identity.renewal_request().unwrap().to_bytes();
+        let reply = lab.authority.answer(&request);
+        reply.map(drop).map_err(|refusal| refusal.as_str())
+    };
+
+    let guest = lab.load(&lab.issue_guest("ci", &["call:deploy"]));
+    assert_eq!(renew(guest), Err("hand_made_guest"));
+    assert_eq!(renew(lab.identity("n1")), Ok(()));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Guest certificates: what an honest holder meets, and what a member refuses a hostile one.
 
+mod expiry;
 mod honest;
 mod hostile;
 mod issuing;
