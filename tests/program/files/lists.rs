@@ -71,13 +71,41 @@ fn only_the_mark_lifts_a_denial_also_across_a_reload_and_a_restart() {
     assert_denied(&site, "n2", &n1);
 
     replace(&site, "denied", "# generated\n# end\n");
-    await_no_refusal(&n1);
+    n1.text(&["reload"]);
     assert_admitted(&site, "n2", &n1);
 
     n1.kill();
     replace(&site, "denied", "");
     n1.start();
     assert_admitted(&site, "n2", &n1);
+}
+
+#[test]
+fn a_changed_file_only_adds_until_a_reload_or_a_start_although_it_has_the_mark() {
+    let site = Site::new(crate::PROGRAM, "rebuilt");
+    let mut n1 = guard(&site, "node n2\n# end\n");
+
+    replace(&site, "denied", "node n3\n# end\n");
+    await_refusal(&n1, KEPT);
+    await_refusal(&n1, "nodosum reload");
+    assert_denied(&site, "n2", &n1);
+    assert_denied(&site, "n3", &n1);
+
+    n1.kill();
+    n1.start();
+    assert_admitted(&site, "n2", &n1);
+}
+
+#[test]
+fn a_denial_that_is_appended_to_any_spelling_of_the_mark_counts() {
+    let site = Site::new(crate::PROGRAM, "spelled");
+    let n1 = guard(&site, "# END\n");
+
+    for (mark, name) in [("# END", "n2"), ("#end", "n3"), ("#\tEnd", "n4")] {
+        replace(&site, "denied", format!("{mark}node {name}\n"));
+        n1.client(&["reload"]);
+        assert_denied(&site, name, &n1);
+    }
 }
 
 #[test]
@@ -155,7 +183,7 @@ fn another_file_without_the_mark_adds_to_the_denials_and_stays_in_use() {
     assert_says(&n1.client(&["reload"]), 5, KEPT);
 
     replace(&site, "other", "node n3\n# end\n");
-    await_no_refusal(&n1);
+    n1.text(&["reload"]);
     assert_admitted(&site, "n2", &n1);
     assert_denied(&site, "n3", &n1);
 }
