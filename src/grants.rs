@@ -4,7 +4,9 @@
 //! alternative names `URI:nodosum:RIGHT:PATTERN` is a *grant*. A member refuses whatever no grant
 //! allows; the module `pass` has those checks.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{borrow::Cow, collections::BTreeSet, fmt, sync::Arc};
+
+use data_encoding::HEXUPPER;
 
 /// How each grant begins in a certificate.
 const SCHEME: &str = "nodosum:";
@@ -65,11 +67,20 @@ impl Right {
         if is_query { Self::Call } else { Self::Emit }
     }
 
+    /// Returns a name as a grant has it. Only leases and tags can have any character, and [`tag`]
+    /// has escaped those of a tag.
+    fn spell(self, name: &str) -> Cow<'_, str> {
+        if matches!(self, Self::Lease | Self::Watch) && name != EVERYTHING {
+            return escape(name);
+        }
+        Cow::Borrowed(name)
+    }
+
     /// Returns false for a pattern that no name could ever match.
     fn can_match(self, pattern: &str) -> bool {
         match self {
             Self::Call | Self::Serve | Self::Hear | Self::Emit => {
-                !pattern.contains(['/', '=', ':'])
+                !pattern.contains(['/', '=', ':', '+', '@', '%'])
             }
             Self::Lease | Self::Watch => true,
             // A node signs its map as a whole.
@@ -90,7 +101,8 @@ impl Right {
 /// | `tag:KEY=VALUE` | having that tag |
 /// | `state:*` | reading all shared state |
 ///
-/// A final `*` matches any rest.
+/// A final `*` matches any rest. In a lease or a tag, a byte that is no letter, digit or one of
+/// `._-/=:+@` is written as in a URI, such as `%20` for a space. [`NotGranted`] spells it so.
 ///
 /// ```
 /// let grants = nodosum::Grants::new(["lease:ci/*", "call:deploy"])?;
@@ -108,7 +120,8 @@ pub enum InvalidGrant {
     /// This text has no known right, or an invalid pattern.
     #[error(
         "{0:?} is no grant; write call:APP, serve:APP, lease:NAME, watch:NAME, hear:EVENT, \
-         emit:EVENT, tag:KEY=VALUE or state:*, with '*' only at the end"
+         emit:EVENT, tag:KEY=VALUE or state:*, with '*' only at the end, and other bytes \
+         than letters, digits and ._-/=:+@ as in a URI, such as %20"
     )]
     Malformed(String),
     /// The grants would not fit into a certificate.
@@ -128,7 +141,7 @@ pub struct NotGranted {
 
 impl NotGranted {
     pub(crate) fn new(right: Right, name: &str) -> Self {
-        let grant = format!("{}:{name}", right.as_str());
+        let grant = format!("{}:{}", right.as_str(), right.spell(name));
         Self { grant }
     }
 }
@@ -210,6 +223,7 @@ impl Grants {
         if right == Right::Watch && self.allows(Right::Lease, name) {
             return true;
         }
+        let name = right.spell(name);
         self.patterns(right)
             .any(|pattern| match pattern.strip_suffix('*') {
                 Some(prefix) => name.starts_with(prefix),
@@ -232,17 +246,45 @@ fn split(grant: &str) -> Option<(&str, &str)> {
         return None;
     }
 
-    // None of these characters means something in OpenSSL's syntax for extensions, through which an
-    // issuer copies the grants.
     let prefix = pattern.strip_suffix('*').unwrap_or(pattern);
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/=:".contains(&byte);
-    prefix.bytes().all(is_plain).then_some((right, pattern))
+    let is_valid = prefix.bytes().all(|it| is_plain(it) || it == b'%')
+        && prefix.split('%').skip(1).all(begins_with_escaped_byte);
+    is_valid.then_some((right, pattern))
+}
+
+/// Returns whether a grant has this byte as it is. None of these means something in OpenSSL's
+/// syntax for extensions, through which an issuer copies the grants, or in a shell's quotes.
+fn is_plain(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"._-/=:+@".contains(&byte)
+}
+
+fn begins_with_escaped_byte(text: &str) -> bool {
+    let digits = text.get(..2).map(str::as_bytes);
+    digits.is_some_and(|digits| HEXUPPER.decode(digits).is_ok())
+}
+
+/// Percent-encodes all bytes that are not plain (RFC 3986 §2.1).
+fn escape(name: &str) -> Cow<'_, str> {
+    if name.bytes().all(is_plain) {
+        return Cow::Borrowed(name);
+    }
+
+    let mut escaped = String::new();
+    for byte in name.bytes() {
+        if is_plain(byte) {
+            escaped.push(char::from(byte));
+        } else {
+            escaped.push('%');
+            HEXUPPER.encode_append(&[byte], &mut escaped);
+        }
+    }
+    Cow::Owned(escaped)
 }
 
 /// Returns the name that a grant of [`Right::Tag`] must match.
 pub(crate) fn tag(key: &str, value: &str) -> String {
     // With an `=` in its key, a tag could pass for another one.
-    format!("{}={value}", key.replace('=', "%3D"))
+    format!("{}={}", escape(key).replace('=', "%3D"), escape(value))
 }
 
 /// Shows the grants with commas between them, or `nothing`.
@@ -279,10 +321,35 @@ mod tests {
     }
 
     #[test]
+    fn the_grant_that_a_refusal_names_allows_that_lease_and_no_other() {
+        let names = ["a+b@c", "a b", "a%20b", "a,b", "a*", "ab", "é"];
+        for name in names {
+            let grants = Grants::new([NotGranted::new(Right::Lease, name).grant]).unwrap();
+            for other in names {
+                assert_eq!(grants.allows(Right::Lease, other), other == name);
+                assert_eq!(grants.allows(Right::Watch, other), other == name);
+            }
+        }
+    }
+
+    #[test]
     fn a_mistyped_grant_is_an_error() {
         for grant in [
-            "", "call", "call:", "cal:a", "Call:a", "call:*a", "call:a,b", "call:a b", "call:a/b",
-            "state:a*", "tag:site", "call:é",
+            "",
+            "call",
+            "call:",
+            "cal:a",
+            "Call:a",
+            "call:*a",
+            "call:a,b",
+            "call:a b",
+            "call:a/b",
+            "state:a*",
+            "tag:site",
+            "call:é",
+            "call:a+b",
+            "lease:50%",
+            "lease:%c3",
         ] {
             let error = InvalidGrant::Malformed(grant.to_owned());
             assert_eq!(Grants::new([grant]), Err(error));

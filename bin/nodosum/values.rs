@@ -5,6 +5,7 @@
 use std::{
     collections::BTreeSet,
     convert::Infallible,
+    ffi::OsStr,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _},
     path::PathBuf,
     time::Duration,
@@ -12,7 +13,9 @@ use std::{
 
 use clap::{
     Arg, Command,
-    builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser, ValueParser},
+    builder::{
+        PathBufValueParser, PossibleValue, PossibleValuesParser, TypedValueParser, ValueParser,
+    },
 };
 use jiff::{Span, SpanRelativeTo};
 use log::LevelFilter;
@@ -163,6 +166,28 @@ pub(crate) fn connection_states() -> impl TypedValueParser<Value = ConnectionSta
         [Handshaking, Established, Draining, Down],
         ConnectionState::as_str,
     )
+}
+
+/// Parses one item of a list, in which people put a space after each comma.
+#[derive(Clone)]
+pub(crate) struct Item<Parser>(pub(crate) Parser);
+
+impl<Parser: TypedValueParser> TypedValueParser for Item<Parser> {
+    type Value = Parser::Value;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<Self::Value, clap::Error> {
+        let trimmed = value.to_str().map_or(value, |text| text.trim().as_ref());
+        self.0.parse_ref(command, arg, trimmed)
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        self.0.possible_values()
+    }
 }
 
 /// Returns a parser that accepts the name of each of `values`.

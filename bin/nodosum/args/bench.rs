@@ -6,6 +6,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use jiff::SignedDuration;
 use nodosum::unversioned::transport::MAX_WORKERS;
 
+use crate::values::Item;
+
 /// The maximum number of connections. A cluster with this number of connections has 92 nodes. With
 /// more connections, most systems would reach their default limits for sockets and threads.
 const MAX_CONNECTIONS: usize = 4_096;
@@ -41,7 +43,7 @@ pub(crate) struct Bench {
         value_delimiter = ',',
         default_value = "1,2,4,8,16,32,64,128,256,512,1024",
         default_value_if("shape", "star", "1,8,64,256"),
-        value_parser = connections
+        value_parser = Item(connections)
     )]
     pub(crate) peers: Vec<usize>,
     /// Worker threads per node, 0 = one per connection
@@ -50,7 +52,7 @@ pub(crate) struct Bench {
         value_name = "N,N,...",
         value_delimiter = ',',
         default_value = "0",
-        value_parser = workers
+        value_parser = Item(workers)
     )]
     pub(crate) workers: Vec<usize>,
     /// Threads per node that run the handler, 0 = inline

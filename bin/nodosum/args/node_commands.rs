@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
-use clap::{ArgGroup, Args, Subcommand, ValueEnum, value_parser};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum, builder::PossibleValuesParser, value_parser};
 use nodosum::{ConnectionState, KeyId, NodeId};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use super::{
     script_commands::{ForEach, Senders},
 };
 use crate::values::{
-    connection_states, event_name, log_filter, seed, tag, timeout, watch_interval,
+    Item, connection_states, event_name, log_filter, seed, tag, timeout, watch_interval,
 };
 
 #[derive(Debug, Args)]
@@ -25,7 +25,8 @@ pub(crate) struct Members {
     #[command(flatten)]
     pub(crate) watch: Watch,
     /// Only members with these statuses: alive, guest, stopping, suspect, dead, left
-    #[arg(long, value_parser = ["alive", "guest", "stopping", "suspect", "dead", "left"], value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',')]
+    #[arg(value_parser = Item(PossibleValuesParser::new(["alive", "guest", "stopping", "suspect", "dead", "left"])))]
     #[arg(value_name = "STATUS", hide_possible_values = true)]
     pub(crate) status: Vec<String>,
     /// Only members whose name matches this regular expression
@@ -62,7 +63,7 @@ pub(crate) struct Conns {
     #[command(flatten)]
     pub(crate) watch: Watch,
     /// Only these states: handshaking, established, draining, down
-    #[arg(long, value_parser = connection_states(), value_delimiter = ',')]
+    #[arg(long, value_parser = Item(connection_states()), value_delimiter = ',')]
     #[arg(value_name = "STATE", hide_possible_values = true)]
     pub(crate) status: Vec<ConnectionState>,
     /// Only peers whose name matches this regular expression

@@ -9,7 +9,7 @@ use regex::Regex;
 use super::common::{Admin, App, Read};
 use crate::{
     pattern::NamePattern,
-    values::{member_statuses, run_timeout, tag, timeout, watch_interval},
+    values::{Item, member_statuses, run_timeout, tag, timeout, watch_interval},
 };
 
 /// The most commands that run at once. Each costs up to four threads and six file descriptors, and
@@ -100,7 +100,7 @@ pub(crate) struct Watch {
     #[arg(long, value_name = "NAME", conflicts_with_all = ["status", "name", "tags"])]
     pub(crate) lease: Option<String>,
     /// Only members with these statuses
-    #[arg(long, value_parser = member_statuses(), value_delimiter = ',', default_value = "alive,suspect")]
+    #[arg(long, value_parser = Item(member_statuses()), value_delimiter = ',', default_value = "alive,suspect")]
     #[arg(value_name = "STATUS", hide_possible_values = true)]
     pub(crate) status: Vec<MemberStatus>,
     /// Only members whose name matches this regular expression
@@ -218,7 +218,7 @@ pub(crate) struct Receive {
 #[derive(Debug, Args)]
 pub(crate) struct Senders {
     /// Accept only this node, or those that match a pattern such as 'edge-*'; may be repeated
-    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    #[arg(long, value_name = "NODE", value_parser = Item(str::parse::<NamePattern>), value_delimiter = ',')]
     pub(crate) from: Vec<NamePattern>,
     /// Accept only nodes with this tag; any member can give itself any tag
     #[arg(long = "from-tag", value_name = "K=V", value_parser = tag)]

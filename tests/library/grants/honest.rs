@@ -214,3 +214,23 @@ fn a_guest_sends_many_times_the_limit_of_memory_and_keeps_its_connection() {
     drop(paused);
     assert_eq!(member.status().refused.guest_floods, 0);
 }
+
+#[test]
+fn any_tag_can_be_granted_exactly_as_its_refusal_spells_it() {
+    let lab = Lab::new("spelling");
+    let member = in_contact(lab.builder("n1"));
+    let grants = ["tag:build=1.2+7@eu", "tag:site=S%C3%A3o%20Paulo"];
+    let guest = in_contact(guest_builder(&lab, "edge", &grants, &member));
+    let set = |key: &str, value: &str| {
+        guest.edit_tags([(key.to_owned(), value.to_owned())].into(), [].into())
+    };
+
+    set("build", "1.2+7@eu").unwrap();
+    set("site", "São Paulo").unwrap();
+    eventually("the member lists both tags", || {
+        let listed = member.member(guest.id());
+        listed.is_some_and(|it| it.tags.len() == 2)
+    });
+    assert_lacks!(set("build", "1.2+8"), CommandError, "tag:build=1.2+8");
+    assert_lacks!(set("site", "a,%*"), CommandError, "tag:site=a%2C%25%2A");
+}
