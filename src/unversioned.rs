@@ -32,7 +32,10 @@ pub use crate::{
     lag::SchedulingLag,
     names::ConnectionId,
     node::{StateLock, check_seed, roster_in},
-    observe::certificates::{Silence, TrustReport},
+    observe::{
+        certificates::{Silence, TrustReport},
+        words::new_certificate_advice,
+    },
     reactor::reachability::{WrongAddress, wrong_address},
     rng::Rng,
     sys::{

@@ -9,6 +9,9 @@
 //! 4. the first shared secret
 //! 5. the CA, with which an issuer certifies itself
 //!
+//! But a token with another role or other grants overrules a certificate. The node then starts only
+//! once it has a certificate from that token, for the same key.
+//!
 //! The node **trusts** its secrets, and the CAs in the operator's `ca.pem`. Only without that file
 //! does it trust the CAs that came with its certificate.
 
@@ -29,11 +32,13 @@ pub struct Inputs {
     pub node: Option<NodeId>,
     /// The configured name of the cluster.
     pub cluster: Option<ClusterName>,
+    /// True if the settings name the role of a member.
+    pub is_member: bool,
     /// The name of the host, if it can name a node.
     pub host: Option<NodeId>,
     /// The shared secrets.
     pub secrets: Vec<Secret>,
-    /// The join token, or why it is unreadable. That matters only to a node without a certificate.
+    /// The join token, or why it is unreadable. That stops only a node without a certificate.
     pub token: Option<Result<JoinToken, String>>,
     /// The CA and the settings of an issuer.
     pub issuer: Option<Issuer>,
@@ -83,9 +88,15 @@ pub enum Plan {
     Start(Box<Credentials>, Step),
     /// It asks an issuer, saves the identity, and decides again.
     Join(Box<JoinToken>),
+    /// It asks an issuer for the role and the grants of its token, replaces the certificate of this
+    /// identity, and decides again.
+    Rejoin(Box<JoinToken>, Identity),
     /// It is a new issuer. It saves this first identity, and decides again.
     Found(Identity),
 }
+
+/// Why a node uses its token although it has a certificate.
+pub const OTHER_RIGHTS: &str = "the token has another role or other grants than the certificate";
 
 /// Why a node cannot start, or cannot apply changed settings.
 #[derive(Debug, thiserror::Error)]
@@ -107,6 +118,12 @@ pub enum Conflict {
     /// Every issuer would refuse.
     #[error(transparent)]
     Enroll(#[from] EnrollError),
+    /// The token overrules the certificate, and cannot replace it.
+    #[error("{OTHER_RIGHTS}, and {0}")]
+    Rejoin(Box<Conflict>),
+    /// The token or the certificate would make a guest of a node that is meant to be a member.
+    #[error("the {0} is for a guest, but the settings are those of a member")]
+    NoMember(&'static str),
     /// The issuer cannot sign itself a certificate.
     #[error("cannot renew the certificate: {0}")]
     SignOwn(Setback),
@@ -140,6 +157,12 @@ pub enum Warning {
         "the token is not used: the node has a certificate, and does not trust the token's CA {0}"
     )]
     UnusedToken(CaId),
+    /// Role and grants change only at a start.
+    #[error("{OTHER_RIGHTS}, and counts only from the next start")]
+    OverrulingToken,
+    /// The operator may expect the node to have the role and the grants of the token.
+    #[error("the node cannot compare its token with its certificate: {0}")]
+    UnreadableToken(String),
     /// A certificate's fingerprint stands for its key only on nodes that have seen that
     /// certificate.
     #[error(
@@ -176,7 +199,23 @@ pub fn decide(inputs: &Inputs, now: SystemTime) -> Result<Decision, Conflict> {
             warnings: deny_list_warning(inputs, true).into_iter().collect(),
         });
     };
+    if let Some(Ok(token)) = &inputs.token
+        && token.overrules(&identity)
+        && inputs.running.is_none()
+    {
+        check_cluster("token", token.cluster(), Some(identity.cluster()))?;
+        check_token(inputs, token, Some(&identity), now)
+            .map_err(|conflict| Conflict::Rejoin(Box::new(conflict)))?;
+        return Ok(Decision {
+            plan: Plan::Rejoin(Box::new(token.clone()), identity),
+            warnings: deny_list_warning(inputs, true).into_iter().collect(),
+        });
+    }
+
     check_names(inputs, &identity)?;
+    if inputs.is_member && identity.grants().is_some() {
+        return Err(Conflict::NoMember("certificate"));
+    }
 
     let credentials = Credentials::new(identity, inputs.issuer.clone(), now)?;
     let step = step_of(inputs, &credentials, now)?;
@@ -230,7 +269,7 @@ fn plan_first_start(inputs: &Inputs, now: SystemTime) -> Result<Plan, Conflict> 
         _ if inputs.running.is_some() => Err(Conflict::NeedsRestart),
         (Some(Err(why)), _) => Err(Conflict::UnreadableToken(why.clone())),
         (Some(Ok(token)), _) => {
-            check_token(inputs, token, now)?;
+            check_token(inputs, token, None, now)?;
             Ok(Plan::Join(Box::new(token.clone())))
         }
         (None, Some(issuer)) => {
@@ -251,8 +290,16 @@ fn plan_first_start(inputs: &Inputs, now: SystemTime) -> Result<Plan, Conflict> 
 }
 
 /// Checks all that would refuse the identity from this token, so that no such identity is ever
-/// saved.
-fn check_token(inputs: &Inputs, token: &JoinToken, now: SystemTime) -> Result<(), Conflict> {
+/// saved. `held` is the identity whose key the node keeps.
+fn check_token(
+    inputs: &Inputs,
+    token: &JoinToken,
+    held: Option<&Identity>,
+    now: SystemTime,
+) -> Result<(), Conflict> {
+    if token.grants().is_some() && (inputs.is_member || inputs.issuer.is_some()) {
+        return Err(Conflict::NoMember("token"));
+    }
     if now >= token.expires() {
         let on = token.proof().expiry_in_words();
         return Err(EnrollError::TokenExpired { on }.into());
@@ -273,15 +320,16 @@ fn check_token(inputs: &Inputs, token: &JoinToken, now: SystemTime) -> Result<()
         check_cluster("CA", issuer.cluster(), Some(cluster))?;
     }
 
-    // With a prefix, the name comes from a key that does not exist yet.
-    let name = match token.scope() {
-        TokenScope::Node(node) => Some(node),
-        TokenScope::Prefix(_) => None,
+    let name = match (token.scope(), held) {
+        (TokenScope::Node(node), _) => Some(node.clone()),
+        (TokenScope::Prefix(_), Some(held)) => token.name_for(held),
+        // The name comes from a key that does not exist yet.
+        (TokenScope::Prefix(_), None) => None,
     };
-    if inputs.node.is_some() && inputs.node.as_ref() != name {
+    if inputs.node.is_some() && inputs.node != name {
         return Err(EnrollError::Refused(IssuerRefusal::Name).into());
     }
-    check_roster(inputs, name, cluster)
+    check_roster(inputs, name.as_ref(), cluster)
 }
 
 fn check_names(inputs: &Inputs, identity: &Identity) -> Result<(), Conflict> {
@@ -390,10 +438,13 @@ fn warnings(
         warnings.push(Warning::NeedsRenewal(error.to_string()));
     }
 
-    if let Some(Ok(token)) = &inputs.token
-        && token.competes_with(identity, now)
-    {
-        warnings.extend(token.cas().first().copied().map(Warning::UnusedToken));
+    match &inputs.token {
+        Some(Ok(token)) if token.overrules(identity) => warnings.push(Warning::OverrulingToken),
+        Some(Ok(token)) if token.competes_with(identity, now) => {
+            warnings.extend(token.cas().first().copied().map(Warning::UnusedToken));
+        }
+        Some(Err(why)) => warnings.push(Warning::UnreadableToken(why.clone())),
+        Some(Ok(_)) | None => {}
     }
 
     let has_issuers = has_met_issuers(inputs)

@@ -27,7 +27,7 @@ mod saves;
 #[cfg(test)]
 mod tests;
 
-pub use decision::{Conflict, Decision, Inputs, Plan, Roster, Warning, decide};
+pub use decision::{Conflict, Decision, Inputs, OTHER_RIGHTS, Plan, Roster, Warning, decide};
 pub use denials::Denials;
 pub(crate) use expiries::Expiries;
 pub use held::{Credentials, Idle, Leftover, Step};

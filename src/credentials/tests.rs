@@ -15,6 +15,7 @@ use crate::{
     names::{BootId, CaId, ConnectionId, Fingerprint},
     observe::certificates::{IssuerRefusal, TrustReport},
     trust::{Applicant, GuestTerms, Secret, Setback, TokenScope},
+    wire::enrollment::Request,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -379,4 +380,21 @@ fn only_a_record_of_the_same_process_with_the_same_grants_postpones_an_expiry() 
     assert_eq!(expiries.poll_timeout(), Some(start + 2 * DAY));
     assert_eq!(expiries.poll(start + 2 * DAY), [ConnectionId(1)]);
     assert_eq!(expiries.poll_timeout(), None);
+}
+
+#[test]
+fn a_node_that_rejoins_takes_no_certificate_with_its_old_rights() {
+    let ca = authority();
+    let held = member(&ca).identity().clone();
+    let scope = TokenScope::Node(held.node().clone());
+    let token = ca.guest_token(&scope, &Grants::default(), DAY).unwrap();
+    let applicant = Applicant::rejoin(&token, &held, None).unwrap();
+    let accept = |request: &Request| {
+        let reply = ca.answer(&request.to_bytes());
+        applicant.accept(reply, SystemTime::now())
+    };
+
+    let replayed = accept(&held.renewal_request().unwrap());
+    assert!(matches!(replayed, Err(Setback::Unusable(_))));
+    assert!(accept(applicant.request()).unwrap().grants().is_some());
 }

@@ -40,3 +40,25 @@ impl fmt::Debug for Length<'_> {
         f.write_str(&plural(self.0.len(), "byte"))
     }
 }
+
+/// Returns the advice to make a new certificate for `node`. It repeats the `grants` of a guest,
+/// because the command would otherwise make a member.
+pub fn new_certificate_advice(
+    node: &str,
+    grants: Option<impl IntoIterator<Item = impl AsRef<str>>>,
+) -> String {
+    let command = format!("nodosum tls cert create --ca DIR --node {node} --out DIR");
+    let Some(grants) = grants else {
+        return format!("create a new certificate with '{command}'");
+    };
+
+    let grants: Vec<String> = grants
+        .into_iter()
+        .map(|it| it.as_ref().to_owned())
+        .collect();
+    let mut flags = "--guest".to_owned();
+    if !grants.is_empty() {
+        flags += &format!(" --allow \"{}\"", grants.join(","));
+    }
+    format!("create a new certificate with '{command} {flags}' (a token needs these grants too)")
+}

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     error::IdentityError,
+    grants::Grants,
     names::{ClusterName, NodeId},
     observe::certificates::IssuerRefusal,
     wire::enrollment::{Grant, Reply, Request},
@@ -68,6 +69,7 @@ enum Purpose {
 struct Newcomer {
     key: PKey<Private>,
     cluster: ClusterName,
+    grants: Option<Grants>,
     token_expires_at: SystemTime,
     /// False if the operator has named the trusted CAs.
     trusts_token: bool,
@@ -97,19 +99,40 @@ impl Applicant {
         trusted: Option<&Bundle>,
         name: Option<&NodeId>,
     ) -> Result<Self, IdentityError> {
+        let key = keys::generate().map_err(unusable_key)?;
+        Self::with_token(token, key, trusted, name)
+    }
+
+    /// Makes the request to certify the key of `held` with the role and the grants of `token`. The
+    /// node goes on trusting the same CAs.
+    pub(crate) fn rejoin(
+        token: &JoinToken,
+        held: &Identity,
+        name: Option<&NodeId>,
+    ) -> Result<Self, IdentityError> {
+        let key = held.private_key().clone();
+        Self::with_token(token, key, Some(&held.trusted()), name)
+    }
+
+    fn with_token(
+        token: &JoinToken,
+        key: PKey<Private>,
+        trusted: Option<&Bundle>,
+        name: Option<&NodeId>,
+    ) -> Result<Self, IdentityError> {
         let mut proof = token.proof().clone();
         if let Some(trusted) = trusted {
             proof.authority.clone_from(&trusted.0);
         }
         proof.check_flaws("the token".to_owned())?;
 
-        let key = keys::generate().map_err(unusable_key)?;
         Ok(Self {
             request: proof.request(&key, name).map_err(unusable_key)?,
             proof,
             purpose: Purpose::Join(Newcomer {
                 key,
                 cluster: token.cluster().clone(),
+                grants: token.grants().cloned(),
                 token_expires_at: token.expires(),
                 trusts_token: trusted.is_none(),
             }),
@@ -207,6 +230,11 @@ impl Applicant {
                 found: newcomer.cluster.to_string(),
                 expected: identity.cluster().to_string(),
             });
+        }
+        // A member on the way could answer with an earlier certificate of the same key.
+        if identity.grants() != newcomer.grants.as_ref() {
+            let why = "has another role or other grants than the token";
+            return Err(IdentityError::Name(why.into()));
         }
         Ok(identity)
     }

@@ -127,6 +127,23 @@ impl Identity {
         saved.map(Some)
     }
 
+    /// Writes this certificate over that of `earlier`, which has the same key. Returns this
+    /// identity with that home. The state directory is no way out here, because a start takes only
+    /// renewals from there.
+    pub(crate) fn save_over(&self, earlier: &Self) -> io::Result<Self> {
+        if earlier.is_ephemeral() {
+            return Ok(self.clone());
+        }
+        let Some(path) = earlier.file().filter(|path| self.owns(path)) else {
+            let why =
+                "the old certificate comes from a link, a pipe, or a file that has the key too";
+            return Err(io::Error::other(why));
+        };
+
+        replace_keeping_mode(path, &to_pem(self.chain())?)?;
+        Ok(self.read_from(path))
+    }
+
     fn write_chain(
         &self,
         path: &Path,

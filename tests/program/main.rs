@@ -25,6 +25,7 @@ mod operating;
 mod page;
 mod processes;
 mod references;
+mod rights;
 mod topics;
 mod voters;
 

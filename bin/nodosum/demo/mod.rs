@@ -43,9 +43,9 @@ use self::report::{Formed, Outcome, Report, Requests, Step};
 use crate::{
     admin::{server::Server, socket::bind},
     args,
-    node_commands::members::COLUMNS,
+    node_commands::members::columns,
     offline_commands::tls::write_identity,
-    print::{Deadline, Exit, Failure, Layout, cannot, clock, duration, is_terminal, table},
+    print::{Deadline, Exit, Failure, Format, Layout, cannot, clock, duration, is_terminal, table},
     serve::{logging, process::ThisProcess, run, signals::Signals},
 };
 
@@ -251,7 +251,11 @@ impl Demo {
             self.total,
             self.total - 1,
             duration(took),
-            table(Layout::default(), &COLUMNS, &view.members),
+            table(
+                Layout::default(),
+                columns(Format::Table, &view.members),
+                &view.members
+            ),
         );
         let step = Step::Formed {
             formation_seconds: Seconds(took),

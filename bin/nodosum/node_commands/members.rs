@@ -13,7 +13,7 @@ use crate::{
 
 type Column = print::Column<Member>;
 
-pub(crate) const COLUMNS: [Column; 14] = [
+const COLUMNS: [Column; 14] = [
     Column::text("NODE", "node", |row| cell(&row.node)).shown(marked_name),
     Column::state("STATUS", "status", |row| cell(row.status))
         .shown(|row| status_word(row).to_owned()),
@@ -39,8 +39,17 @@ pub(crate) const COLUMNS: [Column; 14] = [
     Column::text("GRANTS", "grants", |row| {
         Cell::optional(row.grants.as_deref().map(grants_in_words))
     })
-    .wide(),
+    .shown(limits),
 ];
+
+/// Returns what a node may do. A guest with an ordinary certificate may do all that a member can.
+fn limits(member: &Member) -> String {
+    match &member.grants {
+        Some(grants) => grants_in_words(grants),
+        None if member.guest => "unlimited".to_owned(),
+        None => "-".to_owned(),
+    }
+}
 
 fn marked_name(member: &Member) -> String {
     let mark = if member.is_self { " *" } else { "" };
@@ -69,11 +78,10 @@ fn connection(member: &Member) -> String {
     word.to_owned()
 }
 
-/// Returns the columns to show. Few clusters have guest certificates, so a table for people has
-/// their grants only if it lists one.
-fn columns(format: Format, members: &[Member]) -> &'static [Column] {
+/// Returns the columns to show. A table for people has the grants only if it lists a guest.
+pub(crate) fn columns(format: Format, members: &[Member]) -> &'static [Column] {
     let [without_grants @ .., _] = &COLUMNS;
-    if format == Format::Wide && members.iter().all(|it| it.grants.is_none()) {
+    if format.is_table() && !members.iter().any(|it| it.guest) {
         return without_grants;
     }
     &COLUMNS
@@ -212,7 +220,8 @@ mod tests {
 
     #[test]
     fn the_table_marks_the_node_itself_and_escapes_tags() {
-        let text = render(Layout::default(), &COLUMNS, &members(), &());
+        let columns = columns(Format::Table, &members());
+        let text = render(Layout::default(), columns, &members(), &());
         assert_eq!(
             text,
             "NODE  STATUS  CONN  QUIC                RTT  VERSION  TAGS\n\

@@ -21,7 +21,10 @@ use crate::{
 pub(crate) fn of_decision(run: &Run, decision: &Decision) -> Vec<Concern> {
     let mut concerns: Vec<Concern> = decision.warnings.iter().map(concern).collect();
 
-    if matches!(decision.plan, Plan::Join(_)) && run.seeds.is_empty() && run.seeds_file.is_none() {
+    if matches!(decision.plan, Plan::Join(_) | Plan::Rejoin(..))
+        && run.seeds.is_empty()
+        && run.seeds_file.is_none()
+    {
         let hint = "set seeds, or start the node with --seed HOST:PORT";
         concerns.push(Concern::new("token", EnrollError::NoSeed, hint));
     }
@@ -92,6 +95,14 @@ fn concern(warning: &Warning) -> Concern {
             warning,
             "to join with the token, stop the node and empty tls_dir and state_dir; otherwise remove the token",
         ),
+        Warning::OverrulingToken => Concern::new(
+            "token",
+            warning,
+            "restart the node while the token is valid; to keep the certificate, remove the token",
+        ),
+        Warning::UnreadableToken(_) => {
+            Concern::new("token", warning, "correct the token, or remove it")
+        }
         Warning::BareFingerprints(_) => Concern::new(
             "deny-list",
             warning,

@@ -1,22 +1,19 @@
 //! Lets the library decide what a node is, and puts its answer or its refusal into words.
 
-use nodosum::{
-    IdentityError,
-    unversioned::credentials::{self, Conflict, Decision, Inputs, Plan},
-};
+use nodosum::unversioned::credentials::{self, Conflict, Decision, Inputs, OTHER_RIGHTS, Plan};
 
 use crate::{
     args::Run,
     print::{Failure, clock::date, wall_clock},
     serve::{
         credentials::{hidden_certificate, host_name, stored},
-        hints::{NEW_CERTIFICATE, enroll_failure, start_failure, unusable},
+        hints::{NEW_CERTIFICATE, enroll_failure, or_keep_certificate, refused_identity},
     },
 };
 
 /// Decides what a node with these inputs does now.
 pub(crate) fn decide(run: &Run, inputs: &Inputs) -> Result<Decision, Failure> {
-    credentials::decide(inputs, wall_clock()).map_err(|conflict| explain(conflict, run))
+    credentials::decide(inputs, wall_clock()).map_err(|conflict| explain(conflict, run, inputs))
 }
 
 /// Says what the node is, or how it becomes one.
@@ -31,13 +28,17 @@ pub(crate) fn describe(plan: &Plan) -> String {
             token.cluster(),
             date(token.expires())
         ),
+        Plan::Rejoin(_, held) => format!(
+            "node {} enrols again at its start, because {OTHER_RIGHTS}",
+            held.node()
+        ),
         Plan::Found(identity) => {
             format!("the issuer {} makes its own certificate", identity.node())
         }
     }
 }
 
-fn explain(conflict: Conflict, run: &Run) -> Failure {
+fn explain(conflict: Conflict, run: &Run, inputs: &Inputs) -> Failure {
     // The usual hints for these would give a node that has enrolled another identity.
     if matches!(conflict, Conflict::NoSource | Conflict::Enroll(_))
         && run.tls_dir.is_none()
@@ -58,8 +59,14 @@ fn explain(conflict: Conflict, run: &Run) -> Failure {
             Failure::configuration(format!("the host's name {:?} cannot name a node", host_name()))
                 .hint("add --node NAME, with another name on each host")
         }
-        Conflict::Identity(error @ IdentityError::Validity { .. }) => start_failure(error.into()),
-        Conflict::Identity(error) => unusable(error),
+        Conflict::Identity(error) => refused_identity(error, inputs.stored.as_ref()),
+        Conflict::Rejoin(cause) => or_keep_certificate(Failure {
+            hint: explain(*cause, run, inputs).hint,
+            ..failure
+        }),
+        Conflict::NoMember(_) => failure.hint(
+            "a member needs a token without --guest, or a certificate for both serverAuth and clientAuth; for a guest, set --role guest and no --ca",
+        ),
         Conflict::UnreadableToken(_) => failure,
         Conflict::Enroll(error) => enroll_failure(error),
         Conflict::SignOwn(_) => failure.hint("check --ca and the clock"),

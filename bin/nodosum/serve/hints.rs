@@ -4,14 +4,15 @@ use std::io::ErrorKind;
 
 use jiff::Timestamp;
 use nodosum::{
-    EnrollError, IdentityError, IssuerRefusal, StartError, unversioned::trust::UNSAFE_CHAIN,
+    EnrollError, Grants, Identity, IdentityError, IssuerRefusal, StartError,
+    unversioned::{new_certificate_advice, trust::UNSAFE_CHAIN},
 };
 use rustix::process::geteuid;
 
 use crate::print::Failure;
 
 pub(crate) const NEW_CERTIFICATE: &str = "create one with 'nodosum tls cert create --ca DIR --node NODE --out DIR' \
-                                          ('nodosum tls ca create' creates the CA), and put it there";
+                                          (a guest needs --guest and --allow; 'nodosum tls ca create' creates the CA), and put it there";
 
 pub(crate) const REPLACE_CA: &str = "docs/IDENTITIES.md has the steps, under 'Replacing the CA'";
 
@@ -43,9 +44,7 @@ pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
         IdentityError::ForeignOwner { .. } => {
             "keep state_dir where no other user can write, neither to it nor to a directory above it"
         }
-        IdentityError::Validity { .. } => {
-            "set the clock, or create a new one with 'nodosum tls cert create --ca DIR --node NODE --out DIR'"
-        }
+        IdentityError::Validity { .. } => "set the clock, or renew the certificate",
         IdentityError::Untrusted { why, .. } if !why.starts_with(UNSAFE_CHAIN) => {
             "ca.pem needs the CA, and node.pem the intermediate certificates after its own; 'nodosum tls inspect FILE' \
              shows the ids of the CAs; if the CA has been replaced, the node needs a new certificate"
@@ -68,7 +67,7 @@ pub(crate) fn start_failure(error: StartError) -> Failure {
         StartError::Identity(IdentityError::Validity { .. }) => {
             let now = Timestamp::now();
             let hint = format!(
-                "the clock here says {now:.3}: set it, or renew the certificate, by hand or through an issuer that runs"
+                "the clock here says {now:.3}: set it if that is wrong"
             );
             Failure::configuration(message).hint(hint)
         }
@@ -108,6 +107,47 @@ pub(super) fn unusable(error: IdentityError) -> Failure {
     Failure::configuration(&error).hint(identity_hint(&error))
 }
 
+/// Explains an error about `identity`, which the node could read but cannot start with.
+pub(crate) fn refused_identity(error: IdentityError, identity: Option<&Identity>) -> Failure {
+    let failure = match error {
+        IdentityError::Validity { .. } => start_failure(error.into()),
+        IdentityError::Untrusted { .. }
+        | IdentityError::Denied { .. }
+        | IdentityError::DeniedCa(_) => unusable(error),
+        // A new certificate would not help.
+        _ => return unusable(error),
+    };
+    match identity {
+        Some(identity) => or_new_certificate(failure, identity),
+        None => failure,
+    }
+}
+
+/// Returns the advice to make a certificate with the name and the rights of `identity`.
+pub(crate) fn new_certificate(identity: &Identity) -> String {
+    let grants = identity.grants().map(Grants::iter);
+    new_certificate_advice(identity.node().as_str(), grants)
+}
+
+pub(super) fn or_new_certificate(failure: Failure, identity: &Identity) -> Failure {
+    with_alternative(failure, &new_certificate(identity))
+}
+
+pub(super) fn or_keep_certificate(failure: Failure) -> Failure {
+    with_alternative(
+        failure,
+        "remove the token, if the node shall keep its certificate",
+    )
+}
+
+fn with_alternative(failure: Failure, alternative: &str) -> Failure {
+    let hint = match &failure.hint {
+        Some(first) => format!("{first}; or {alternative}"),
+        None => alternative.to_owned(),
+    };
+    failure.hint(hint)
+}
+
 pub(crate) fn enroll_failure(error: EnrollError) -> Failure {
     let hint = match &error {
         EnrollError::Identity(error) => identity_hint(error),
@@ -128,7 +168,7 @@ pub(crate) fn enroll_failure(error: EnrollError) -> Failure {
             "the members' denied_file locks it out; if this host may join again, give it a new token and empty directories"
         }
         EnrollError::Refused(IssuerRefusal::Expired) => {
-            "'nodosum tls cert create' makes a certificate, and a token counts only with empty directories; docs/IDENTITIES.md has the steps, under 'A host that was off for too long'"
+            "a token with the same rights counts only with empty directories; docs/IDENTITIES.md has the steps, under 'A host that was off for too long'"
         }
         EnrollError::Refused(IssuerRefusal::CaExpiring) => REPLACE_CA,
         _ => {

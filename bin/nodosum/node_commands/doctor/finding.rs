@@ -8,7 +8,6 @@ use serde::Serialize;
 use crate::{
     admin::process::Concern,
     print::{Failure, Paint, clean, duration, join, plural},
-    serve::hints::NEW_CERTIFICATE,
 };
 
 pub(super) const CERTIFICATE: &str = "certificate";
@@ -86,9 +85,14 @@ pub(super) fn concern(concern: Concern) -> Finding {
 }
 
 /// Returns the finding about the expiry of the certificate of `name`.
-pub(super) fn expiry(name: &str, remaining: Duration, is_renewal_due: bool) -> Finding {
+pub(super) fn expiry(
+    name: &str,
+    remaining: Duration,
+    is_renewal_due: bool,
+    advice: String,
+) -> Finding {
     if remaining.is_zero() {
-        return fail(CERTIFICATE, format!("{name}, has expired"), NEW_CERTIFICATE);
+        return fail(CERTIFICATE, format!("{name}, has expired"), advice);
     }
     let level = if is_renewal_due {
         Level::Warn
@@ -96,7 +100,7 @@ pub(super) fn expiry(name: &str, remaining: Duration, is_renewal_due: bool) -> F
         Level::Ok
     };
     let message = format!("{name}, expires in {}", duration(remaining));
-    finding(level, CERTIFICATE, message, NEW_CERTIFICATE)
+    finding(level, CERTIFICATE, message, advice)
 }
 
 /// Returns the finding about a certificate that comes from a shared secret.

@@ -30,8 +30,13 @@ use crate::{
     args::{Admin, Doctor, Run, TextOrJson},
     print::{Exit, Failure, Paint, print, until, wall_clock},
     serve::{
-        access, concerns, configure::check_settings, credentials, decision, deny_list::Denials,
-        hints::identity_hint, lists::read_seeds, settings,
+        access, concerns,
+        configure::check_settings,
+        credentials, decision,
+        deny_list::Denials,
+        hints::{identity_hint, new_certificate, refused_identity},
+        lists::read_seeds,
+        settings,
     },
 };
 
@@ -197,10 +202,14 @@ fn configured_identity(run: &Run) -> Vec<Finding> {
             warn(
                 CERTIFICATE,
                 format!("{name}, is not valid now"),
-                "create a new certificate, or start an issuer; that renews an expired one only within its renewal_grace",
+                format!(
+                    "{}, or start an issuer; that renews an expired one only within its renewal_grace",
+                    new_certificate(own.identity())
+                ),
             )
         }
         Plan::Start(own, _) => certificate(Ok(own.identity().clone())),
+        plan @ Plan::Rejoin(..) => ok(CERTIFICATE, decision::describe(plan)),
         first => ok(
             CERTIFICATE,
             format!("none yet; {}", decision::describe(first)),
@@ -213,19 +222,23 @@ fn configured_identity(run: &Run) -> Vec<Finding> {
 }
 
 fn certificate(loaded: Result<Identity, IdentityError>) -> Finding {
-    let checked = loaded.and_then(|identity| identity.check(wall_clock()).map(|()| identity));
-    match checked {
-        Ok(identity) if identity.source() == CertificateSource::Secret => {
-            from_secret(&identity.certificate_name())
-        }
-        Ok(identity) => {
-            let is_due = until(identity.renewal_due()).is_zero();
-            expiry(
-                &identity.certificate_name(),
-                until(identity.not_after()),
-                is_due,
-            )
-        }
-        Err(error) => fail(CERTIFICATE, error.to_string(), identity_hint(&error)),
+    let identity = match loaded {
+        Ok(identity) => identity,
+        Err(error) => return fail(CERTIFICATE, error.to_string(), identity_hint(&error)),
+    };
+    if let Err(error) = identity.check(wall_clock()) {
+        return failed(CERTIFICATE, &refused_identity(error, Some(&identity)));
     }
+
+    let name = identity.certificate_name();
+    if identity.source() == CertificateSource::Secret {
+        return from_secret(&name);
+    }
+    let is_due = until(identity.renewal_due()).is_zero();
+    expiry(
+        &name,
+        until(identity.not_after()),
+        is_due,
+        new_certificate(&identity),
+    )
 }

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use nodosum::{
     CertificateSource, NodeId, ProblemKind, Severity,
+    unversioned::new_certificate_advice,
     unversioned::{
         is_here,
         json::{Problem, Status},
@@ -86,6 +87,7 @@ fn summaries(status: &Status) -> Vec<Finding> {
             name,
             status.certificate_remaining_seconds.0,
             status.certificate_renewal_due,
+            new_certificate_advice(name, status.grants.as_ref()),
         ),
     };
     let alive = plural(status.members.alive, "member");

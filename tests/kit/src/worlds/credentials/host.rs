@@ -117,6 +117,7 @@ impl Host {
     pub(super) fn inputs(&self, list: &List, policy: Policy) -> Inputs {
         let disk = &self.disk;
         Inputs {
+            is_member: false,
             node: None,
             cluster: None,
             host: Some(self.name.clone()),

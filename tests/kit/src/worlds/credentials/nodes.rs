@@ -76,6 +76,8 @@ impl Simulation {
                 | Warning::Leftover(_)
                 | Warning::UnusedToken(_)
                 | Warning::FlawedCa(..)
+                | Warning::OverrulingToken
+                | Warning::UnreadableToken(_)
                 | Warning::BareFingerprints(_) => {}
             }
         }

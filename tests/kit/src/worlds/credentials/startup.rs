@@ -68,6 +68,7 @@ impl Simulation {
             let first = match decision.plan {
                 Plan::Start(own, step) => return self.launch(index, *own, step, decision.warnings),
                 Plan::Found(identity) => identity,
+                Plan::Rejoin(..) => unreachable!("all tokens and certificates here are of members"),
                 Plan::Join(token) => {
                     let applicant = Applicant::join(&token, inputs.trusted.as_ref(), None).unwrap();
                     let identity = self.enroll(&applicant, token.cas()[0], wall)?;
