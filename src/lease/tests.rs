@@ -1060,37 +1060,6 @@ fn a_handover_takes_as_many_answers_among_many_waiters_as_among_few() {
 }
 
 #[test]
-fn each_claim_of_a_node_that_does_not_share_holders_hears_of_a_handover() {
-    let mut cluster = Cluster::new();
-    let holder = cluster.claim(3, "report");
-    let mut waiters = Vec::new();
-    for _ in 0..20 {
-        cluster.elapsed += Duration::from_millis(1);
-        waiters.push(cluster.claim_unsent(4, "report"));
-
-        while let Some((to, bytes)) = cluster.hosts[4].core.poll_transmit() {
-            let Some(Message::Request(mut request)) = wire::decode(&bytes) else {
-                continue;
-            };
-            request.shares_holders = false;
-            let bytes = wire::encode(Message::Request(request));
-            let to = (0..3).find(|it| node(*it) == to).unwrap();
-            let now = cluster.now(to);
-            cluster.hosts[to].core.handle_message(now, &node(4), &bytes);
-        }
-        cluster.deliver();
-    }
-    cluster.hosts[4].events.clear();
-    cluster.release(holder);
-
-    for waiter in &waiters[1..] {
-        let question = Question::Claim(waiter.id);
-        let mut events = cluster.hosts[4].events.iter();
-        assert!(events.any(|it| matches!(it, Event::Answered(answered) if *answered == question)));
-    }
-}
-
-#[test]
 fn waiters_learn_the_new_holder_although_the_claim_that_was_told_has_ended() {
     let (mut cluster, holder, waiters) = cluster_with_waiters(3);
     let now = cluster.now(3);

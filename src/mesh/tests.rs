@@ -8,6 +8,7 @@ use super::{
     *,
 };
 use crate::observe::rows::SeedInfo;
+use crate::wire::record::NodeRole;
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -16,6 +17,16 @@ const SECOND: Duration = Duration::from_secs(1);
 /// connections.
 const FULL_HERE: CloseReason = CloseReason::Local(CloseCode::Duplicate);
 const FULL_THERE: CloseReason = CloseReason::Peer(CloseCode::Duplicate);
+
+fn handshake(name: &str, life: u8, side: Side, addr: SocketAddr) -> Handshake {
+    Handshake {
+        node: id(name),
+        boot: boot(life),
+        role: NodeRole::Member,
+        side,
+        addr,
+    }
+}
 
 struct Story {
     mesh: Mesh,
@@ -82,7 +93,7 @@ impl Story {
             addr(50_000)
         };
         self.mesh
-            .handle_up(self.now, connection, &id(name), boot(life), side, at);
+            .handle_up(self.now, connection, &handshake(name, life, side, at));
     }
 
     fn accept(&mut self, name: &str, life: u8) -> ConnectionId {
@@ -1011,14 +1022,8 @@ fn a_new_address_is_dialled_while_the_connection_to_the_old_one_lasts() {
     story.pass(200 * MS);
     let dials = story.dials();
     assert_eq!(dials[0].1, addr(9));
-    story.mesh.handle_up(
-        story.now,
-        dials[0].0,
-        &id("z"),
-        boot(1),
-        Side::Dialed,
-        addr(9),
-    );
+    let peer = handshake("z", 1, Side::Dialed, addr(9));
+    story.mesh.handle_up(story.now, dials[0].0, &peer);
     assert_eq!(
         story.actions(),
         [
@@ -1191,9 +1196,8 @@ fn somebody_gone_is_not_dialled_where_another_peer_is_until_that_one_is_away() {
     let (node, at) = (id("z"), home("a"));
     story.mesh.member_up(story.now, &node, at, boot(1));
     let there = story.dial_within(100 * MS);
-    story
-        .mesh
-        .handle_up(story.now, there, &node, boot(1), Side::Dialed, at);
+    let peer = handshake(node.as_str(), 1, Side::Dialed, at);
+    story.mesh.handle_up(story.now, there, &peer);
     let refused = || CloseReason::WrongIdentity("it is z".into());
     let dial = story.dial_within(40 * SECOND);
     story.down(dial, refused());
@@ -2519,8 +2523,11 @@ impl Story {
     /// Accepts a connection whose handshake has shown a guest. Returns the code of its refusal.
     fn accept_guest(&mut self, name: &str, life: u8) -> Option<CloseCode> {
         let new = self.mesh.allocate();
-        self.mesh
-            .handle_guest_up(self.now, new, &id(name), boot(life), addr(50_000));
+        let guest = Handshake {
+            role: NodeRole::Guest,
+            ..handshake(name, life, Side::Accepted, addr(50_000))
+        };
+        self.mesh.handle_up(self.now, new, &guest);
         self.actions().into_iter().find_map(|action| match action {
             Action::Close { connection, code } if connection == new => Some(code),
             _ => None,

@@ -51,7 +51,5 @@ impl Reactor {
             is_at_hard_limit: admitted.is_some(),
         });
         *self.shared.context.admitted.lock() = admitted;
-        let places = &self.shared.context.guest_places;
-        places.lock().set_admitted(mesh.guest_count());
     }
 }

@@ -835,7 +835,7 @@ fn a_seed_without_a_common_protocol_is_a_problem_that_names_the_end_to_upgrade()
     let lab = Lab::new("outdated");
     let certificate = issue(&lab.authority, "n2", |_| ());
     for (code, remedy) in [
-        (PROTOCOL, "upgrade that node to 0.1.9 first"),
+        (PROTOCOL, "upgrade that node to 0.3.0 first"),
         (CloseCode::NEWER_PROTOCOL.to_wire(), "upgrade this node"),
     ] {
         let mut server = RawServer::bind(config(Some(&certificate), &[ALPN]));

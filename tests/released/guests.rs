@@ -85,6 +85,5 @@ fn what_is_reported(counts: &RefusedCounts) {
     let _ = CloseCode::TOO_MANY_GUESTS;
     let _ = Incomplete::NotFetched;
     let _ = Incomplete::NotGranted;
-    let _ = NoContact::OldMembers;
     let _ = ProblemKind::GuestsRefused;
 }

@@ -36,18 +36,9 @@ fn is_temporary(failure: &Failure) -> bool {
 }
 
 fn attempt(admin: &Admin, conditions: &Conditions, deadline: Deadline) -> Result<(), Failure> {
-    let conditions = conditions.clone();
-    let lineage = lineage().ids;
-    let command = if conditions.selects_members() {
-        Command::WaitFor {
-            conditions,
-            lineage,
-        }
-    } else {
-        Command::Wait {
-            conditions,
-            lineage,
-        }
+    let command = Command::Wait {
+        conditions: conditions.clone(),
+        lineage: lineage().ids,
     };
     let mut client = Client::ask(admin, command, &[], Some(deadline.remaining()))?;
     match client.reply()? {

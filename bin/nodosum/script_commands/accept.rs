@@ -29,7 +29,6 @@ pub(super) fn run(args: &Accept) -> Result<Exit, Failure> {
         request: Command::Register(Registration {
             app: args.app.name.clone(),
             accept: [Traffic::Streams].into(),
-            refuse_messages: false,
             parallel: None,
             confirm_messages: false,
             senders: senders(&args.senders)?,

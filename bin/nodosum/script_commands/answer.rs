@@ -38,7 +38,6 @@ pub(super) fn run(args: &Answer) -> Result<Exit, Failure> {
         request: Command::Register(Registration {
             app: args.app.name.clone(),
             accept: [Traffic::Requests, Traffic::Queries].into(),
-            refuse_messages: false,
             parallel: match args.when_busy {
                 WhenBusy::Wait => NonZeroU16::new(args.parallel),
                 WhenBusy::Refuse => None,

@@ -33,7 +33,6 @@ pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
         accept: [Traffic::Messages].into(),
         parallel: None,
         confirm_messages: !is_printing,
-        refuse_messages: false,
         senders: senders(&args.senders)?,
     });
     let mut events = EventLoop::new(Settings {

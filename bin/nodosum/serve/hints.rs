@@ -158,7 +158,7 @@ pub(crate) fn enroll_failure(error: EnrollError) -> Failure {
             "add --seed HOST:PORT with the address of any member, such as 10.0.0.1:7946"
         }
         EnrollError::OtherCluster { .. } => {
-            "check --seed, and compare the CAs in 'nodosum token inspect' or 'nodosum tls inspect' with 'nodosum tls status'; members of 0.2.0 also refuse a token for guests"
+            "check --seed, and compare the CAs in 'nodosum token inspect' or 'nodosum tls inspect' with 'nodosum tls status'"
         }
         EnrollError::Save { .. } => "choose a writable --tls-dir DIR or --state-dir DIR",
         EnrollError::Refused(IssuerRefusal::Name) => {

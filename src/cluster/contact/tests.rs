@@ -11,7 +11,7 @@ use crate::{
     cluster::{
         Action,
         announce::ANNOUNCE_AFTER,
-        tests::{addr, first_of_two, name, record},
+        tests::{addr, first_of_two, handshake, name, record},
     },
     membership::{self, FailureSign, SyncEntry},
     mesh,
@@ -134,12 +134,10 @@ impl Transcript {
             Some(dial) => (dial, Side::Dialed),
             None => (self.cluster.mesh.allocate(), Side::Accepted),
         };
-        let boot = BootId([number; 16]);
-        let peer = name(number);
+        let record = record(number, incarnation, number);
         self.cluster
-            .handle_up(self.now, connection, &peer, boot, side, addr(number), false);
-        self.cluster
-            .handle_record(self.now, connection, record(number, incarnation, number));
+            .handle_up(self.now, connection, &handshake(&record, side), false);
+        self.cluster.handle_record(self.now, connection, record);
         self.answering.push(connection);
         self.standing();
         connection
@@ -391,16 +389,8 @@ fn a_handshake_that_the_peer_then_refuses_is_no_contact() {
     assert_eq!(node.standing().contact, Err(NoContact::Displaced));
 
     let again = node.cluster.mesh.allocate();
-    let boot = BootId([2; 16]);
-    node.cluster.handle_up(
-        node.now,
-        again,
-        &name(2),
-        boot,
-        Side::Dialed,
-        addr(2),
-        false,
-    );
+    let peer = handshake(&record(2, 1, 2), Side::Dialed);
+    node.cluster.handle_up(node.now, again, &peer, false);
     assert_eq!(node.standing().contact, Err(NoContact::Displaced));
 
     node.cluster.handle_record(node.now, again, record(2, 1, 2));

@@ -1,6 +1,6 @@
 //! Tells each guest who is alive, and whether this member is in contact.
 //!
-//! A guest gets the whole [`View`] once it is admitted, and then the changes. All guests have been
+//! A guest gets the whole [`View`] once it is listed, and then the changes. All guests have been
 //! told the same, so a change costs one comparison and one frame for each of them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use crate::{
 /// The guests that take views, and what they have been told.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Audience {
-    /// The connections that have got no view yet, because their guest is not admitted.
+    /// The connections that have got no view yet, because their guest is not listed.
     waiting: BTreeSet<ConnectionId>,
     told: BTreeSet<ConnectionId>,
     /// The view of the guests in `told`. It is outdated while there are none.
@@ -42,11 +42,7 @@ impl Listing {
 }
 
 impl Audience {
-    pub(in crate::cluster) fn contains(&self, connection: ConnectionId) -> bool {
-        self.told.contains(&connection) || self.waiting.contains(&connection)
-    }
-
-    pub(super) fn add(&mut self, connection: ConnectionId) {
+    pub(in crate::cluster) fn add(&mut self, connection: ConnectionId) {
         self.waiting.insert(connection);
     }
 

@@ -13,7 +13,8 @@ use std::{
 use crate::{
     cluster::Cluster,
     membership::UserEvent,
-    names::{BootId, NodeId},
+    names::{BootId, ConnectionId, NodeId},
+    wire::{control::Handshake, record::NodeRole},
 };
 
 /// The most lost guests that a member remembers, at about 150 bytes each. If an earlier one
@@ -36,14 +37,11 @@ struct Arrival {
 
 impl Cluster {
     /// Handles a new link, which may be the first of a guest's process.
-    pub(in crate::cluster) fn note_guest_link(
-        &mut self,
-        now: Instant,
-        peer: &NodeId,
-        boot: BootId,
-    ) {
+    pub(in crate::cluster) fn note_guest_link(&mut self, now: Instant, handshake: &Handshake) {
+        let peer = &handshake.node;
+        let boot = handshake.boot;
         let known = &mut self.arrivals.by_name;
-        if self.mesh.has_guest(peer) && known.get(peer).is_none_or(|it| it.boot != boot) {
+        if handshake.role == NodeRole::Guest && known.get(peer).is_none_or(|it| it.boot != boot) {
             known.insert(peer.clone(), Arrival { boot, at: now });
         }
     }
@@ -64,19 +62,25 @@ impl Cluster {
 
     fn forget_arrival(&mut self, guest: &NodeId) {
         // The guest may be back, or another process may have its name.
-        if !self.mesh.has_guest(guest) {
+        if self.mesh.links(guest).is_empty() {
             self.arrivals.by_name.remove(guest);
         }
     }
 
-    /// Returns whether this node may send `peer` an event that it has had since `had_at`.
+    /// Returns whether this node may send an event on a connection. It has had the event since `had_at`.
     pub(in crate::cluster) fn may_hear(
         &self,
-        peer: &NodeId,
+        connection: ConnectionId,
         event: &UserEvent,
         had_at: Instant,
     ) -> bool {
-        if !self.mesh.has_guest(peer) {
+        let Some(Handshake {
+            node: peer, role, ..
+        }) = self.handshakes.get(&connection)
+        else {
+            return false;
+        };
+        if *role == NodeRole::Member {
             return true;
         }
 

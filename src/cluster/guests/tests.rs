@@ -8,7 +8,7 @@ use crate::{
     cluster::{
         SyncKind,
         push::{FLUSH_TIMEOUT, MAX_WAITING},
-        tests::{addr, event, first_of_two, name, record},
+        tests::{addr, event, first_of_two, handshake, name, record},
     },
     membership::{self, FailureSign, QueryFilter, SyncEntry},
     mesh,
@@ -165,16 +165,8 @@ impl Transcript {
     }
 
     fn establish(&mut self, connection: ConnectionId, side: Side, peer: Arc<VerifiedRecord>) {
-        let own = &peer.record;
-        self.cluster.handle_up(
-            self.now,
-            connection,
-            &own.node,
-            own.boot,
-            side,
-            own.quic_addr,
-            false,
-        );
+        self.cluster
+            .handle_up(self.now, connection, &handshake(&peer, side), false);
         self.cluster.handle_record(self.now, connection, peer);
         self.settle();
     }
@@ -232,18 +224,9 @@ impl Transcript {
         self.settle();
     }
 
-    fn has_closed(&self, connection: ConnectionId) -> bool {
-        let code = CloseCode::Overloaded;
+    fn has_closed(&self, connection: ConnectionId, code: CloseCode) -> bool {
         let close = Action::Mesh(mesh::Action::Close { connection, code });
         self.actions.contains(&close)
-    }
-
-    /// Accepts a guest that takes views.
-    fn admit(&mut self, guest: Arc<VerifiedRecord>) -> ConnectionId {
-        let connection = self.cluster.mesh.allocate();
-        self.cluster.handle_keyless(connection);
-        self.establish(connection, Side::Accepted, guest);
-        connection
     }
 
     /// Returns the origin and number of each event that the node has sent on a connection since the
@@ -352,7 +335,11 @@ fn a_name_changes_its_role_whatever_its_incarnations_are() {
     node.accept(record(2, 9, 2));
     node.take_events();
 
-    let link = node.accept(guest(2, 20));
+    // Only a dial shows that the guest has the member's address.
+    let refused = node.accept(guest(2, 20));
+    assert!(node.has_closed(refused, CloseCode::NAME_OF_MEMBER));
+    let dial = node.cluster.mesh.allocate();
+    node.establish(dial, Side::Dialed, guest(2, 20));
     assert_eq!(node.take_events(), ["left", "forgotten", "up"]);
     assert_eq!(node.cluster.swim.live_count(), 1);
 
@@ -360,19 +347,10 @@ fn a_name_changes_its_role_whatever_its_incarnations_are() {
     let stale = record(2, 10, 2);
     node.cluster.swim.handle_heard(node.now, &name(3), stale);
     assert!(node.cluster.swim.lists_guest(&name(2)));
-    assert!(
-        node.actions
-            .contains(&Action::PingRarely { connection: link })
-    );
 
-    let link = node.accept(record(2, 1, 21));
+    node.accept(record(2, 1, 21));
     assert_eq!(node.take_events(), ["lost", "left", "forgotten", "up"]);
     assert_eq!(node.cluster.swim.live_count(), 2);
-    assert!(
-        !node
-            .actions
-            .contains(&Action::PingRarely { connection: link })
-    );
 }
 
 #[test]
@@ -383,9 +361,12 @@ fn guests_have_a_limit_of_their_own_and_one_beyond_it_is_never_listed() {
     node.accept(member(3));
     assert_eq!(node.take_events(), ["up"; 5]);
 
-    let refused = node.accept(guest(8, 8));
-    assert!(node.has_closed(refused) && !links.iter().any(|it| node.has_closed(*it)));
-    assert_eq!(node.take_events(), ["disconnected"]);
+    for side in [Side::Accepted, Side::Dialed] {
+        let refused = node.cluster.mesh.allocate();
+        node.establish(refused, side, guest(8, 8));
+        assert!(node.has_closed(refused, CloseCode::TOO_MANY_GUESTS));
+        assert_eq!(node.take_events(), [""; 0]);
+    }
 
     node.lose(links[0], &CloseReason::Idle);
     node.accept(guest(8, 8));
@@ -396,7 +377,37 @@ fn guests_have_a_limit_of_their_own_and_one_beyond_it_is_never_listed() {
 fn a_guest_refuses_another_guest() {
     let mut node = Transcript::new(guest(1, 1), 256);
     let link = node.accept(guest(2, 2));
-    assert!(node.has_closed(link) && node.cluster.swim.member(&name(2)).is_none());
+    assert!(node.has_closed(link, CloseCode::TOO_MANY_GUESTS));
+    assert_eq!(node.status(2), None);
+}
+
+#[test]
+fn a_peer_is_refused_if_it_is_older_than_0_3_or_its_record_has_another_role() {
+    let cases = [
+        ("0.1.9", NodeRole::Member, true),
+        ("0.2.0", NodeRole::Member, true),
+        ("0.3.0", NodeRole::Member, false),
+        ("0.3.7", NodeRole::Member, false),
+        ("0.3.0", NodeRole::Guest, true),
+    ];
+    for (version, role, is_refused) in cases {
+        let mut node = Transcript::of_member();
+        let mut peer = VerifiedRecord::clone(&member(2));
+        let link = node.cluster.mesh.allocate();
+        let handshake = handshake(&peer, Side::Accepted);
+        node.cluster.handle_up(node.now, link, &handshake, false);
+
+        peer.record.protocol = (6, 6);
+        peer.record.version = version.to_owned();
+        peer.record.guest = role == NodeRole::Guest;
+        node.cluster.handle_record(node.now, link, Arc::new(peer));
+        node.settle();
+
+        let is_closed = node.has_closed(link, CloseCode::NEWER_PROTOCOL);
+        assert_eq!(is_closed, is_refused, "{version} {role:?}");
+        assert_eq!(node.status(2).is_none(), is_refused);
+        assert_eq!(node.cluster.take_listed().is_empty(), is_refused);
+    }
 }
 
 #[test]
@@ -497,10 +508,10 @@ fn a_member_tells_a_guest_its_whole_view_and_then_only_changes() {
     let peer = node.accept(member(2));
     node.hear(peer, vec![entry(member(3), MemberStatus::Dead)]);
     node.accept(guest(7, 7));
-    let link = node.admit(guest(5, 5));
+    let link = node.accept(guest(5, 5));
 
     // Other guests are no news.
-    let other = node.admit(guest(6, 6));
+    let other = node.accept(guest(6, 6));
     node.lose(other, &CloseReason::Idle);
     node.accept(record(2, 2, 20));
 
@@ -516,13 +527,13 @@ fn a_member_tells_a_guest_its_whole_view_and_then_only_changes() {
 }
 
 #[test]
-fn a_guest_gets_no_view_if_it_is_refused_or_holds_keys() {
+fn a_guest_gets_no_view_if_it_is_refused() {
     let mut node = Transcript::new(member(1), 1);
-    let old = node.accept(guest(5, 5));
-    let refused = node.admit(guest(6, 6));
+    let admitted = node.accept(guest(5, 5));
+    let refused = node.accept(guest(6, 6));
 
-    assert!(node.views_on(old).is_empty() && node.cluster.shares_keys(old));
-    assert!(node.views_on(refused).is_empty() && !node.cluster.shares_keys(refused));
+    assert!(!node.views_on(admitted).is_empty());
+    assert!(node.views_on(refused).is_empty());
 }
 
 #[test]
@@ -538,7 +549,7 @@ fn a_long_view_takes_several_frames_of_which_only_the_last_has_the_standing() {
     }
     node.hear(peer, entries);
 
-    let link = node.admit(guest(5, 5));
+    let link = node.accept(guest(5, 5));
     let frames: Vec<_> = node
         .views_on(link)
         .iter()
@@ -681,18 +692,6 @@ fn the_view_of_a_guest_is_incomplete_while_its_member_misses_somebody() {
 }
 
 #[test]
-fn a_guest_beside_only_old_members_lists_them_and_says_why_it_has_no_contact() {
-    let mut node = Transcript::new(guest(1, 1), 256);
-    let link = node.accept(member(2));
-    node.cluster.handle_old_member(node.now, link);
-    node.hear(link, vec![entry(member(3), MemberStatus::Alive)]);
-
-    assert_eq!(node.standing().contact, Err(NoContact::OldMembers));
-    assert!(node.standing().has_joined);
-    assert_eq!(node.status(3), Some(MemberStatus::Alive));
-}
-
-#[test]
 fn a_member_ignores_a_view() {
     let mut node = Transcript::of_member();
     let link = node.accept(member(2));
@@ -718,18 +717,6 @@ fn a_guest_refuses_further_events_until_a_slow_member_has_confirmed_some() {
         node.confirm_pushes(link);
     }
     assert_eq!(node.cluster.event_backlog(), None);
-}
-
-#[test]
-fn a_guest_dials_a_member_again_that_has_evicted_it() {
-    let mut node = Transcript::new(guest(1, 1), 3);
-    let link = node.accept(member(2));
-
-    node.cluster
-        .handle_frame(node.now, link, Control::GivesWay(true));
-    node.wait(SECOND);
-
-    assert!(node.dial_of(2).is_some());
 }
 
 #[test]
@@ -761,7 +748,7 @@ fn a_guest_is_sent_only_the_queries_that_select_it() {
     let peer = node.accept(member(2));
     let mut tagged = VerifiedRecord::clone(&guest(8, 8));
     tagged.record.tags.insert("site".into(), "oslo".into());
-    let [tagged, plain] = [Arc::new(tagged), guest(9, 9)].map(|it| node.admit(it));
+    let [tagged, plain] = [Arc::new(tagged), guest(9, 9)].map(|it| node.accept(it));
 
     let all = QueryFilter::all;
     for origin in [1, 2] {
@@ -785,13 +772,13 @@ fn a_guest_is_sent_only_the_queries_that_select_it() {
 fn a_guest_is_sent_no_event_of_another_guest_and_none_from_before_it_came() {
     let mut node = Transcript::of_member();
     node.accept(member(2));
-    let others = [7, 8].map(|number| node.admit(guest(number, number)));
+    let others = [7, 8].map(|number| node.accept(guest(number, number)));
     for origin in [1, 2] {
         node.cluster.handle_user_event(node.now, event(origin, 1));
     }
     node.wait(TICK);
 
-    let link = node.admit(guest(9, 9));
+    let link = node.accept(guest(9, 9));
     assert_eq!(node.take_user_events(link), []);
 
     for origin in [2, 7, 8] {
@@ -806,12 +793,12 @@ fn a_guest_is_sent_no_event_of_another_guest_and_none_from_before_it_came() {
 fn a_guest_that_returns_gets_the_events_that_it_has_missed_and_its_successor_does_not() {
     for (boot, missed) in [(9, vec![(name(1), 1)]), (10, vec![])] {
         let mut node = Transcript::of_member();
-        let link = node.admit(guest(9, 9));
+        let link = node.accept(guest(9, 9));
         node.lose(link, &CloseReason::Idle);
         node.cluster.handle_user_event(node.now, event(1, 1));
         node.wait(3 * SECOND);
 
-        let link = node.admit(guest(9, boot));
+        let link = node.accept(guest(9, boot));
         node.answer_sync(link);
 
         assert_eq!(node.take_user_events(link), missed);

@@ -23,8 +23,6 @@ pub(super) struct Entry {
     pub(super) node: NodeId,
     pub(super) stamp: Stamp,
     pub(super) expires_at: Uptime,
-    /// True if the claim learns the name of the holder from the other claims of its process.
-    pub(super) shares_holder: bool,
     /// The time after the Unix epoch at which the claim got the lease. `None` while it waits.
     pub(super) held_since: Option<Duration>,
 }
@@ -55,8 +53,6 @@ pub(super) struct Queue {
     holders: BTreeSet<Fence>,
     /// The entries by their node and process.
     by_proposer: BTreeSet<(NodeId, u64, Fence)>,
-    /// The entries that each need the name of the holder for themselves.
-    unshared: BTreeSet<Fence>,
     vote: Option<Vote>,
     /// The highest fence that may have held the lease with an earlier vote of this voter.
     floor: Fence,
@@ -69,7 +65,6 @@ impl Queue {
             by_expiry: BTreeSet::new(),
             holders: BTreeSet::new(),
             by_proposer: BTreeSet::new(),
-            unshared: BTreeSet::new(),
             vote: None,
             floor,
         }
@@ -79,15 +74,14 @@ impl Queue {
         &self.entries
     }
 
-    /// Returns the claims to tell of a new holder, so that all learn of it. If the claims of a
-    /// process share the news, the last one is enough.
+    /// Returns the claims to tell of a new holder, so that all learn of it. The claims of a
+    /// process share the news, so the last one is enough.
     pub(super) fn listeners(&self) -> impl Iterator<Item = Fence> {
         let lasts = iter::successors(self.by_proposer.last(), |(node, process, _)| {
             let first = (node.clone(), *process, Fence(0));
             self.by_proposer.range(..first).next_back()
         });
-        let lasts = lasts.map(|(_, _, fence)| fence);
-        lasts.chain(&self.unshared).copied()
+        lasts.map(|(_, _, fence)| *fence)
     }
 
     pub(super) fn last_claim_of(&self, node: &NodeId, process: u64) -> Option<Fence> {
@@ -140,9 +134,6 @@ impl Queue {
             .insert((entry.node.clone(), entry.stamp.process, fence));
         if entry.held_since.is_some() {
             self.holders.insert(fence);
-        }
-        if !entry.shares_holder {
-            self.unshared.insert(fence);
         }
         self.entries.insert(fence, entry);
     }
@@ -313,7 +304,6 @@ impl Queue {
             .expect("the caller has found it");
         self.by_expiry.remove(&(entry.expires_at, fence));
         self.holders.remove(&fence);
-        self.unshared.remove(&fence);
         self.by_proposer
             .remove(&(entry.node.clone(), entry.stamp.process, fence));
         entry

@@ -8,11 +8,11 @@ use std::{
 
 use crate::{
     error::StreamError,
-    names::{BootId, NodeId},
-    observe::rows::{FailureSign, Side},
+    names::BootId,
+    observe::rows::FailureSign,
     wire::{
         close::CloseReason,
-        control::{Control, Pong, SyncFrame},
+        control::{Control, Handshake, Pong, SyncFrame},
     },
 };
 
@@ -24,10 +24,7 @@ pub(crate) enum Notice {
     /// for the reactor: the peer does not use the connection until the reactor has given
     /// `Command::Accept`.
     Up {
-        peer: NodeId,
-        boot: BootId,
-        side: Side,
-        addr: SocketAddr,
+        handshake: Handshake,
         /// The peer's own certificate, without the other certificates of its chain. TLS has
         /// verified this certificate.
         certificate: Vec<u8>,

@@ -1,4 +1,4 @@
-//! Decides in the handshake whether a guest may connect.
+//! Refuses in the handshake a guest that the mesh would refuse.
 //!
 //! A guest can send a request as soon as it has this node's HELLO. A later refusal would cut that
 //! request, and the guest could not tell whether it has run. Handshakes run on several threads, and
@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     names::{ConnectionId, NodeId},
+    observe::rows::Side,
     wire::close::CloseCode,
 };
 
@@ -25,9 +26,6 @@ pub(crate) struct GuestPlaces {
     /// because handlers and leases would take its holder for them.
     dead: BTreeSet<NodeId>,
     voters: BTreeSet<NodeId>,
-    /// The guests that the reactor has admitted. Those of 0.2.0 are among them and have no place,
-    /// because their HELLO does not show their role.
-    admitted: usize,
 }
 
 impl GuestPlaces {
@@ -39,7 +37,6 @@ impl GuestPlaces {
             members: BTreeSet::new(),
             dead: BTreeSet::new(),
             voters: BTreeSet::new(),
-            admitted: 0,
         }
     }
 
@@ -52,11 +49,12 @@ impl GuestPlaces {
         &mut self,
         connection: ConnectionId,
         guest: &NodeId,
+        side: Side,
     ) -> Result<(), CloseCode> {
-        if self.members.contains(guest) {
+        if side == Side::Accepted && self.members.contains(guest) {
             return Err(CloseCode::NAME_OF_MEMBER);
         }
-        let is_full = self.connections.len().max(self.admitted) >= self.max;
+        let is_full = self.connections.len() >= self.max;
         if is_full && !self.connections.contains_key(guest) {
             return Err(CloseCode::TOO_MANY_GUESTS);
         }
@@ -103,10 +101,6 @@ impl GuestPlaces {
     pub(super) fn is_reserved(&self, node: &NodeId) -> bool {
         self.members.contains(node) || self.dead.contains(node) || self.voters.contains(node)
     }
-
-    pub(crate) fn set_admitted(&mut self, guests: usize) {
-        self.admitted = guests;
-    }
 }
 
 #[cfg(test)]
@@ -114,7 +108,11 @@ mod tests {
     use super::*;
 
     fn take(places: &mut GuestPlaces, connection: u64, guest: &str) -> Result<(), CloseCode> {
-        places.take(ConnectionId(connection), &guest.parse().unwrap())
+        places.take(
+            ConnectionId(connection),
+            &guest.parse().unwrap(),
+            Side::Accepted,
+        )
     }
 
     #[test]
@@ -130,14 +128,5 @@ mod tests {
         assert_eq!(take(&mut places, 4, "b"), full);
         places.free(ConnectionId(3));
         assert_eq!(take(&mut places, 5, "b"), Ok(()));
-    }
-
-    #[test]
-    fn guests_without_a_place_count_towards_the_limit() {
-        let mut places = GuestPlaces::new(2);
-        places.set_admitted(2);
-        assert_eq!(take(&mut places, 1, "a"), Err(CloseCode::TOO_MANY_GUESTS));
-        places.set_admitted(1);
-        assert_eq!(take(&mut places, 2, "a"), Ok(()));
     }
 }

@@ -1,12 +1,7 @@
 //! The commands that choose among many nodes: `request` without `--to`, patterns in `--from`, and
 //! `wait` for tags and applications.
 
-use std::{
-    collections::BTreeSet,
-    io::{BufRead as _, BufReader, Write as _},
-    os::unix::net::UnixListener,
-    process::Output,
-};
+use std::{collections::BTreeSet, process::Output};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -169,43 +164,4 @@ fn wait_counts_the_members_and_guests_that_have_the_tags_and_the_application() {
         wait(&n1, &two, "0s").status.code() == Some(4)
     });
     open_gate(&site);
-}
-
-/// Returns what a node of 0.2.0 says to a request. It ignores keys that it does not know.
-fn reply_of_0_2_0(request: &Value) -> Value {
-    let message = match request["command"].as_str().unwrap() {
-        "wait" => return json!({"reply": "done"}),
-        "request" => "request: invalid request: missing field `to`",
-        "register" => "request: invalid register: unknown variant `streams`",
-        "watch_events" => "request: invalid watch_events: \"a*\" is not a name",
-        _ => "request: unknown variant `x`, expected one of `members`",
-    };
-    json!({"reply": "error", "exit": "usage", "message": message, "hint": null})
-}
-
-#[test]
-fn a_node_of_0_2_0_is_named_as_the_cause_and_ignores_no_condition() {
-    let site = Site::new(crate::PROGRAM, "fleet-old");
-    let old = site.node("old");
-    let listener = UnixListener::bind(site.short_path("old.sock")).unwrap();
-
-    let commands: [&[&str]; 6] = [
-        &["stream", "--to", "n1", "--app", "job"],
-        &["accept", "--app", "job", "--", "cat"],
-        &["request", "--app", "job"],
-        &["events", "--from", "a*", "--", "true"],
-        &["wait", "--app", "job"],
-        &["wait", "--tag", "a=b", "--members", "1"],
-    ];
-    for args in commands {
-        let mut command = Running::start(old.command(args));
-        let (mut socket, _) = listener.accept().unwrap();
-        let mut line = String::new();
-        BufReader::new(&socket).read_line(&mut line).unwrap();
-        let reply = reply_of_0_2_0(&serde_json::from_str(&line).unwrap());
-        writeln!(socket, "{reply}").unwrap();
-
-        command.await_note("the node has an earlier version");
-        assert_eq!(command.exit_code(), Some(2), "{args:?}");
-    }
 }

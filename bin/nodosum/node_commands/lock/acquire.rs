@@ -96,7 +96,6 @@ fn are_voters_starting(admin: &Admin) -> Result<bool, Failure> {
 fn wait_for_grant(args: &Lock) -> Result<Grant, Failure> {
     let command = Command::Lock {
         name: args.name.clone(),
-        dialogue: true,
         lineage: lineage().ids,
     };
     let mut client = Client::ask(&args.admin, command, &[], Some(timeout(args)))?;

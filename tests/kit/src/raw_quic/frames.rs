@@ -7,7 +7,7 @@ use nodosum::{
     unversioned::wire::{
         control::{Control, Hello},
         framing::{self, Preamble, StreamKind},
-        record::{PROTOCOL_VERSIONS, Record},
+        record::{NodeRole, PROTOCOL_VERSIONS, Record},
     },
 };
 
@@ -20,7 +20,7 @@ pub fn hello(node: &str, cluster: &ClusterName) -> Hello {
         node: NodeId::new(node).unwrap(),
         boot: BootId([0xb0; 16]),
         protocol: PROTOCOL_VERSIONS,
-        // Only a guest sends none.
+        role: NodeRole::Member,
         keyring_digest: vec![0; 32],
     }
 }

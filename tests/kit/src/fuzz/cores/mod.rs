@@ -14,7 +14,10 @@ use nodosum::{
         cluster::{Action, Cluster, Event},
         membership::{self, FailureSign, Message},
         mesh,
-        wire::control::{Control, Known},
+        wire::{
+            control::{Control, Handshake, Known},
+            record::NodeRole,
+        },
     },
 };
 
@@ -167,8 +170,14 @@ impl Harness {
         };
 
         self.up.push(connection);
-        self.core
-            .handle_up(self.now, connection, &peer, boot, side, addr(9), true);
+        let handshake = Handshake {
+            node: peer,
+            boot,
+            role: NodeRole::Member,
+            side,
+            addr: addr(9),
+        };
+        self.core.handle_up(self.now, connection, &handshake, true);
     }
 
     /// Fails the latest dial, or closes `connection`.
@@ -272,7 +281,6 @@ impl Harness {
             | Action::Tell { .. }
             | Action::SendSync { .. }
             | Action::Ping { .. }
-            | Action::PingRarely { .. }
             | Action::SaveRoster => {}
         }
     }

@@ -122,9 +122,6 @@ impl Arena {
                 }
             }
             cluster::Action::SignForcedLeave(_) | cluster::Action::SaveRoster => {}
-            cluster::Action::PingRarely { .. } => {
-                unreachable!("the arena has no guests")
-            }
         }
     }
 

@@ -8,7 +8,10 @@ use std::{
 use nodosum::unversioned::{
     ConnectionId,
     cluster::Cluster,
-    wire::record::{Record, VerifiedRecord},
+    wire::{
+        control::Handshake,
+        record::{Record, VerifiedRecord},
+    },
 };
 
 use super::{
@@ -129,16 +132,17 @@ impl Arena {
     /// Brings one end up without a handshake.
     fn establish(&mut self, end: EndId, peer: &Arc<VerifiedRecord>) -> ConnectionId {
         let now = self.clock.instant();
-        let Record {
-            node: name,
-            boot,
-            quic_addr,
-            ..
-        } = &peer.record;
+        let handshake = Handshake {
+            node: peer.record.node.clone(),
+            boot: peer.record.boot,
+            role: peer.record.role(),
+            side: end.side(),
+            addr: peer.record.quic_addr,
+        };
 
         let cluster = self.running_cluster(self.ends[end].node);
         let id = cluster.mesh.allocate();
-        cluster.handle_up(now, id, name, *boot, end.side(), *quic_addr, false);
+        cluster.handle_up(now, id, &handshake, false);
         cluster.handle_record(now, id, Arc::clone(peer));
 
         self.open(end, id, Phase::Up);

@@ -2,7 +2,13 @@
 
 use std::time::Duration;
 
-use nodosum::{CloseCode, CloseReason, Side, unversioned::ConnectionId};
+use nodosum::{
+    CloseCode, CloseReason, Side,
+    unversioned::{
+        ConnectionId,
+        wire::{control::Handshake, record::NodeRole},
+    },
+};
 
 use super::{
     Arena,
@@ -125,7 +131,14 @@ impl Arena {
         let now = self.clock.instant();
         let released = self.nodes[node].certificates.learn(peer);
         let cluster = self.running_cluster(node);
-        cluster.handle_up(now, id, &name, boot, end.side(), addr, keys_differ);
+        let handshake = Handshake {
+            node: name.clone(),
+            boot,
+            role: NodeRole::Member,
+            side: end.side(),
+            addr,
+        };
+        cluster.handle_up(now, id, &handshake, keys_differ);
         for record in released {
             cluster.swim.handle_heard(now, &name, record);
         }

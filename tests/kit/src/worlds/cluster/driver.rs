@@ -156,11 +156,6 @@ impl Simulation {
                     self.ping(end);
                 }
             }
-            Action::PingRarely { connection } => {
-                if let Some(end) = self.established_end(node, connection) {
-                    self.connections[end].pings_rarely = true;
-                }
-            }
             Action::SaveRoster => self.save_roster(node),
         }
     }

@@ -5,7 +5,13 @@
 
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
-use nodosum::{CloseCode, CloseReason, MemberStatus, NodeId, Side, unversioned::ConnectionId};
+use nodosum::{
+    CloseCode, CloseReason, MemberStatus, NodeId, Side,
+    unversioned::{
+        ConnectionId,
+        wire::{control::Handshake, record::NodeRole},
+    },
+};
 
 use super::{Connection, End, EndId, Phase, Role, backoff};
 use crate::worlds::cluster::{
@@ -262,7 +268,11 @@ impl Simulation {
             Some(process) if process.life == other.life => (process.boot, process.keys),
             _ => (self.truth.boot_of(other.node, other.life), 0),
         };
-        let is_keyless = self.truth.is_guest(other.node, boot);
+        let role = if self.truth.is_guest(other.node, boot) {
+            NodeRole::Guest
+        } else {
+            NodeRole::Member
+        };
         let (side, addr) = match end.role {
             Role::Dialer => (Side::Dialed, self.connections[end.connection].addr),
             Role::Acceptor => (
@@ -282,11 +292,18 @@ impl Simulation {
             .swim
             .member(&peer_name)
             .is_some_and(|view| view.status == MemberStatus::Alive);
-        if is_keyless {
-            cluster.handle_keyless(id);
-        }
-        let keys_differ = cluster.shares_keys(id) && process.keys != peer_keys;
-        let is_kept = cluster.handle_up(now, id, &peer_name, boot, side, addr, keys_differ);
+        let has_guest = cluster.swim.is_guest() || role == NodeRole::Guest;
+        self.connections[end].pings_rarely = has_guest;
+
+        let keys_differ = !has_guest && process.keys != peer_keys;
+        let handshake = Handshake {
+            node: peer_name.clone(),
+            boot,
+            role,
+            side,
+            addr,
+        };
+        let is_kept = cluster.handle_up(now, id, &handshake, keys_differ);
         for record in process.certificates.learn(peer) {
             cluster.swim.handle_heard(now, &peer_name, record);
         }
