@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use super::{DIAL_GRACE, Mesh};
+use super::{DIAL_GRACE, Mesh, MeshRole};
 use crate::{
     names::{ConnectionId, NodeId},
     output_queue,
@@ -17,11 +17,9 @@ impl Mesh {
     /// Makes this the mesh of a guest, which admits no guests, and waits for nobody to dial it.
     pub fn into_guest(mut self, now: Instant) -> Self {
         self.config.max_guests = 0;
-        Self {
-            is_guest: true,
-            visit_until: Some(now + super::visit::VISIT),
-            ..self
-        }
+        let visit_until = Some(now + super::visit::VISIT);
+        self.role = MeshRole::Guest { visit_until };
+        self
     }
 
     /// Handles the refusal of a guest that has the name of the living member `node`.
@@ -50,7 +48,10 @@ impl Mesh {
 
     /// Returns when this node last had no room for a guest.
     pub fn guest_refused_at(&self) -> Option<Instant> {
-        self.guest_refused_at
+        match self.role {
+            MeshRole::Member { guest_refused_at } => guest_refused_at,
+            MeshRole::Guest { .. } => None,
+        }
     }
 
     /// Returns the next guest whose process has lost its last link.

@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Mesh, dialling::Redial};
+use super::{Mesh, MeshRole, dialling::Redial};
 use crate::names::NodeId;
 
 /// Enough for a few calls on a LAN. It is also the longest time for which dials of dead nodes keep
@@ -20,9 +20,10 @@ const SEEDS_AT_ONCE: usize = 2;
 impl Mesh {
     /// Makes a guest connect to all members. Does nothing unless it is on its visit.
     pub fn end_visit(&mut self, now: Instant) {
-        if self.visit_until.take().is_none() {
+        if !self.is_visiting() {
             return;
         }
+        self.role = MeshRole::Guest { visit_until: None };
 
         let peers: Vec<NodeId> = self.peers.keys().cloned().collect();
         for node in peers {
@@ -34,7 +35,14 @@ impl Mesh {
     }
 
     pub(super) fn is_visiting(&self) -> bool {
-        self.visit_until.is_some()
+        self.visit_until().is_some()
+    }
+
+    pub(super) fn visit_until(&self) -> Option<Instant> {
+        match self.role {
+            MeshRole::Member { .. } => None,
+            MeshRole::Guest { visit_until } => visit_until,
+        }
     }
 
     /// Returns true if no further attempt to reach a seed may begin now.

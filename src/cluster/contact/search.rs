@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::is_majority;
-use crate::{cluster::Cluster, names::NodeId};
+use crate::{cluster::role::AsMember, names::NodeId};
 
 /// How long a search lasts. This is the default of `remember_for`, so a shorter setting does not
 /// hinder the healing.
@@ -64,9 +64,9 @@ impl Search {
     }
 }
 
-impl Cluster {
+impl AsMember<'_> {
     /// Handles a member that is alive, and for which this node may have searched.
-    pub(in crate::cluster) fn note_found(&mut self, now: Instant, node: &NodeId) {
+    pub(super) fn note_found(&mut self, now: Instant, node: &NodeId) {
         let living = self.living();
         let search = &mut self.contact.search;
         if !search.contains(node) {
@@ -89,7 +89,9 @@ impl Cluster {
             .is_some_and(|at| at <= now)
             && let Some(sought) = self.contact.search.0.pop_front()
         {
-            self.stop_dialling_if_forgotten(now, &sought.node);
+            if self.swim.member(&sought.node).is_none() && !self.roster.is_dead(&sought.node) {
+                self.mesh.member_forgotten(now, &sought.node);
+            }
         }
     }
 }

@@ -526,7 +526,7 @@ fn forgetting_makes_no_majority() {
     let standing = node.standing();
     assert_eq!(standing.contact, minority(2, 5));
     assert!(!standing.has_majority);
-    assert_eq!(node.cluster.status(&name(5)), Some(MemberStatus::Dead));
+    assert_eq!(node.cluster.swim.status(&name(5)), Some(MemberStatus::Dead));
 }
 
 #[test]
@@ -769,7 +769,10 @@ fn a_node_that_joins_a_minority_has_no_contact_until_the_others_return() {
     let (mut node, seed) = late_joiner();
     assert_eq!(node.wait(3 * RECOVERY).contact, minority(2, 5));
     assert_eq!(node.sync(seed, &[]).contact, minority(2, 5));
-    assert_eq!(node.cluster.count().vanished, [3, 4, 5].map(name));
+    assert_eq!(
+        node.cluster.as_member().unwrap().count().vanished,
+        [3, 4, 5].map(name)
+    );
 
     node.connect(3, 2);
     node.connect(4, 2);
@@ -893,7 +896,7 @@ impl Transcript {
         self.cluster
             .handle_entries(self.now, informant, vec![accusation]);
 
-        while self.cluster.status(&name(number)) != Some(MemberStatus::Dead) {
+        while self.cluster.swim.status(&name(number)) != Some(MemberStatus::Dead) {
             self.wait_among_the_living(TICK, Some(number));
         }
         self.wait_among_the_living(TICK, None)
@@ -938,7 +941,7 @@ fn members_that_crash_and_return_under_new_names_cost_a_large_cluster_no_contact
     for number in DISTANT {
         assert_eq!(node.lose_distant(number, seed).incomplete(), None);
         node.sync(seed, &[(number + 100, MemberStatus::Alive)]);
-        assert_eq!(node.cluster.counted_members(), 20);
+        assert_eq!(node.cluster.as_member().unwrap().counted_members(), 20);
     }
 }
 
@@ -959,7 +962,7 @@ fn a_large_cluster_that_is_scaled_down_after_some_crashes_keeps_its_contact() {
             .handle_heard(node.now, &name(2), Arc::new(farewell));
         assert_eq!(node.standing().incomplete(), None);
     }
-    assert_eq!(node.cluster.counted_members(), 3);
+    assert_eq!(node.cluster.as_member().unwrap().counted_members(), 3);
 }
 
 #[test]
@@ -989,7 +992,10 @@ fn a_joiner_counts_whom_its_seed_presumes_dead_for_the_rest_of_the_probation() {
     node.cluster.handle_sync_response(node.now, seed);
 
     assert_eq!(node.standing().incomplete(), None);
-    assert_eq!(node.cluster.count().presumed, [name(5)]);
+    assert_eq!(
+        node.cluster.as_member().unwrap().count().presumed,
+        [name(5)]
+    );
     node.wait_among_the_living(RECOVERY + TICK, None);
-    assert_eq!(node.cluster.count().presumed, []);
+    assert_eq!(node.cluster.as_member().unwrap().count().presumed, []);
 }

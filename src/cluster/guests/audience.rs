@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    cluster::{Cluster, Standing},
+    cluster::{Action, Cluster, Standing, role::OwnRole},
+    membership::Swim,
     names::{ConnectionId, NodeId},
     observe::rows::MemberStatus,
     wire::control::{Control, MAX_VIEW_PROCESSES, View, ViewStanding},
@@ -56,37 +57,15 @@ impl Audience {
             self.changed.insert(node.clone());
         }
     }
-}
 
-impl Cluster {
-    /// Sends the guests what they do not know yet.
-    pub(super) fn tell_guests(&mut self, standing: &Standing) {
-        if !self.audience.told.is_empty() {
-            self.tell_changes(standing);
-        }
-
-        let admitted: Vec<ConnectionId> = self
-            .audience
-            .waiting
-            .iter()
-            .copied()
-            .filter(|it| {
-                self.peer_of(*it)
-                    .is_some_and(|it| self.swim.lists_guest(it))
-            })
-            .collect();
-        for connection in admitted {
-            self.tell_all(connection, standing);
-        }
-    }
-
-    fn tell_changes(&mut self, standing: &Standing) {
+    /// Returns the frames for the guests that have a view, if something has changed.
+    fn take_changes(&mut self, swim: &Swim, standing: &Standing) -> Option<Vec<Control>> {
         let mut changes = Vec::new();
-        for node in std::mem::take(&mut self.audience.changed) {
-            let after = self.listing_of(&node);
+        for node in std::mem::take(&mut self.changed) {
+            let after = listing_of(swim, &node);
             let before = match after {
-                Some(listing) => self.audience.listings.insert(node, listing),
-                None => self.audience.listings.remove(&node),
+                Some(listing) => self.listings.insert(node, listing),
+                None => self.listings.remove(&node),
             };
             if before == after {
                 continue;
@@ -101,47 +80,74 @@ impl Cluster {
         }
 
         let standing = encode_standing(standing);
-        if changes.is_empty() && standing == self.audience.standing {
-            return;
-        }
-        let frames = encode_view(&changes, &standing);
-        self.audience.standing = standing;
-        for connection in self.audience.told.clone() {
-            self.queue(connection, frames.clone());
-        }
-    }
-
-    fn tell_all(&mut self, connection: ConnectionId, standing: &Standing) {
-        if self.audience.told.is_empty() {
-            self.audience.standing = encode_standing(standing);
-            self.audience.listings = self
-                .swim
-                .members_without_guests()
-                .map(|member| &member.record.record.node)
-                .filter_map(|node| Some((node.clone(), self.listing_of(node)?)))
-                .collect();
-        }
-        self.audience.waiting.remove(&connection);
-        self.audience.told.insert(connection);
-
-        let listings: Vec<Listing> = self.audience.listings.values().copied().collect();
-        self.queue(connection, encode_view(&listings, &self.audience.standing));
-    }
-
-    /// Returns `None` if no view names this node.
-    fn listing_of(&self, node: &NodeId) -> Option<Listing> {
-        let member = self.swim.member(node)?;
-        let record = &member.record.record;
-        if record.guest {
+        if changes.is_empty() && standing == self.standing {
             return None;
         }
+        self.standing = standing;
+        Some(encode_view(&changes, &self.standing))
+    }
 
-        let process = View::process(record.boot);
-        match member.status {
-            MemberStatus::Alive | MemberStatus::Suspect => Some(Listing::Living(process)),
-            MemberStatus::Dead => Some(Listing::Dead(process)),
-            MemberStatus::Left => None,
+    /// Returns the frames for a guest that has no view yet.
+    fn first_view(
+        &mut self,
+        swim: &Swim,
+        connection: ConnectionId,
+        standing: &Standing,
+    ) -> Vec<Control> {
+        if self.told.is_empty() {
+            self.standing = encode_standing(standing);
+            self.listings = swim
+                .members_without_guests()
+                .map(|member| &member.record.record.node)
+                .filter_map(|node| Some((node.clone(), listing_of(swim, node)?)))
+                .collect();
         }
+        self.waiting.remove(&connection);
+        self.told.insert(connection);
+
+        let listings: Vec<Listing> = self.listings.values().copied().collect();
+        encode_view(&listings, &self.standing)
+    }
+}
+
+impl Cluster {
+    /// Sends the guests what they do not know yet.
+    pub(super) fn tell_guests(&mut self, standing: &Standing) {
+        let OwnRole::Member { audience, .. } = &mut self.role else {
+            return;
+        };
+
+        if !audience.told.is_empty()
+            && let Some(changes) = audience.take_changes(&self.swim, standing)
+        {
+            for &connection in &audience.told {
+                let frames = changes.clone();
+                self.actions.push_back(Action::Tell { connection, frames });
+            }
+        }
+
+        for connection in audience.waiting.clone() {
+            if self.swim.lists_guest(&self.handshakes[&connection].node) {
+                let frames = audience.first_view(&self.swim, connection, standing);
+                self.actions.push_back(Action::Tell { connection, frames });
+            }
+        }
+    }
+}
+
+/// Returns `None` if no view names this node.
+fn listing_of(swim: &Swim, node: &NodeId) -> Option<Listing> {
+    let member = swim.member(node)?;
+    let record = &member.record.record;
+    if record.guest {
+        return None;
+    }
+
+    let process = View::process(record.boot);
+    match member.status {
+        MemberStatus::Alive | MemberStatus::Suspect => Some(Listing::Living(process)),
+        MemberStatus::Dead => Some(Listing::Dead(process)),
+        MemberStatus::Left => None,
     }
 }
 

@@ -11,8 +11,9 @@ use std::{
 };
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, role::OwnRole},
     membership::UserEvent,
+    mesh::Mesh,
     names::{BootId, ConnectionId, NodeId},
     wire::{control::Handshake, record::NodeRole},
 };
@@ -35,38 +36,38 @@ struct Arrival {
     at: Instant,
 }
 
-impl Cluster {
-    /// Handles a new link, which may be the first of a guest's process.
-    pub(in crate::cluster) fn note_guest_link(&mut self, now: Instant, handshake: &Handshake) {
-        let peer = &handshake.node;
-        let boot = handshake.boot;
-        let known = &mut self.arrivals.by_name;
-        if handshake.role == NodeRole::Guest && known.get(peer).is_none_or(|it| it.boot != boot) {
-            known.insert(peer.clone(), Arrival { boot, at: now });
+impl Arrivals {
+    /// Handles a new link of a guest, which may be the first of its process.
+    pub(in crate::cluster) fn note_link(&mut self, now: Instant, guest: &NodeId, boot: BootId) {
+        if self.by_name.get(guest).is_none_or(|it| it.boot != boot) {
+            self.by_name
+                .insert(guest.clone(), Arrival { boot, at: now });
         }
     }
 
-    /// Handles a guest whose process has lost its last link, while its entry is still there.
-    pub(super) fn note_guest_departure(&mut self, guest: &NodeId) {
-        if self.living_process(guest).is_none() {
-            return self.forget_arrival(guest);
+    /// Handles a guest whose process has lost its last link.
+    pub(super) fn note_departure(&mut self, mesh: &Mesh, guest: &NodeId, may_return: bool) {
+        if !may_return {
+            return self.forget(mesh, guest);
         }
 
-        if self.arrivals.lost.len() == MAX_LOST
-            && let Some(earliest) = self.arrivals.lost.pop_front()
+        if self.lost.len() == MAX_LOST
+            && let Some(earliest) = self.lost.pop_front()
         {
-            self.forget_arrival(&earliest);
+            self.forget(mesh, &earliest);
         }
-        self.arrivals.lost.push_back(guest.clone());
+        self.lost.push_back(guest.clone());
     }
 
-    fn forget_arrival(&mut self, guest: &NodeId) {
+    fn forget(&mut self, mesh: &Mesh, guest: &NodeId) {
         // The guest may be back, or another process may have its name.
-        if self.mesh.links(guest).is_empty() {
-            self.arrivals.by_name.remove(guest);
+        if mesh.links(guest).is_empty() {
+            self.by_name.remove(guest);
         }
     }
+}
 
+impl Cluster {
     /// Returns whether this node may send an event on a connection. It has had the event since `had_at`.
     pub(in crate::cluster) fn may_hear(
         &self,
@@ -84,7 +85,10 @@ impl Cluster {
             return true;
         }
 
-        let arrival = self.arrivals.by_name.get(peer);
+        let OwnRole::Member { arrivals, .. } = &self.role else {
+            return false;
+        };
+        let arrival = arrivals.by_name.get(peer);
         let was_here = arrival.is_some_and(|arrival| arrival.at <= had_at);
         let is_from_member = self.swim.member(&event.origin).is_some_and(|origin| {
             let record = &origin.record.record;

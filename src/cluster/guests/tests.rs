@@ -16,7 +16,7 @@ use crate::{
     observe::rows::{MemberStatus, Side},
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, Known, MAX_VIEW_PROCESSES, ViewStanding},
+        control::{Control, Known, MAX_VIEW_PROCESSES, View, ViewStanding},
     },
 };
 
@@ -272,7 +272,7 @@ impl Transcript {
     }
 
     fn status(&self, number: u8) -> Option<MemberStatus> {
-        self.cluster.status(&name(number))
+        self.cluster.swim.status(&name(number))
     }
 
     fn syncs(&self) -> usize {
@@ -460,7 +460,7 @@ fn a_member_takes_nothing_about_others_from_a_guest() {
     ];
     node.hear(link, entries);
 
-    let statuses = [2, 3, 4, 6].map(|number| node.cluster.status(&name(number)));
+    let statuses = [2, 3, 4, 6].map(|number| node.cluster.swim.status(&name(number)));
     let alive = Some(MemberStatus::Alive);
     assert_eq!(statuses, [alive, None, None, None]);
 }
@@ -727,7 +727,7 @@ fn a_guest_dials_a_member_that_is_back_with_a_lower_incarnation() {
 
     // An older record of the same process proves nothing.
     node.hear(seed, vec![entry(record(3, 8, 3), MemberStatus::Alive)]);
-    assert_eq!(node.cluster.status(&name(3)), Some(MemberStatus::Dead));
+    assert_eq!(node.cluster.swim.status(&name(3)), Some(MemberStatus::Dead));
 
     node.hear(seed, vec![entry(record(3, 1, 30), MemberStatus::Alive)]);
     node.wait(SECOND);
