@@ -23,7 +23,7 @@ const SAVED_BUDGET: usize = 16;
 
 /// The progress of verifying the roster file.
 #[derive(Default)]
-pub(super) struct Saved {
+pub(in crate::reactor) struct Saved {
     unverified: VecDeque<Entry>,
     /// The fingerprints of the saved certificates that no trusted CA has issued.
     untrusted: BTreeSet<[u8; 32]>,
@@ -34,7 +34,7 @@ pub(super) struct Saved {
 impl Reactor {
     /// Prepares to dial the members in the roster file. Their signatures are verified later, a few
     /// at a time, because verifying all of them together would take too long.
-    pub(super) fn remember(&mut self, now: Instant, image: Image) {
+    pub(in crate::reactor) fn remember(&mut self, now: Instant, image: Image) {
         log::info!(target: "nodosum::node", members = image.entries.len(),
             incarnation = image.incarnation; "members restored from the state directory");
 
@@ -65,7 +65,7 @@ impl Reactor {
 
     /// Verifies the next few members from the roster file. Returns `false` if no saved member
     /// remains.
-    pub(super) fn verify_saved(&mut self, now: Instant) -> bool {
+    pub(in crate::reactor) fn verify_saved(&mut self, now: Instant) -> bool {
         for _ in 0..SAVED_BUDGET {
             let Some(entry) = self.saved.unverified.pop_front() else {
                 self.forget_untrusted(now);

@@ -38,13 +38,13 @@ const DIAL_FOR: Duration = Duration::from_secs(30);
 const MAX_FORGOTTEN: usize = 1_024;
 
 /// The rate limit for the warning that streams are lost: once a minute for each peer.
-pub(super) const LOST_STREAM_LINES: Rate = Rate {
+pub(in crate::reactor) const LOST_STREAM_LINES: Rate = Rate {
     max: 1_024,
     period: Duration::from_secs(60),
 };
 
 /// A member that this node has considered dead, or a guest that it has lost.
-pub(super) struct GivenUp {
+pub(in crate::reactor) struct GivenUp {
     /// The process that seemed dead.
     boot: BootId,
     since: Instant,
@@ -54,7 +54,7 @@ pub(super) struct GivenUp {
 
 impl Reactor {
     /// Keeps track of the members that this node has given up.
-    pub(super) fn note_absence(&mut self, now: Instant, event: &membership::Event) {
+    pub(in crate::reactor) fn note_absence(&mut self, now: Instant, event: &membership::Event) {
         match event {
             membership::Event::Dead { node, .. } => {
                 if let Some(member) = self.cluster.swim.member(node) {
@@ -83,7 +83,7 @@ impl Reactor {
     }
 
     /// Notes that this node sends nothing more to the process `boot` of `node`.
-    pub(super) fn note_giving_up(&mut self, now: Instant, node: &NodeId, boot: BootId) {
+    pub(in crate::reactor) fn note_giving_up(&mut self, now: Instant, node: &NodeId, boot: BootId) {
         let since = match self.given_up.get(node) {
             Some(earlier) if earlier.boot == boot => earlier.since,
             Some(_) | None => now,
@@ -98,7 +98,7 @@ impl Reactor {
 
     /// If this node had given up the member, tells it so, or asks for the connection that this
     /// takes.
-    pub(super) fn report_giving_up(&mut self, now: Instant, node: &NodeId) {
+    pub(in crate::reactor) fn report_giving_up(&mut self, now: Instant, node: &NodeId) {
         let Some(given_up) = self.given_up.get_mut(node) else {
             return;
         };
@@ -121,7 +121,12 @@ impl Reactor {
     }
 
     /// Handles the frame `GaveUp`. The death of an earlier process of this node is no news.
-    pub(super) fn on_gave_up(&self, connection: ConnectionId, peer: NodeId, boot: &[u8]) {
+    pub(in crate::reactor) fn on_gave_up(
+        &self,
+        connection: ConnectionId,
+        peer: NodeId,
+        boot: &[u8],
+    ) {
         self.tell(connection, vec![Control::GaveUpAck(true)]);
         if BootId::from_slice(boot) != Some(self.shared.context.boot) {
             return;
@@ -135,7 +140,7 @@ impl Reactor {
         self.report_gap(peer, reason.to_owned());
     }
 
-    pub(super) fn on_gave_up_ack(&mut self, connection: ConnectionId, peer: &NodeId) {
+    pub(in crate::reactor) fn on_gave_up_ack(&mut self, connection: ConnectionId, peer: &NodeId) {
         let reported_on = self.given_up.get(peer).and_then(|it| it.reported_on);
         if reported_on == Some(connection) {
             self.given_up.remove(peer);
@@ -143,13 +148,13 @@ impl Reactor {
     }
 
     /// Handles the end of a connection on which messages from the peer may have been in flight.
-    pub(super) fn on_broken(&self, peer: NodeId, reason: &CloseReason) {
+    pub(in crate::reactor) fn on_broken(&self, peer: NodeId, reason: &CloseReason) {
         self.report_gap(peer, format!("a connection ended: {reason}"));
     }
 
     /// Handles messages that were dropped to keep the order. Their connection may still end as if
     /// nothing were missing.
-    pub(super) fn on_overtaken(&self, connection: ConnectionId) {
+    pub(in crate::reactor) fn on_overtaken(&self, connection: ConnectionId) {
         if let Some(peer) = self.cluster.peer_of(connection) {
             let reason = "messages on another connection have overtaken them";
             self.report_gap(peer.clone(), reason.to_owned());
@@ -157,7 +162,7 @@ impl Reactor {
     }
 
     /// Counts and reports streams of this node that did not arrive whole, or may not have.
-    pub(super) fn on_streams_lost(
+    pub(in crate::reactor) fn on_streams_lost(
         &mut self,
         now: Instant,
         connection: ConnectionId,
@@ -182,7 +187,7 @@ impl Reactor {
 
     /// Reports the streams to this node itself that no application has taken. Their inbox has
     /// counted them as dropped.
-    pub(super) fn report_refused_own_streams(&mut self, now: Instant) {
+    pub(in crate::reactor) fn report_refused_own_streams(&mut self, now: Instant) {
         let refused = std::mem::take(&mut *self.shared.snapshot.refused_own_streams.lock());
         for (app, streams) in refused {
             self.shared.streams_lost.fetch_add(streams, Relaxed);

@@ -18,13 +18,13 @@ use crate::{
 /// as one of its streams does. Above the limit, this node closes the oldest.
 const MAX_PARKED: usize = 16;
 
-pub(super) struct Parked {
+pub(in crate::reactor) struct Parked {
     node: NodeId,
     boot: BootId,
 }
 
 impl Reactor {
-    pub(super) fn on_parked(
+    pub(in crate::reactor) fn on_parked(
         &mut self,
         now: Instant,
         connection: ConnectionId,
@@ -64,14 +64,14 @@ impl Reactor {
     }
 
     /// Ends the streams that wait for another process than the one in the member's record.
-    pub(super) fn end_streams_if_restarted(&self, node: &NodeId) {
+    pub(in crate::reactor) fn end_streams_if_restarted(&self, node: &NodeId) {
         if let Some(member) = self.cluster.swim.member(node) {
             self.end_streams_of_other_processes(node, member.record.record.boot);
         }
     }
 
     /// Ends the streams that wait for another process of `node` than `boot`.
-    pub(super) fn end_streams_of_other_processes(&self, node: &NodeId, boot: BootId) {
+    pub(in crate::reactor) fn end_streams_of_other_processes(&self, node: &NodeId, boot: BootId) {
         for connection in self.parked_of(node, |other| other != boot) {
             self.endpoint
                 .command(connection, Command::Close(CloseCode::Superseded));
@@ -79,7 +79,7 @@ impl Reactor {
     }
 
     /// Ends the streams that wait for a member that an operator has removed.
-    pub(super) fn end_streams_of(&self, node: &NodeId) {
+    pub(in crate::reactor) fn end_streams_of(&self, node: &NodeId) {
         for connection in self.parked_of(node, |_| true) {
             self.endpoint
                 .command(connection, Command::Close(CloseCode::SILENT));

@@ -25,14 +25,14 @@ use crate::{
 /// send one new key after another, until the generation reaches its maximum. No further rotation
 /// would then be possible. With this rate limit, the attack takes seventeen years. Honest members
 /// stay far below the limit.
-pub(super) const RING_CHANGES: Rate = Rate {
+pub(in crate::reactor) const RING_CHANGES: Rate = Rate {
     max: 8,
     period: Duration::from_secs(1),
 };
 
 /// When a peer sends a keyring that differs from this node's, this node replies with its own. It
 /// sends at most 64 such replies per second. A peer whose reply is skipped gets the keys later.
-pub(super) const RING_ANSWERS: Rate = Rate {
+pub(in crate::reactor) const RING_ANSWERS: Rate = Rate {
     max: 64,
     period: Duration::from_secs(1),
 };
@@ -46,11 +46,11 @@ const MAX_EXPELLED: usize = 256;
 
 impl Reactor {
     /// Returns true if both ends of this connection hold gossip keys.
-    pub(super) fn shares_keys(&self, connection: ConnectionId) -> bool {
+    pub(in crate::reactor) fn shares_keys(&self, connection: ConnectionId) -> bool {
         self.gossip.is_some() && self.cluster.leads_to_member(connection)
     }
 
-    pub(super) fn merge_keyring(
+    pub(in crate::reactor) fn merge_keyring(
         &mut self,
         now: Instant,
         connection: ConnectionId,
@@ -104,7 +104,7 @@ impl Reactor {
     }
 
     /// Returns the alive and suspect members, except this node and its guests.
-    pub(super) fn living_others(&self) -> impl Iterator<Item = &NodeId> {
+    pub(in crate::reactor) fn living_others(&self) -> impl Iterator<Item = &NodeId> {
         self.cluster
             .swim
             .members_without_guests()
@@ -113,7 +113,7 @@ impl Reactor {
             .filter(|node| **node != self.shared.node)
     }
 
-    pub(super) fn keys(&self) -> Keys {
+    pub(in crate::reactor) fn keys(&self) -> Keys {
         let others: Vec<&NodeId> = self.living_others().collect();
         let send = self.keyring.send_key().map(GroupKey::id);
         let keys = self.keyring.keys().iter().rev().map(|key| {
@@ -177,7 +177,7 @@ impl Reactor {
 
     /// Handles a change of this node's gossip keys. Sends the keys to all peers, and each peer adds
     /// them to its own. The exchange ends when all nodes have the same keys.
-    pub(super) fn on_keyring_changed(&mut self, now: Instant) {
+    pub(in crate::reactor) fn on_keyring_changed(&mut self, now: Instant) {
         *self.shared.context.keyring_digest.lock() = self.keyring.digest().to_vec();
         self.announce(&[Control::Keyring(self.keyring.encode()), self.keys_held()]);
         self.rekey.handle_changed(now, &self.keyring);
@@ -253,7 +253,7 @@ impl Reactor {
 
     /// Schedules a rotation of the gossip key, because this node has stopped trusting somebody who
     /// may know the key.
-    pub(super) fn request_rekey(&mut self, now: Instant) {
+    pub(in crate::reactor) fn request_rekey(&mut self, now: Instant) {
         if !self.shared.context.is_guest() {
             self.rekey.request(now, &self.keyring);
         }
@@ -261,7 +261,7 @@ impl Reactor {
 
     /// Removes at most `MAX_EXPELLED` members with denied certificates. Returns `true` if such
     /// members still remain.
-    pub(super) fn expel(&mut self, now: Instant) -> bool {
+    pub(in crate::reactor) fn expel(&mut self, now: Instant) -> bool {
         if !self.is_expelling {
             return false;
         }
@@ -298,7 +298,7 @@ impl Reactor {
         self.is_expelling
     }
 
-    pub(super) fn rekey_if_due(&mut self, now: Instant) {
+    pub(in crate::reactor) fn rekey_if_due(&mut self, now: Instant) {
         if self.rekey.poll(now, &self.keyring)
             && let Err(error) = self.rotate_key(now)
         {
@@ -309,21 +309,21 @@ impl Reactor {
 
     /// Forgets which keys a member has confirmed, because it may have restarted without keys. A
     /// connected member reports its keys by itself.
-    pub(super) fn forget_confirmations(&mut self, node: &NodeId) {
+    pub(in crate::reactor) fn forget_confirmations(&mut self, node: &NodeId) {
         if self.cluster.mesh.links(node).is_empty() {
             self.keyring.forget(node);
         }
     }
 
     /// Returns the frame that tells a peer which gossip keys this node has.
-    pub(super) fn keys_held(&self) -> Control {
+    pub(in crate::reactor) fn keys_held(&self) -> Control {
         Control::KeysHeld(self.keyring.ids().iter().flat_map(|id| id.0).collect())
     }
 
     /// Chooses the key with which this node encrypts gossip: the newest key that all connected
     /// members say they have. Disconnected members do not count, because they get the key when they
     /// connect again.
-    pub(super) fn select_key(&mut self) {
+    pub(in crate::reactor) fn select_key(&mut self) {
         let Cluster { swim, mesh, .. } = &self.cluster;
         let connected = mesh
             .connected_members()
@@ -338,7 +338,7 @@ impl Reactor {
     }
 
     /// Makes the first gossip key of a new cluster. Does nothing if this node already has a key.
-    pub(super) fn ensure_key(&mut self, now: Instant) {
+    pub(in crate::reactor) fn ensure_key(&mut self, now: Instant) {
         if !self.keyring.is_empty() || self.shared.context.is_guest() {
             return;
         }

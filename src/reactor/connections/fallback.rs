@@ -28,7 +28,7 @@ const FALLBACK_AFTER: Duration = Duration::from_millis(250);
 /// The dials in progress that have a second source, by their first attempt. The mesh limits the
 /// number of dials.
 #[derive(Default)]
-pub(super) struct Fallbacks(BTreeMap<ConnectionId, Fallback>);
+pub(in crate::reactor) struct Fallbacks(BTreeMap<ConnectionId, Fallback>);
 
 struct Fallback {
     node: Option<NodeId>,
@@ -45,7 +45,7 @@ enum Second {
 }
 
 impl Fallbacks {
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+    pub(in crate::reactor) fn poll_timeout(&self) -> Option<Instant> {
         self.next_due().map(|(at, _)| at)
     }
 
@@ -72,7 +72,7 @@ impl Fallbacks {
 
 impl Reactor {
     /// Starts a dial of the mesh.
-    pub(super) fn dial(
+    pub(in crate::reactor) fn dial(
         &mut self,
         now: Instant,
         connection: ConnectionId,
@@ -102,7 +102,7 @@ impl Reactor {
         }
     }
 
-    pub(super) fn start_fallbacks(&mut self, now: Instant) {
+    pub(in crate::reactor) fn start_fallbacks(&mut self, now: Instant) {
         while let Some((at, first)) = self.fallbacks.next_due()
             && at <= now
         {
@@ -119,7 +119,7 @@ impl Reactor {
 
     /// Closes the other attempt, if `winner` is one of two. Call this before the mesh hears that
     /// `winner` is up.
-    pub(super) fn end_race_with_winner(&mut self, winner: ConnectionId) {
+    pub(in crate::reactor) fn end_race_with_winner(&mut self, winner: ConnectionId) {
         match self.fallbacks.take_first_of(winner) {
             Some(first) => self.cluster.hand_over_dial(first, winner),
             None => self.cancel_fallback(winner),
@@ -128,7 +128,11 @@ impl Reactor {
 
     /// Decides whether a dial goes on without the attempt `failed`. Call this before the mesh hears
     /// of the failure.
-    pub(super) fn end_race_with_failure(&mut self, failed: ConnectionId, reason: &CloseReason) {
+    pub(in crate::reactor) fn end_race_with_failure(
+        &mut self,
+        failed: ConnectionId,
+        reason: &CloseReason,
+    ) {
         if let Some(first) = self.fallbacks.take_first_of(failed) {
             if !self.has_got_answer(first) {
                 self.cluster.hand_over_dial(first, failed);
@@ -153,7 +157,7 @@ impl Reactor {
     }
 
     /// Gives up the second attempt of the dial `first`, if it has one.
-    pub(super) fn cancel_fallback(&mut self, first: ConnectionId) {
+    pub(in crate::reactor) fn cancel_fallback(&mut self, first: ConnectionId) {
         if let Some(fallback) = self.fallbacks.0.remove(&first)
             && let Second::Running(second) = fallback.second
         {

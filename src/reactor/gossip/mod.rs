@@ -1,5 +1,8 @@
 //! Reads and writes gossip datagrams, and reads the datagrams that arrive at the QUIC listener.
 
+pub(super) mod census;
+pub(super) mod keys;
+
 use std::{
     error::Error,
     io,

@@ -34,7 +34,7 @@ const CALL_WAIT: Duration = Duration::from_secs(1);
 const RECENT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(super) struct Census {
+pub(in crate::reactor) struct Census {
     /// The members that this node has yet to dial.
     queue: VecDeque<NodeId>,
     /// The dialled members whose report is missing, each with a deadline.
@@ -53,7 +53,7 @@ impl Census {
         !self.queue.is_empty() || !self.pending.is_empty()
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+    pub(in crate::reactor) fn poll_timeout(&self) -> Option<Instant> {
         let caller = self.caller.as_ref().map(|caller| caller.deadline);
         self.pending.values().copied().chain(caller).min()
     }
@@ -89,7 +89,7 @@ impl Reactor {
 
     /// Makes a handshake with every member to which this node keeps no connection, at the pace of a
     /// census.
-    pub(super) fn dial_on_demand_members(&mut self) {
+    pub(in crate::reactor) fn dial_on_demand_members(&mut self) {
         let members: Vec<NodeId> = self.living_others().cloned().collect();
         for node in &members {
             self.forget_confirmations(node);
@@ -97,7 +97,7 @@ impl Reactor {
         self.start_census();
     }
 
-    pub(super) fn advance_census(&mut self, now: Instant) {
+    pub(in crate::reactor) fn advance_census(&mut self, now: Instant) {
         if self.census.is_running() {
             self.dial_for_census(now);
             if !self.census.is_running() {

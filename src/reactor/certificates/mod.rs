@@ -1,5 +1,10 @@
 //! Keeps the intermediate CAs that peers show, passes them on, and saves them for the next start.
 
+pub(super) mod expiries;
+pub(super) mod fetching;
+pub(super) mod removal;
+pub(super) mod saved;
+
 use crate::{
     reactor::{Reactor, writer::Content},
     wire::control::Control,

@@ -13,7 +13,7 @@ use crate::{
 
 impl Reactor {
     /// Gives a new connection its deadline, if `certificate` is a guest certificate.
-    pub(super) fn watch_expiry(
+    pub(in crate::reactor) fn watch_expiry(
         &mut self,
         connection: ConnectionId,
         peer: &NodeId,
@@ -30,7 +30,7 @@ impl Reactor {
     }
 
     /// Moves the deadlines of a guest whose record shows a renewal.
-    pub(super) fn postpone_expiry(&mut self, node: &NodeId) {
+    pub(in crate::reactor) fn postpone_expiry(&mut self, node: &NodeId) {
         let certificates = &self.verifier.certificates;
         if let Some(member) = self.cluster.swim.member(node)
             && let record = &member.record.record
@@ -43,13 +43,13 @@ impl Reactor {
 
     /// Returns when a certificate expires next. The reactor also wakes each minute to look for
     /// problems, and so notices a clock that has been set.
-    pub(super) fn next_expiry(&self, now: Instant) -> Option<Instant> {
+    pub(in crate::reactor) fn next_expiry(&self, now: Instant) -> Option<Instant> {
         let check_at = self.expiries.poll_timeout()?;
         let remaining = check_at.duration_since(SystemTime::now());
         Some(deadline_after(now, remaining.unwrap_or_default()))
     }
 
-    pub(super) fn close_expired(&mut self) {
+    pub(in crate::reactor) fn close_expired(&mut self) {
         for connection in self.expiries.poll(SystemTime::now()) {
             let close = WorkerCommand::Close(CloseCode::EXPIRED);
             self.endpoint.command(connection, close);

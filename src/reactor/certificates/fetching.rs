@@ -45,13 +45,13 @@ const MAX_HELD_EVENTS: usize = 256;
 
 /// Limits the warnings about certificates of members: one a minute for each member, and 16 in
 /// total.
-pub(super) const CERTIFICATE_LINES: Rate = Rate {
+pub(in crate::reactor) const CERTIFICATE_LINES: Rate = Rate {
     max: 16,
     period: Duration::from_secs(60),
 };
 
 #[derive(Default)]
-pub(super) struct Fetches {
+pub(in crate::reactor) struct Fetches {
     by_member: BTreeMap<NodeId, Fetch>,
     /// The events whose signature matches no known certificate, each with its origin, the oldest
     /// first.
@@ -75,13 +75,13 @@ enum Phase {
 }
 
 impl Fetches {
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+    pub(in crate::reactor) fn poll_timeout(&self) -> Option<Instant> {
         self.by_member.values().map(|fetch| fetch.due_at).min()
     }
 
     /// Starts to fetch the certificate of `member`. Returns whether a fetch is in progress
     /// afterwards.
-    pub(super) fn start(&mut self, now: Instant, member: &NodeId) -> bool {
+    pub(in crate::reactor) fn start(&mut self, now: Instant, member: &NodeId) -> bool {
         if let Some(fetch) = self.by_member.get(member) {
             return !matches!(fetch.phase, Phase::CoolingDown);
         }
@@ -98,7 +98,7 @@ impl Fetches {
     }
 
     /// Notes that this node has stored a certificate of `member` that it did not have before.
-    pub(super) fn handle_certificate(&mut self, now: Instant, member: &NodeId) {
+    pub(in crate::reactor) fn handle_certificate(&mut self, now: Instant, member: &NodeId) {
         if let Some(fetch) = self.by_member.get_mut(member) {
             fetch.phase = Phase::Arrived;
             fetch.due_at = now;
@@ -107,7 +107,7 @@ impl Fetches {
 
     /// Returns the number of fetches and the number of held events.
     #[cfg(all(test, feature = "ca"))]
-    pub(super) fn sizes(&self) -> (usize, usize) {
+    pub(in crate::reactor) fn sizes(&self) -> (usize, usize) {
         (self.by_member.len(), self.held_events.len())
     }
 
@@ -124,7 +124,12 @@ impl Fetches {
 impl Reactor {
     /// Holds back an event whose signature matches no known certificate of `origin`, and fetches
     /// the certificate.
-    pub(super) fn hold_event(&mut self, now: Instant, origin: NodeId, event: SignedEvent) {
+    pub(in crate::reactor) fn hold_event(
+        &mut self,
+        now: Instant,
+        origin: NodeId,
+        event: SignedEvent,
+    ) {
         if !self.fetches.start(now, &origin) {
             return;
         }
@@ -140,7 +145,7 @@ impl Reactor {
     }
 
     /// Takes the next step of each fetch that is due.
-    pub(super) fn fetch_certificates(&mut self, now: Instant) {
+    pub(in crate::reactor) fn fetch_certificates(&mut self, now: Instant) {
         let due: Vec<(NodeId, Fetch)> = self
             .fetches
             .by_member
@@ -204,7 +209,12 @@ impl Reactor {
 
     /// Logs that this node has refused a certificate that another node passed on. The line is a
     /// warning if the refusal mutes a living member.
-    pub(super) fn log_refused_certificate(&mut self, now: Instant, der: &[u8], error: &str) {
+    pub(in crate::reactor) fn log_refused_certificate(
+        &mut self,
+        now: Instant,
+        der: &[u8],
+        error: &str,
+    ) {
         let certificates = &self.verifier.certificates;
         let fingerprint = trust::fingerprint(der);
         // A stored certificate is refused only because it has expired, and its signatures still

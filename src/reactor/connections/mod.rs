@@ -1,5 +1,10 @@
 //! Makes room for new connections in a cluster that is larger than `max_connections`.
 
+pub(super) mod detours;
+pub(super) mod fallback;
+pub(super) mod gaps;
+pub(super) mod parked;
+
 use std::{sync::atomic::Ordering::Relaxed, time::Instant};
 
 use crate::{

@@ -33,20 +33,20 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(4300);
 /// The connections to seeds that may be detours, each with the time at which to check it, the
 /// earliest first.
 #[derive(Default)]
-pub(super) struct SeedLinks(VecDeque<(Instant, ConnectionId)>);
+pub(in crate::reactor) struct SeedLinks(VecDeque<(Instant, ConnectionId)>);
 
 impl SeedLinks {
-    pub(super) fn add(&mut self, now: Instant, connection: ConnectionId) {
+    pub(in crate::reactor) fn add(&mut self, now: Instant, connection: ConnectionId) {
         self.0.push_back((now + CHECK_INTERVAL, connection));
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+    pub(in crate::reactor) fn poll_timeout(&self) -> Option<Instant> {
         self.0.front().map(|(at, _)| *at)
     }
 }
 
 impl Reactor {
-    pub(super) fn replace_detours(&mut self, now: Instant) {
+    pub(in crate::reactor) fn replace_detours(&mut self, now: Instant) {
         while let Some(&(at, connection)) = self.seed_links.0.front()
             && at <= now
         {
