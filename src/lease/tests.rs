@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{message::Message, *};
+use super::*;
 use crate::names::BootId;
 
 const STEP: Duration = Duration::from_millis(100);

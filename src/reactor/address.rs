@@ -10,6 +10,7 @@
 //! intervals.
 
 use std::{
+    collections::BTreeSet,
     net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
@@ -51,6 +52,8 @@ pub(crate) struct Advertised {
     /// True if the settings contain a fixed gossip address to advertise. Otherwise, the gossip
     /// address has the same IP address as the advertised QUIC address, and changes with it.
     pub(crate) is_gossip_fixed: bool,
+    /// The addresses of this host from which this node has reached a seed.
+    pub(crate) seed_routes: BTreeSet<IpAddr>,
 }
 
 /// What speaks for advertising one of this host's addresses.
@@ -98,14 +101,16 @@ impl Reactor {
         let Some(ip) = address::towards(canonical(peer)) else {
             return;
         };
-        if ip.is_ipv6() && self.endpoint.socket().addr.is_ipv4() {
+        if ip.is_ipv6() && self.connections.listener().addr.is_ipv4() {
             return;
         }
 
         self.advertised.source = Source::Routes { is_settled: true };
         if self.cluster.mesh.seed_of(connection).is_some() {
-            self.seed_routes.retain(|known| address::is_here(*known));
-            self.seed_routes.insert(ip);
+            self.advertised
+                .seed_routes
+                .retain(|known| address::is_here(*known));
+            self.advertised.seed_routes.insert(ip);
         }
 
         let own = self.cluster.swim.me().record.quic_addr;
@@ -123,14 +128,14 @@ impl Reactor {
     fn is_better(&self, new: IpAddr, current: IpAddr) -> bool {
         let mut sources = vec![new];
         for (_, connection) in self.cluster.mesh.connected() {
-            if let Some(link) = self.endpoint.connection(connection) {
+            if let Some(link) = self.connections.get(connection) {
                 sources.extend(address::towards(canonical(link.addr)));
             }
         }
 
         let candidate = |ip| Candidate {
             is_host_only: interfaces::is_host_only(ip),
-            leads_to_seed: self.seed_routes.contains(&ip),
+            leads_to_seed: self.advertised.seed_routes.contains(&ip),
             peers: sources.iter().filter(|source| **source == ip).count(),
         };
         candidate(new).beats(candidate(current))
@@ -194,7 +199,7 @@ impl Reactor {
         } else {
             SocketAddr::new(quic.ip(), own.gossip_addr.port())
         };
-        if (quic, gossip) == (own.quic_addr, own.gossip_addr) || self.not_left().is_err() {
+        if (quic, gossip) == (own.quic_addr, own.gossip_addr) || self.cluster.leaving().is_some() {
             return;
         }
         log::info!(target: "nodosum::node", quic:%, gossip:%; "advertising a new address");

@@ -27,6 +27,7 @@ use crate::{
     observe::certificates::{CertificateStatus, IssuerRefusal, TrustReport},
     reactor::{
         Reactor,
+        commands::not_left,
         rate_limit::{Rate, RateLimiter},
         shared::Shared,
         writer::Content,
@@ -167,6 +168,10 @@ impl Issuing {
             of_members: relied_on(state.signers.values().copied(), &state.anchors),
             ..state.renewal.report(&state.own, reload_error, save_error)
         }
+    }
+
+    pub(super) fn set_anchors(&self, certificates: &trust::Certificates) {
+        self.state.lock().anchors = certificates.anchors();
     }
 
     pub(crate) fn set_reload_error(&self, error: Option<String>) {
@@ -426,7 +431,7 @@ impl Reactor {
     /// Replaces the credentials in TLS and in the reactor. Both change here, on one thread, so that
     /// two renewals at the same time cannot leave them with different certificates.
     pub(crate) fn install(&mut self, now: Instant, own: Credentials) -> Result<(), RenewError> {
-        self.not_left().map_err(RenewError::Command)?;
+        not_left(&self.cluster).map_err(RenewError::Command)?;
         let shared = Arc::clone(&self.shared);
         let identity = own.identity().clone();
         let quic = quic_config(&identity, &shared.context.config).map_err(RenewError::Tls)?;
@@ -436,8 +441,8 @@ impl Reactor {
         if own.idle() != shared.issuing.credentials().idle() {
             warn_if_idle(&own);
         }
-        let is_new_certificate =
-            identity.certificate_fingerprint() != self.identity.certificate_fingerprint();
+        let is_new_certificate = identity.certificate_fingerprint()
+            != self.certificates.identity().certificate_fingerprint();
         let mut state = shared.issuing.state.lock();
         state.own = Arc::new(own);
         state.renewal.handle_installed(now, is_new_certificate);
@@ -452,26 +457,21 @@ impl Reactor {
     /// Does the same as [`install`](Self::install) with what the program or the operator's files
     /// say. A renewal that is not saved yet must not overwrite a certificate from there.
     pub(crate) fn reload(&mut self, now: Instant, own: Credentials) -> Result<(), RenewError> {
-        let before = self.identity.certificate_fingerprint();
+        let before = self.certificates.identity().certificate_fingerprint();
         self.install(now, own)?;
 
         let writer = &self.shared.writer;
-        if self.identity.certificate_fingerprint() != before {
+        if self.certificates.identity().certificate_fingerprint() != before {
             writer.cancel(File::Certificate);
         } else if writer.is_unsaved(File::Certificate) {
-            writer.save(Content::Certificate(self.identity.clone()));
+            writer.save(Content::Certificate(self.certificates.identity().clone()));
         }
         Ok(())
     }
 
-    pub(super) fn publish_anchors(&self) {
-        let anchors = self.verifier.certificates.anchors();
-        self.shared.issuing.state.lock().anchors = anchors;
-    }
-
     /// Updates the lists of issuers and of the members' CAs after a change of `node`.
     pub(super) fn note_certificate(&self, node: &NodeId) {
-        let certificates = &self.verifier.certificates;
+        let certificates = self.certificates.table();
         let member = self.cluster.swim.member(node);
         let is_here = member.as_ref().is_some_and(|it| it.status.is_here());
         let record = member.map(|it| it.record);
@@ -518,14 +518,14 @@ impl Reactor {
         let members = self.members_to_ask();
         let execute = move || shared.issuing.execute(&shared, action, members);
         if let Err(error) = self.shared.apps.workers.start(execute) {
-            issuing.fail(&self.identity, failed(error));
+            issuing.fail(self.certificates.identity(), failed(error));
         }
     }
 
     /// Returns the addresses of a few members, first the issuers. Dead ones count too: a node with
     /// an expired certificate cannot reach those that have restarted, so it takes them for dead.
     fn members_to_ask(&self) -> Vec<String> {
-        let certificates = &self.verifier.certificates;
+        let certificates = self.certificates.table();
         let mut records: Vec<_> = self
             .cluster
             .swim
@@ -546,7 +546,7 @@ impl Reactor {
 
     /// Answers somebody who has connected to ask for a certificate.
     pub(super) fn handle_enrollment(&self, connection: ConnectionId, request: Vec<u8>) {
-        let Some(link) = self.endpoint.connection(connection).cloned() else {
+        let Some(link) = self.connections.get(connection).cloned() else {
             return;
         };
         let issuing = &self.shared.issuing;
@@ -572,7 +572,7 @@ impl Reactor {
         }
 
         let reply = issuing.counted(Err(IssuerRefusal::Busy));
-        self.tell(connection, vec![enrolled(reply)]);
+        self.connections.tell(connection, vec![enrolled(reply)]);
     }
 }
 

@@ -94,7 +94,7 @@ impl Reactor {
     fn find_wrong_address(&self) -> Option<WrongAddress> {
         let cluster = &self.cluster;
         let own = &cluster.swim.me().record;
-        let bind = self.endpoint.socket().addr;
+        let bind = self.connections.listener().addr;
         if own.guest {
             // Nobody uses the addresses that a guest advertises.
             return wrong_address(bind, &[], []);
@@ -114,13 +114,13 @@ impl Reactor {
     /// gossip must show that it is not.
     fn find_useless_guess(&self) -> Option<WrongAddress> {
         let is_guess = matches!(self.advertised.source, Source::Routes { is_settled: false });
-        let is_ipv4_only = self.endpoint.socket().addr.is_ipv4();
+        let is_ipv4_only = self.connections.listener().addr.is_ipv4();
         if !is_guess || !is_ipv4_only || !self.cluster.swim.is_gossip_blocked() {
             return None;
         }
 
         let (_, connection) = self.cluster.mesh.connected().next()?;
-        let peer = self.endpoint.connection(connection)?.addr;
+        let peer = self.connections.get(connection)?.addr;
         if peer.is_ipv4() {
             return None;
         }

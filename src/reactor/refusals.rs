@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{names::NodeId, reactor::Reactor, sys::allocator};
+use crate::{names::NodeId, sys::allocator, transport::Context};
 
 /// The log gets one line for each guest and grant in this period, and [`MAX_LINES`] in all.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -32,29 +32,26 @@ impl RefusalLog {
         self.0.push_back((now, guest.clone(), needs.to_owned()));
         true
     }
-}
 
-impl Reactor {
-    /// Without this, a series of floods would leave the process with many times their limit.
-    pub(super) fn return_memory_of_guests(&self) {
-        let context = &self.shared.context;
-        if context
-            .counters
-            .have_guests_freed_much(&context.config.budgets)
-        {
-            allocator::return_free_pages();
-        }
-    }
-
-    pub(super) fn log_refusals(&mut self, now: Instant) {
-        for (guest, needs) in self.shared.context.refusals.take_unlogged() {
-            if self.refusal_log.try_acquire(now, &guest, &needs) {
+    pub(super) fn log(&mut self, now: Instant, context: &Context) {
+        for (guest, needs) in context.refusals.take_unlogged() {
+            if self.try_acquire(now, &guest, &needs) {
                 // The guest has chosen the name, and must not add lines to the log.
                 let needs = needs.replace(char::is_control, " ");
                 log::warn!(target: "nodosum::node", guest:%, needs = needs.as_str();
                     "refused what a guest's certificate does not grant");
             }
         }
+    }
+}
+
+/// Without this, a series of floods would leave the process with many times their limit.
+pub(super) fn return_memory_of_guests(context: &Context) {
+    if context
+        .counters
+        .have_guests_freed_much(&context.config.budgets)
+    {
+        allocator::return_free_pages();
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) struct Shared {
     /// The most bytes of shared state that this node holds of other members.
     pub(crate) state_capacity: usize,
     pub(crate) apps: Arc<AppContext>,
-    /// Writes the list of known members to the disk. `None` if the node has no state directory.
+    /// Writes the files of the state directory, and renewed certificates.
     pub(crate) writer: Writer,
     pub(crate) commands: Sender<Command>,
     /// The address of the QUIC listener, as the settings give it.

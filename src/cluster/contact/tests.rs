@@ -15,7 +15,7 @@ use crate::{
     },
     membership::{self, FailureSign, SyncEntry},
     mesh,
-    names::{BootId, ConnectionId},
+    names::ConnectionId,
     observe::rows::{MemberStatus, Side},
     roster,
     wire::{
@@ -548,7 +548,7 @@ fn dialled(node: &Transcript) -> Vec<u8> {
 impl Transcript {
     /// Ends the connections that are silent, and lets the dials fail that have begun.
     fn time_out(&mut self) {
-        let mut silent: Vec<_> = self.cluster.peers.keys().copied().collect();
+        let mut silent: Vec<_> = self.cluster.handshakes.keys().copied().collect();
         silent.retain(|it| !self.answering.contains(it));
         silent.extend(self.dials.drain(..).map(|(dial, _)| dial));
         for connection in silent {

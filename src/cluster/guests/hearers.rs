@@ -68,7 +68,8 @@ impl Arrivals {
 }
 
 impl Cluster {
-    /// Returns whether this node may send an event on a connection. It has had the event since `had_at`.
+    /// Returns whether this node may send an event on a connection. It has had the event since
+    /// `had_at`.
     pub(in crate::cluster) fn may_hear(
         &self,
         connection: ConnectionId,

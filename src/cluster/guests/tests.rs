@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::*;
 use crate::{
     cluster::{
-        SyncKind,
+        Action, SyncKind,
         push::{FLUSH_TIMEOUT, MAX_WAITING},
         tests::{addr, event, first_of_two, handshake, name, record},
     },

@@ -3,18 +3,21 @@
 
 use std::time::{Instant, SystemTime};
 
+use super::Certificates;
 use crate::{
+    cluster::Cluster,
     names::{BootId, ConnectionId, NodeId},
-    reactor::Reactor,
+    reactor::connections::Connections,
     sys::clock::deadline_after,
     transport::Command as WorkerCommand,
     wire::close::CloseCode,
 };
 
-impl Reactor {
+impl Certificates {
     /// Gives a new connection its deadline, if `certificate` is a guest certificate.
     pub(in crate::reactor) fn watch_expiry(
         &mut self,
+        cluster: &Cluster,
         connection: ConnectionId,
         peer: &NodeId,
         boot: BootId,
@@ -26,13 +29,13 @@ impl Reactor {
         self.expiries.handle_up(peer, connection, boot, terms);
 
         // The guest may have renewed during the handshake.
-        self.postpone_expiry(peer);
+        self.postpone_expiry(cluster, peer);
     }
 
     /// Moves the deadlines of a guest whose record shows a renewal.
-    pub(in crate::reactor) fn postpone_expiry(&mut self, node: &NodeId) {
+    pub(in crate::reactor) fn postpone_expiry(&mut self, cluster: &Cluster, node: &NodeId) {
         let certificates = &self.verifier.certificates;
-        if let Some(member) = self.cluster.swim.member(node)
+        if let Some(member) = cluster.swim.member(node)
             && let record = &member.record.record
             && record.guest
             && let Some(terms) = certificates.guest_terms(&member.record.certificate)
@@ -49,10 +52,10 @@ impl Reactor {
         Some(deadline_after(now, remaining.unwrap_or_default()))
     }
 
-    pub(in crate::reactor) fn close_expired(&mut self) {
+    pub(in crate::reactor) fn close_expired(&mut self, connections: &Connections) {
         for connection in self.expiries.poll(SystemTime::now()) {
             let close = WorkerCommand::Close(CloseCode::EXPIRED);
-            self.endpoint.command(connection, close);
+            connections.command(connection, close);
         }
     }
 }

@@ -14,10 +14,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::Certificates;
 use crate::{
+    cluster::Cluster,
     membership::SignedEvent,
     names::NodeId,
-    reactor::{Reactor, rate_limit::Rate},
+    observe::rows::MemberStatus,
+    reactor::rate_limit::{Rate, RateLimiter},
     trust,
 };
 
@@ -45,17 +48,17 @@ const MAX_HELD_EVENTS: usize = 256;
 
 /// Limits the warnings about certificates of members: one a minute for each member, and 16 in
 /// total.
-pub(in crate::reactor) const CERTIFICATE_LINES: Rate = Rate {
+const CERTIFICATE_LINES: Rate = Rate {
     max: 16,
     period: Duration::from_secs(60),
 };
 
-#[derive(Default)]
 pub(in crate::reactor) struct Fetches {
     by_member: BTreeMap<NodeId, Fetch>,
     /// The events whose signature matches no known certificate, each with its origin, the oldest
     /// first.
     held_events: VecDeque<(NodeId, SignedEvent)>,
+    lines: RateLimiter<NodeId>,
 }
 
 #[derive(Clone, Copy)]
@@ -75,13 +78,21 @@ enum Phase {
 }
 
 impl Fetches {
-    pub(in crate::reactor) fn poll_timeout(&self) -> Option<Instant> {
+    pub(super) fn new() -> Self {
+        Self {
+            by_member: BTreeMap::new(),
+            held_events: VecDeque::new(),
+            lines: RateLimiter::new(CERTIFICATE_LINES),
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.by_member.values().map(|fetch| fetch.due_at).min()
     }
 
     /// Starts to fetch the certificate of `member`. Returns whether a fetch is in progress
     /// afterwards.
-    pub(in crate::reactor) fn start(&mut self, now: Instant, member: &NodeId) -> bool {
+    pub(super) fn start(&mut self, now: Instant, member: &NodeId) -> bool {
         if let Some(fetch) = self.by_member.get(member) {
             return !matches!(fetch.phase, Phase::CoolingDown);
         }
@@ -97,8 +108,30 @@ impl Fetches {
         true
     }
 
+    /// Holds back an event whose signature matches no known certificate of `origin`, and fetches
+    /// the certificate.
+    pub(in crate::reactor) fn hold_event(
+        &mut self,
+        now: Instant,
+        origin: NodeId,
+        event: SignedEvent,
+    ) {
+        if !self.start(now, &origin) {
+            return;
+        }
+
+        let held = &mut self.held_events;
+        if held.iter().any(|(_, other)| *other == event) {
+            return;
+        }
+        if held.len() >= MAX_HELD_EVENTS {
+            held.pop_front();
+        }
+        held.push_back((origin, event));
+    }
+
     /// Notes that this node has stored a certificate of `member` that it did not have before.
-    pub(in crate::reactor) fn handle_certificate(&mut self, now: Instant, member: &NodeId) {
+    pub(super) fn handle_certificate(&mut self, now: Instant, member: &NodeId) {
         if let Some(fetch) = self.by_member.get_mut(member) {
             fetch.phase = Phase::Arrived;
             fetch.due_at = now;
@@ -121,31 +154,14 @@ impl Fetches {
     }
 }
 
-impl Reactor {
-    /// Holds back an event whose signature matches no known certificate of `origin`, and fetches
-    /// the certificate.
-    pub(in crate::reactor) fn hold_event(
-        &mut self,
-        now: Instant,
-        origin: NodeId,
-        event: SignedEvent,
-    ) {
-        if !self.fetches.start(now, &origin) {
-            return;
-        }
-
-        let held = &mut self.fetches.held_events;
-        if held.iter().any(|(_, other)| *other == event) {
-            return;
-        }
-        if held.len() >= MAX_HELD_EVENTS {
-            held.pop_front();
-        }
-        held.push_back((origin, event));
+impl Certificates {
+    /// Fetches the certificate of a member that has signed something with an unknown one.
+    pub(in crate::reactor) fn fetch(&mut self, now: Instant, member: &NodeId) {
+        self.fetches.start(now, member);
     }
 
     /// Takes the next step of each fetch that is due.
-    pub(in crate::reactor) fn fetch_certificates(&mut self, now: Instant) {
+    pub(in crate::reactor) fn continue_fetches(&mut self, now: Instant, cluster: &mut Cluster) {
         let due: Vec<(NodeId, Fetch)> = self
             .fetches
             .by_member
@@ -158,12 +174,12 @@ impl Reactor {
             self.fetches.by_member.remove(&member);
             match fetch.phase {
                 Phase::Asking { attempts } if attempts < ATTEMPTS => {
-                    self.ask_for_certificate(now, member, attempts);
+                    self.ask_for_certificate(now, cluster, member, attempts);
                 }
-                Phase::Asking { .. } => self.give_up_fetch(now, member),
+                Phase::Asking { .. } => self.give_up_fetch(now, cluster, member),
                 Phase::Arrived => {
                     for event in self.fetches.take_events_of(&member) {
-                        self.handle_event(now, event);
+                        self.handle_event(now, cluster, event);
                     }
                 }
                 Phase::CoolingDown => {}
@@ -171,13 +187,19 @@ impl Reactor {
         }
     }
 
-    fn ask_for_certificate(&mut self, now: Instant, member: NodeId, attempts: u32) {
+    fn ask_for_certificate(
+        &mut self,
+        now: Instant,
+        cluster: &mut Cluster,
+        member: NodeId,
+        attempts: u32,
+    ) {
         log::debug!(target: "nodosum::swim", node:% = member, attempts; "fetching a certificate");
         let due_at = now + FIRST_PAUSE * 2_u32.pow(attempts);
 
-        self.cluster.sync_with(now, &member);
+        cluster.sync_with(now, &member);
         if attempts >= ATTEMPTS_WITHOUT_DIAL {
-            self.cluster.mesh.ask(now, &member, due_at);
+            cluster.mesh.ask(now, &member, due_at);
         }
 
         let phase = Phase::Asking {
@@ -188,14 +210,9 @@ impl Reactor {
             .insert(member, Fetch { phase, due_at });
     }
 
-    fn give_up_fetch(&mut self, now: Instant, member: NodeId) {
+    fn give_up_fetch(&mut self, now: Instant, cluster: &Cluster, member: NodeId) {
         let events = self.fetches.take_events_of(&member).len();
-        if self.is_living(&member)
-            && self
-                .limiters
-                .certificate_lines
-                .try_acquire_for(now, &member)
-        {
+        if self.is_living(cluster, &member) && self.fetches.lines.try_acquire_for(now, &member) {
             log::warn!(target: "nodosum::swim", node:% = member, events;
                 "no known certificate matches what arrives in the name of a member; it is ignored");
         }
@@ -209,9 +226,10 @@ impl Reactor {
 
     /// Logs that this node has refused a certificate that another node passed on. The line is a
     /// warning if the refusal mutes a living member.
-    pub(in crate::reactor) fn log_refused_certificate(
+    pub(super) fn log_refused_certificate(
         &mut self,
         now: Instant,
+        cluster: &Cluster,
         der: &[u8],
         error: &str,
     ) {
@@ -224,8 +242,8 @@ impl Reactor {
 
         if !is_expected
             && let Ok((node, _)) = trust::certified_names(der)
-            && self.is_living(&node)
-            && self.limiters.certificate_lines.try_acquire_for(now, &node)
+            && self.is_living(cluster, &node)
+            && self.fetches.lines.try_acquire_for(now, &node)
         {
             log::warn!(target: "nodosum::swim", node:%, error;
                 "certificate of a member refused; the tags, events and queries that it signs are ignored");
@@ -234,12 +252,7 @@ impl Reactor {
         log::debug!(target: "nodosum::swim", error; "certificate refused");
     }
 
-    fn is_living(&self, node: &NodeId) -> bool {
-        *node != self.shared.node
-            && self
-                .cluster
-                .swim
-                .member(node)
-                .is_some_and(|member| member.status.is_here())
+    fn is_living(&self, cluster: &Cluster, node: &NodeId) -> bool {
+        *node != self.shared.node && cluster.swim.status(node).is_some_and(MemberStatus::is_here)
     }
 }

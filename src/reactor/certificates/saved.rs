@@ -10,8 +10,9 @@ use std::{
     time::Instant,
 };
 
+use super::Certificates;
 use crate::{
-    reactor::Reactor,
+    cluster::Cluster,
     roster::{Entry, Image},
     trust,
     wire::record::Record,
@@ -23,7 +24,7 @@ const SAVED_BUDGET: usize = 16;
 
 /// The progress of verifying the roster file.
 #[derive(Default)]
-pub(in crate::reactor) struct Saved {
+pub(super) struct Saved {
     unverified: VecDeque<Entry>,
     /// The fingerprints of the saved certificates that no trusted CA has issued.
     untrusted: BTreeSet<[u8; 32]>,
@@ -31,10 +32,15 @@ pub(in crate::reactor) struct Saved {
     has_trusted_member: bool,
 }
 
-impl Reactor {
+impl Certificates {
     /// Prepares to dial the members in the roster file. Their signatures are verified later, a few
     /// at a time, because verifying all of them together would take too long.
-    pub(in crate::reactor) fn remember(&mut self, now: Instant, image: Image) {
+    pub(in crate::reactor) fn remember(
+        &mut self,
+        now: Instant,
+        cluster: &mut Cluster,
+        image: Image,
+    ) {
         log::info!(target: "nodosum::node", members = image.entries.len(),
             incarnation = image.incarnation; "members restored from the state directory");
 
@@ -42,7 +48,7 @@ impl Reactor {
             self.verifier
                 .certificates
                 .learn_intermediates(&trust::read_intermediates(dir));
-            self.publish_anchors();
+            self.shared.issuing.set_anchors(self.table());
         }
 
         let denied = Arc::clone(&self.shared.context.denied.lock());
@@ -55,7 +61,7 @@ impl Reactor {
                     log::debug!(target: "nodosum::swim", node:% = record.node; "saved member is denied");
                 }
                 Ok(record) => {
-                    self.cluster.remember(now, &record, &entry);
+                    cluster.remember(now, &record, &entry);
                     self.saved.unverified.push_back(entry);
                 }
                 Err(error) => log::debug!(target: "nodosum::swim", error:%; "saved record refused"),
@@ -65,15 +71,15 @@ impl Reactor {
 
     /// Verifies the next few members from the roster file. Returns `false` if no saved member
     /// remains.
-    pub(in crate::reactor) fn verify_saved(&mut self, now: Instant) -> bool {
+    pub(in crate::reactor) fn verify_saved(&mut self, now: Instant, cluster: &mut Cluster) -> bool {
         for _ in 0..SAVED_BUDGET {
             let Some(entry) = self.saved.unverified.pop_front() else {
-                self.forget_untrusted(now);
+                self.forget_untrusted(now, cluster);
                 return false;
             };
             // The roster file has no certificate for a member that has been dead for a long time.
             if !entry.certificate.is_empty() {
-                self.verify_entry(now, &entry);
+                self.verify_entry(now, cluster, &entry);
             }
         }
         true
@@ -81,8 +87,8 @@ impl Reactor {
 
     /// Keeps the member's certificate, so that this node can immediately verify its gossip. If a
     /// valid record says that the member has left the cluster, this node remembers that.
-    fn verify_entry(&mut self, now: Instant, entry: &Entry) {
-        let records = self.learn(now, &entry.certificate);
+    fn verify_entry(&mut self, now: Instant, cluster: &mut Cluster, entry: &Entry) {
+        let records = self.learn(now, cluster, &entry.certificate);
 
         let fingerprint = trust::fingerprint(&entry.certificate);
         let is_stored = self.verifier.certificates.der(&fingerprint).is_some();
@@ -98,23 +104,22 @@ impl Reactor {
         }
 
         let record = self.verifier.verify(&entry.record).into_verified();
-        let swim = &mut self.cluster.swim;
+        let swim = &mut cluster.swim;
         if let Some(farewell) = record.filter(|record| record.record.left) {
             swim.handle_saved_farewell(now, farewell, entry.gone_for);
         }
         for record in records {
             swim.handle_heard(now, &self.shared.node, record);
         }
-        self.execute_all(now);
     }
 
-    fn forget_untrusted(&mut self, now: Instant) {
+    fn forget_untrusted(&mut self, now: Instant, cluster: &mut Cluster) {
         let untrusted = std::mem::take(&mut self.saved.untrusted);
         if untrusted.is_empty() {
             return;
         }
 
-        self.request_rekey(now);
+        self.removals.needs_rekey = true;
 
         // If no member is trusted, the whole cluster may have changed its CA while it was stopped.
         // The saved addresses are then the only way back.
@@ -122,9 +127,9 @@ impl Reactor {
             return;
         }
 
-        for node in self.cluster.roster.expel(|print| untrusted.contains(print)) {
+        for node in cluster.roster.expel(|print| untrusted.contains(print)) {
             log::debug!(target: "nodosum::swim", node:%; "saved member is of a removed CA");
-            self.cluster.mesh.member_forgotten(now, &node);
+            cluster.mesh.member_forgotten(now, &node);
         }
     }
 }

@@ -15,10 +15,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::Connections;
 use crate::{
-    names::ConnectionId,
-    observe::rows::MemberStatus,
-    reactor::{Reactor, address::Source},
+    cluster::Cluster, names::ConnectionId, observe::rows::MemberStatus, reactor::address::Source,
     sys::address,
 };
 
@@ -33,43 +32,49 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(4300);
 /// The connections to seeds that may be detours, each with the time at which to check it, the
 /// earliest first.
 #[derive(Default)]
-pub(in crate::reactor) struct SeedLinks(VecDeque<(Instant, ConnectionId)>);
+pub(super) struct SeedLinks(VecDeque<(Instant, ConnectionId)>);
 
 impl SeedLinks {
-    pub(in crate::reactor) fn add(&mut self, now: Instant, connection: ConnectionId) {
+    pub(super) fn add(&mut self, now: Instant, connection: ConnectionId) {
         self.0.push_back((now + CHECK_INTERVAL, connection));
     }
 
-    pub(in crate::reactor) fn poll_timeout(&self) -> Option<Instant> {
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.0.front().map(|(at, _)| *at)
     }
 }
 
-impl Reactor {
-    pub(in crate::reactor) fn replace_detours(&mut self, now: Instant) {
+impl Connections {
+    pub(super) fn replace_detours(&mut self, now: Instant, cluster: &mut Cluster, source: &Source) {
         while let Some(&(at, connection)) = self.seed_links.0.front()
             && at <= now
         {
             self.seed_links.0.pop_front();
-            self.replace_if_detour(now, connection);
+            self.replace_if_detour(now, cluster, source, connection);
         }
     }
 
-    fn replace_if_detour(&mut self, now: Instant, connection: ConnectionId) {
-        let Some(peer) = self.cluster.peer_of(connection) else {
+    fn replace_if_detour(
+        &mut self,
+        now: Instant,
+        cluster: &mut Cluster,
+        source: &Source,
+        connection: ConnectionId,
+    ) {
+        let Some(peer) = cluster.peer_of(connection) else {
             return;
         };
         let Some(link) = self.endpoint.connection(connection) else {
             return;
         };
 
-        match self.cluster.swim.member(peer) {
+        match cluster.swim.member(peer) {
             Some(member) if member.status == MemberStatus::Alive => {
-                if !self.is_worth_replacing(link.addr, member.record.record.quic_addr) {
+                if !is_worth_replacing(cluster, source, link.addr, member.record.record.quic_addr) {
                     return;
                 }
                 if link.check_unused() {
-                    self.cluster.mesh.try_replace(connection);
+                    cluster.mesh.try_replace(connection);
                 } else {
                     self.seed_links.add(now, connection);
                 }
@@ -78,20 +83,25 @@ impl Reactor {
             Some(_) | None => self.seed_links.add(now, connection),
         }
     }
+}
 
-    fn is_worth_replacing(&self, seed: SocketAddr, advertised: SocketAddr) -> bool {
-        // A loopback address never moves, and one that another host advertises does not lead there.
-        if seed == advertised || seed.ip().is_loopback() || advertised.ip().is_loopback() {
-            return false;
-        }
-
-        // A node that chooses its own address advertises the one that leads to its seeds, but only
-        // while a connection uses it. Moving this connection to another network would make that
-        // address flap.
-        let own = Some(self.cluster.swim.me().record.quic_addr.ip());
-        let holds_own_address = matches!(self.advertised.source, Source::Routes { .. })
-            && address::towards(seed) == own
-            && address::towards(advertised) != own;
-        !holds_own_address
+fn is_worth_replacing(
+    cluster: &Cluster,
+    source: &Source,
+    seed: SocketAddr,
+    advertised: SocketAddr,
+) -> bool {
+    // A loopback address never moves, and one that another host advertises does not lead there.
+    if seed == advertised || seed.ip().is_loopback() || advertised.ip().is_loopback() {
+        return false;
     }
+
+    // A node that chooses its own address advertises the one that leads to its seeds, but only
+    // while a connection uses it. Moving this connection to another network would make that
+    // address flap.
+    let own = Some(cluster.swim.me().record.quic_addr.ip());
+    let holds_own_address = matches!(source, Source::Routes { .. })
+        && address::towards(seed) == own
+        && address::towards(advertised) != own;
+    !holds_own_address
 }

@@ -15,10 +15,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::Connections;
 use crate::{
+    cluster::Cluster,
     names::{ConnectionId, NodeId},
     observe::rows::Side,
-    reactor::Reactor,
     wire::close::{CloseCode, CloseReason},
 };
 
@@ -28,7 +29,7 @@ const FALLBACK_AFTER: Duration = Duration::from_millis(250);
 /// The dials in progress that have a second source, by their first attempt. The mesh limits the
 /// number of dials.
 #[derive(Default)]
-pub(in crate::reactor) struct Fallbacks(BTreeMap<ConnectionId, Fallback>);
+pub(super) struct Fallbacks(BTreeMap<ConnectionId, Fallback>);
 
 struct Fallback {
     node: Option<NodeId>,
@@ -45,7 +46,7 @@ enum Second {
 }
 
 impl Fallbacks {
-    pub(in crate::reactor) fn poll_timeout(&self) -> Option<Instant> {
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.next_due().map(|(at, _)| at)
     }
 
@@ -70,15 +71,21 @@ impl Fallbacks {
     }
 }
 
-impl Reactor {
+impl Connections {
     /// Starts a dial of the mesh.
-    pub(in crate::reactor) fn dial(
+    pub(super) fn dial(
         &mut self,
         now: Instant,
+        cluster: &mut Cluster,
         connection: ConnectionId,
         node: Option<NodeId>,
         addr: SocketAddr,
     ) {
+        let seed = cluster.mesh.seed_of(connection);
+        log::debug!(target: "nodosum::mesh", connection:%, addr:%,
+            node = node.as_ref().map_or("unknown", NodeId::as_str),
+            seed = seed.as_deref().unwrap_or("none"); "dialling");
+
         let has_second_source = match self
             .endpoint
             .dial_from_bind(connection, node.as_ref(), addr)
@@ -89,27 +96,27 @@ impl Reactor {
                 let reason = CloseReason::Io(why);
                 self.count_down(Side::Dialed, false, &reason);
                 self.count_fault(&reason);
-                self.cluster.handle_down(now, connection, &reason);
+                cluster.handle_down(now, connection, &reason);
                 return;
             }
         };
 
         self.publish_dial(connection);
         if has_second_source {
-            let second = Second::DueAt(now + self.cluster.swim.lag().longer(FALLBACK_AFTER));
+            let second = Second::DueAt(now + cluster.swim.lag().longer(FALLBACK_AFTER));
             let fallback = Fallback { node, addr, second };
             self.fallbacks.0.insert(connection, fallback);
         }
     }
 
-    pub(in crate::reactor) fn start_fallbacks(&mut self, now: Instant) {
+    pub(super) fn start_fallbacks(&mut self, now: Instant, cluster: &mut Cluster) {
         while let Some((at, first)) = self.fallbacks.next_due()
             && at <= now
         {
             let mut fallback = self.fallbacks.0.remove(&first).expect("it is due");
             fallback.second = Second::InReserve;
             if !self.has_got_answer(first)
-                && let Some(second) = self.start_second(&fallback)
+                && let Some(second) = self.start_second(cluster, &fallback)
             {
                 fallback.second = Second::Running(second);
             }
@@ -119,28 +126,29 @@ impl Reactor {
 
     /// Closes the other attempt, if `winner` is one of two. Call this before the mesh hears that
     /// `winner` is up.
-    pub(in crate::reactor) fn end_race_with_winner(&mut self, winner: ConnectionId) {
+    pub(super) fn end_race_with_winner(&mut self, cluster: &mut Cluster, winner: ConnectionId) {
         match self.fallbacks.take_first_of(winner) {
-            Some(first) => self.cluster.hand_over_dial(first, winner),
-            None => self.cancel_fallback(winner),
+            Some(first) => cluster.hand_over_dial(first, winner),
+            None => self.cancel_fallback(cluster, winner),
         }
     }
 
     /// Decides whether a dial goes on without the attempt `failed`. Call this before the mesh hears
     /// of the failure.
-    pub(in crate::reactor) fn end_race_with_failure(
+    pub(super) fn end_race_with_failure(
         &mut self,
+        cluster: &mut Cluster,
         failed: ConnectionId,
         reason: &CloseReason,
     ) {
         if let Some(first) = self.fallbacks.take_first_of(failed) {
             if !self.has_got_answer(first) {
-                self.cluster.hand_over_dial(first, failed);
+                cluster.hand_over_dial(first, failed);
             }
             return;
         }
         if !may_depend_on_source(reason) {
-            self.cancel_fallback(failed);
+            self.cancel_fallback(cluster, failed);
             return;
         }
 
@@ -149,25 +157,25 @@ impl Reactor {
         };
         let second = match fallback.second {
             Second::Running(second) => Some(second),
-            Second::DueAt(_) | Second::InReserve => self.start_second(&fallback),
+            Second::DueAt(_) | Second::InReserve => self.start_second(cluster, &fallback),
         };
         if let Some(second) = second {
-            self.cluster.hand_over_dial(failed, second);
+            cluster.hand_over_dial(failed, second);
         }
     }
 
     /// Gives up the second attempt of the dial `first`, if it has one.
-    pub(in crate::reactor) fn cancel_fallback(&mut self, first: ConnectionId) {
+    pub(super) fn cancel_fallback(&mut self, cluster: &mut Cluster, first: ConnectionId) {
         if let Some(fallback) = self.fallbacks.0.remove(&first)
             && let Second::Running(second) = fallback.second
         {
             // Through the mesh, which then ignores the attempt if it comes up at this very moment.
-            self.cluster.mesh.close(second, CloseCode::Duplicate);
+            cluster.mesh.close(second, CloseCode::Duplicate);
         }
     }
 
-    fn start_second(&mut self, fallback: &Fallback) -> Option<ConnectionId> {
-        let connection = self.cluster.mesh.allocate();
+    fn start_second(&mut self, cluster: &mut Cluster, fallback: &Fallback) -> Option<ConnectionId> {
+        let connection = cluster.mesh.allocate();
         let addr = fallback.addr;
         log::debug!(target: "nodosum::mesh", connection:%, addr:%; "dialling from the system's address");
         if let Err(why) = self.endpoint.dial(connection, fallback.node.as_ref(), addr) {

@@ -16,13 +16,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::Connections;
 use crate::{
     apps::events::EventKind,
+    cluster::Cluster,
     error::StreamError,
     membership,
     names::{BootId, ConnectionId, NodeId},
     observe::counts::DropReason,
-    reactor::{Reactor, rate_limit::Rate},
+    reactor::rate_limit::Rate,
     wire::{
         close::CloseReason,
         control::{Control, StreamRefusal},
@@ -38,13 +40,13 @@ const DIAL_FOR: Duration = Duration::from_secs(30);
 const MAX_FORGOTTEN: usize = 1_024;
 
 /// The rate limit for the warning that streams are lost: once a minute for each peer.
-pub(in crate::reactor) const LOST_STREAM_LINES: Rate = Rate {
+pub(super) const LOST_STREAM_LINES: Rate = Rate {
     max: 1_024,
     period: Duration::from_secs(60),
 };
 
 /// A member that this node has considered dead, or a guest that it has lost.
-pub(in crate::reactor) struct GivenUp {
+pub(super) struct GivenUp {
     /// The process that seemed dead.
     boot: BootId,
     since: Instant,
@@ -52,30 +54,49 @@ pub(in crate::reactor) struct GivenUp {
     reported_on: Option<ConnectionId>,
 }
 
-impl Reactor {
-    /// Keeps track of the members that this node has given up.
-    pub(in crate::reactor) fn note_absence(&mut self, now: Instant, event: &membership::Event) {
+impl Connections {
+    /// Handles what an event about a member means for its connections, and for its messages.
+    pub(in crate::reactor) fn on_member_event(
+        &mut self,
+        now: Instant,
+        cluster: &mut Cluster,
+        event: &membership::Event,
+    ) {
         match event {
+            membership::Event::Up { node } => {
+                self.report_giving_up(now, cluster, node);
+                self.doubt(&cluster.mesh, node, false);
+                self.end_streams_if_restarted(cluster, node);
+            }
+            membership::Event::Updated {
+                node,
+                boot_changed: true,
+                ..
+            } => self.end_streams_if_restarted(cluster, node),
             membership::Event::Dead { node, .. } => {
-                if let Some(member) = self.cluster.swim.member(node) {
+                if let Some(member) = cluster.swim.member(node) {
                     self.note_giving_up(now, node, member.record.record.boot);
                 }
+                self.doubt(&cluster.mesh, node, true);
             }
-            membership::Event::Up { node } => self.report_giving_up(now, node),
-            membership::Event::Forgotten { node } => self.note_forgotten(node),
+            membership::Event::Left { node, by: Some(_) } => self.end_streams_of(node),
+            membership::Event::Forgotten { node } => {
+                self.note_forgotten(cluster, node);
+                self.pasts.remove(node);
+            }
             _ => {}
         }
     }
 
     /// A forgotten member may still return, and must then learn that it has missed messages.
-    fn note_forgotten(&mut self, node: &NodeId) {
+    fn note_forgotten(&mut self, cluster: &Cluster, node: &NodeId) {
         if !self.given_up.contains_key(node) {
             return;
         }
 
         if self.given_up_and_forgotten.len() == MAX_FORGOTTEN
             && let Some(oldest) = self.given_up_and_forgotten.pop_front()
-            && self.cluster.swim.member(&oldest).is_none()
+            && cluster.swim.member(&oldest).is_none()
         {
             self.given_up.remove(&oldest);
         }
@@ -98,12 +119,17 @@ impl Reactor {
 
     /// If this node had given up the member, tells it so, or asks for the connection that this
     /// takes.
-    pub(in crate::reactor) fn report_giving_up(&mut self, now: Instant, node: &NodeId) {
+    pub(in crate::reactor) fn report_giving_up(
+        &mut self,
+        now: Instant,
+        cluster: &mut Cluster,
+        node: &NodeId,
+    ) {
         let Some(given_up) = self.given_up.get_mut(node) else {
             return;
         };
 
-        if let Some(connection) = self.cluster.mesh.current(node) {
+        if let Some(connection) = cluster.mesh.current(node) {
             if given_up.reported_on != Some(connection) {
                 given_up.reported_on = Some(connection);
                 let frame = Control::GaveUp(given_up.boot.0.to_vec());
@@ -112,11 +138,11 @@ impl Reactor {
             return;
         }
 
-        let member = self.cluster.swim.member(node);
+        let member = cluster.swim.member(node);
         let is_same_process = member.is_some_and(|it| it.record.record.boot == given_up.boot);
         let broadcast_at = *self.shared.snapshot.broadcast_at.lock();
         if is_same_process && broadcast_at.is_some_and(|at| at >= given_up.since) {
-            self.cluster.mesh.ask(now, node, now + DIAL_FOR);
+            cluster.mesh.ask(now, node, now + DIAL_FOR);
         }
     }
 
@@ -132,7 +158,7 @@ impl Reactor {
             return;
         }
 
-        let reason = if self.cluster.swim.is_guest() {
+        let reason = if self.shared.context.is_guest() {
             "it had forgotten this guest"
         } else {
             "it had considered this node dead"
@@ -154,8 +180,8 @@ impl Reactor {
 
     /// Handles messages that were dropped to keep the order. Their connection may still end as if
     /// nothing were missing.
-    pub(in crate::reactor) fn on_overtaken(&self, connection: ConnectionId) {
-        if let Some(peer) = self.cluster.peer_of(connection) {
+    pub(in crate::reactor) fn on_overtaken(&self, cluster: &Cluster, connection: ConnectionId) {
+        if let Some(peer) = cluster.peer_of(connection) {
             let reason = "messages on another connection have overtaken them";
             self.report_gap(peer.clone(), reason.to_owned());
         }
@@ -205,11 +231,11 @@ impl Reactor {
         streams: u64,
         cause: &StreamError,
     ) {
-        if self.limiters.lost_stream_lines.try_acquire_for(now, &node) {
+        if self.lost_stream_lines.try_acquire_for(now, &node) {
             log::warn!(target: "nodosum::transport", peer:% = node, app, streams, reason:% = cause;
                 "streams may not have arrived whole");
         }
-        self.emit(EventKind::StreamsLost {
+        self.shared.emit(EventKind::StreamsLost {
             node,
             app: app.to_owned(),
             streams,
@@ -220,6 +246,6 @@ impl Reactor {
     fn report_gap(&self, node: NodeId, reason: String) {
         log::debug!(target: "nodosum::transport", peer:% = node, reason = reason.as_str();
             "messages from the peer may be missing");
-        self.emit(EventKind::MessagesMissed { node, reason });
+        self.shared.emit(EventKind::MessagesMissed { node, reason });
     }
 }

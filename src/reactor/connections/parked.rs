@@ -4,12 +4,11 @@
 //! The cluster has forgotten such a *parked* connection, as if it had ended. So this module must
 //! close it when the process for which its streams wait cannot come back.
 
-use std::time::Instant;
-
+use super::Connections;
 use crate::{
+    cluster::Cluster,
     names::{BootId, ConnectionId, NodeId},
     observe::rows::MemberStatus,
-    reactor::Reactor,
     transport::Command,
     wire::close::{CloseCode, CloseReason},
 };
@@ -18,15 +17,15 @@ use crate::{
 /// as one of its streams does. Above the limit, this node closes the oldest.
 const MAX_PARKED: usize = 16;
 
-pub(in crate::reactor) struct Parked {
+pub(super) struct Parked {
     node: NodeId,
     boot: BootId,
 }
 
-impl Reactor {
+impl Connections {
     pub(in crate::reactor) fn on_parked(
         &mut self,
-        now: Instant,
+        cluster: &Cluster,
         connection: ConnectionId,
         boot: BootId,
         reason: &CloseReason,
@@ -36,8 +35,6 @@ impl Reactor {
             return;
         };
         log::debug!(target: "nodosum::transport", peer:% = node, reason:%; "only streams wait for the peer");
-        self.drop_syncs_of(connection);
-        self.on_state_link_down(now, connection);
 
         let earlier = self.parked_of(&node, |_| true);
         if earlier.len() >= MAX_PARKED {
@@ -51,11 +48,11 @@ impl Reactor {
                 boot,
             },
         );
-        self.end_streams_if_restarted(&node);
+        self.end_streams_if_restarted(cluster, &node);
 
         // A replaced connection is parked only at its idle timeout, and an operator can be quicker
         // than that.
-        if let Some(member) = self.cluster.swim.member(&node)
+        if let Some(member) = cluster.swim.member(&node)
             && member.status == MemberStatus::Left
             && !member.record.record.left
         {
@@ -64,14 +61,14 @@ impl Reactor {
     }
 
     /// Ends the streams that wait for another process than the one in the member's record.
-    pub(in crate::reactor) fn end_streams_if_restarted(&self, node: &NodeId) {
-        if let Some(member) = self.cluster.swim.member(node) {
+    pub(super) fn end_streams_if_restarted(&self, cluster: &Cluster, node: &NodeId) {
+        if let Some(member) = cluster.swim.member(node) {
             self.end_streams_of_other_processes(node, member.record.record.boot);
         }
     }
 
     /// Ends the streams that wait for another process of `node` than `boot`.
-    pub(in crate::reactor) fn end_streams_of_other_processes(&self, node: &NodeId, boot: BootId) {
+    pub(super) fn end_streams_of_other_processes(&self, node: &NodeId, boot: BootId) {
         for connection in self.parked_of(node, |other| other != boot) {
             self.endpoint
                 .command(connection, Command::Close(CloseCode::Superseded));
@@ -79,7 +76,7 @@ impl Reactor {
     }
 
     /// Ends the streams that wait for a member that an operator has removed.
-    pub(in crate::reactor) fn end_streams_of(&self, node: &NodeId) {
+    pub(super) fn end_streams_of(&self, node: &NodeId) {
         for connection in self.parked_of(node, |_| true) {
             self.endpoint
                 .command(connection, Command::Close(CloseCode::SILENT));

@@ -16,7 +16,8 @@ use std::{
 
 use crossbeam_channel::Sender;
 
-use crate::{names::NodeId, observe::rows::Keys, reactor::Reactor};
+use super::{Gossip, keys::living_others};
+use crate::{cluster::Cluster, error::CommandError, names::NodeId, observe::rows::Keys};
 
 /// The maximum number of members that a census waits for at the same time. Applications need dials
 /// too.
@@ -34,7 +35,7 @@ const CALL_WAIT: Duration = Duration::from_secs(1);
 const RECENT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(in crate::reactor) struct Census {
+pub(super) struct Census {
     /// The members that this node has yet to dial.
     queue: VecDeque<NodeId>,
     /// The dialled members whose report is missing, each with a deadline.
@@ -44,7 +45,7 @@ pub(in crate::reactor) struct Census {
 }
 
 struct Caller {
-    reply: Sender<Keys>,
+    reply: Sender<Result<Keys, CommandError>>,
     deadline: Instant,
 }
 
@@ -53,17 +54,22 @@ impl Census {
         !self.queue.is_empty() || !self.pending.is_empty()
     }
 
-    pub(in crate::reactor) fn poll_timeout(&self) -> Option<Instant> {
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let caller = self.caller.as_ref().map(|caller| caller.deadline);
         self.pending.values().copied().chain(caller).min()
     }
 }
 
-impl Reactor {
+impl Gossip {
     /// Answers a call that asks for the keys. Starts a census if reports are missing.
-    pub(crate) fn report_keys(&mut self, now: Instant, reply: Sender<Keys>) {
+    pub(in crate::reactor) fn report_keys(
+        &mut self,
+        now: Instant,
+        cluster: &Cluster,
+        reply: Sender<Result<Keys, CommandError>>,
+    ) {
         if !self.census.is_running() {
-            self.start_census();
+            self.start_census(cluster);
 
             let is_recent = self.census.ended_at.is_some_and(|at| now < at + RECENT);
             if self.census.is_running() && !is_recent {
@@ -72,16 +78,15 @@ impl Reactor {
                 return;
             }
         }
-        let _ = reply.try_send(self.keys());
+        let _ = reply.try_send(Ok(self.keys(cluster)));
     }
 
     /// Starts a census, or starts the running one again because the keys have changed.
-    pub(crate) fn start_census(&mut self) {
-        let mesh = &self.cluster.mesh;
+    pub(in crate::reactor) fn start_census(&mut self, cluster: &Cluster) {
+        let mesh = &cluster.mesh;
         let is_on_demand = |node: &NodeId| mesh.peer(node).is_some_and(|peer| !peer.is_kept);
 
-        self.census.queue = self
-            .living_others()
+        self.census.queue = living_others(cluster)
             .filter(|node| is_on_demand(node) && !self.keyring.is_in_step(node))
             .cloned()
             .collect();
@@ -89,17 +94,16 @@ impl Reactor {
 
     /// Makes a handshake with every member to which this node keeps no connection, at the pace of a
     /// census.
-    pub(in crate::reactor) fn dial_on_demand_members(&mut self) {
-        let members: Vec<NodeId> = self.living_others().cloned().collect();
-        for node in &members {
+    pub(in crate::reactor) fn dial_on_demand_members(&mut self, cluster: &Cluster) {
+        for node in living_others(cluster).filter(|it| cluster.mesh.links(it).is_empty()) {
             self.forget_confirmations(node);
         }
-        self.start_census();
+        self.start_census(cluster);
     }
 
-    pub(in crate::reactor) fn advance_census(&mut self, now: Instant) {
+    pub(super) fn advance_census(&mut self, now: Instant, cluster: &mut Cluster) {
         if self.census.is_running() {
-            self.dial_for_census(now);
+            self.dial_for_census(now, cluster);
             if !self.census.is_running() {
                 self.census.ended_at = Some(now);
             }
@@ -111,24 +115,24 @@ impl Reactor {
             .caller
             .take_if(|caller| is_over || caller.deadline <= now)
         {
-            let _ = caller.reply.try_send(self.keys());
+            let _ = caller.reply.try_send(Ok(self.keys(cluster)));
         }
     }
 
-    fn dial_for_census(&mut self, now: Instant) {
+    fn dial_for_census(&mut self, now: Instant, cluster: &mut Cluster) {
         let census = &mut self.census;
         census
             .pending
             .retain(|node, deadline| now < *deadline && !self.keyring.is_in_step(node));
 
         // With a low limit, new connections would evict each other before the reports arrive.
-        let max_pending = (self.cluster.swim.config().max_connections / 3).clamp(1, MAX_PENDING);
+        let max_pending = (cluster.swim.config().max_connections / 3).clamp(1, MAX_PENDING);
         while census.pending.len() < max_pending
             && let Some(node) = census.queue.pop_front()
         {
             if !self.keyring.is_in_step(&node) {
                 let deadline = now + MEMBER_TIMEOUT;
-                self.cluster.mesh.ask(now, &node, deadline);
+                cluster.mesh.ask(now, &node, deadline);
                 census.pending.insert(node, deadline);
             }
         }

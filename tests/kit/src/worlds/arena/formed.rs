@@ -10,7 +10,7 @@ use nodosum::unversioned::{
     cluster::Cluster,
     wire::{
         control::Handshake,
-        record::{Record, VerifiedRecord},
+        record::VerifiedRecord,
     },
 };
 
