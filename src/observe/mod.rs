@@ -35,6 +35,7 @@ pub(crate) mod contact;
 pub(crate) mod counts;
 pub(crate) mod diagnosis;
 pub(crate) mod episodes;
+pub(crate) mod obstacle;
 pub(crate) mod problem;
 pub(crate) mod protocol;
 pub(crate) mod rows;

@@ -19,13 +19,6 @@ pub(crate) enum Outdated {
 }
 
 impl Outdated {
-    /// Returns the end that a message calls outdated.
-    pub(crate) fn named_in(message: &str) -> Option<Self> {
-        [Self::Peer, Self::ThisNode]
-            .into_iter()
-            .find(|it| message.contains(it.cause()))
-    }
-
     pub(crate) fn cause(self) -> &'static str {
         match self {
             Self::Peer => "the peer's protocol version is too old",

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use crate::names::NodeId;
+use crate::{names::NodeId, observe::obstacle::Obstacle};
 
 named! {
     /// Evidence from a connection that the peer may be dead.
@@ -105,6 +105,8 @@ pub struct ConnectionInfo {
     /// The time until this node tries to connect to the member again. `None` if no attempt is
     /// planned.
     pub next_dial: Option<Duration>,
+    /// What `last_error` means, if that has a remedy of its own.
+    pub(crate) obstacle: Option<Obstacle>,
 }
 
 /// Returns one row for each peer. If a peer has several rows, prefers the row of an established
@@ -152,6 +154,7 @@ impl ConnectionInfo {
             dials: 0,
             last_error: None,
             next_dial: None,
+            obstacle: None,
         }
     }
 }

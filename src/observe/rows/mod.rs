@@ -22,7 +22,7 @@ pub use counters::{
 };
 pub use keys::{KeyInfo, Keys};
 pub use members::{MemberInfo, MemberStatus};
+pub(crate) use seeds::ITSELF;
 pub use seeds::SeedInfo;
-pub(crate) use seeds::{ITSELF, NAME_OF_MEMBER, NAME_TAKEN, TOO_MANY_GUESTS};
 pub use status::Status;
 pub(crate) use status::renewal_due;

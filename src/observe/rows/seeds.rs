@@ -1,18 +1,9 @@
 //! What became of the attempts to reach each seed.
 
-use crate::names::NodeId;
+use crate::{names::NodeId, observe::obstacle::Obstacle};
 
 /// The text in `SeedInfo::last_error` if the seed's address belongs to this node itself.
 pub(crate) const ITSELF: &str = "is this node itself";
-
-/// The text in the last error of a seed or a connection if the process at its address has this
-/// node's name.
-pub(crate) const NAME_TAKEN: &str = "this node's name is taken by the process at that address";
-
-/// The texts in such an error if a member has refused a guest.
-pub(crate) const TOO_MANY_GUESTS: &str = "it admits no more guests (max_guests)";
-pub(crate) const NAME_OF_MEMBER: &str =
-    "a member has the name of this guest; choose another with --node";
 
 /// A seed: an address through which a node joins its cluster. After a network failure, the node
 /// also rejoins the cluster through its seeds.
@@ -34,6 +25,9 @@ pub struct SeedInfo {
     /// True if only [`join_cluster`](crate::Node::join_cluster) or `nodosum join` has named the
     /// seed, and no setting.
     pub from_command: bool,
+    /// What `last_error` means, if that has a remedy of its own.
+    #[cfg_attr(feature = "http", serde(skip))]
+    pub(crate) obstacle: Option<Obstacle>,
 }
 
 impl SeedInfo {

@@ -9,7 +9,7 @@ use super::Connections;
 use crate::{
     cluster::Cluster,
     names::{ConnectionId, NodeId},
-    observe::rows::{ClosedConnection, NAME_TAKEN, Side},
+    observe::rows::{ClosedConnection, Side},
     reactor::rate_limit::Rate,
     wire::close::{CloseCode, CloseReason},
 };
@@ -53,7 +53,7 @@ impl Connections {
         let link = self.endpoint.connection(connection);
         let is_namesake = link.is_some_and(|link| link.peer() == Some(&self.shared.node));
         if is_namesake && reason == CloseReason::Peer(CloseCode::Identity) {
-            return CloseReason::WrongIdentity(NAME_TAKEN.to_owned());
+            return CloseReason::name_taken();
         }
         reason
     }
@@ -207,7 +207,7 @@ impl Connections {
             return;
         }
 
-        if matches!(why, CloseReason::WrongIdentity(cause) if cause == NAME_TAKEN) {
+        if *why == CloseReason::name_taken() {
             log::warn!(target: "nodosum::transport", addr:%, node:% = self.shared.node;
                 "two processes use one node name: the one at this address refuses this node");
         } else if let Some(outdated) = why.outdated() {
