@@ -8,8 +8,8 @@
 //! - The watch keeps the missing, the owner is dead, and the watch would otherwise be empty. A
 //!   service whose nodes all seem dead may well be running, and its clients lose nothing by trying.
 //!
-//! The entries of one process have one fate. So a review, which comes with each cycle of the
-//! reactor, judges processes and not entries.
+//! A watch keeps or drops all entries of a process together. So a review, which comes with each
+//! cycle of the reactor, judges processes and not entries.
 
 use std::{
     collections::BTreeMap,
