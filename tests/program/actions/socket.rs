@@ -125,6 +125,45 @@ fn the_examples_of_the_manual_are_what_the_node_says() {
 }
 
 #[test]
+fn a_client_that_stops_or_declines_has_not_run_the_call_and_any_other_error_fails_it() {
+    let site = Site::new(crate::PROGRAM, "socket-refusals");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    let _answer = Running::script(&n2, &["answer", "--app", "ask"], "true").ready();
+
+    for (command, app, accept, mut reply, code) in [
+        (
+            "request",
+            "a",
+            "requests",
+            json!({"error": "bye", "stopping": true}),
+            4,
+        ),
+        ("request", "b", "requests", json!({"error": "no answer"}), 1),
+        (
+            "query",
+            "ask",
+            "queries",
+            json!({"error": "bye", "stopping": true}),
+            0,
+        ),
+        ("query", "ask", "queries", json!({"error": "no answer"}), 0),
+        ("query", "ask", "queries", json!({"error": "stopping"}), 1),
+    ] {
+        let register = json!({"command": "register", "app": app, "accept": [accept]});
+        let mut socket = Socket::ask(&site, register, "");
+        assert_eq!(socket.reply()["reply"], "done");
+        let mut caller =
+            Running::start(n1.command(&[&[command, "--app", app, ""][..], &LONG].concat()));
+
+        reply["command"] = json!("reply");
+        reply["id"] = socket.reply()["id"].clone();
+        socket.send(&format!("{reply}\n"));
+
+        assert_eq!(caller.exit_code(), Some(code), "{command}: {reply}");
+    }
+}
+
+#[test]
 fn each_command_of_the_manual_takes_its_keys() {
     let site = Site::new(crate::PROGRAM, "socket-commands");
     let [_n1] = cluster(&site, ["n1"]);
