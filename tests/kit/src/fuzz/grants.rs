@@ -3,7 +3,7 @@
 use std::{sync::LazyLock, time::Duration};
 
 use nodosum::{Grants, ca::CertificateAuthority, unversioned::trust};
-use rcgen::{ExtendedKeyUsagePurpose, KeyPair, SanType};
+use rcgen::{DnType, ExtendedKeyUsagePurpose, KeyPair, SanType};
 
 use super::names::{cluster, node};
 use crate::certificates;
@@ -42,6 +42,11 @@ fn certify(lines: &[&str]) -> Option<(String, KeyPair)> {
     let (certificate, key) = certificates::issue(&AUTHORITY, node(0).as_str(), |params| {
         params.subject_alt_names.extend(uris);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+
+        // Issuers renew only a guest certificate that names the token from which it stems.
+        let token = "ab".repeat(32);
+        let subject = &mut params.distinguished_name;
+        subject.push(DnType::OrganizationalUnitName, token);
     });
     Some((certificate, KeyPair::from_pem(&key).unwrap()))
 }
