@@ -175,7 +175,7 @@ impl Pass {
             | LeaveAck(_) | Probe(_) | ProbeAck(_) | Refused(_) | Withdrawn(_) | Unanswered(_)
             | GivesWay(_) | Aborted(_) | Evict(_) | EvictReply(_) | GaveUp(_) | GaveUpAck(_)
             | Throttle(_) | Window(_) | Narrow(_) | Done(_) | Parked(_) | DelayAcks(_)
-            | Stopping(_) | Flushed(_) | Recall(_) => true,
+            | Allowance(_) | Stopping(_) | Flushed(_) | Recall(_) => true,
             // The first only asks, and a trusted CA must have signed the second.
             Missing(_) | Intermediate(_) => true,
             Record(signed) => self.takes_own_record(signed),
@@ -258,7 +258,7 @@ impl Pass {
             | LeaveAck(_) | Probe(_) | ProbeAck(_) | Refused(_) | Withdrawn(_) | Unanswered(_)
             | GivesWay(_) | Aborted(_) | Evict(_) | EvictReply(_) | GaveUp(_) | GaveUpAck(_)
             | Throttle(_) | Window(_) | Narrow(_) | Done(_) | Parked(_) | DelayAcks(_)
-            | Stopping(_) | Flushed(_) | Recall(_) => true,
+            | Allowance(_) | Stopping(_) | Flushed(_) | Recall(_) => true,
             // Every guest knows the members.
             Record(_) | Apps(_) | Join(_) | Intermediate(_) | Gone(_) | View(_) | EventClock(_) => {
                 true

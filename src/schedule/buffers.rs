@@ -7,6 +7,8 @@
 //!   [`queue_limit`].
 //! - **Receiving.** A stream whose reader keeps up may have the share unread, and any other a small
 //!   part of it; see [`window`].
+//! - **Guests.** Thousands can begin at once, so each may send only its part of the free room
+//!   before a reader asks for more; see [`guest_room`].
 //!
 //! A switch gives each queue a fixed fraction of its free memory. That relies on queues which
 //! drain. Here, a buffer can stand still for ever, and a few hundred fixed fractions would leave
@@ -80,6 +82,68 @@ pub(crate) fn has_backlog(unread_bytes: usize, initial_window: usize) -> bool {
     unread_bytes > 2 * initial_window
 }
 
+/// What quiche and the session need for a stream besides its bytes.
+pub(crate) const STREAM_BYTES: usize = 1 << 10;
+
+/// A guest's room is divided so that it can begin this many streams at once.
+const GUEST_STREAMS: usize = 64;
+
+/// A guest may always have this many byte streams whose readers have not caught up.
+const MIN_GUEST_BACKLOG: usize = 8;
+
+/// A guest's messages, requests and replies always have this window. It has few such streams.
+const MIN_UNIT_WINDOW: usize = 16 << 10;
+
+/// The byte streams that a guest has opened.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct GuestStreams {
+    /// Those that the application has begun to use, and on which nothing is unread.
+    pub(crate) served: usize,
+    pub(crate) waiting: usize,
+}
+
+/// What a guest may send before a reader asks for more.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct GuestRoom {
+    /// The guest's part of the free room, from which the rest follows.
+    pub(crate) bytes: usize,
+    pub(crate) stream_window: usize,
+    pub(crate) unit_window: usize,
+    /// Includes the streams that are open.
+    pub(crate) streams: usize,
+}
+
+/// Divides the free room among `guests`. It ends at one and a quarter budgets, which leaves a
+/// reserve for [moving streams](share_of_moving). The windows are powers of two, so they rarely
+/// change.
+pub(crate) fn guest_room(
+    budget: usize,
+    used: usize,
+    guests: usize,
+    open: GuestStreams,
+    initial_window: usize,
+) -> GuestRoom {
+    let room = budget.saturating_add(budget / 4).saturating_sub(used) / guests;
+    let window = |bytes: usize, min: usize| (1 << bytes.max(min).ilog2()).min(initial_window);
+
+    // A larger first window also applies to the streams that wait already.
+    let stream_window = window(room / (GUEST_STREAMS + open.waiting), MIN_BYTES);
+    let new_streams = room / (stream_window + STREAM_BYTES);
+    let backlog = (open.waiting + new_streams).max(MIN_GUEST_BACKLOG + open.served / 8);
+    GuestRoom {
+        bytes: room,
+        stream_window,
+        unit_window: window(room / 4, MIN_UNIT_WINDOW),
+        streams: open.served + backlog,
+    }
+}
+
+/// Returns after how many changes of its streams a guest needs a new [`GuestRoom`]. It can cause
+/// that many within its smallest backlog.
+pub(crate) fn changes_per_guest_room(open: GuestStreams) -> usize {
+    MIN_GUEST_BACKLOG / 2 + (open.served + open.waiting) / 16
+}
+
 /// Returns how many bytes may wait on a stream, while `others_bytes` wait on the application's
 /// other streams to that peer. If those have taken the whole share, it still gets a part.
 pub(crate) fn queue_limit(
@@ -144,6 +208,40 @@ mod tests {
         let shares =
             [0, 128, 256, 384].map(|mib| share_of_moving(BUDGET, mib << 20, INITIAL_WINDOW));
         assert_eq!(shares, [None, Some(4 << 20), Some(INITIAL_WINDOW), Some(0)]);
+    }
+
+    #[test]
+    fn a_lone_guest_has_the_initial_windows_and_thousands_fit_the_budget_together() {
+        let room_of =
+            |guests| guest_room(BUDGET, 0, guests, GuestStreams::default(), INITIAL_WINDOW);
+        let lone = room_of(1);
+        assert_eq!(lone.stream_window, INITIAL_WINDOW);
+        assert_eq!(lone.unit_window, INITIAL_WINDOW);
+        assert!(lone.streams > 512);
+
+        for guests in [10, 400, 5_000] {
+            let room = room_of(guests);
+            let bytes = room.streams * (room.stream_window + STREAM_BYTES);
+            assert!(guests * bytes <= BUDGET + BUDGET / 4, "{guests}: {room:?}");
+        }
+    }
+
+    #[test]
+    fn without_room_a_guest_keeps_a_small_backlog_beside_the_streams_that_are_served() {
+        let open = GuestStreams {
+            served: 80,
+            waiting: 3,
+        };
+        let expected = GuestRoom {
+            bytes: 0,
+            stream_window: MIN_BYTES,
+            unit_window: MIN_UNIT_WINDOW,
+            streams: 98,
+        };
+        assert_eq!(
+            guest_room(BUDGET, 2 * BUDGET, 1, open, INITIAL_WINDOW),
+            expected
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What all connections of a node count together.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use parking_lot::Mutex;
 
@@ -17,6 +17,8 @@ pub(crate) struct Counters {
     pub(crate) refused_datagrams: AtomicU64,
     /// Connections that this node closed because the peer had started too many syncs.
     pub(crate) sync_floods: AtomicU64,
+    /// The connections of guests, which share the room for receiving.
+    pub(in crate::transport) guest_connections: AtomicUsize,
     /// What the connections of guest certificates hold, and how many this node has closed for that.
     pub(in crate::transport) guest_holdings: Mutex<GuestHoldings>,
     pub(crate) guest_floods: AtomicU64,
@@ -28,6 +30,7 @@ pub(crate) struct Counters {
 
 #[derive(Debug, Default)]
 pub(in crate::transport) struct GuestHoldings {
+    /// What the connections hold beyond their free bytes, and how many hold any of that.
     pub(in crate::transport) bytes: usize,
     pub(in crate::transport) connections: usize,
     /// The most that `bytes` has been since the allocator last gave memory back.

@@ -738,6 +738,41 @@ fn unfinished_messages_count_towards_the_limit_of_memory() {
 }
 
 #[test]
+fn the_streams_of_a_flood_fail_and_leave_their_room_to_the_next_guest() {
+    const STREAM_BYTES: usize = 400 << 10;
+    let lab = Lab::new("freed");
+    // Guests may hold 4 MiB.
+    let budgets = Budgets::new(Some(8 << 20));
+    let config = Config {
+        budgets: budgets.clone(),
+        ..Config::default()
+    };
+    let member = in_contact(lab.builder("n1").transport(config));
+    let upload = member.register("upload").unwrap();
+    let send = |streams| {
+        let mut guest = Hostile::join(&lab, &["call:upload"], &member);
+        for _ in 0..streams {
+            let stream = guest.open_bidirectional(StreamKind::ByteStream, "upload");
+            guest.raw.push(stream, vec![0; STREAM_BYTES]);
+        }
+        guest
+    };
+
+    let end = send(20).raw.end();
+    assert_eq!(end, End::Code(CloseCode::HOLDS_TOO_MUCH.to_wire()));
+    let cut_off = upload.streams().recv_timeout(TIMEOUT).unwrap();
+    eventually("the flood is forgotten", || listed(&member, NAME).is_none());
+
+    let mut next = send(8);
+    next.raw.until("most has arrived", |_| {
+        budgets.unread.used() > 6 * STREAM_BYTES
+    });
+    next.tell(Control::Use(true));
+    assert_eq!(member.status().refused.guest_floods, 1);
+    assert!(std::io::Read::read(&mut &cut_off, &mut [0]).is_err());
+}
+
+#[test]
 fn streams_without_any_byte_count_towards_the_limit_of_memory() {
     let lab = Lab::new("empty");
     let config = Config {

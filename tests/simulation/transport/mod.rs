@@ -1,6 +1,7 @@
 //! Tests whole nodes on the simulated kernel: with random scripts, and in single situations.
 
 mod announcements;
+mod fleets;
 mod guests;
 mod healthy;
 #[path = "../../../benches/sim/interpose.rs"]

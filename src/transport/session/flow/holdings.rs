@@ -6,8 +6,8 @@
 //! unfinished, and the packets that the guest has not acknowledged.
 //!
 //! All these connections share one limit. Above it, each that holds more than an equal share is
-//! closed: when its next bytes arrive, or at its next health ping. Until that has freed the memory,
-//! the others can overdraw the limit only by an eighth.
+//! closed: when its next bytes arrive, or at its next health ping. Its unread bytes are dropped.
+//! Until then, the others can overdraw the limit only by an eighth.
 
 use std::{
     collections::BTreeMap,
@@ -15,12 +15,13 @@ use std::{
 };
 
 use crate::{
+    schedule::buffers::STREAM_BYTES,
     transport::{common::counters::Counters, quic::kept, session::Session},
     wire::close::CloseCode,
 };
 
-/// The limit, in budgets for receiving. Large payloads for readers that pause stay below it. Many
-/// thousands of unread streams do not, because flow control leaves each a packet.
+/// The limit, in budgets for receiving. Guests that keep to their [allowance](super::guests) stay
+/// below it.
 const MAX_BUDGETS: usize = 2;
 
 /// The part of the limit by which the connections within their share can exceed it.
@@ -28,9 +29,6 @@ const OVERDRAFT_PART: usize = 8;
 
 /// What quiche needs for a piece besides its bytes, and what this module needs to note it.
 const PIECE_BYTES: usize = 224;
-
-/// What quiche and the session need for a stream.
-const STREAM_BYTES: usize = 1_024;
 
 /// What quiche keeps about a packet that it has sent, even if that has only an acknowledgement.
 const SENT_PACKET_BYTES: usize = 256;
@@ -41,7 +39,7 @@ const MIN_FRAME_BYTES: usize = 4;
 /// A connection may always hold this much. It is also the least that arrives between two counts.
 const FREE_BYTES: usize = 64 << 10;
 
-/// A count visits every piece. So the next one waits until they could have grown by this part.
+/// A count visits every piece. So the next one waits until they could have changed by this part.
 const COUNT_AFTER_PART: usize = 16;
 
 /// What the connection of one guest holds.
@@ -51,9 +49,9 @@ pub(crate) struct Holdings {
     unknown_bytes: usize,
     /// The highest packet number that the guest has acknowledged.
     acknowledged: u64,
-    /// The result of the last count, and the cost of what has arrived since.
+    /// The result of the last count, and the cost of what has arrived or left since.
     counted_bytes: usize,
-    new_bytes: usize,
+    changed_bytes: usize,
     counters: Arc<Counters>,
 }
 
@@ -72,27 +70,28 @@ impl Holdings {
             unknown_bytes: 0,
             acknowledged: 0,
             counted_bytes: 0,
-            new_bytes: 0,
+            changed_bytes: 0,
             counters: Arc::clone(counters),
         })
     }
 
     pub(crate) fn note_discarded(&mut self, id: u64, bytes: usize) {
         self.streams.entry(id).or_default().discarded_bytes += bytes as u64;
+        self.changed_bytes += bytes;
     }
 
     fn note_packet(&mut self, packet: &[u8]) {
         // This node may answer each packet.
-        self.new_bytes += SENT_PACKET_BYTES;
+        self.changed_bytes += SENT_PACKET_BYTES;
         let acknowledged = kept::for_each_piece(packet, |piece| {
             let unread = self.streams.entry(piece.stream).or_insert_with(|| {
-                self.new_bytes += STREAM_BYTES;
+                self.changed_bytes += STREAM_BYTES;
                 Unread::default()
             });
             if piece.end > 0 {
                 let cost = piece.bytes + PIECE_BYTES;
                 unread.pieces.push((piece.end, cost));
-                self.new_bytes += cost;
+                self.changed_bytes += cost;
             }
         });
 
@@ -101,23 +100,23 @@ impl Holdings {
             None => {
                 let cost = packet.len() / MIN_FRAME_BYTES * (PIECE_BYTES + STREAM_BYTES);
                 self.unknown_bytes = self.unknown_bytes.saturating_add(cost);
-                self.new_bytes += cost;
+                self.changed_bytes += cost;
             }
         }
     }
 
-    /// Publishes a count. Returns the bytes of all guests, and how many have more than is free.
+    /// Publishes a count. Returns what all guests hold beyond their free bytes, and how many do.
     fn set(&mut self, bytes: usize) -> (usize, usize) {
         let before = std::mem::replace(&mut self.counted_bytes, bytes);
-        self.new_bytes = 0;
+        self.changed_bytes = 0;
 
         let mut all = self.counters.guest_holdings.lock();
         if before > FREE_BYTES {
-            all.bytes -= before;
+            all.bytes -= before - FREE_BYTES;
             all.connections -= 1;
         }
         if bytes > FREE_BYTES {
-            all.bytes += bytes;
+            all.bytes += bytes - FREE_BYTES;
             all.connections += 1;
         }
         all.peak_bytes = all.peak_bytes.max(all.bytes);
@@ -147,7 +146,20 @@ impl Session {
 
         let holdings = self.holdings.as_mut().expect("the peer is such a guest");
         holdings.note_packet(datagram);
-        if holdings.new_bytes > FREE_BYTES.max(holdings.counted_bytes / COUNT_AFTER_PART) {
+        self.limit_holdings_if_due();
+    }
+
+    /// Notes that an application has got these bytes. Other guests must not be closed for them.
+    pub(crate) fn note_freed(&mut self, bytes: usize) {
+        if let Some(holdings) = &mut self.holdings {
+            holdings.changed_bytes += bytes;
+        }
+    }
+
+    pub(crate) fn limit_holdings_if_due(&mut self) {
+        if let Some(holdings) = &self.holdings
+            && holdings.changed_bytes > FREE_BYTES.max(holdings.counted_bytes / COUNT_AFTER_PART)
+        {
             self.limit_holdings();
         }
     }
@@ -189,9 +201,25 @@ impl Session {
             .unread
             .limit()
             .saturating_mul(MAX_BUDGETS);
-        if is_too_much(bytes, all_bytes, connections, limit) && !self.is_closing() {
+        if is_too_much(bytes, all_bytes, connections, limit) && !self.is_over() {
             self.counters.guest_floods.fetch_add(1, Relaxed);
             self.close(CloseCode::HOLDS_TOO_MUCH);
+        }
+    }
+
+    /// Drops the unread bytes of a connection that has ended as a flood. Its streams in an inbox
+    /// would keep them, and all other guests would be closed too.
+    #[cold]
+    pub(crate) fn drop_flood(&mut self) {
+        let Some(holdings) = &mut self.holdings else {
+            return;
+        };
+        for (id, unread) in &mut holdings.streams {
+            let _ = self.quic.stream_shutdown(*id, quiche::Shutdown::Read, 0);
+            unread.pieces = Vec::new();
+        }
+        for incoming in self.inbound.streams.values_mut().flatten() {
+            incoming.cut_off();
         }
     }
 }
@@ -202,7 +230,7 @@ fn is_too_much(bytes: usize, all_bytes: usize, connections: usize, limit: usize)
     if bytes <= FREE_BYTES || all_bytes <= limit {
         return false;
     }
-    bytes > limit / connections || all_bytes - limit > limit / OVERDRAFT_PART
+    bytes - FREE_BYTES > limit / connections || all_bytes - limit > limit / OVERDRAFT_PART
 }
 
 #[cfg(test)]

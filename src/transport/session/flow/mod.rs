@@ -1,5 +1,6 @@
 //! Flow control: how much the peer may send, and how much quiche may hold for sending.
 
+mod guests;
 pub(super) mod holdings;
 pub(super) mod send_buffer;
 pub(super) mod window_frames;

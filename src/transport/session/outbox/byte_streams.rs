@@ -3,12 +3,12 @@
 use std::{io, sync::Arc};
 
 use super::{
-    Outbox,
+    Outbox, PRIORITY,
     byte_table::{ByteStream, ByteStreams, Opener, Writing},
     content::Content,
     find,
     send_stream::{MAX_SMALL_BYTES, SendStream},
-    take_id,
+    take_id, takes_turns,
 };
 use crate::{
     delivery::{
@@ -17,9 +17,9 @@ use crate::{
     },
     error::StreamError,
     sys::slot::Slot,
-    transport::socket::buffers,
+    transport::{quic::Quic, socket::buffers},
     wire::{
-        control::Done,
+        control::{Control, Done},
         framing::{self, StreamKind},
     },
 };
@@ -87,9 +87,47 @@ impl Outbox {
 
     /// Notes that the peer reads no more of a stream, and drops what waits on it.
     pub(crate) fn note_done(&mut self, done: Done) {
+        let app = self
+            .byte_streams
+            .get(done.stream)
+            .map(|it| Arc::clone(&it.app));
         self.byte_streams.note_done(done);
         self.refuse(done.stream, NOBODY_TAKES_IT);
         self.has_changed = true;
+
+        if let (Some(app), Some(max)) = (app, self.first_windows.max_streams())
+            && let Some(next) = self.byte_streams.last_to_send(&app, max)
+        {
+            self.resume(next);
+        }
+    }
+
+    /// Tells the peer that this node reads no more of a stream.
+    pub(crate) fn push_done(&mut self, done: Done) {
+        let may_wait = self.first_windows.max_streams().is_some();
+        if !may_wait || !self.byte_streams.keep_back(done) {
+            self.push_control(Control::Done(done));
+        }
+    }
+
+    /// Opens a stream in QUIC. Returns false if the peer allows no further stream now.
+    pub(super) fn open_in_quic(&mut self, quic: &mut Quic, id: u64) -> bool {
+        if let Some(max) = self.first_windows.max_streams()
+            && !self.byte_streams.may_send(id, max)
+        {
+            return false;
+        }
+        if quic.stream_priority(id, PRIORITY, true) == Err(quiche::Error::StreamLimit) {
+            if takes_turns(id) {
+                self.turns.needs_more_streams = true;
+            }
+            return false;
+        }
+
+        if let Some(done) = self.byte_streams.note_sent(id) {
+            self.push_control(Control::Done(done));
+        }
+        true
     }
 
     /// Notes that the application has dropped a byte stream.

@@ -8,6 +8,9 @@
 //!   cannot get further ahead of its reader than that, and takes nothing from other applications.
 //! - It tells the writer whether everything was read.
 //! - It brings the reason for a refusal.
+//!
+//! A stream of this node is *unsent* until QUIC gets its first byte. If the peer allows fewer
+//! streams than there are places, the others stay unsent, and leave in the order of their ids.
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
@@ -127,6 +130,10 @@ struct AppStreams {
     all: usize,
     /// Those that the peer has opened.
     theirs: usize,
+    /// This node's unsent streams, each with the `Done` that follows its first byte.
+    unsent: BTreeMap<u64, Option<Done>>,
+    /// This node's other streams that the peer still reads.
+    at_peer: usize,
     /// The bytes that wait in the outbox on all of them.
     queue: Arc<AppQueue>,
 }
@@ -187,12 +194,53 @@ impl ByteStreams {
         mem::take(&mut self.refused)
     }
 
-    /// Notes that the application has read `count` more bytes.
-    pub(crate) fn note_read(&mut self, id: u64, count: usize) {
-        if let Some(stream) = self.streams.get_mut(&id) {
-            debug_assert!(stream.is_reading, "the peer has been told the total");
-            stream.read_bytes += count as u64;
-        }
+    /// Notes that the application has read `count` more bytes, and returns the total.
+    pub(crate) fn note_read(&mut self, id: u64, count: usize) -> u64 {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return 0;
+        };
+        debug_assert!(stream.is_reading, "the peer has been told the total");
+        stream.read_bytes += count as u64;
+        stream.read_bytes
+    }
+
+    fn app_of(&mut self, id: u64) -> Option<&mut AppStreams> {
+        self.apps.get_mut(&self.streams.get(&id)?.app)
+    }
+
+    /// Keeps a `Done` back if its stream is unsent, because the peer would have to store it.
+    /// Otherwise, returns false.
+    pub(super) fn keep_back(&mut self, done: Done) -> bool {
+        let of_app = self.app_of(done.stream);
+        let Some(kept) = of_app.and_then(|it| it.unsent.get_mut(&done.stream)) else {
+            return false;
+        };
+        *kept = Some(done);
+        true
+    }
+
+    /// Returns false if the stream must stay unsent, because the peer allows only `max`.
+    pub(super) fn may_send(&mut self, id: u64, max: usize) -> bool {
+        let Some(of_app) = self.app_of(id).filter(|it| it.unsent.contains_key(&id)) else {
+            return true;
+        };
+        let free = max.saturating_sub(of_app.at_peer);
+        of_app.unsent.keys().take(free).any(|it| *it == id)
+    }
+
+    /// Notes that QUIC has the stream. Returns the `Done` that has waited for that.
+    pub(super) fn note_sent(&mut self, id: u64) -> Option<Done> {
+        let of_app = self.app_of(id)?;
+        let done = of_app.unsent.remove(&id)?;
+        of_app.at_peer += 1;
+        done
+    }
+
+    /// Returns the last unsent stream of `app` that may leave while the peer allows `max`.
+    pub(super) fn last_to_send(&self, app: &str, max: usize) -> Option<u64> {
+        let of_app = self.apps.get(app)?;
+        let free = max.saturating_sub(of_app.at_peer);
+        of_app.unsent.keys().nth(free.checked_sub(1)?).copied()
     }
 
     /// Notes that the application stops reading although bytes are there.
@@ -282,6 +330,8 @@ impl ByteStreams {
         of_app.all += 1;
         if opener == Opener::Peer {
             of_app.theirs += 1;
+        } else {
+            of_app.unsent.insert(id, None);
         }
         Arc::clone(&of_app.queue)
     }
@@ -309,6 +359,13 @@ impl ByteStreams {
 
         stream.peer_done = Some(done);
         stream.wake_confirmers();
+        if stream.opener == Opener::ThisNode {
+            let of_app = self.apps.get_mut(&stream.app);
+            let of_app = of_app.expect("`add` has counted it");
+            if of_app.unsent.remove(&done.stream).is_none() {
+                of_app.at_peer -= 1;
+            }
+        }
         if let Some(refusal) = done.refused() {
             let key = (Arc::clone(&stream.app), refusal);
             *self.refused.entry(key).or_default() += 1;

@@ -8,6 +8,7 @@ use crate::{
     delivery::stream::DROPPED_UNREAD,
     error::StreamError,
     observe::counts::DropReason,
+    schedule::buffers::STREAM_BYTES,
     transport::{
         common::notice::Notice,
         session::{Cycle, Host, Refusal, Session, outbox::byte_table::ByteStream, refusal},
@@ -22,10 +23,8 @@ use crate::{
 /// Refused streams are reported at most this often, so that their events do not crowd out others.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// About the memory that an ended connection keeps for as long as one of its streams is left, and
-/// what each stream adds to its bytes.
+/// About the memory that an ended connection keeps for as long as one of its streams is left.
 const ENDED_CONNECTION_BYTES: usize = 128 << 10;
-const STREAM_BYTES: usize = 1 << 10;
 
 impl Session {
     /// Gives the peer's new byte stream to the application `app`, or refuses it.
@@ -46,6 +45,7 @@ impl Session {
 
         let Err(refusal) = taken else {
             self.outbox.adopt_byte_stream(id, app);
+            self.note_new_stream();
             return;
         };
 

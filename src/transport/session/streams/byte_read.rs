@@ -20,7 +20,7 @@ use crate::{
         outbox::{NOBODY_TAKES_IT, byte_table::ByteStream},
     },
     wire::{
-        control::{Control, StreamRefusal},
+        control::StreamRefusal,
         framing::{END_FINISHED, StreamKind},
     },
 };
@@ -50,6 +50,16 @@ pub(crate) enum Reset {
 impl Incoming {
     pub(crate) fn wake_readers(&mut self) {
         self.readers.drain(..).for_each(|reader| reader.fill(()));
+    }
+
+    pub(crate) fn has_readers(&self) -> bool {
+        !self.readers.is_empty()
+    }
+
+    /// Drops what is unread at the end of the connection, so that every later read fails.
+    pub(crate) fn cut_off(&mut self) {
+        self.leftover = Vec::new();
+        self.reset.get_or_insert(Reset::WithoutCode);
     }
 
     /// Returns true for a byte stream that can still bring data. An aborted stream that has ended
@@ -112,7 +122,13 @@ impl Session {
                     self.inbound.streams.remove(&id);
                 }
             }
-            ByteRead::Done(Ok(count)) => self.outbox.byte_streams_mut().note_read(id, count),
+            ByteRead::Done(Ok(count)) => {
+                self.note_freed(count);
+                self.limit_holdings_if_due();
+                if self.outbox.byte_streams_mut().note_read(id, count) == count as u64 {
+                    self.note_first_read();
+                }
+            }
             ByteRead::Done(Err(_)) | ByteRead::Wait(_) => {}
         }
 
@@ -275,7 +291,7 @@ impl Session {
         if let Some(done) = self.outbox.byte_streams_mut().end_reading(id, refusal)
             && !self.phase.has_ended()
         {
-            self.outbox.push_control(Control::Done(done));
+            self.outbox.push_done(done);
         }
     }
 

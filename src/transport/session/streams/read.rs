@@ -210,7 +210,7 @@ impl Session {
         id: u64,
         mut incoming: Box<Incoming>,
     ) -> Result<(), Refusal> {
-        incoming.charge_unit(host);
+        incoming.charge_unit(host, self.unit_window());
         let is_large = incoming.partial_bytes() > framing::MAX_FRAME_BYTES;
         self.inbound.streams.insert(id, Some(incoming));
         self.note_read(id);
@@ -393,6 +393,7 @@ impl Session {
         incoming: &mut Incoming,
         unit: Cow<'_, [u8]>,
     ) -> Result<bool, Refusal> {
+        let bytes = unit.len();
         match self.hand_over(cycle, id, incoming, unit)? {
             Taken::Yes => incoming.assembly = None,
             Taken::Late(inbox, ticket) => {
@@ -402,7 +403,11 @@ impl Session {
             Taken::Later(unit) => incoming.blocked = Some(unit),
             Taken::Unwanted => incoming.refuse(id, &mut self.outbox),
         }
-        Ok(incoming.blocked.is_some())
+        if incoming.blocked.is_some() {
+            return Ok(true);
+        }
+        self.note_freed(bytes);
+        Ok(false)
     }
 
     /// Drops all bytes that have arrived on a stream. Returns the new state of the stream.
