@@ -16,6 +16,7 @@ Every day
 Further checks that CI runs
   features       type-check the library with each feature alone
   oldest-rust    build with the oldest Rust that Cargo.toml allows
+  oldest-quiche  test the transport on the oldest quiche that Cargo.toml allows
   lint-packages  lint the packages outside the workspace
   tokio, raft    try the examples that are packages of their own
   fallbacks      test without the features that a system may lack
@@ -100,6 +101,12 @@ END
 usage: ./run oldest-rust
 
 Builds the library and the program with the oldest Rust that Cargo.toml allows.
+END
+        oldest-quiche) cat <<'END' ;;
+usage: ./run oldest-quiche
+
+Runs the tests of the transport, unoptimised, on the oldest quiche that
+Cargo.toml allows. It changes only a copy of Cargo.lock.
 END
         lint-packages) cat <<'END' ;;
 usage: ./run lint-packages

@@ -39,7 +39,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        command: [lint-packages, fallbacks, fuzz, tsan]
+        command: [lint-packages, fallbacks, oldest-quiche, fuzz, tsan]
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/rust

@@ -77,12 +77,9 @@ pub(crate) fn encode(shared: &Shared, format: Format) -> String {
 fn node(out: &mut Encoder, status: &Status) {
     out.gauge(
         "nodosum_build_info",
-        "Always 1; the labels are the versions of nodosum and quiche",
+        "Always 1; the label is the version of nodosum",
     )
-    .sample(
-        &[("version", &status.version), ("quiche", &status.quiche)],
-        1,
-    );
+    .sample(&[("version", &status.version)], 1);
     out.gauge(
         "nodosum_node_info",
         "Always 1; the labels are the names of the node and its cluster",
@@ -812,7 +809,6 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::transport::QUICHE_VERSION;
 
     #[test]
     fn the_older_format_has_counters_with_their_suffix_and_neither_units_nor_an_end() {
@@ -841,19 +837,6 @@ mod tests {
         let older =
             text(Format::OpenMetrics).replace("nodosum_quic_dials ", "nodosum_quic_dials_total ");
         assert_eq!(text(Format::Prometheus), older);
-    }
-
-    #[test]
-    fn the_release_of_quiche_is_the_one_that_is_locked() {
-        let lock = include_str!("../../Cargo.lock");
-        let locked = lock.split("[[package]]").find_map(|package| {
-            let named = package.lines().any(|line| line == "name = \"quiche\"");
-            let version = package
-                .lines()
-                .find_map(|line| line.strip_prefix("version = "));
-            version.filter(|_| named)
-        });
-        assert_eq!(locked, Some(format!("{QUICHE_VERSION:?}").as_str()));
     }
 
     #[test]

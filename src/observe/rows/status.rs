@@ -28,8 +28,6 @@ pub struct Status {
     pub cluster: ClusterName,
     /// The version of nodosum.
     pub version: &'static str,
-    /// The version of the QUIC library quiche.
-    pub quiche: &'static str,
     /// The time since the node started.
     pub uptime: Duration,
     /// True if the node has [started](crate::Ready::Started), is not leaving, and no other process
