@@ -5,6 +5,8 @@
 //! overlap. But it decrypts a packet in the caller's buffer, so the frames can be read there (RFC
 //! 9000 §19).
 
+use octets::{BufferTooShortError, Octets};
+
 use super::token::ID_BYTES;
 
 /// The length of the authentication tag, with each cipher of QUIC.
@@ -22,29 +24,37 @@ pub(in crate::transport) struct Piece {
 /// Calls `keep` for each piece of a decrypted packet, and returns the highest packet number that it
 /// acknowledges, or 0. Returns `None` if the packet has anything that a client does not send after
 /// its handshake, such as a CRYPTO frame.
-pub(in crate::transport) fn for_each_piece(
-    packet: &[u8],
-    mut keep: impl FnMut(Piece),
-) -> Option<u64> {
+pub(in crate::transport) fn for_each_piece(packet: &[u8], keep: impl FnMut(Piece)) -> Option<u64> {
     let first = *packet.first()?;
     if first & 0x80 != 0 {
         return None;
     }
     let number_bytes = usize::from(first & 0x03) + 1;
     let end = packet.len().checked_sub(TAG_BYTES)?;
-    let mut frames = Frames(packet.get(1 + ID_BYTES + number_bytes..end)?);
+    let frames = packet.get(1 + ID_BYTES + number_bytes..end)?;
+    read_frames(&mut Octets::with_slice(frames), keep).ok()
+}
 
+/// Fails if a frame is short or unexpected.
+fn read_frames(frames: &mut Octets<'_>, mut keep: impl FnMut(Piece)) -> octets::Result<u64> {
     let mut acknowledged = 0;
-    while !frames.0.is_empty() {
-        match frames.number()? {
+    while frames.cap() > 0 {
+        match frames.get_varint()? {
             // PADDING and PING
             0x00 | 0x01 => {}
-            kind @ (0x02 | 0x03) => acknowledged = acknowledged.max(frames.ack(kind == 0x03)?),
-            kind @ 0x08..=0x0f => keep(frames.piece(kind)?),
+            // ACK, without and with the counts of ECN
+            kind @ (0x02 | 0x03) => {
+                acknowledged = acknowledged.max(frames.get_varint()?);
+                skip_numbers(frames, 1)?;
+                let ranges = frames.get_varint()?;
+                skip_numbers(frames, 1 + 2 * ranges)?;
+                skip_numbers(frames, if kind == 0x03 { 3 } else { 0 })?;
+            }
+            kind @ 0x08..=0x0f => keep(read_piece(frames, kind)?),
             // RESET_STREAM, STOP_SENDING and MAX_STREAM_DATA
             kind @ (0x04 | 0x05 | 0x11) => {
-                let stream = frames.number()?;
-                frames.skip_numbers(if kind == 0x04 { 2 } else { 1 })?;
+                let stream = frames.get_varint()?;
+                skip_numbers(frames, if kind == 0x04 { 2 } else { 1 })?;
                 keep(Piece {
                     stream,
                     end: 0,
@@ -52,79 +62,42 @@ pub(in crate::transport) fn for_each_piece(
                 });
             }
             // The other frames of flow control, and RETIRE_CONNECTION_ID.
-            0x10 | 0x12..=0x14 | 0x16 | 0x17 | 0x19 => frames.skip_numbers(1)?,
-            0x15 => frames.skip_numbers(2)?,
+            0x10 | 0x12..=0x14 | 0x16 | 0x17 | 0x19 => skip_numbers(frames, 1)?,
+            0x15 => skip_numbers(frames, 2)?,
             // PATH_CHALLENGE and PATH_RESPONSE
             0x1a | 0x1b => frames.skip(8)?,
             // CONNECTION_CLOSE, after which quiche takes no frame, and a DATAGRAM without a length.
             0x1c | 0x1d | 0x30 => break,
             // quiche's queue of datagrams has a limit.
-            0x31 => {
-                let length = frames.length()?;
-                frames.skip(length)?;
-            }
-            _ => return None,
+            0x31 => _ = frames.get_bytes_with_varint_length()?,
+            _ => return Err(BufferTooShortError),
         }
     }
-    Some(acknowledged)
+    Ok(acknowledged)
 }
 
-/// The rest of a packet's payload.
-struct Frames<'a>(&'a [u8]);
-
-impl Frames<'_> {
-    /// Reads a variable-length integer (RFC 9000 §16).
-    fn number(&mut self) -> Option<u64> {
-        let first = *self.0.first()?;
-        let (bytes, rest) = self.0.split_at_checked(1 << (first >> 6))?;
-        self.0 = rest;
-
-        let mut number = u64::from(first & 0x3f);
-        for byte in &bytes[1..] {
-            number = (number << 8) | u64::from(*byte);
-        }
-        Some(number)
+fn skip_numbers(frames: &mut Octets<'_>, count: u64) -> octets::Result<()> {
+    for _ in 0..count {
+        frames.get_varint()?;
     }
+    Ok(())
+}
 
-    fn length(&mut self) -> Option<usize> {
-        self.number()?.try_into().ok()
-    }
+fn read_piece(frames: &mut Octets<'_>, kind: u64) -> octets::Result<Piece> {
+    let stream = frames.get_varint()?;
+    let offset = if kind & 0x04 != 0 {
+        frames.get_varint()?
+    } else {
+        0
+    };
+    let bytes = if kind & 0x02 != 0 {
+        frames.get_bytes_with_varint_length()?.len()
+    } else {
+        frames.get_bytes(frames.cap())?.len()
+    };
 
-    fn skip(&mut self, bytes: usize) -> Option<()> {
-        self.0 = self.0.get(bytes..)?;
-        Some(())
-    }
-
-    fn skip_numbers(&mut self, count: u64) -> Option<()> {
-        for _ in 0..count {
-            self.number()?;
-        }
-        Some(())
-    }
-
-    /// Returns the highest packet number of an ACK frame.
-    fn ack(&mut self, has_ecn_counts: bool) -> Option<u64> {
-        let highest = self.number()?;
-        self.skip_numbers(1)?;
-        let ranges = self.number()?;
-        self.skip_numbers(1 + 2 * ranges)?;
-        self.skip_numbers(if has_ecn_counts { 3 } else { 0 })?;
-        Some(highest)
-    }
-
-    fn piece(&mut self, kind: u64) -> Option<Piece> {
-        let stream = self.number()?;
-        let offset = if kind & 0x04 != 0 { self.number()? } else { 0 };
-        let bytes = if kind & 0x02 != 0 {
-            self.length()?
-        } else {
-            self.0.len()
-        };
-        self.skip(bytes)?;
-
-        let end = offset + bytes as u64;
-        Some(Piece { stream, end, bytes })
-    }
+    let end = offset + bytes as u64;
+    Ok(Piece { stream, end, bytes })
 }
 
 #[cfg(test)]
