@@ -234,7 +234,7 @@ impl Issuing {
 
         let expired_days_ago = since.as_secs() / 86_400;
         log::warn!(target: "nodosum::node", node:%, expired_days_ago;
-            "expired certificate not renewed; if the node may come back, give it a new certificate or token, or raise renewal_grace");
+            "expired certificate not renewed; if the node may come back, give it a new certificate or token with the same role and grants, or raise renewal_grace");
     }
 
     /// Counts a reply if it is a refusal.
