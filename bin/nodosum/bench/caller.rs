@@ -12,9 +12,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hdrhistogram::Histogram;
+
 use super::{
     cluster::Route,
-    histogram::Histogram,
     host::text,
     load::Load,
     window::{Replies, WARM_REPLIES, Window, min_warm_up},
@@ -83,7 +84,7 @@ impl Callers {
         let mut total = Tally::new();
         for thread in self.threads {
             let tally = thread.join().map_err(|_| "a thread panicked")??;
-            total.latencies.add(&tally.latencies);
+            total.nanoseconds += &tally.nanoseconds;
             total.replies.merge(&tally.replies);
         }
         Ok(total)
@@ -102,16 +103,36 @@ pub(super) fn warm_replies(load: Load) -> u64 {
 
 /// What one caller has seen, or all together.
 pub(super) struct Tally {
-    pub(super) latencies: Histogram,
+    /// The latencies.
+    nanoseconds: Histogram<u32>,
     pub(super) replies: Replies,
 }
 
+/// With two significant digits, a quantile is off by at most 0.4 %. A third would take eight times
+/// the memory for each caller, and that counts in the result.
+const LATENCY_DIGITS: u8 = 2;
+
 impl Tally {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            latencies: Histogram::new(),
+            nanoseconds: Histogram::new(LATENCY_DIGITS).expect("a histogram has up to five digits"),
             replies: Replies::default(),
         }
+    }
+
+    pub(super) fn record(&mut self, latency: Duration) {
+        let recorded = self.nanoseconds.record(latency.as_nanos() as u64);
+        recorded.expect("the histogram grows with its values");
+    }
+
+    /// Returns a quantile of the latencies, in seconds. For example, 0.5 gives the median.
+    pub(super) fn latency(&self, quantile: f64) -> f64 {
+        assert!(
+            !self.nanoseconds.is_empty(),
+            "a run has a reply in its window"
+        );
+        let highest = self.nanoseconds.value_at_quantile(quantile);
+        self.nanoseconds.median_equivalent(highest) as f64 / 1e9
     }
 }
 
@@ -145,7 +166,7 @@ impl Caller {
             }
 
             if tally.replies.add(&self.shared.window, sent_at, now) {
-                tally.latencies.record(now - sent_at);
+                tally.record(now - sent_at);
             }
         }
 

@@ -161,8 +161,7 @@ fn figures_of_callers(tally: &Tally, length: Duration, load: Load) -> Vec<(&'sta
     let answered = tally.replies.in_window as f64;
     let mut figures = vec![("throughput", answered / length.as_secs_f64())];
     for (key, part) in [("p50", 0.5), ("p99", 0.99), ("p999", 0.999)] {
-        let latency = tally.latencies.quantile(part);
-        figures.push((key, latency.expect("a reply in the window has a latency")));
+        figures.push((key, tally.latency(part)));
     }
 
     if let Some(rate) = load.rate {

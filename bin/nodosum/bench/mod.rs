@@ -10,7 +10,6 @@ mod child;
 mod cluster;
 mod compare;
 mod figures;
-mod histogram;
 mod host;
 mod hub;
 mod limits;

@@ -10,11 +10,10 @@ use std::{
 use serde_json::json;
 
 use super::{
-    caller::warm_replies,
+    caller::{Tally, warm_replies},
     cluster::{nodes_for, pairs},
     compare::compare,
     figures::{IN_FLIGHT, RATE_SHARE, SERVED_CALLERS},
-    histogram::Histogram,
     load::Load,
     machine::Machine,
     report::{Point, Spread, table},
@@ -33,44 +32,17 @@ const LOAD: Load = Load {
 };
 
 #[test]
-fn quantiles_are_right_to_within_two_percent() {
-    let mut histogram = Histogram::new();
-    for microseconds in 1..=10_000 {
-        histogram.record(Duration::from_micros(microseconds));
+fn quantiles_are_right_to_within_half_a_percent_from_microseconds_to_a_day() {
+    let mut tally = Tally::new();
+    for microseconds in 1..10_000 {
+        tally.record(Duration::from_micros(microseconds));
     }
+    tally.record(Duration::from_secs(86_400));
 
-    for (part, expected) in [(0.5, 5e-3), (0.99, 9.9e-3), (0.999, 9.99e-3), (1.0, 1e-2)] {
-        let found = histogram.quantile(part).unwrap();
-        assert!((found / expected - 1.0).abs() < 0.02, "{part}: {found}");
+    for (part, expected) in [(0.001, 1e-5), (0.5, 5e-3), (0.99, 9.9e-3), (1.0, 86_400.0)] {
+        let found = tally.latency(part);
+        assert!((found / expected - 1.0).abs() < 0.005, "{part}: {found}");
     }
-}
-
-#[test]
-fn every_time_is_told_nearly_as_it_was() {
-    for value in (0..64).flat_map(|bits| [(1_u64 << bits) - 1, 1 << bits, (1 << bits) + 1]) {
-        let mut histogram = Histogram::new();
-        histogram.record(Duration::from_nanos(value));
-        let found = histogram.quantile(0.5).unwrap() * 1e9;
-        // The histogram has a maximum. It counts each longer time as this maximum.
-        let expected = value.min((1 << 44) - 1) as f64;
-        assert!(
-            (found - expected).abs() <= expected * 0.01 + 0.5,
-            "{value}: {found}"
-        );
-    }
-}
-
-#[test]
-fn nothing_recorded_has_no_quantile_and_sums_add_up() {
-    let mut one = Histogram::new();
-    assert_eq!(one.quantile(0.5), None);
-
-    let mut other = Histogram::new();
-    one.record(Duration::from_nanos(100));
-    other.record(Duration::from_secs(100_000));
-    one.add(&other);
-    assert!(one.quantile(1.0) > Some(1e4));
-    assert_eq!(one.quantile(0.5), Some(1e-7));
 }
 
 #[test]
