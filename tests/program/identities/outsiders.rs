@@ -197,7 +197,7 @@ fn a_new_issuer_warns_of_a_bare_fingerprint_and_obeys_the_entry_that_the_command
 
     let entry = field(&inspected, "to deny it");
     write(&site, "denied", format!("{entry}\n# end\n"));
-    await_logged(&site, &issuer, "deny-list changed");
+    issuer.text(&["reload"]);
     eventually("the warning is gone", || !doctor().contains("deny-list"));
     let earlier = identity(&ca, "n3", &key, SystemTime::now() - HOUR);
     assert!(is_denied(&earlier, &issuer.quic));
@@ -218,6 +218,7 @@ fn doctor_points_a_denied_node_to_the_deny_list_until_it_is_let_in() {
     assert_eq!(n1.json(&["status"])["certificate_requests_refused"], 0);
 
     write(&site, "denied", "# end\n");
+    n1.text(&["reload"]);
     eventually("the hint is gone", || !has_hint(&n2));
 }
 
