@@ -2,7 +2,7 @@
 //!
 //! A *guest certificate* has the extended key usage `clientAuth` without `serverAuth`. Each of its
 //! alternative names `URI:nodosum:RIGHT:PATTERN` is a *grant*. A member refuses whatever no grant
-//! allows; the module `pass` has those checks.
+//! allows; the module `guest_filter` has those checks.
 
 use std::{borrow::Cow, collections::BTreeSet, fmt, sync::Arc};
 

@@ -58,9 +58,9 @@ fn main() -> ExitCode {
     nodosum::unversioned::avoid_nss_modules();
 
     let colour = args::early("--color").unwrap_or_default();
-    if let Some(role) = lock::Role::of_this_process() {
+    if let Some(kind) = lock::HelperKind::of_this_process() {
         print::set_colour(colour);
-        return finish(lock::run_helper(role));
+        return finish(lock::run_helper(kind));
     }
     if children::input::is_feeder() {
         return finish(children::input::feed());

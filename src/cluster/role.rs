@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::{
     Action, Cluster,
     contact::{Contact, Hearing},
-    guests::{Arrivals, Audience, Informants},
+    guests::{Arrivals, ViewsReceived, ViewsSent},
     sync_schedule::SyncSchedule,
 };
 use crate::{
@@ -21,11 +21,11 @@ pub(super) enum OwnRole {
     /// A member counts its majority, and tells its guests the result.
     Member {
         contact: Box<Contact>,
-        audience: Audience,
+        views_sent: ViewsSent,
         arrivals: Arrivals,
     },
     /// A guest takes the word of the members.
-    Guest(Informants),
+    Guest(ViewsReceived),
 }
 
 impl OwnRole {

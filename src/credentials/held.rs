@@ -19,14 +19,14 @@ pub struct Credentials {
     identity: Identity,
     /// The CA as the operator has given it.
     configured: Option<Issuer>,
-    role: Role,
+    role: Issuance,
     chain: Vec<CaId>,
     trusted: Vec<CaId>,
     ca_expiry: Option<CaExpiry>,
 }
 
 #[derive(Debug, Clone)]
-enum Role {
+enum Issuance {
     Member,
     Issuer {
         issuer: Issuer,
@@ -93,7 +93,7 @@ impl Credentials {
                 });
             }
             Some(issuer) => role_of(&identity, issuer, now),
-            None => Role::Member,
+            None => Issuance::Member,
         };
 
         let (chain, ca_expiry) = identity.cas_above(now);
@@ -147,24 +147,24 @@ impl Credentials {
     /// Returns the issuer, if the node may sign.
     pub fn issuer(&self) -> Option<&Issuer> {
         match &self.role {
-            Role::Issuer { issuer, .. } => Some(issuer),
-            Role::Member | Role::Idle(_) => None,
+            Issuance::Issuer { issuer, .. } => Some(issuer),
+            Issuance::Member | Issuance::Idle(_) => None,
         }
     }
 
     /// Returns why the node issues nothing, although it has a CA.
     pub fn idle(&self) -> Option<Idle> {
         match self.role {
-            Role::Idle(idle) => Some(idle),
-            Role::Member | Role::Issuer { .. } => None,
+            Issuance::Idle(idle) => Some(idle),
+            Issuance::Member | Issuance::Issuer { .. } => None,
         }
     }
 
     /// Returns a CA that the operator should take out of the issuer's directory.
     pub fn leftover(&self) -> Option<Leftover> {
         match self.role {
-            Role::Issuer { leftover, .. } => leftover,
-            Role::Member | Role::Idle(_) => None,
+            Issuance::Issuer { leftover, .. } => leftover,
+            Issuance::Member | Issuance::Idle(_) => None,
         }
     }
 
@@ -193,9 +193,11 @@ impl Credentials {
         match self.role {
             // An issuer whose clock was ahead has signed itself a certificate that is not valid
             // yet.
-            Role::Issuer { is_announced, .. } => !is_announced || !self.identity.is_current(now),
+            Issuance::Issuer { is_announced, .. } => {
+                !is_announced || !self.identity.is_current(now)
+            }
             // A former issuer must lose its mark, or the members would go on counting on it.
-            Role::Member | Role::Idle(_) => {
+            Issuance::Member | Issuance::Idle(_) => {
                 self.identity.has_issuer_mark() || self.identity.is_postdated(now)
             }
         }
@@ -249,22 +251,22 @@ impl Credentials {
     }
 }
 
-fn role_of(identity: &Identity, configured: &Issuer, now: SystemTime) -> Role {
+fn role_of(identity: &Identity, configured: &Issuer, now: SystemTime) -> Issuance {
     let Some(issuer) = configured.within_trust_of(identity) else {
-        return Role::Idle(Idle::Untrusted(configured.id()));
+        return Issuance::Idle(Idle::Untrusted(configured.id()));
     };
 
     // Without a usable certificate, the node cannot be a member either. Its attempt to sign one
     // then names the cause.
     if now >= issuer.not_after() && identity.check(now).is_ok() {
-        return Role::Idle(Idle::Expired(configured.id()));
+        return Issuance::Idle(Idle::Expired(configured.id()));
     }
 
     let has_mark = identity.has_issuer_mark();
     if !has_mark && !configured.accepts(&identity.chain()[0]) {
-        return Role::Idle(Idle::OtherCertificate(configured.id()));
+        return Issuance::Idle(Idle::OtherCertificate(configured.id()));
     }
-    Role::Issuer {
+    Issuance::Issuer {
         is_announced: has_mark && issuer.has_signed(identity),
         leftover: configured.missing_in(&issuer).map(Leftover),
         issuer,

@@ -81,7 +81,7 @@ pub struct Renewal {
     /// Spreads the nodes of a cluster over a tenth of the validity, which ends before the warnings
     /// about expiry begin.
     share: u8,
-    state: State,
+    state: RenewalPhase,
     request: Request,
     /// `None` if the certificate is of a shared secret.
     check_at: Option<Instant>,
@@ -95,7 +95,7 @@ pub struct Renewal {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum RenewalPhase {
     Idle,
     /// The driver carries out an [`Action`].
     Busy {
@@ -146,7 +146,7 @@ impl Renewal {
     pub fn new(now: Instant, share: u8) -> Self {
         Self {
             share,
-            state: State::Idle,
+            state: RenewalPhase::Idle,
             request: Request::None,
             check_at: Some(now),
             next_request_at: now,
@@ -189,7 +189,7 @@ impl Renewal {
 
         self.check_at = Some(now + check_interval(own.identity(), wall));
         let action = self.choose(now, wall, own)?;
-        self.state = State::Busy {
+        self.state = RenewalPhase::Busy {
             expects_issuer: self.expects_issuer(own) || self.request == Request::InFlight,
         };
         Some(action)
@@ -229,7 +229,7 @@ impl Renewal {
         }
 
         let is_due = own.is_unfit(wall) || wall >= self.renew_at(own.identity());
-        let is_paused = matches!(self.state, State::Paused { until } if now < until);
+        let is_paused = matches!(self.state, RenewalPhase::Paused { until } if now < until);
         if is_due && !is_paused {
             return Some(renew);
         }
@@ -241,7 +241,7 @@ impl Renewal {
     }
 
     fn is_busy(&self) -> bool {
-        matches!(self.state, State::Busy { .. })
+        matches!(self.state, RenewalPhase::Busy { .. })
     }
 
     fn renew_at(&self, identity: &Identity) -> SystemTime {
@@ -274,21 +274,21 @@ impl Renewal {
             self.failure = None;
         }
         if !self.is_busy() {
-            self.state = State::Idle;
+            self.state = RenewalPhase::Idle;
         }
         self.check_soon(now);
     }
 
     /// Ends an action that has brought no certificate.
     pub fn handle_failed(&mut self, now: Instant, setback: Setback) -> Option<Notice> {
-        let attempt = std::mem::replace(&mut self.state, State::Idle);
+        let attempt = std::mem::replace(&mut self.state, RenewalPhase::Idle);
         let has_found_none = matches!(
             setback,
             Setback::Failed(_) | Setback::Refused(IssuerRefusal::NoIssuer)
         );
         if has_found_none
             && attempt
-                == (State::Busy {
+                == (RenewalPhase::Busy {
                     expects_issuer: false,
                 })
         {
@@ -311,7 +311,7 @@ impl Renewal {
         wall: SystemTime,
         renewed: &Identity,
     ) -> Option<Notice> {
-        self.state = State::Idle;
+        self.state = RenewalPhase::Idle;
         self.renewals += 1;
         if self.request == Request::InFlight {
             self.request = Request::None;
@@ -321,7 +321,7 @@ impl Renewal {
             return None;
         }
         let until = now + validity(renewed) / 10;
-        self.state = State::Paused { until };
+        self.state = RenewalPhase::Paused { until };
         Some(Notice::DueAlready)
     }
 

@@ -87,12 +87,12 @@ impl Drop for StreamPlace {
 /// The bytes that flow in one direction.
 #[derive(Default)]
 struct Flow {
-    state: Mutex<State>,
+    state: Mutex<PipeState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct PipeState {
     bytes: VecDeque<u8>,
     written_bytes: u64,
     /// What was written when the reader last wanted more than was there.
@@ -123,7 +123,7 @@ enum Reader {
     Refused(StreamRefusal),
 }
 
-impl State {
+impl PipeState {
     fn note_wanted(&mut self, bytes: usize) {
         if bytes > self.bytes.len() {
             self.kept_up_bytes = self.written_bytes;
@@ -132,13 +132,13 @@ impl State {
 }
 
 impl Flow {
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn change(&self, change: impl FnOnce(&mut PipeState)) {
         change(&mut self.state.lock());
         self.changed.notify_all();
     }
 
     /// Waits for a change. Returns an error at the deadline.
-    fn wait(&self, state: &mut MutexGuard<'_, State>, deadline: Instant) -> io::Result<()> {
+    fn wait(&self, state: &mut MutexGuard<'_, PipeState>, deadline: Instant) -> io::Result<()> {
         if self.changed.wait_until(state, deadline).timed_out() {
             let why = "the other end took too long";
             return Err(io::Error::new(io::ErrorKind::TimedOut, why));
@@ -232,7 +232,7 @@ impl Half {
         &self.flows.place.streams
     }
 
-    fn discard(&self, state: &mut State) {
+    fn discard(&self, state: &mut PipeState) {
         self.streams().unread.release(state.bytes.len());
         state.bytes = VecDeque::new();
     }
@@ -250,7 +250,7 @@ impl Half {
     }
 
     /// Waits until there are bytes to read, or until there will be none.
-    fn await_bytes(&self, deadline: Instant) -> io::Result<MutexGuard<'_, State>> {
+    fn await_bytes(&self, deadline: Instant) -> io::Result<MutexGuard<'_, PipeState>> {
         let flow = self.incoming();
         let mut state = flow.state.lock();
         while state.bytes.is_empty() && state.reader == Reader::Reading {

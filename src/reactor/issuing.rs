@@ -80,10 +80,10 @@ pub(crate) struct Issuing {
     server: Mutex<Option<App>>,
     /// It has its own lock, because signing takes long.
     counter: Mutex<Counter>,
-    state: Mutex<State>,
+    state: Mutex<IssuingState>,
 }
 
-struct State {
+struct IssuingState {
     own: Arc<Credentials>,
     renewal: Renewal,
     issuers: BTreeSet<NodeId>,
@@ -110,7 +110,7 @@ impl Issuing {
             state_dir,
             server: Mutex::new(None),
             counter: Mutex::new(Counter::default()),
-            state: Mutex::new(State {
+            state: Mutex::new(IssuingState {
                 own: Arc::new(own),
                 renewal,
                 issuers: BTreeSet::new(),

@@ -104,13 +104,13 @@ pub(crate) struct Writer {
 
 #[derive(Default)]
 struct Queue {
-    state: Mutex<State>,
+    state: Mutex<WriterState>,
     /// Wakes the thread when there is work, and those who wait for a write when one has ended.
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct WriterState {
     saves: Saves<Content>,
     counts: RosterCounts,
     thread: Option<threads::Handle>,
@@ -262,7 +262,7 @@ impl Queue {
 
     fn write(
         &self,
-        state: &mut MutexGuard<'_, State>,
+        state: &mut MutexGuard<'_, WriterState>,
         dir: Option<&StateDir>,
         file: File,
         content: Content,

@@ -459,7 +459,7 @@ fn handshakes_at_the_same_time_do_not_stall() {
 /// The resources that a node uses while it is idle. They must stay the same when a test repeats an
 /// action.
 #[derive(Debug, PartialEq, Eq)]
-struct Holdings {
+struct Resources {
     threads: usize,
     descriptors: usize,
     members: usize,
@@ -467,7 +467,7 @@ struct Holdings {
     seeds: usize,
 }
 
-impl Holdings {
+impl Resources {
     fn of(node: &Node) -> Self {
         Self {
             threads: node_threads().len(),
@@ -492,11 +492,11 @@ fn again_and_again(node: &Node, what: &str, times: u64, mut act: impl FnMut()) {
     let idle = descriptors().len();
     (0..times / 10).for_each(|_| act());
     eventually("all sockets are closed", || descriptors().len() == idle);
-    let mut before = Holdings::of(node);
+    let mut before = Resources::of(node);
     // Waits, because some threads or connections may still be ending.
     eventually("nothing changes any more", || {
         thread::park_timeout(Duration::from_millis(100));
-        let last = std::mem::replace(&mut before, Holdings::of(node));
+        let last = std::mem::replace(&mut before, Resources::of(node));
         last == before
     });
     let resident = resident_mib();
@@ -504,7 +504,7 @@ fn again_and_again(node: &Node, what: &str, times: u64, mut act: impl FnMut()) {
     (0..times).for_each(|_| act());
     let took = began.elapsed();
     let restored = retry(TIMEOUT, || {
-        let now = Holdings::of(node);
+        let now = Resources::of(node);
         if now == before { Ok(()) } else { Err(now) }
     });
     assert_eq!(restored, Ok(()), "before: {before:?}");

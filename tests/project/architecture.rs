@@ -22,13 +22,23 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("sys", &["names"]),
     ("observe", &["names", "grants", "sys"]),
     ("wire", &["names", "observe"]),
-    ("pass", &["names", "grants", "sys", "observe", "wire"]),
+    (
+        "guest_filter",
+        &["names", "grants", "sys", "observe", "wire"],
+    ),
     ("error", &["names", "grants", "observe", "wire", "sys"]),
     ("schedule", &["names", "rng", "output_queue"]),
     (
         "delivery",
         &[
-            "names", "grants", "pass", "observe", "wire", "error", "schedule", "sys",
+            "names",
+            "grants",
+            "guest_filter",
+            "observe",
+            "wire",
+            "error",
+            "schedule",
+            "sys",
         ],
     ),
     (
@@ -80,8 +90,17 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "transport",
         &[
-            "names", "grants", "pass", "observe", "lag", "wire", "error", "schedule", "delivery",
-            "sys", "trust",
+            "names",
+            "grants",
+            "guest_filter",
+            "observe",
+            "lag",
+            "wire",
+            "error",
+            "schedule",
+            "delivery",
+            "sys",
+            "trust",
         ],
     ),
     (
@@ -160,7 +179,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &[
             "names",
             "grants",
-            "pass",
+            "guest_filter",
             "rng",
             "observe",
             "wire",

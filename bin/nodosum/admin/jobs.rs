@@ -40,7 +40,7 @@ pub(super) enum Phase {
 
 #[derive(Default)]
 pub(super) struct Jobs {
-    state: Mutex<State>,
+    state: Mutex<JobTable>,
 }
 
 /// Who has asked for a lock, or waits for a condition. A worker may need either for work that a
@@ -118,7 +118,7 @@ impl Origin {
 }
 
 #[derive(Default)]
-struct State {
+struct JobTable {
     phase: Phase,
     /// The locks of workers follow `phase` only when the work is done.
     phase_of_workers: Phase,
@@ -137,7 +137,7 @@ struct RunningJob {
     is_spared: bool,
 }
 
-impl State {
+impl JobTable {
     fn awaited(&self) -> impl Iterator<Item = &RunningJob> {
         self.running.iter().filter(|job| !job.is_spared)
     }

@@ -98,7 +98,7 @@ struct Relay<'a> {
 }
 
 /// Why the client's direction has not reached its end.
-enum Unsent {
+enum ForwardError {
     /// The client is gone, or has sent nonsense.
     Client(Failure),
     Peer(io::Error),
@@ -123,20 +123,21 @@ impl Relay<'_> {
         // The client's further writes fail, as on a pipe.
         let _ = self.client.shutdown(Shutdown::Read);
         match unsent {
-            Unsent::Client(failure) => {
+            ForwardError::Client(failure) => {
                 self.stop();
                 Err(failure)
             }
             // A peer that reads no more may still have an answer.
-            Unsent::Peer(error) => Err(broken(&self.stream, &error)),
+            ForwardError::Peer(error) => Err(broken(&self.stream, &error)),
         }
     }
 
-    fn send_until_finish(&self, reader: &mut BufReader<&UnixStream>) -> Result<(), Unsent> {
+    fn send_until_finish(&self, reader: &mut BufReader<&UnixStream>) -> Result<(), ForwardError> {
         let mut buffer = vec![0; CHUNK_BYTES];
         loop {
-            let command = read_command(reader)
-                .map_err(|error| Unsent::Client(Failure::usage(format!("command: {error}"))))?;
+            let command = read_command(reader).map_err(|error| {
+                ForwardError::Client(Failure::usage(format!("command: {error}")))
+            })?;
             let mut left = match command {
                 Some(StreamCommand::Data { payload_bytes }) => payload_bytes,
                 Some(StreamCommand::Stop) => {
@@ -144,26 +145,26 @@ impl Relay<'_> {
                     continue;
                 }
                 Some(StreamCommand::Finish) => return Ok(()),
-                None => return Err(Unsent::Client(client_gone())),
+                None => return Err(ForwardError::Client(client_gone())),
             };
 
             while left > 0 {
                 let chunk = &mut buffer[..left.min(CHUNK_BYTES as u64) as usize];
                 reader
                     .read_exact(chunk)
-                    .map_err(|_| Unsent::Client(client_gone()))?;
+                    .map_err(|_| ForwardError::Client(client_gone()))?;
                 self.write_all(chunk)?;
                 left -= chunk.len() as u64;
             }
         }
     }
 
-    fn write_all(&self, mut bytes: &[u8]) -> Result<(), Unsent> {
+    fn write_all(&self, mut bytes: &[u8]) -> Result<(), ForwardError> {
         while !bytes.is_empty() {
             match self.while_client_waits(|mut stream| stream.write(bytes)) {
                 Some(Ok(count)) => bytes = &bytes[count..],
-                Some(Err(error)) => return Err(Unsent::Peer(error)),
-                None => return Err(Unsent::Client(client_gone())),
+                Some(Err(error)) => return Err(ForwardError::Peer(error)),
+                None => return Err(ForwardError::Client(client_gone())),
             }
         }
         Ok(())

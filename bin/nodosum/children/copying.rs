@@ -20,7 +20,7 @@ pub(crate) struct Uplink<'a> {
 }
 
 /// Why [`Uplink::send_all`] has not reached the end of its source.
-pub(crate) enum Unsent {
+pub(crate) enum UplinkError {
     Source(io::Error),
     /// The node takes no more. Its last reply says why.
     Refused,
@@ -33,8 +33,8 @@ impl<'a> Uplink<'a> {
         }
     }
 
-    pub(crate) fn send(&self, command: StreamCommand, payload: &[u8]) -> Result<(), Unsent> {
-        write_chunk(*self.socket.lock(), &command, payload).map_err(|_| Unsent::Refused)
+    pub(crate) fn send(&self, command: StreamCommand, payload: &[u8]) -> Result<(), UplinkError> {
+        write_chunk(*self.socket.lock(), &command, payload).map_err(|_| UplinkError::Refused)
     }
 
     /// Sends the bytes of `source` as they come, up to its end. Does not finish the stream.
@@ -42,15 +42,15 @@ impl<'a> Uplink<'a> {
         &self,
         source: &mut (impl Read + AsFd),
         cancel: Option<&Flag>,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), UplinkError> {
         let mut buffer = vec![0; CHUNK_BYTES];
         loop {
-            await_ready(&*source, PollFlags::IN, cancel).map_err(Unsent::Source)?;
+            await_ready(&*source, PollFlags::IN, cancel).map_err(UplinkError::Source)?;
             let count = match source.read(&mut buffer) {
                 Ok(0) => return Ok(()),
                 Ok(count) => count,
                 Err(error) if is_transient(&error) => continue,
-                Err(error) => return Err(Unsent::Source(error)),
+                Err(error) => return Err(UplinkError::Source(error)),
             };
 
             let payload_bytes = count as u64;

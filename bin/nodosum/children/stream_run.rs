@@ -26,7 +26,7 @@ use rustix::process::Pid;
 
 use super::{
     child::{Flag, Job, Outcome, Program, RunError, has_exited, poll_until, terminate},
-    copying::{Unsent, Uplink, write_all},
+    copying::{Uplink, UplinkError, write_all},
     sentry::GuardedPipe,
 };
 use crate::{
@@ -179,7 +179,7 @@ impl Run<'_> {
         let pipe = output.as_mut().expect("the output is a pipe");
         sys::widen_pipe(&*pipe);
         let sent = self.uplink.send_all(pipe, Some(&self.over));
-        if matches!(sent, Err(Unsent::Refused)) && !self.over.is_raised() {
+        if matches!(sent, Err(UplinkError::Refused)) && !self.over.is_raised() {
             // The peer reads no more, which the program learns as in a pipeline.
             *output = None;
         }

@@ -76,10 +76,10 @@ impl Connection {
 /// The present state of the link. The updates lag behind it while the main thread does not read
 /// them.
 #[derive(Clone, Default)]
-pub(super) struct Handle(Arc<Mutex<State>>);
+pub(super) struct Handle(Arc<Mutex<LinkState>>);
 
 #[derive(Default)]
-enum State {
+enum LinkState {
     #[default]
     Connecting,
     Connected(Connection),
@@ -90,20 +90,20 @@ impl Handle {
     /// Keeps the link from connecting again. Returns the connection that it has now, whose replies
     /// still arrive.
     pub(super) fn close(&self) -> Option<Connection> {
-        match mem::replace(&mut *self.0.lock(), State::Closed) {
-            State::Connected(connection) => Some(connection),
-            State::Connecting | State::Closed => None,
+        match mem::replace(&mut *self.0.lock(), LinkState::Closed) {
+            LinkState::Connected(connection) => Some(connection),
+            LinkState::Connecting | LinkState::Closed => None,
         }
     }
 
     fn is_closed(&self) -> bool {
-        matches!(*self.0.lock(), State::Closed)
+        matches!(*self.0.lock(), LinkState::Closed)
     }
 
     /// Returns false, and changes nothing, if the link is closed.
-    fn change_to(&self, next: State) -> bool {
+    fn change_to(&self, next: LinkState) -> bool {
         let mut state = self.0.lock();
-        if matches!(*state, State::Closed) {
+        if matches!(*state, LinkState::Closed) {
             return false;
         }
         *state = next;
@@ -150,7 +150,7 @@ impl Link {
     fn run(&mut self) {
         while !self.handle.is_closed() {
             let Err(failure) = self.follow();
-            if !self.handle.change_to(State::Connecting) {
+            if !self.handle.change_to(LinkState::Connecting) {
                 break;
             }
             if matches!(failure.exit, Exit::Usage | Exit::Configuration) {
@@ -187,7 +187,10 @@ impl Link {
         }
 
         let connection = Connection(Arc::new(stream));
-        if !self.handle.change_to(State::Connected(connection.clone())) {
+        if !self
+            .handle
+            .change_to(LinkState::Connected(connection.clone()))
+        {
             return Err(Failure::failed("the command is stopping"));
         }
 

@@ -19,7 +19,7 @@ use crate::{
         chunks::{StreamCommand, StreamReply},
     },
     args::script_commands::Stream,
-    children::copying::{Unsent, Uplink, write_all},
+    children::copying::{Uplink, UplinkError, write_all},
     print::{Exit, Failure, cannot},
     sys,
 };
@@ -57,7 +57,7 @@ fn send(mut input: File, socket: &UnixStream, report: &Sender<Failure>) {
         .send_all(&mut input, None)
         .and_then(|()| uplink.send(StreamCommand::Finish, &[]));
 
-    if let Err(Unsent::Source(error)) = sent {
+    if let Err(UplinkError::Source(error)) = sent {
         let _ = report.send(cannot("read standard input")(error));
         let _ = socket.shutdown(Shutdown::Both);
     }

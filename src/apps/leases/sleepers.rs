@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use parking_lot::{Condvar, MutexGuard};
 
-use super::State;
+use super::Ledger;
 use crate::lease::Question;
 
 #[derive(Debug, Default)]
@@ -15,7 +15,7 @@ pub(super) struct Sleepers(BTreeMap<Question, Arc<Condvar>>);
 
 impl Sleepers {
     /// Releases the lock until `question` gets an answer, the node stops, or `deadline` passes.
-    pub(super) fn sleep(state: &mut MutexGuard<'_, State>, question: Question, deadline: Instant) {
+    pub(super) fn sleep(state: &mut MutexGuard<'_, Ledger>, question: Question, deadline: Instant) {
         let answered = Arc::clone(state.sleepers.0.entry(question).or_default());
         answered.wait_until(state, deadline);
 

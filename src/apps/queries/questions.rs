@@ -17,13 +17,13 @@ use crate::{
 };
 
 pub(super) struct Questions<T> {
-    state: Mutex<State<T>>,
+    state: Mutex<QuestionQueue<T>>,
     /// Wakes the thread of the handler.
     changed: Condvar,
     refusals: Refusals,
 }
 
-struct State<T> {
+struct QuestionQueue<T> {
     queue: Queue<T>,
     is_closed: bool,
 }
@@ -40,7 +40,7 @@ impl<T> Questions<T> {
         let mut queue = Queue::default();
         queue.limits.threads = 1;
         Self {
-            state: Mutex::new(State {
+            state: Mutex::new(QuestionQueue {
                 queue,
                 is_closed: false,
             }),

@@ -2,8 +2,8 @@
 //!
 //! A guest passes nothing on, so it needs only what its program may get. It would drop the rest,
 //! but its host could read that. So it gets no query that does not select it, nothing that another
-//! guest has created, and nothing that was here before it first connected. `pass` checks its
-//! grants.
+//! guest has created, and nothing that was here before it first connected. `guest_filter` checks
+//! its grants.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -20,7 +20,7 @@ use crate::{
     sys::{clock, lock::Mutex, slot::Slot},
     transport::{
         common::role::must_not_wait,
-        connection::{Connection, Guard, State},
+        connection::{Connection, Guard, Locked},
         session::{ByteRead, Phase, Session, outbox::Outbox},
     },
     wire::{
@@ -37,7 +37,7 @@ type Read = fn(&mut Session, u64, &mut [u8]) -> ByteRead;
 /// connection is weak. Otherwise, the connection's socket would still occupy the node's port.
 pub(crate) struct RemotePipe {
     connection: Weak<Connection>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Locked>>,
     id: u64,
     peer: NodeId,
 }
@@ -60,7 +60,7 @@ impl RemotePipe {
     }
 
     fn lock(&self) -> io::Result<Guard<'_>> {
-        State::enter(&self.state).ok_or_else(Self::late)
+        Locked::enter(&self.state).ok_or_else(Self::late)
     }
 
     fn connection(&self) -> io::Result<Arc<Connection>> {

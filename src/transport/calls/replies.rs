@@ -13,7 +13,7 @@ use crate::{
     observe::counts::DropReason,
     sys::{clock, threads::log_safely},
     transport::{
-        connection::{Connection, Guard, State, waiting::Attempt},
+        connection::{Connection, Guard, Locked, waiting::Attempt},
         session::{
             Session,
             outbox::{Outbox, send_stream::Unit},
@@ -111,7 +111,7 @@ impl Connection {
         expires_at: Instant,
     ) -> Option<Guard<'_>> {
         if !matches!(answer, Answer::Reply(_)) {
-            let mut state = State::enter(&self.state)?;
+            let mut state = Locked::enter(&self.state)?;
             let Session { phase, outbox, .. } = &mut state.session;
             if outbox.settle_reply(id) && !phase.has_ended() {
                 self.push_refusal(outbox, app, id, answer);
@@ -204,7 +204,7 @@ impl Replier for Weak<Connection> {
 
     fn flush(&self) {
         if let Some(connection) = self.upgrade()
-            && let Some(state) = State::enter(&connection.state)
+            && let Some(state) = Locked::enter(&connection.state)
         {
             connection.send_queued(state);
         }
@@ -220,11 +220,11 @@ impl Replier for Weak<Connection> {
         let Some(connection) = self.upgrade() else {
             return false;
         };
-        State::enter(&connection.state).is_none_or(|state| state.session.outbox.owes_reply(id))
+        Locked::enter(&connection.state).is_none_or(|state| state.session.outbox.owes_reply(id))
     }
 
     fn is_over(&self) -> bool {
         self.upgrade()
-            .is_none_or(|it| State::enter(&it.state).is_some_and(|state| state.is_over()))
+            .is_none_or(|it| Locked::enter(&it.state).is_some_and(|state| state.is_over()))
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Counters {
     /// The connections of guests, which share the room for receiving.
     pub(in crate::transport) guest_connections: AtomicUsize,
     /// What the connections of guest certificates hold, and how many this node has closed for that.
-    pub(in crate::transport) guest_holdings: Mutex<GuestHoldings>,
+    pub(in crate::transport) guest_memory: Mutex<GuestMemoryTotal>,
     pub(crate) guest_floods: AtomicU64,
     /// How long the handshake of each successful connection took.
     pub(crate) handshakes: Mutex<Durations>,
@@ -29,7 +29,7 @@ pub(crate) struct Counters {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::transport) struct GuestHoldings {
+pub(in crate::transport) struct GuestMemoryTotal {
     /// What the connections hold beyond their free bytes, and how many hold any of that.
     pub(in crate::transport) bytes: usize,
     pub(in crate::transport) connections: usize,
@@ -50,11 +50,11 @@ impl Counters {
 
     /// Returns true, once, if guests have freed half a budget for receiving since their peak.
     pub(crate) fn have_guests_freed_much(&self, budgets: &Budgets) -> bool {
-        let mut holdings = self.guest_holdings.lock();
-        if holdings.peak_bytes - holdings.bytes <= budgets.unread.limit() / 2 {
+        let mut memory = self.guest_memory.lock();
+        if memory.peak_bytes - memory.bytes <= budgets.unread.limit() / 2 {
             return false;
         }
-        holdings.peak_bytes = holdings.bytes;
+        memory.peak_bytes = memory.bytes;
         true
     }
 

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::transport) enum Role {
+pub(in crate::transport) enum ThreadRole {
     /// The thread may block. It belongs to the application, or it runs a handler that is not
     /// inline.
     Free,
@@ -17,11 +17,11 @@ pub(in crate::transport) enum Role {
 }
 
 thread_local! {
-    static ROLE: Cell<Role> = const { Cell::new(Role::Free) };
+    static ROLE: Cell<ThreadRole> = const { Cell::new(ThreadRole::Free) };
     static IS_REACTOR: Cell<bool> = const { Cell::new(false) };
 }
 
-impl Role {
+impl ThreadRole {
     pub(in crate::transport) fn current() -> Self {
         ROLE.get()
     }
@@ -33,7 +33,7 @@ impl Role {
     }
 }
 
-struct Earlier(Role);
+struct Earlier(ThreadRole);
 
 impl Drop for Earlier {
     fn drop(&mut self) {
@@ -45,21 +45,21 @@ impl Drop for Earlier {
 /// thread must not wait for a peer, because it may be the thread that has to read the peer's
 /// answer.
 pub(crate) fn must_not_wait() -> bool {
-    Role::current() != Role::Free
+    ThreadRole::current() != ThreadRole::Free
 }
 
 /// Returns true if this thread holds the lock of a connection. Application code can run in this
 /// state, for example a logger that quiche has called.
 pub(crate) fn holds_lock() -> bool {
-    Role::current() == Role::Locked
+    ThreadRole::current() == ThreadRole::Locked
 }
 
 /// Runs `act` like an inline handler: `must_not_wait` returns true while `act` runs. So no call
 /// inside `act` waits for a peer.
 pub(crate) fn run_inline(act: impl FnOnce()) {
-    match Role::current() {
-        Role::Free => Role::Inline(None).play(act),
-        Role::Inline(_) | Role::Locked => act(),
+    match ThreadRole::current() {
+        ThreadRole::Free => ThreadRole::Inline(None).play(act),
+        ThreadRole::Inline(_) | ThreadRole::Locked => act(),
     }
 }
 

@@ -25,7 +25,7 @@ use crate::{
     sys::clock,
     transport::common::{
         awaited::{Callback, Outcome},
-        role::Role,
+        role::ThreadRole,
     },
 };
 
@@ -127,7 +127,7 @@ impl Connection {
 
             done += 1;
             drop(state);
-            let role = Role::Inline(Some(self.serial));
+            let role = ThreadRole::Inline(Some(self.serial));
             state = match role.play(|| effect.run(now, is_measured)) {
                 Some((inbox, id, answer)) => self.reply_at_once(&inbox.name, id, answer),
                 None => self.state.lock(),

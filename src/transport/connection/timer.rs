@@ -82,7 +82,7 @@ pub(crate) struct Timer {
     /// Uses the `Mutex` of `std`, because the one of `parking_lot` sometimes hands the lock to a
     /// sleeping thread. On a busy host, that thread would hold the lock while it waits for a CPU.
     /// Meanwhile, no connection of the process could use the timer.
-    state: Mutex<State>,
+    state: Mutex<Timetable>,
     wake: Condvar,
     began: Instant,
 }
@@ -119,14 +119,14 @@ const MAX_SLEEP: Duration = Duration::from_secs(365 * 86_400);
 type Checks = BTreeMap<(Time, u64), Arc<Connection>>;
 
 #[derive(Default)]
-struct State {
+struct Timetable {
     checks: Checks,
     /// The time until which the thread sleeps. `None` while it is awake.
     sleeps_until: Option<Time>,
     is_stopped: bool,
 }
 
-impl State {
+impl Timetable {
     /// Plans the next check of `connection`, and returns its time.
     fn plan(&mut self, connection: Arc<Connection>) -> Time {
         if self.is_stopped {
@@ -143,7 +143,7 @@ impl Timer {
         at.saturating_duration_since(self.began).as_micros() as Time
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, Timetable> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -170,7 +170,7 @@ impl Timer {
         }
     }
 
-    fn plan_and_wake(&self, mut state: MutexGuard<'_, State>, connection: Arc<Connection>) {
+    fn plan_and_wake(&self, mut state: MutexGuard<'_, Timetable>, connection: Arc<Connection>) {
         let at = state.plan(connection);
         if state.sleeps_until.is_some_and(|until| at < until) {
             state.sleeps_until = None;

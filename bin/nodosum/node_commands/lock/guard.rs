@@ -10,7 +10,7 @@ use super::{
     cannot_supervise,
     children::Children,
     expiry::Phase,
-    helper::{Helper, Order, Parent, Role},
+    helper::{Helper, HelperKind, Order, Parent},
     renewals::Renewals,
     signals::Signals,
 };
@@ -40,7 +40,7 @@ pub(super) fn run() -> Result<Exit, Failure> {
 
     // The keeper inherits the caller's session and process group. It starts nothing until the guard
     // has left both.
-    let keeper = Helper::spawn(Role::Keeper, None).map_err(cannot_supervise)?;
+    let keeper = Helper::spawn(HelperKind::Keeper, None).map_err(cannot_supervise)?;
     children.set_main(keeper.pid());
     setsid().map_err(cannot_supervise)?;
 

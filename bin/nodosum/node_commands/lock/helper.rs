@@ -40,18 +40,18 @@ use crate::{
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum HelperKind {
     Guard,
     Keeper,
 }
 
-impl Role {
-    /// Returns the role of this process, if `nodosum lock` has started it as a helper.
+impl HelperKind {
+    /// Returns the kind of this process, if `nodosum lock` has started it as a helper.
     pub(crate) fn of_this_process() -> Option<Self> {
         let first = env::args_os().nth(1)?;
         [Self::Guard, Self::Keeper]
             .into_iter()
-            .find(|role| first == role.flag())
+            .find(|kind| first == kind.flag())
     }
 
     /// Sets the name that `ps` shows. It differs from the program's name, so that `pkill nodosum`
@@ -130,14 +130,14 @@ pub(super) struct Helper {
 impl Helper {
     /// Starts a helper. `admin` is the socket that the user has named; the keeper inherits it from
     /// the guard.
-    pub(super) fn spawn(role: Role, admin: Option<&Path>) -> io::Result<Self> {
+    pub(super) fn spawn(kind: HelperKind, admin: Option<&Path>) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
         // This path names the running program, even if an upgrade has replaced its file. The job
         // inherits the environment of the helpers.
         let mut command = command_without_secrets("/proc/self/exe");
         command
-            .arg0(&*role.name().to_string_lossy())
-            .arg(role.flag())
+            .arg0(&*kind.name().to_string_lossy())
+            .arg(kind.flag())
             .stdin(OwnedFd::from(theirs));
         if let Some(colour) = args::early::<ColorChoice>("--color") {
             command.arg(format!("--color={colour}"));

@@ -41,7 +41,7 @@ use rustix::process::{Signal, WaitOptions, WaitStatus, waitpid};
 use signal_hook::low_level::emulate_default_handler;
 
 pub(super) use self::children::lineage;
-pub(crate) use self::helper::Role;
+pub(crate) use self::helper::HelperKind;
 use self::{
     acquire::Outcome,
     helper::{Helper, Job, Order},
@@ -74,7 +74,8 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
         stdin: stdin.map_err(cannot_supervise)?,
         connection: grant.connection,
     };
-    let guard = Helper::spawn(Role::Guard, args.admin.path.as_deref()).map_err(cannot_supervise)?;
+    let guard =
+        Helper::spawn(HelperKind::Guard, args.admin.path.as_deref()).map_err(cannot_supervise)?;
     guard.hand_over(job).map_err(cannot_supervise)?;
 
     let mut received = BTreeSet::new();
@@ -97,11 +98,11 @@ fn outlive_reloads() -> io::Result<()> {
 }
 
 /// Runs this process as one of the two helpers of `nodosum lock`.
-pub(crate) fn run_helper(role: Role) -> Result<Exit, Failure> {
-    role.name_this_process();
-    match role {
-        Role::Guard => guard::run(),
-        Role::Keeper => keeper::run(),
+pub(crate) fn run_helper(kind: HelperKind) -> Result<Exit, Failure> {
+    kind.name_this_process();
+    match kind {
+        HelperKind::Guard => guard::run(),
+        HelperKind::Keeper => keeper::run(),
     }
 }
 

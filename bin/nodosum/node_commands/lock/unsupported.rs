@@ -8,9 +8,9 @@ use crate::{
 };
 
 /// There are no helper processes.
-pub(crate) enum Role {}
+pub(crate) enum HelperKind {}
 
-impl Role {
+impl HelperKind {
     pub(crate) fn of_this_process() -> Option<Self> {
         None
     }
@@ -25,6 +25,6 @@ pub(crate) fn run(_args: &Lock) -> Result<Exit, Failure> {
     Err(Failure::failed("'nodosum lock' needs Linux"))
 }
 
-pub(crate) fn run_helper(role: Role) -> Result<Exit, Failure> {
-    match role {}
+pub(crate) fn run_helper(kind: HelperKind) -> Result<Exit, Failure> {
+    match kind {}
 }

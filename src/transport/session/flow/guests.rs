@@ -4,7 +4,7 @@
 //! A member can have thousands of guests, and what they have given to QUIC cannot be called back.
 //! So each has an [`Allowance`] from the handshake on, which this node renews at each measurement
 //! of the [windows](super::windows). What exceeds it waits at the guest. So an honest guest stays
-//! below the [hard limit](super::holdings).
+//! below the [hard limit](super::guest_memory).
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -55,7 +55,7 @@ impl Guest {
     /// Returns how much of the budget counts as used for guests. The hard limit also counts tiny
     /// pieces, and what connections have left behind.
     pub(super) fn used_bytes(&self, config: &Config) -> usize {
-        let held = self.counters.guest_holdings.lock().bytes;
+        let held = self.counters.guest_memory.lock().bytes;
         config.budgets.unread.used().max(held)
     }
 

@@ -124,7 +124,7 @@ impl Session {
             }
             ByteRead::Done(Ok(count)) => {
                 self.note_freed(count);
-                self.limit_holdings_if_due();
+                self.limit_guest_memory_if_due();
                 if self.outbox.byte_streams_mut().note_read(id, count) == count as u64 {
                     self.note_first_read();
                 }

@@ -427,8 +427,8 @@ impl Session {
                     return Reading::Waiting;
                 }
                 Ok((bytes, false)) => {
-                    if let Some(holdings) = &mut self.holdings {
-                        holdings.note_discarded(id, bytes);
+                    if let Some(memory) = &mut self.guest_memory {
+                        memory.note_discarded(id, bytes);
                     }
                 }
                 Err(_) => return Reading::Reset,

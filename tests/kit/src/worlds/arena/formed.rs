@@ -8,10 +8,7 @@ use std::{
 use nodosum::unversioned::{
     ConnectionId,
     cluster::Cluster,
-    wire::{
-        control::Handshake,
-        record::VerifiedRecord,
-    },
+    wire::{control::Handshake, record::VerifiedRecord},
 };
 
 use super::{

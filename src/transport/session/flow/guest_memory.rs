@@ -43,7 +43,7 @@ const FREE_BYTES: usize = 64 << 10;
 const COUNT_AFTER_PART: usize = 16;
 
 /// What the connection of one guest holds.
-pub(crate) struct Holdings {
+pub(crate) struct GuestMemory {
     streams: BTreeMap<u64, Unread>,
     /// The most that the packets can cost whose frames are unknown. That is never given back.
     unknown_bytes: usize,
@@ -63,7 +63,7 @@ struct Unread {
     discarded_bytes: u64,
 }
 
-impl Holdings {
+impl GuestMemory {
     pub(crate) fn new(counters: &Arc<Counters>) -> Box<Self> {
         Box::new(Self {
             streams: BTreeMap::new(),
@@ -110,7 +110,7 @@ impl Holdings {
         let before = std::mem::replace(&mut self.counted_bytes, bytes);
         self.changed_bytes = 0;
 
-        let mut all = self.counters.guest_holdings.lock();
+        let mut all = self.counters.guest_memory.lock();
         if before > FREE_BYTES {
             all.bytes -= before - FREE_BYTES;
             all.connections -= 1;
@@ -124,7 +124,7 @@ impl Holdings {
     }
 }
 
-impl Drop for Holdings {
+impl Drop for GuestMemory {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -144,36 +144,39 @@ impl Session {
             return;
         }
 
-        let holdings = self.holdings.as_mut().expect("the peer is such a guest");
-        holdings.note_packet(datagram);
-        self.limit_holdings_if_due();
+        let memory = self
+            .guest_memory
+            .as_mut()
+            .expect("the peer is such a guest");
+        memory.note_packet(datagram);
+        self.limit_guest_memory_if_due();
     }
 
     /// Notes that an application has got these bytes. Other guests must not be closed for them.
     pub(crate) fn note_freed(&mut self, bytes: usize) {
-        if let Some(holdings) = &mut self.holdings {
-            holdings.changed_bytes += bytes;
+        if let Some(memory) = &mut self.guest_memory {
+            memory.changed_bytes += bytes;
         }
     }
 
-    pub(crate) fn limit_holdings_if_due(&mut self) {
-        if let Some(holdings) = &self.holdings
-            && holdings.changed_bytes > FREE_BYTES.max(holdings.counted_bytes / COUNT_AFTER_PART)
+    pub(crate) fn limit_guest_memory_if_due(&mut self) {
+        if let Some(memory) = &self.guest_memory
+            && memory.changed_bytes > FREE_BYTES.max(memory.counted_bytes / COUNT_AFTER_PART)
         {
-            self.limit_holdings();
+            self.limit_guest_memory();
         }
     }
 
     /// Counts what a guest's connection holds, and closes it if that is too much.
     #[cold]
-    pub(crate) fn limit_holdings(&mut self) {
-        let Some(mut holdings) = self.holdings.take() else {
+    pub(crate) fn limit_guest_memory(&mut self) {
+        let Some(mut memory) = self.guest_memory.take() else {
             return;
         };
 
-        let unacknowledged = (self.quic.stats().sent as u64).saturating_sub(holdings.acknowledged);
-        let mut bytes = holdings.unknown_bytes + unacknowledged as usize * SENT_PACKET_BYTES;
-        holdings.streams.retain(|id, unread| {
+        let unacknowledged = (self.quic.stats().sent as u64).saturating_sub(memory.acknowledged);
+        let mut bytes = memory.unknown_bytes + unacknowledged as usize * SENT_PACKET_BYTES;
+        memory.streams.retain(|id, unread| {
             if let Err(quiche::Error::InvalidStreamState(_)) = self.quic.stream_capacity(*id) {
                 return false;
             }
@@ -193,8 +196,8 @@ impl Session {
             bytes += stream.partial_bytes();
         }
 
-        let (all_bytes, connections) = holdings.set(bytes);
-        self.holdings = Some(holdings);
+        let (all_bytes, connections) = memory.set(bytes);
+        self.guest_memory = Some(memory);
         let limit = self
             .config
             .budgets
@@ -211,10 +214,10 @@ impl Session {
     /// would keep them, and all other guests would be closed too.
     #[cold]
     pub(crate) fn drop_flood(&mut self) {
-        let Some(holdings) = &mut self.holdings else {
+        let Some(memory) = &mut self.guest_memory else {
             return;
         };
-        for (id, unread) in &mut holdings.streams {
+        for (id, unread) in &mut memory.streams {
             let _ = self.quic.stream_shutdown(*id, quiche::Shutdown::Read, 0);
             unread.pieces = Vec::new();
         }

@@ -81,7 +81,7 @@ impl Refusals {
 }
 
 /// The grants that a peer has shown in the handshake of one connection.
-pub(crate) struct Pass {
+pub(crate) struct GuestFilter {
     /// The name of this node.
     member: NodeId,
     guest: NodeId,
@@ -89,13 +89,13 @@ pub(crate) struct Pass {
     refusals: Arc<Refusals>,
 }
 
-impl fmt::Debug for Pass {
+impl fmt::Debug for GuestFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Pass").field(&self.grants).finish()
+        f.debug_tuple("GuestFilter").field(&self.grants).finish()
     }
 }
 
-impl Pass {
+impl GuestFilter {
     pub(crate) fn new(
         member: NodeId,
         guest: NodeId,

@@ -15,7 +15,7 @@ use crate::{
 
 /// The guests that take views, and what they have been told.
 #[derive(Debug, Default)]
-pub(in crate::cluster) struct Audience {
+pub(in crate::cluster) struct ViewsSent {
     /// The connections that have got no view yet, because their guest is not listed.
     waiting: BTreeSet<ConnectionId>,
     told: BTreeSet<ConnectionId>,
@@ -42,7 +42,7 @@ impl Listing {
     }
 }
 
-impl Audience {
+impl ViewsSent {
     pub(in crate::cluster) fn add(&mut self, connection: ConnectionId) {
         self.waiting.insert(connection);
     }
@@ -113,22 +113,22 @@ impl Audience {
 impl Cluster {
     /// Sends the guests what they do not know yet.
     pub(super) fn tell_guests(&mut self, standing: &Standing) {
-        let OwnRole::Member { audience, .. } = &mut self.role else {
+        let OwnRole::Member { views_sent, .. } = &mut self.role else {
             return;
         };
 
-        if !audience.told.is_empty()
-            && let Some(changes) = audience.take_changes(&self.swim, standing)
+        if !views_sent.told.is_empty()
+            && let Some(changes) = views_sent.take_changes(&self.swim, standing)
         {
-            for &connection in &audience.told {
+            for &connection in &views_sent.told {
                 let frames = changes.clone();
                 self.actions.push_back(Action::Tell { connection, frames });
             }
         }
 
-        for connection in audience.waiting.clone() {
+        for connection in views_sent.waiting.clone() {
             if self.swim.lists_guest(&self.handshakes[&connection].node) {
-                let frames = audience.first_view(&self.swim, connection, standing);
+                let frames = views_sent.first_view(&self.swim, connection, standing);
                 self.actions.push_back(Action::Tell { connection, frames });
             }
         }

@@ -35,7 +35,7 @@ use crate::{
 
 /// What the members have told this guest.
 #[derive(Debug, Default)]
-pub(in crate::cluster) struct Informants {
+pub(in crate::cluster) struct ViewsReceived {
     views: BTreeMap<ConnectionId, HeardView>,
     /// False if nothing has happened that could change a status. The check looks at all members.
     needs_review: bool,
@@ -76,7 +76,7 @@ enum Reach {
     Failing,
 }
 
-impl Informants {
+impl ViewsReceived {
     pub(in crate::cluster) fn note_change(&mut self) {
         self.needs_review = true;
     }
@@ -102,11 +102,11 @@ impl Cluster {
         connection: ConnectionId,
         view: View,
     ) {
-        let OwnRole::Guest(informants) = &mut self.role else {
+        let OwnRole::Guest(received) = &mut self.role else {
             return;
         };
         let max_members = self.swim.config().max_members;
-        let heard = informants.views.entry(connection).or_default();
+        let heard = received.views.entry(connection).or_default();
         for process in view.gone.iter().chain(&view.dead).chain(&view.living) {
             heard.living.remove(process);
             heard.dead.remove(process);
@@ -122,7 +122,7 @@ impl Cluster {
             return;
         }
         heard.standing = view.standing;
-        informants.needs_review = true;
+        received.needs_review = true;
 
         // An idle connection may have failed long ago. So this node pings the members that the view
         // contradicts, and all of them if its sender has lost contact.
@@ -140,10 +140,10 @@ impl Cluster {
 
     /// Lets the table of members follow the views. Returns false if nothing can have changed.
     pub(in crate::cluster) fn follow_views(&mut self, now: Instant) -> bool {
-        let OwnRole::Guest(informants) = &mut self.role else {
+        let OwnRole::Guest(received) = &mut self.role else {
             return false;
         };
-        if !std::mem::take(&mut informants.needs_review) {
+        if !std::mem::take(&mut received.needs_review) {
             return false;
         }
 
@@ -224,7 +224,7 @@ impl Cluster {
     fn informants(&self) -> impl Iterator<Item = (&NodeId, &HeardView)> {
         let views = match &self.role {
             OwnRole::Member { .. } => None,
-            OwnRole::Guest(informants) => Some(&informants.views),
+            OwnRole::Guest(received) => Some(&received.views),
         };
         views
             .into_iter()
@@ -241,15 +241,15 @@ impl Cluster {
 
     /// Syncs with a member whose view has living processes that this node does not know.
     fn fetch_records(&mut self, now: Instant, has_lost_any: bool) {
-        let OwnRole::Guest(informants) = &mut self.role else {
+        let OwnRole::Guest(received) = &mut self.role else {
             return;
         };
-        if !has_lost_any && !informants.views.values().any(|it| it.may_have_news) {
+        if !has_lost_any && !received.views.values().any(|it| it.may_have_news) {
             return;
         }
 
         let known = known_processes(&self.swim);
-        for (connection, view) in &mut informants.views {
+        for (connection, view) in &mut received.views {
             if has_lost_any {
                 view.may_have_news = true;
             }
