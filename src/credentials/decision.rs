@@ -120,7 +120,7 @@ pub enum Conflict {
     Enroll(#[from] EnrollError),
     /// The token overrules the certificate, and cannot replace it.
     #[error("{OTHER_RIGHTS}, and {0}")]
-    Rejoin(Box<Conflict>),
+    Rejoin(Box<Self>),
     /// The token or the certificate would make a guest of a node that is meant to be a member.
     #[error("the {0} is for a guest, but the settings are those of a member")]
     NoMember(&'static str),

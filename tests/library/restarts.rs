@@ -1,7 +1,5 @@
 //! What a program knows about a process that has just started, and calls at once.
 
-use std::time::Instant;
-
 use nodosum::{App, Builder, Node, Ready, testing::TIMEOUT};
 
 use kit::{nodes::Lab, wait::eventually};
@@ -92,11 +90,9 @@ fn a_guest_gets_replies_from_a_member_that_has_forgotten_its_incarnation() {
     let (second, _values) = start_source(lab.builder("source").bind(addr));
 
     let values = guest.client("values").unwrap();
-    let deadline = Instant::now() + TIMEOUT;
-    while let Err(error) = values.request(second.id(), "price", TIMEOUT) {
-        assert!(Instant::now() < deadline, "{error}");
-        values.wait_for_members(1, TIMEOUT).unwrap();
-    }
+    eventually("the second process answers", || {
+        values.request(second.id(), "price", TIMEOUT).is_ok()
+    });
 
     let listed = guest.member(second.id()).unwrap();
     assert_eq!(listed.boot, second.member(second.id()).unwrap().boot);

@@ -256,7 +256,7 @@ impl Certificates {
     /// signature is slow, so this function first skips every statement that would change nothing.
     /// Verifies at most `most` of the other statements, and refuses the rest.
     pub(super) fn handle_forced_leaves(
-        &mut self,
+        &self,
         now: Instant,
         cluster: &mut Cluster,
         forced: Vec<membership::ForcedLeave>,

@@ -4,7 +4,6 @@
 use std::{collections::BTreeSet, process::Output};
 
 use rustix::process::Signal;
-use serde_json::{Value, json};
 
 use crate::actions::running::{GATE, LONG, await_file, cluster, error_of, open_gate, program};
 use kit::{
