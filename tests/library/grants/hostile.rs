@@ -547,8 +547,9 @@ fn no_grant_opens_the_applications_of_the_library() {
     }
     assert_eq!(refusals(&member), 3);
 
+    // A renewal needs no grant. It reaches the issuer, which judges it.
     let renewal = guest.identity.renewal_request().unwrap().to_bytes();
-    guest.expect_reply("nodosum.certificates", &renewal, b"nodosum:call:*");
+    guest.expect_reply("nodosum.certificates", &renewal, b"hand_made_guest");
 }
 
 /// The answer to a query.
