@@ -148,7 +148,7 @@ fn every_voter_counts(nodes: &[Node<'_>]) {
     let doctor = here.client(&["doctor"]);
     let findings = String::from_utf8_lossy(&doctor.stdout);
     assert!(!findings.contains("[fail]"), "{findings}");
-    assert_eq!(here.json(&["members"])["members"][1]["protocol"], 6);
+    assert_eq!(here.json(&["members"])["members"][1]["protocol"], 7);
 }
 
 fn every_member_confirms_a_key(nodes: &[Node<'_>]) {

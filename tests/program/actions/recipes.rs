@@ -513,7 +513,7 @@ fn a_second_deployment_waits_or_is_refused() {
     let error = error_of(&deploy("'1; reboot'").output().unwrap(), 1);
     assert!(error.contains("exited with 2: not a version"), "{error}");
     let error = error_of(&typed(&site, &web1, &request).output().unwrap(), 1);
-    assert!(error.contains("web1 is not allowed"), "{error}");
+    assert!(error.contains("this node is not allowed"), "{error}");
 
     let first = Running::start(deploy("1.4.2"));
     await_file(&site, "log");
