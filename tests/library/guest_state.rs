@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use nodosum::{
-    Ready,
+    Incomplete, Ready,
     testing::{Cluster, TIMEOUT, eventually},
 };
 
@@ -52,6 +52,28 @@ fn the_first_read_in_an_inline_handler_finds_a_confirmed_write() {
 
     let client = writer.client("gate").unwrap();
     assert_eq!(client.request(guest.id(), "", TIMEOUT).unwrap(), b"red");
+}
+
+#[test]
+fn a_guest_without_room_holds_up_a_writer_only_if_its_program_reads() {
+    let cluster = Cluster::start_with(2, |name, builder| match name.as_str() {
+        "n1" => builder,
+        _ => builder.guest().state_capacity(LARGE_BYTES / 2),
+    });
+    let (writer, guest) = (cluster.node("n1").state(), cluster.node("n2"));
+    writer.set("large", vec![7; LARGE_BYTES]).unwrap();
+    eventually("the guest omits the map", || {
+        matches!(
+            guest.status().state_incomplete,
+            Some(Incomplete::Omitted(_))
+        )
+    });
+
+    writer.wait_replicated(TIMEOUT).unwrap();
+
+    let _reader = guest.state();
+    let short = Duration::from_millis(300);
+    writer.wait_replicated(short).unwrap_err();
 }
 
 #[test]

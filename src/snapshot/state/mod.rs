@@ -174,6 +174,14 @@ impl StateStore {
                 .is_some_and(|fetch| !fetch.has_begun.load(SeqCst))
     }
 
+    /// Returns true if this node is a guest that has neither a reader, nor room for the map of
+    /// `node`.
+    pub(crate) fn does_without(&self, node: &NodeId) -> bool {
+        self.first_fetch().is_some()
+            && self.first_use().is_none()
+            && self.progress.lock().omitted.contains(node)
+    }
+
     pub(crate) fn view(&self) -> View {
         Arc::clone(&self.inner.lock().view)
     }
