@@ -223,15 +223,24 @@ fn a_guest_opens_hundreds_of_streams_that_are_read_although_others_have_used_up_
 }
 
 #[test]
-fn a_file_of_a_guest_arrives_unread_while_the_budget_has_room() {
+fn the_files_of_a_guest_arrive_unread_while_the_budget_has_room() {
     kit::alone(|| {
         kernel::run(1, || {
-            let fleet = Fleet::start(32, 64 << 20);
-            drop(upload(&fleet.clients[0], fleet.member.id(), 60_000));
-            thread::sleep(SECOND);
+            // A member's stream has a window of 512 KiB, and so must a guest's in the end.
+            let sizes = [60_000, 300_000, 500_000];
+            for guests in [1, 13, 32] {
+                let fleet = Fleet::start(guests, 256 << 20);
+                for bytes in sizes.repeat(4) {
+                    drop(upload(&fleet.clients[0], fleet.member.id(), bytes));
+                }
+                thread::sleep(SECOND);
 
-            network::change_both(0, 1, |link| link.is_down = true);
-            assert_eq!(store_next(&fleet.files).unwrap(), 60_000);
+                network::change_both(0, 1, |link| link.is_down = true);
+                for bytes in sizes.repeat(4) {
+                    assert_eq!(store_next(&fleet.files).unwrap(), bytes);
+                }
+                network::change_both(0, 1, |link| link.is_down = false);
+            }
         });
     });
 }

@@ -160,7 +160,10 @@ impl Session {
         if (unread as u64) < first / 2 {
             return 0;
         }
-        max.min(unread * GROWTH_ON_DEMAND)
+
+        // A small step is not worth a frame, so a window just below `max` would stay there.
+        let grown = unread * GROWTH_ON_DEMAND;
+        if grown + max / 4 >= max { max } else { grown }
     }
 
     /// Returns the unread bytes of a stream, but may stop counting at `max`.
