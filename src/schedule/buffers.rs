@@ -113,9 +113,9 @@ pub(crate) struct GuestRoom {
     pub(crate) streams: usize,
 }
 
-/// Divides the free room among `guests`. It ends at one and a quarter budgets, which leaves a
-/// reserve for [moving streams](share_of_moving). The windows are powers of two, so they rarely
-/// change.
+/// Divides the free room among `guests`. It ends at one and a quarter budgets. The next quarter is
+/// a reserve, of which each guest keeps its part however much the others have left unread. The
+/// windows are powers of two, so they rarely change.
 pub(crate) fn guest_room(
     budget: usize,
     used: usize,
@@ -124,16 +124,19 @@ pub(crate) fn guest_room(
     initial_window: usize,
 ) -> GuestRoom {
     let room = budget.saturating_add(budget / 4).saturating_sub(used) / guests;
+    let reserve = budget / 4 / guests;
     let window = |bytes: usize, min: usize| (1 << bytes.max(min).ilog2()).min(initial_window);
 
     // A larger first window also applies to the streams that wait already.
     let stream_window = window(room / (GUEST_STREAMS + open.waiting), MIN_BYTES);
-    let new_streams = room / (stream_window + STREAM_BYTES);
-    let backlog = (open.waiting + new_streams).max(MIN_GUEST_BACKLOG + open.served / 8);
+    let per_stream = stream_window + STREAM_BYTES;
+    let new_streams = room / per_stream;
+    let min_backlog = (reserve / 2 / per_stream).max(MIN_GUEST_BACKLOG);
+    let backlog = (open.waiting + new_streams).max(min_backlog + open.served / 8);
     GuestRoom {
         bytes: room,
         stream_window,
-        unit_window: window(room / 4, MIN_UNIT_WINDOW),
+        unit_window: window(reserve, MIN_UNIT_WINDOW),
         streams: open.served + backlog,
     }
 }
@@ -227,7 +230,8 @@ mod tests {
     }
 
     #[test]
-    fn without_room_a_guest_keeps_a_small_backlog_beside_the_streams_that_are_served() {
+    fn without_room_a_guest_among_thousands_keeps_a_small_backlog_beside_the_streams_that_are_served()
+     {
         let open = GuestStreams {
             served: 80,
             waiting: 3,
@@ -239,9 +243,18 @@ mod tests {
             streams: 98,
         };
         assert_eq!(
-            guest_room(BUDGET, 2 * BUDGET, 1, open, INITIAL_WINDOW),
+            guest_room(BUDGET, 2 * BUDGET, 5_000, open, INITIAL_WINDOW),
             expected
         );
+    }
+
+    #[test]
+    fn a_few_guests_keep_their_messages_moving_and_many_streams_without_room() {
+        let open = GuestStreams::default();
+        let room = guest_room(BUDGET, 2 * BUDGET, 16, open, INITIAL_WINDOW);
+
+        assert_eq!(room.unit_window, INITIAL_WINDOW);
+        assert_eq!((room.streams, room.stream_window), (1_024, MIN_BYTES));
     }
 
     #[test]

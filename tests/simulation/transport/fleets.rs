@@ -223,6 +223,30 @@ fn a_guest_opens_hundreds_of_streams_that_are_read_although_others_have_used_up_
 }
 
 #[test]
+fn a_guest_is_served_although_another_has_used_up_the_budget() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let fleet = Fleet::start(2, BUDGET_BYTES);
+            let to = fleet.member.id();
+            let _unread: Vec<Stream> = (0..1_000)
+                .map(|_| upload(&fleet.clients[0], to, 3_000))
+                .collect();
+            thread::sleep(PAUSE);
+            let _paused: Vec<Stream> = fleet.files.streams().try_iter().collect();
+            thread::sleep(PAUSE);
+            let _also_paused: Vec<Stream> = fleet.files.streams().try_iter().collect();
+
+            // The reader gathers streams before it reads any.
+            let client = &fleet.clients[1];
+            let _writers: Vec<Stream> = (0..40).map(|_| upload(client, to, 10)).collect();
+            thread::sleep(SECOND);
+            let gathered: Vec<Stream> = fleet.files.streams().try_iter().collect();
+            assert_eq!(gathered.len(), 40);
+        });
+    });
+}
+
+#[test]
 fn the_files_of_a_guest_arrive_unread_while_the_budget_has_room() {
     kit::alone(|| {
         kernel::run(1, || {
