@@ -534,6 +534,7 @@ mod status {
         let _: &NodeId = &value.node;
         let _: &ClusterName = &value.cluster;
         let _: &&'static str = &value.version;
+        let _: &&'static str = &value.quiche;
         let _: &Duration = &value.uptime;
         let _: &bool = &value.ready;
         let _: &bool = &value.leaving;

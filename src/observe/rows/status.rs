@@ -28,6 +28,8 @@ pub struct Status {
     pub cluster: ClusterName,
     /// The version of nodosum.
     pub version: &'static str,
+    /// The series of the QUIC library quiche, such as `0.30`. Cargo chooses the release within it.
+    pub quiche: &'static str,
     /// The time since the node started.
     pub uptime: Duration,
     /// True if the node has [started](crate::Ready::Started), is not leaving, and no other process
