@@ -178,6 +178,9 @@ impl GuestFilter {
             | Allowance(_) | Stopping(_) | Flushed(_) | Recall(_) => true,
             // The first only asks, and a trusted CA must have signed the second.
             Missing(_) | Intermediate(_) => true,
+            // The answer concerns only members.
+            Inquiry(_) => true,
+            DenyList(_) | Finding(_) => self.refuse(),
             Record(signed) => self.takes_own_record(signed),
             Apps(apps) => {
                 apps.names.retain(|app| self.admits(Right::Serve, app));
@@ -263,6 +266,9 @@ impl GuestFilter {
             Record(_) | Apps(_) | Join(_) | Intermediate(_) | Gone(_) | View(_) | EventClock(_) => {
                 true
             }
+            // These name no entry of the list.
+            DenyList(_) | Finding(_) => true,
+            Inquiry(_) => false,
             UserEvent(signed) => self.gives_event(signed),
             State(_) => self.grants.allows(Right::State, EVERYTHING),
             Keyring(_) | KeysHeld(_) | Missing(_) | Enroll(_) | Enrolled(_) => false,

@@ -12,6 +12,7 @@ use std::{
 use crate::{
     names::Fingerprint,
     trust::{self, DenyList, MAX_DENIED},
+    wire::denials::ListSummary,
 };
 
 /// A deny-list, and the keys of the certificates that have been on it.
@@ -21,6 +22,8 @@ pub struct Denials {
     /// A note stays while its certificate is not listed, because a program may set its list only
     /// after the start.
     keys: BTreeMap<Fingerprint, Fingerprint>,
+    /// The keys that a guest refuses because the members do.
+    followed: BTreeSet<Fingerprint>,
 }
 
 impl Denials {
@@ -32,8 +35,8 @@ impl Denials {
             .filter_map(|(certificate, key)| Some((certificate.parse().ok()?, key.parse().ok()?)))
             .collect();
         Self {
-            listed: BTreeSet::new(),
             keys,
+            ..Self::default()
         }
     }
 
@@ -79,9 +82,29 @@ impl Denials {
         learned
     }
 
-    /// Returns the list together with the keys of its certificates.
+    /// Replaces the keys that a guest refuses because the members do.
+    pub fn set_followed(&mut self, keys: BTreeSet<Fingerprint>) {
+        self.followed = keys;
+    }
+
+    /// Returns all that the node denies, together with the keys of the listed certificates.
     pub fn all(&self) -> DenyList {
         let keys = self.listed.iter().filter_map(|entry| self.keys.get(entry));
-        Arc::new(self.listed.iter().chain(keys).copied().collect())
+        let all = self.listed.iter().chain(keys).chain(&self.followed);
+        Arc::new(all.copied().collect())
+    }
+
+    /// Returns what members compare. It leaves out the keys of certificates, because those depend
+    /// on whom a node has met.
+    pub fn summary(&self) -> ListSummary {
+        let entries: Vec<&[u8]> = self.listed.iter().map(|entry| &entry.0[..]).collect();
+        if entries.is_empty() {
+            return ListSummary::default();
+        }
+        let [a, b, c, d, e, f, g, h, ..] = trust::sha256(&entries);
+        ListSummary {
+            digest: u64::from_le_bytes([a, b, c, d, e, f, g, h]),
+            entries: entries.len() as u32,
+        }
     }
 }

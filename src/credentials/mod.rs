@@ -11,6 +11,7 @@
 //! - `issuing` signs within quotas, and combines the replies of several issuers.
 //! - `denials` widens the denial of a certificate to its key, and `rekey` decides when a new gossip
 //!   key follows.
+//! - `verdicts` lets a guest follow the denials of the members.
 //! - `expiries` decides when the connection of a guest certificate has lasted too long.
 //! - `rounds` tells who lags in a rotation.
 
@@ -26,6 +27,7 @@ mod saves;
 #[cfg(feature = "ca")]
 #[cfg(test)]
 mod tests;
+mod verdicts;
 
 pub use decision::{Conflict, Decision, Inputs, OTHER_RIGHTS, Plan, Roster, Warning, decide};
 pub use denials::Denials;
@@ -36,3 +38,5 @@ pub use rekey::Rekey;
 pub use renewal::{Action, Notice, Renewal, wait_at_start};
 pub use rounds::{Lag, Round, Target, laggards, relied_on};
 pub use saves::{File, Saves};
+pub(crate) use verdicts::MAX_REFUSED;
+pub use verdicts::{Review, Verdicts};

@@ -24,6 +24,8 @@ pub enum File {
     Certificate,
     /// The notes of [`Denials`](super::Denials).
     DeniedKeys,
+    /// The notes of [`Verdicts`](super::Verdicts).
+    DeniedMembers,
     /// The intermediate CAs of the members. A node needs them to verify its roster.
     Intermediates,
     /// The members.
@@ -37,6 +39,7 @@ impl fmt::Display for File {
         f.write_str(match self {
             Self::Certificate => "its certificate",
             Self::DeniedKeys => "the keys of denied certificates",
+            Self::DeniedMembers => "the members that it refuses",
             Self::Intermediates => "the intermediate CAs of the members",
             Self::Roster => "its roster",
             Self::Leases => "the highest fencing token",

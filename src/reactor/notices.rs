@@ -13,7 +13,7 @@ use crate::{
     trust,
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, Handshake},
+        control::{Control, Handshake, Holdings},
         record::NodeRole,
     },
 };
@@ -84,9 +84,17 @@ impl Reactor {
                 certificate,
                 intermediates,
                 keyring_digest,
+                holdings,
             } => {
                 let chain = [vec![certificate], intermediates].concat();
-                self.handle_up(now, connection, &handshake, chain, &keyring_digest);
+                self.handle_up(
+                    now,
+                    connection,
+                    &handshake,
+                    chain,
+                    &keyring_digest,
+                    holdings,
+                );
             }
             Notice::Used => cluster.mesh.handle_used(now, connection),
             Notice::Answered { at } => cluster.handle_answered(now, connection, at),
@@ -155,6 +163,7 @@ impl Reactor {
         handshake: &Handshake,
         chain: Vec<Vec<u8>>,
         keyring_digest: &[u8],
+        holdings: Option<Holdings>,
     ) {
         let peer = &handshake.node;
         let certificate = chain[0].clone();
@@ -162,7 +171,7 @@ impl Reactor {
         self.connections
             .handle_up(&mut self.cluster, connection, fingerprint);
         self.learn_intermediates(&chain[1..]);
-        if !self.certificates.admit(connection, chain) {
+        if !self.certificates.admit(connection, chain.clone()) {
             self.connections
                 .command(connection, WorkerCommand::Close(CloseCode::Denied));
             return;
@@ -218,6 +227,7 @@ impl Reactor {
             frames.push(gossip.keys_held());
         }
         connections.tell(connection, frames);
+        self.on_list_link(connection, handshake, &chain, holdings.map(|it| it.list));
         self.on_state_link(connection, peer);
     }
 
@@ -239,6 +249,7 @@ impl Reactor {
         }
 
         self.syncs.handle_down(connection);
+        self.on_list_link_down(connection);
         self.on_state_link_down(now, connection);
         self.cluster.handle_down(now, connection, reason);
         let unreported = self.execute_all_after_close(now, unacknowledged);
@@ -293,6 +304,18 @@ impl Reactor {
             Control::GaveUpAck(_) => connections.on_gave_up_ack(connection, &peer),
             Control::UserEvent(signed) => certificates.handle_event(now, cluster, signed),
             Control::State(frame) => self.on_state_frame(now, connection, *frame),
+            Control::DenyList(list) => self.on_peer_list(connection, list),
+            Control::Inquiry(inquiry) => self.answer_inquiry(connection, inquiry),
+            Control::Finding(finding) => self
+                .peer_lists
+                .verdicts
+                .handle_finding(connection, &finding),
+            frame @ Control::View(_) => {
+                cluster.handle_frame(now, connection, frame);
+                if let Some(size) = cluster.view_size(connection) {
+                    self.peer_lists.verdicts.handle_view(connection, size);
+                }
+            }
             frame => cluster.handle_frame(now, connection, frame),
         }
     }

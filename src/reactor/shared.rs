@@ -1,6 +1,7 @@
 //! The data that all threads of a node share, and the functions with which they call the reactor.
 
 use std::{
+    collections::BTreeMap,
     net::SocketAddr,
     sync::Arc,
     sync::atomic::AtomicU64,
@@ -16,10 +17,12 @@ use crate::{
         context::AppContext, leases::Leases, queries::Queries, rtts::Rtts,
         subscribers::Subscribers, versions::Versions,
     },
+    credentials::Denials,
     error::CommandError,
     membership,
     names::{ClusterName, NodeId},
     observe::{
+        certificates::ShortList,
         counts::ConnectionStats,
         problem::Problem,
         rows::{DroppedCounts, RefusedCounts},
@@ -65,6 +68,10 @@ pub(crate) struct Shared {
     pub(crate) certificate: Mutex<(SystemTime, SystemTime)>,
     pub(crate) issuing: Issuing,
     pub(crate) reports: Reports,
+    /// The parts of the list in `Context::denied`. Only the reactor changes them.
+    pub(crate) denials: Mutex<Denials>,
+    /// The members whose deny-lists lack entries. This node can be one of them.
+    pub(crate) short_lists: Mutex<BTreeMap<NodeId, ShortList>>,
     pub(crate) context: Arc<Context>,
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) counts: Mutex<Counts>,

@@ -29,6 +29,9 @@ use crate::{
 /// The name of the file with the notes of [`Denials`](crate::credentials::Denials).
 pub(crate) const DENIED_KEYS: &str = "denied-keys";
 
+/// The name of the file with the notes of [`Verdicts`](crate::credentials::Verdicts).
+pub(crate) const DENIED_MEMBERS: &str = "denied-members";
+
 /// The name of the file with a voter's checkpoint.
 pub(crate) const LEASES: &str = "leases";
 
@@ -39,6 +42,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum Content {
     Certificate(Identity),
     DeniedKeys(String),
+    DeniedMembers(String),
     /// The certificates, in DER.
     Intermediates(Vec<Vec<u8>>),
     Roster(Box<Image>),
@@ -50,6 +54,7 @@ impl Content {
         match self {
             Self::Certificate(_) => File::Certificate,
             Self::DeniedKeys(_) => File::DeniedKeys,
+            Self::DeniedMembers(_) => File::DeniedMembers,
             Self::Intermediates(_) => File::Intermediates,
             Self::Roster(_) => File::Roster,
             Self::Leases(_) => File::Leases,
@@ -61,22 +66,22 @@ impl Content {
             (Self::Certificate(identity), _) => {
                 save_renewed(identity, dir.map(StateDir::path)).map_err(|error| error.to_string())
             }
-            (Self::DeniedKeys(notes), Some(dir)) => {
-                files::replace(&dir.path().join(DENIED_KEYS), notes.as_bytes())
-                    .map_err(|error| files::describe_error(dir.path(), DENIED_KEYS, &error))
-            }
+            (Self::DeniedKeys(notes), Some(dir)) => write_text(dir, DENIED_KEYS, notes),
+            (Self::DeniedMembers(notes), Some(dir)) => write_text(dir, DENIED_MEMBERS, notes),
             (Self::Intermediates(cas), Some(dir)) => trust::save_intermediates(dir.path(), cas)
                 .map_err(|error| files::describe_error(dir.path(), INTERMEDIATES, &error)),
             (Self::Roster(image), Some(dir)) => dir
                 .store(image)
                 .map_err(|error| files::describe_error(dir.path(), ROSTER, &error)),
-            (Self::Leases(text), Some(dir)) => {
-                files::replace(&dir.path().join(LEASES), text.as_bytes())
-                    .map_err(|error| files::describe_error(dir.path(), LEASES, &error))
-            }
+            (Self::Leases(text), Some(dir)) => write_text(dir, LEASES, text),
             (_, None) => Ok(()),
         }
     }
+}
+
+fn write_text(dir: &StateDir, name: &str, text: &str) -> Result<(), String> {
+    files::replace(&dir.path().join(name), text.as_bytes())
+        .map_err(|error| files::describe_error(dir.path(), name, &error))
 }
 
 /// Saves a renewed certificate, and logs it if that succeeds.

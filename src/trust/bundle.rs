@@ -12,9 +12,10 @@ use super::{
     Identity,
     chain::{Chain, contains, contains_all, is_root, is_signer, longest_chain, not_after},
     flaws::{Flaw, check_anchor},
-    leaf::{is_ca, is_denied, is_of_a_node, validity_of},
+    leaf::{grants_of, is_ca, is_denied, is_of_a_node, validity_of},
     load::{Malformed, certificates},
     marks,
+    proof::parse_chain,
 };
 use crate::{
     error::IdentityError,
@@ -128,6 +129,21 @@ impl Identity {
 
         let between = [others, &self.chain()[1..]].concat();
         longest_chain(self.authority(), ca, &between, None).is_ok()
+    }
+
+    /// Returns those of the `shown` certificates that lead from the first one to a trusted CA,
+    /// whatever their dates are. Returns `None` unless the first one is a member's.
+    pub(crate) fn chain_of_member(&self, shown: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
+        let leaf = shown.first()?;
+        if !matches!(grants_of(leaf), Ok(None)) {
+            return None;
+        }
+        let shown = parse_chain(shown).ok()?;
+        let above = longest_chain(self.authority(), &shown[0], &shown[1..], None).ok()?;
+
+        let mut chain = vec![leaf.clone()];
+        chain.extend(above.cas.iter().filter_map(|ca| ca.to_der().ok()));
+        Some(chain)
     }
 
     /// Returns what the node shows in a handshake: its certificate, and the intermediate ones above

@@ -4,6 +4,7 @@
 
 pub mod close;
 pub mod control;
+pub mod denials;
 pub mod enrollment;
 pub(crate) mod event;
 pub mod framing;

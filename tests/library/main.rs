@@ -11,6 +11,7 @@ mod certificates;
 mod clients;
 mod confirmations;
 mod debug;
+mod denials;
 mod destructors;
 mod elections;
 #[cfg(target_os = "linux")]

@@ -138,6 +138,17 @@ impl Cluster {
         }
     }
 
+    /// Returns the number of living and dead members in the view that this guest has got on a
+    /// connection, once that is whole.
+    pub(crate) fn view_size(&self, connection: ConnectionId) -> Option<usize> {
+        let OwnRole::Guest(received) = &self.role else {
+            return None;
+        };
+        let view = received.views.get(&connection)?;
+        view.standing.as_ref()?;
+        Some(view.living.len() + view.dead.len())
+    }
+
     /// Lets the table of members follow the views. Returns false if nothing can have changed.
     pub(in crate::cluster) fn follow_views(&mut self, now: Instant) -> bool {
         let OwnRole::Guest(received) = &mut self.role else {

@@ -12,7 +12,7 @@ use crate::{
     observe::rows::FailureSign,
     wire::{
         close::CloseReason,
-        control::{Control, Handshake, Pong, SyncFrame},
+        control::{Control, Handshake, Holdings, Pong, SyncFrame},
     },
 };
 
@@ -32,6 +32,7 @@ pub(crate) enum Notice {
         /// does not need.
         intermediates: Vec<Vec<u8>>,
         keyring_digest: Vec<u8>,
+        holdings: Option<Holdings>,
     },
     /// The peer has chosen this connection to carry the data of applications (the frame USE).
     Used,

@@ -22,6 +22,7 @@ pub fn hello(node: &str, cluster: &ClusterName) -> Hello {
         protocol: PROTOCOL_VERSIONS,
         role: NodeRole::Member,
         keyring_digest: vec![0; 32],
+        holdings: None,
     }
 }
 
