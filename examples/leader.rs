@@ -30,7 +30,7 @@ use std::{
 };
 
 use nodosum::{
-    App, CampaignEvent, Identity, Lease, LeaseWatch, Node, Secret,
+    CampaignEvent, Identity, Lease, Node, Secret,
     crossbeam_channel::{bounded, select, tick},
 };
 use parking_lot::Mutex;
@@ -71,7 +71,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         move |request| {
             let leading = leading.lock();
             let Some(lease) = leading.as_ref().filter(|lease| lease.is_held()) else {
-                // The caller learns that nothing was counted, so it can ask the next leader.
+                // The caller learns that nothing was counted, so it asks the next leader.
                 return request.refuse();
             };
             let number = count(&store, lease.fencing_token()).map_err(|error| error.to_string())?;
@@ -79,10 +79,19 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     })?;
 
-    // Each node campaigns, and sends its requests to whoever leads.
-    let campaign = node.campaign("leader")?;
+    // Each node sends its requests to whoever leads, which can be the node itself.
     let leader = node.watch_lease("leader")?;
-    let ticks = tick(Duration::from_millis(300));
+    let client = node.client("counter")?;
+    thread::spawn(move || {
+        for _ in tick(Duration::from_millis(300)) {
+            match client.request_holder(&leader, "", Duration::from_secs(5)) {
+                Ok((_, number)) => println!("{}", String::from_utf8_lossy(&number)),
+                Err(error) => eprintln!("no number: {error}"),
+            }
+        }
+    });
+
+    let campaign = node.campaign("leader")?;
     loop {
         select! {
             recv(campaign.receiver()) -> event => match event? {
@@ -94,10 +103,6 @@ fn main() -> Result<(), Box<dyn Error>> {
                 CampaignEvent::Lost(_) => *leading.lock() = None,
                 _ => {}
             },
-            recv(ticks) -> _ => match next_number(&app, &leader) {
-                Ok(number) => println!("{number}"),
-                Err(error) => eprintln!("no number: {error}"),
-            },
             recv(stop) -> _ => break,
         }
     }
@@ -107,14 +112,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     *leading.lock() = None;
     node.shutdown(Duration::from_secs(5));
     Ok(())
-}
-
-/// Asks the leader for a number. The leader can be this node.
-fn next_number(app: &App, leader: &LeaseWatch) -> Result<String, Box<dyn Error>> {
-    let state = leader.state();
-    let holder = state.holder().ok_or("no leader is known")?;
-    let reply = app.request(&holder.node, "", Duration::from_millis(500))?;
-    Ok(String::from_utf8(reply)?)
 }
 
 /// Adds one to the number in the store, and returns it.

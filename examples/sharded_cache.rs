@@ -1,5 +1,5 @@
-//! A cache that is spread over all nodes. Two nodes keep each value, so one of them may die.
-//! A node that is stopped hands its values over first.
+//! A cache that is spread over all nodes. Two nodes keep each value, so one of them may die. They
+//! are in different zones if you set `ZONE`. A node that is stopped hands its values over first.
 //!
 //! An owner that is away during a write keeps its old value, and serves it when it is back. So
 //! values expire, after a minute or after `MAX_AGE_SECONDS`, and a read can be out of date for that
@@ -98,6 +98,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let builder = Node::builder(Identity::from_secret(&secret, &name.parse()?)?)
         .bind(bind.parse()?)
         .seeds(args)
+        .tag("zone", env::var("ZONE").unwrap_or_default())
         .tag(STORE_TAG, "");
 
     let cache = builder.register("cache")?;
@@ -139,7 +140,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn owners(node: &Node, key: &str) -> Vec<NodeId> {
-    node.owners(key, REPLICAS, |member| member.tags.contains_key(STORE_TAG))
+    node.owners_across("zone", key, REPLICAS, |it| it.tags.contains_key(STORE_TAG))
 }
 
 /// Gives up all keys, and sends their values to the new owners. This must come before the shutdown,
@@ -160,27 +161,17 @@ fn hand_over(node: &Node, cache: &App, store: &Store) -> Result<(), Box<dyn Erro
 /// number of copies.
 fn put(node: &Node, cache: &App, key: &str, value: &str, lifetime: Duration) -> usize {
     let request = format!("{key}={}={value}", lifetime.as_millis());
-    let mut copies = 0;
-    for owner in owners(node, key) {
-        match cache.request(&owner, &request, TIMEOUT) {
-            Ok(_) => copies += 1,
-            Err(error) => eprintln!("{key}: {error}"),
-        }
-    }
-    copies
+    let replies = cache.request_many(&owners(node, key), request, TIMEOUT);
+    replies
+        .filter_map(|(_, reply)| reply.inspect_err(|error| eprintln!("{key}: {error}")).ok())
+        .count()
 }
 
 /// Asks the owners of the key, one after the other. An owner that is new does not have the value
 /// yet.
 fn get(node: &Node, cache: &App, key: &str) {
-    for owner in owners(node, key) {
-        match cache.request(&owner, key, TIMEOUT) {
-            Ok(value) => {
-                println!("{key}={} from {owner}", String::from_utf8_lossy(&value));
-                return;
-            }
-            Err(error) => eprintln!("{key}: {error}"),
-        }
+    match cache.request_any_idempotent(&owners(node, key), key, TIMEOUT) {
+        Ok((owner, value)) => println!("{key}={} from {owner}", String::from_utf8_lossy(&value)),
+        Err(error) => println!("{key}: not found: {error}"),
     }
-    println!("{key}: not found");
 }

@@ -19,8 +19,6 @@
 //!   `shard-0` to `shard-11`, the nodes `n1`, `n2` and `n3` get 2, 5 and 5.
 //! - Give the tag `no-shards` to each member that does not run `run_shards`, such as a mere voter.
 //!   Otherwise, nobody works on its shards.
-//! - A node has at most 256 subscribers to its events. With hundreds of shards, let one loop follow
-//!   the events for all of them.
 
 #![allow(clippy::print_stdout, reason = "it talks to a person")]
 
@@ -37,7 +35,8 @@ use std::{
 };
 
 use nodosum::{
-    Identity, Lease, LeaseError, MemberInfo, Node, Secret, crossbeam_channel::RecvTimeoutError,
+    Identity, Lease, LeaseError, MemberInfo, Node, Secret,
+    crossbeam_channel::RecvTimeoutError::Disconnected,
 };
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -111,7 +110,7 @@ fn run_shard(
     const POLL_INTERVAL: Duration = Duration::from_millis(200);
     let is_worker = |member: &MemberInfo| !member.tags.contains_key("no-shards");
     let is_mine = || !stop.load(Relaxed) && node.owners(shard, 1, is_worker).contains(node.id());
-    let events = node.events();
+    let members = node.watch_members();
     while !stop.load(Relaxed) {
         if is_mine() {
             let campaign = node.campaign(shard)?;
@@ -126,8 +125,7 @@ fn run_shard(
                 }
             }
         }
-        // No event reports the flag, or a change of this node's own tags.
-        if let Err(RecvTimeoutError::Disconnected) = events.receiver().recv_timeout(POLL_INTERVAL) {
+        if members.recv_timeout(POLL_INTERVAL) == Err(Disconnected) {
             return Err(LeaseError::Stopped);
         }
     }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, hint::black_box};
 
 use kit::{nodes::await_event, wait::TIMEOUT};
-use nodosum::{App, EventKind, Events, Node, QueryFilter, Ready, StateWatch};
+use nodosum::{App, EventKind, Events, MemberInfo, Node, QueryFilter, Ready, StateWatch};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -110,6 +110,66 @@ pub(crate) fn members(scene: &Scene<'_>, count: usize) {
             "done",
         );
     });
+}
+
+/// Times the calls for sharding, with `count` members in three zones.
+pub(crate) fn shards(scene: &Scene<'_>, count: usize) {
+    let added: Vec<Node> = (3..count)
+        .map(|i| scene.add_member(&format!("member{i}")))
+        .collect();
+    let node = &scene.client;
+    let stores: Vec<&Node> = added.iter().chain([&scene.server, node]).collect();
+    let mut apps = Vec::new();
+    for (store, zone) in stores.iter().zip(["a", "b", "c"].iter().cycle()) {
+        let tags = BTreeMap::from([("zone".to_owned(), zone.to_string())]);
+        store.set_tags(tags).unwrap();
+        apps.push(serve_echo(store));
+    }
+    let app = apps.last().unwrap();
+    let is_store = |member: &MemberInfo| member.tags.contains_key("zone");
+    let all = node.wait_for(stores.len(), is_store, TIMEOUT).unwrap();
+    app.wait_for_members(stores.len(), TIMEOUT).unwrap();
+    // Meanwhile, the mesh forms, and the gossip about the tags ends.
+    scene.time_rest();
+
+    scene.time("owners across zones", Interface::Library, || {
+        black_box(node.owners_across("zone", "user/7", 3, is_store));
+    });
+    let args = ["owners", "user/7", "--count", "3", "--across", "zone"];
+    scene.time_command("owners across zones", &args);
+    let request =
+        json!({"command": "owners_across", "across": "zone", "key": "user/7", "count": 3});
+    scene.time_socket("owners across zones", &request, "owners");
+
+    for (operation, replicas) in [
+        ("request_many to three", &all[..3]),
+        ("request_many to all", &all[..]),
+    ] {
+        scene.time(operation, Interface::Library, || {
+            for (_, reply) in app.request_many(replicas, "hello", TIMEOUT) {
+                reply.unwrap();
+            }
+        });
+    }
+
+    scene.time("begin a watch of members", Interface::Library, || {
+        assert_eq!(node.watch_members().try_recv().unwrap().len(), count);
+    });
+    let watch = node.watch_members();
+    scene.time("poll a watch of members", Interface::Library, || {
+        black_box(watch.try_recv().ok());
+    });
+    let mut number = 0;
+    scene.time(
+        "a tag reaches a watch of members",
+        Interface::Library,
+        || {
+            number += 1;
+            let tags = BTreeMap::from([("build".to_owned(), number.to_string())]);
+            node.set_tags(tags).unwrap();
+            watch.recv_timeout(TIMEOUT).unwrap();
+        },
+    );
 }
 
 pub(crate) fn guests(scene: &Scene<'_>, count: usize) {

@@ -4,7 +4,10 @@ use kit::wait::{TIMEOUT, eventually};
 use nodosum::{Campaign, Lease, LeaseWatch};
 use serde_json::json;
 
-use crate::scene::{Interface, Scene};
+use crate::{
+    calls::serve_echo,
+    scene::{Interface, Scene},
+};
 
 pub(crate) fn held(scene: &Scene<'_>, count: usize) {
     let node = &scene.client;
@@ -76,5 +79,13 @@ fn time_other_lease(scene: &Scene<'_>) {
     });
     scene.time("look up", Interface::Library, || {
         node.lease_state("job", TIMEOUT).unwrap();
+    });
+
+    let _echo = serve_echo(&scene.server);
+    let _lease = scene.server.lease("singleton", TIMEOUT).unwrap();
+    let holder = node.watch_lease("singleton").unwrap();
+    let app = node.client("mirror").unwrap();
+    scene.time("request to the holder", Interface::Library, || {
+        app.request_holder(&holder, "hello", TIMEOUT).unwrap();
     });
 }

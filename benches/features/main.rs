@@ -56,6 +56,7 @@ const WORKLOADS: &[Workload] = &[
     Workload { name: "handlers", unit: "threads", usual_size: 25, play: waiting::handlers },
     Workload { name: "polls", unit: "messages", usual_size: 1_000, play: waiting::polls },
     Workload { name: "members", unit: "members", usual_size: 4, play: cluster::members },
+    Workload { name: "shards", unit: "members", usual_size: 4, play: cluster::shards },
     Workload { name: "guests", unit: "guests", usual_size: 10, play: cluster::guests },
     Workload { name: "visits", unit: "members", usual_size: 4, play: cluster::visits },
     Workload { name: "keys", unit: "keys", usual_size: 400, play: state::keys },

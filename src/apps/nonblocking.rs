@@ -1,7 +1,6 @@
 //! Requests for callers that must never wait: event loops and async runtimes.
 
 use std::{
-    collections::BTreeMap,
     fmt, mem,
     pin::Pin,
     sync::Arc,
@@ -15,11 +14,8 @@ use super::{app::App, deferred::Caller, withdrawal::Withdrawal, workers::catch_p
 use crate::{
     error::RequestError,
     names::NodeId,
-    sys::{
-        clock::{deadline_after, now},
-        fork, yielding,
-    },
-    transport::{Callback, must_not_wait, run_inline},
+    sys::fork,
+    transport::{Callback, run_inline},
 };
 
 /// # Requests from async code
@@ -92,39 +88,6 @@ impl App {
         callback: impl FnOnce(Result<Vec<u8>, RequestError>) + Send + 'static,
     ) -> Result<(), RequestError> {
         self.begin_request(to, payload.as_ref(), timeout, None, callback)
-    }
-
-    /// Asks all `nodes` at once, and waits for their replies for at most `timeout`. With
-    /// [`request_async`](Self::request_async), a node whose connection takes no requests would hold
-    /// up the others.
-    pub(crate) fn request_each<'a>(
-        &self,
-        nodes: &[&'a NodeId],
-        payload: &[u8],
-        timeout: Duration,
-    ) -> BTreeMap<&'a NodeId, Result<Vec<u8>, RequestError>> {
-        let deadline = deadline_after(now(), timeout);
-        let (sender, replies) = crossbeam_channel::bounded(nodes.len());
-        let mut outcomes = BTreeMap::new();
-        for (index, &node) in nodes.iter().enumerate() {
-            let sender = sender.clone();
-            let sent = self.try_request_then(node, payload, timeout, move |outcome| {
-                let _ = sender.try_send((index, outcome));
-            });
-            let peer = node.clone();
-            let error = sent
-                .err()
-                .unwrap_or(RequestError::Timeout { peer, timeout });
-            outcomes.insert(node, Err(error));
-        }
-        drop(sender);
-
-        while !must_not_wait()
-            && let Ok((index, outcome)) = yielding::receive(&replies, Some(deadline))
-        {
-            outcomes.insert(nodes[index], outcome);
-        }
-        outcomes
     }
 
     fn begin_request(

@@ -258,11 +258,8 @@ impl App {
         failover: Failover,
         is_awaited: Option<&dyn Fn() -> bool>,
     ) -> Result<(NodeId, Vec<u8>), RequestError> {
-        let registry = &self.context().snapshot.registry;
-        if candidates.is_empty()
-            && let Some(flight) = registry.flight(self.inbox(), now())
-        {
-            flight.end(RequestOutcome::Disconnected, now());
+        if candidates.is_empty() {
+            self.count_request_to_nobody();
         }
 
         let started_at = now();
@@ -305,6 +302,14 @@ impl App {
             }
         }
         Err(last_error)
+    }
+
+    /// Counts a request that has failed because there was no node to ask.
+    pub(super) fn count_request_to_nobody(&self) {
+        let registry = &self.context().snapshot.registry;
+        if let Some(flight) = registry.flight(self.inbox(), now()) {
+            flight.end(RequestOutcome::Disconnected, now());
+        }
     }
 }
 

@@ -50,11 +50,12 @@ impl Rtts {
         let snapshot = &context.snapshot;
 
         // A request to a peer that has lost its connection would take the whole timeout.
-        let reachable: Vec<&NodeId> = peers
+        let reachable: Vec<NodeId> = peers
             .iter()
             .filter(|peer| snapshot.peer(peer).is_some() || snapshot.is_on_demand(peer))
+            .cloned()
             .collect();
-        let replies = self.0.request_each(&reachable, &[], timeout);
+        let replies = self.0.request_many(&reachable, [], timeout);
 
         let mut rows = BTreeMap::new();
         rows.insert(context.node.clone(), own_row(snapshot));
@@ -62,7 +63,7 @@ impl Rtts {
             if let Ok(bytes) = reply
                 && let Some(row) = decode(&bytes)
             {
-                rows.insert(peer.clone(), row);
+                rows.insert(peer, row);
             }
         }
         rows

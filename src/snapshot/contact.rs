@@ -47,6 +47,7 @@ impl Snapshot {
         }
         if was_expired {
             self.state.wake_watchers();
+            self.member_watchers.lock().wake_all();
         }
     }
 

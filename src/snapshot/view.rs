@@ -37,7 +37,7 @@ impl Snapshot {
     pub(crate) fn view(&self) -> Arc<[MemberInfo]> {
         let built_at = now();
         let versions = Versions {
-            rows_and_peers: self.view_version.load(Relaxed),
+            rows_and_peers: self.view_version(),
             own_apps: self.registry.version(),
             apps_of_peers: self.registry.version_of_peers(),
         };
@@ -65,6 +65,11 @@ impl Snapshot {
         self.view()
             .iter()
             .any(|it| it.node == *node && it.has_withdrawn())
+    }
+
+    /// Returns a number that rises with each change of a row or a connection.
+    pub(crate) fn view_version(&self) -> u64 {
+        self.view_version.load(Relaxed)
     }
 
     /// Makes the next call of [`view`](Self::view) build a new list. The caller holds the lock of

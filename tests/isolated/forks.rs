@@ -25,9 +25,9 @@ use kit::{
 };
 use log::{LevelFilter, Log, Metadata, Record};
 use nodosum::{
-    Answers, App, Campaign, Events, Lease, LeaseWatch, Message, Node, NodeId, PendingReply,
-    QueryFilter, QueryHandler, QueryResponder, Ready, Receipt, ReplyFuture, Request, Responder,
-    StartError, State, StateWatch, Stream,
+    Answers, App, Campaign, Events, Lease, LeaseWatch, MemberWatch, Message, Node, NodeId,
+    PendingReply, QueryFilter, QueryHandler, QueryResponder, Ready, Receipt, Replies, ReplyFuture,
+    Request, Responder, StartError, State, StateWatch, Stream,
 };
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use seccompiler::SeccompAction;
@@ -108,6 +108,7 @@ struct Handles {
     app: App,
     state: State,
     state_watch: StateWatch,
+    member_watch: MemberWatch,
     events: Events,
     lease: Lease,
     campaign: Campaign,
@@ -118,6 +119,7 @@ struct Handles {
     responder: Responder,
     pending: PendingReply,
     future: ReplyFuture,
+    replies: Replies,
     query_handler: QueryHandler,
     query_responder: QueryResponder,
     answers: Answers,
@@ -132,7 +134,7 @@ struct Peer {
     bulk: App,
     stream: Stream,
     pending: PendingReply,
-    responders: [Responder; 2],
+    responders: [Responder; 3],
 }
 
 /// Makes the application pass its requests to the returned channel.
@@ -168,7 +170,8 @@ fn set_up(lab: &Lab) -> (Handles, Peer) {
     let (request, responder) = requests.recv_timeout(TIMEOUT).unwrap();
     let pending = app.request_async(other.id(), "", FOREVER).unwrap();
     let future = app.try_request(other.id(), "", FOREVER).unwrap();
-    let responders = [(); 2].map(|()| other_requests.recv_timeout(TIMEOUT).unwrap().1);
+    let replies = app.request_many(std::slice::from_ref(other.id()), "", FOREVER);
+    let responders = [(); 3].map(|()| other_requests.recv_timeout(TIMEOUT).unwrap().1);
 
     let (sender, queries) = crossbeam_channel::bounded(1);
     let query_handler = node
@@ -193,6 +196,8 @@ fn set_up(lab: &Lab) -> (Handles, Peer) {
         receipts,
         state_watch: state.watch(""),
         state,
+        member_watch: node.watch_members(),
+        replies,
         events: node.events(),
         lease,
         campaign: node.campaign("leader").unwrap(),
@@ -246,6 +251,7 @@ fn use_node(node: &Node, peer: &NodeId) {
     names_the_fork(node.list_leases(FOREVER));
     names_the_fork(node.leave(FOREVER));
     is_disconnected(node.events().receiver());
+    assert_eq!(node.watch_members().next(), None);
 
     assert!(node.members().is_empty() && node.peers().is_empty());
     assert!(node.connections().is_empty() && node.closed_connections().is_empty());
@@ -271,6 +277,8 @@ fn use_app(app: &App, own: &NodeId, peer: &NodeId) {
         names_the_fork(app.request_then(to, "", FOREVER, drop));
         names_the_fork(app.try_request(to, "", FOREVER));
         names_the_fork(app.request_any(&app.by_load(std::slice::from_ref(to)), "", FOREVER));
+        let mut replies = app.request_many(std::slice::from_ref(to), "", FOREVER);
+        names_the_fork(replies.next().unwrap().1);
         names_the_fork(app.open_stream(to, FOREVER));
         names_the_fork(app.send_datagram(to, b""));
         let delivery = app.send_many(std::slice::from_ref(to), b"", FOREVER);
@@ -301,6 +309,8 @@ impl Handles {
         assert!(self.state.scan("").is_empty() && self.state.incomplete().is_some());
         assert_eq!(self.state.watch("").next(), None);
         assert_eq!(self.state_watch.next(), None);
+        assert_eq!(self.member_watch.next(), None);
+        assert!(self.member_watch.incomplete().is_some());
         assert!(self.events.next().is_none());
 
         assert!(!self.lease.is_held() && self.lease.loss().is_some());
@@ -309,6 +319,7 @@ impl Handles {
         names_the_fork(self.campaign.wait(FOREVER));
         is_disconnected(self.campaign.receiver());
         is_disconnected(self.lease_watch.receiver());
+        names_the_fork(self.app.request_holder(&self.lease_watch, "", FOREVER));
 
         names_the_fork(self.stream.write(b"of the child"));
         names_the_fork(self.stream.read(&mut [0]));
@@ -331,6 +342,7 @@ impl Handles {
         let error = self.pending.wait().unwrap_err();
         assert!(error.may_have_run(), "the parent has sent it");
         names_the_fork(poll(self.future));
+        names_the_fork(self.replies.next().unwrap().1);
 
         use_node(&self.node, peer);
     }

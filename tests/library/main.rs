@@ -24,6 +24,7 @@ mod guest_links;
 mod guest_state;
 mod guests;
 mod guide;
+mod habits;
 mod hooked_file;
 mod hostile;
 mod isolation;
@@ -33,6 +34,7 @@ mod large;
 mod lease_recipes;
 mod load;
 mod manual;
+mod member_watch;
 mod nonblocking;
 #[cfg(unix)]
 mod outages;
@@ -41,6 +43,7 @@ mod packets;
 mod path_size;
 #[cfg(feature = "node")]
 mod payloads;
+mod quorums;
 #[cfg(unix)]
 mod refusals;
 #[cfg(unix)]
@@ -54,6 +57,8 @@ mod shutdown;
 mod signers;
 #[cfg(unix)]
 mod sigterm;
+#[cfg(unix)]
+mod singletons;
 mod slow_threads;
 #[cfg(target_os = "linux")]
 mod sockets;

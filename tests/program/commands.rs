@@ -250,3 +250,30 @@ fn the_commands_are_right_beyond_max_connections() {
 
     try_every_command(&mut nodes);
 }
+
+#[test]
+fn owners_across_a_tag_are_in_different_zones() {
+    let site = Site::new(crate::PROGRAM, "owners-across");
+    let mut nodes: Vec<Node<'_>> = Vec::new();
+    for (name, zone) in [
+        ("n1", "zone=east"),
+        ("n2", "zone=east"),
+        ("n3", "zone=west"),
+    ] {
+        let mut node = site.node(name).flags(&["--tag", zone]);
+        if let Some(first) = nodes.first() {
+            node.add_flags(&["--seed", &first.quic]);
+        }
+        node.start();
+        nodes.push(node);
+    }
+    nodes[0].wait(3, 2, TIMEOUT);
+
+    let is_in_both = |key: usize, flags: &[&str]| {
+        let key = key.to_string();
+        let args = [&["owners", &key, "--count", "2", "-o", "name"], flags].concat();
+        nodes[0].text(&args).contains("n3")
+    };
+    assert!(!(0..12).all(|key| is_in_both(key, &[])));
+    assert!((0..12).all(|key| is_in_both(key, &["--across", "zone"])));
+}

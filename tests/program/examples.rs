@@ -289,7 +289,7 @@ fn a_cached_value_expires() {
     assert_eq!(cache.line(), "colour: 1 copies");
     eventually("the value expires", || {
         cache.write("colour");
-        cache.line() == "colour: not found"
+        cache.line().starts_with("colour: not found")
     });
 }
 

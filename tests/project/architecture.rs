@@ -208,6 +208,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "names",
             "observe",
             "sys",
+            "delivery",
             "ca",
             "membership",
             "transport",

@@ -16,6 +16,7 @@ mod certificates;
 mod events;
 mod explain;
 mod guests;
+mod inference;
 mod leases;
 mod messaging;
 mod node;

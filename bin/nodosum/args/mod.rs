@@ -315,11 +315,12 @@ each. Changes last until the node stops.")]
 
     /// Show which members own an application's key
     #[command(after_help = "\
-Example:
+Examples:
   nodosum owners customer-17 --tag role=cache
+  nodosum owners customer-17 --count 2 --across zone
 
-Programs that call Node::owners with the same key get the same members. The first is the primary \
-owner. Exits with 4 when no member has all the tags.")]
+Programs that call Node::owners or Node::owners_across with the same key get the same members. \
+The first is the primary owner. Exits with 4 when no member has all the tags.")]
     Owners(Owners),
 
     #[command(flatten)]

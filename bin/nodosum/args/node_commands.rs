@@ -274,6 +274,9 @@ pub(crate) struct Owners {
     /// Number of owners to show
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) count: u32,
+    /// Spread the owners over the values of this tag, such as zone
+    #[arg(long, value_name = "TAG")]
+    pub(crate) across: Option<String>,
     /// Only members with this tag; if repeated, all tags must match
     #[arg(long = "tag", value_name = "K=V", value_parser = tag)]
     pub(crate) tags: Vec<(String, String)>,

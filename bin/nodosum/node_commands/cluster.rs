@@ -77,7 +77,11 @@ pub(crate) fn owners(args: &Owners) -> Result<Exit, Failure> {
         count: args.count,
         tags: wanted_tags(&args.tags)?,
     };
-    let Reply::Owners(answer) = call(&args.read.admin, Command::Owners(wanted))? else {
+    let command = match args.across.clone() {
+        Some(across) => Command::OwnersAcross { across, wanted },
+        None => Command::Owners(wanted),
+    };
+    let Reply::Owners(answer) = call(&args.read.admin, command)? else {
         return Err(unexpected());
     };
 

@@ -113,7 +113,7 @@ impl Claims {
         Some(self.campaigns.get(&id)?.claim)
     }
 
-    #[cfg(feature = "http")]
+    #[cfg(any(feature = "http", feature = "testing"))]
     pub(super) fn held_count(&self) -> usize {
         self.held.len()
     }

@@ -198,6 +198,10 @@ fn each_command_of_the_manual_takes_its_keys() {
             json!({"command": "owners", "key": "k", "count": 1}),
             "owners",
         ),
+        (
+            json!({"command": "owners_across", "across": "zone", "key": "k", "count": 1}),
+            "owners",
+        ),
         (json!({"command": "query", "name": "echo"}), "answer"),
         (json!({"command": "events"}), "event"),
         (json!({"command": "watch_members"}), "member_view"),
