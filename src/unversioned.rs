@@ -28,6 +28,7 @@ expose!(
 pub use crate::sys::clock::simulate_lease_clocks;
 pub use crate::{
     apps::queries::RefusalKind,
+    delivery::{chunk_buffer::ChunkBuffer, stream::MAX_STREAMS},
     grants::Right,
     lag::SchedulingLag,
     names::ConnectionId,
@@ -38,6 +39,7 @@ pub use crate::{
     },
     reactor::reachability::{WrongAddress, wrong_address},
     rng::Rng,
+    schedule::FairPlaces,
     sys::{
         address::{connected, connected_from, is_here},
         files::describe_error,

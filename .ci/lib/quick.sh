@@ -11,6 +11,7 @@ long_in_library="
     isolation::a_subscriber_that_never_reads
     large::"
 long_in_program="
+    actions::ports::a_thousand
     actions::streams::a_gigabyte
     bench::
     churn::

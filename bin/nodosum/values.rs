@@ -6,7 +6,9 @@ use std::{
     collections::BTreeSet,
     convert::Infallible,
     ffi::OsStr,
+    fmt,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _},
+    num::NonZeroU16,
     path::PathBuf,
     time::Duration,
 };
@@ -113,6 +115,53 @@ pub(crate) fn addr(text: &str) -> Result<SocketAddr, String> {
         .ok_or_else(|| {
             "not an IP address with a port, such as 0.0.0.0:7946 or [::]:7946".to_owned()
         })
+}
+
+/// Parses an address to listen on. A port alone is on loopback.
+pub(crate) fn listen_addr(text: &str) -> Result<SocketAddr, String> {
+    if let Some(port) = lone_port(text.strip_prefix("localhost").unwrap_or(text)) {
+        return Ok((Ipv4Addr::LOCALHOST, port).into());
+    }
+    addr(text).map_err(|_| "not a port or IP:PORT, such as 5432 or 127.0.0.1:5432".to_owned())
+}
+
+fn lone_port(text: &str) -> Option<u16> {
+    text.strip_prefix(':').unwrap_or(text).parse().ok()
+}
+
+/// The socket of a server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Server {
+    /// `HOST:PORT`, which is looked up for each connection.
+    Tcp(String),
+    Unix(PathBuf),
+}
+
+impl fmt::Display for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(name) => name.fmt(f),
+            Self::Unix(path) => path.display().fmt(f),
+        }
+    }
+}
+
+/// Parses a port on loopback, `HOST:PORT`, or the path of a Unix socket.
+pub(crate) fn server(text: &str) -> Result<Server, String> {
+    if text.contains('/') {
+        return Ok(Server::Unix(text.into()));
+    }
+
+    let name = match lone_port(text) {
+        Some(port) => format!("{}:{port}", Ipv4Addr::LOCALHOST),
+        None => text.to_owned(),
+    };
+    match name.rsplit_once(':') {
+        Some((host, port)) if !host.is_empty() && port.parse::<NonZeroU16>().is_ok() => {
+            Ok(Server::Tcp(name))
+        }
+        _ => Err("not a port, HOST:PORT or a path with a '/', such as ./db.sock".to_owned()),
+    }
 }
 
 /// Parses the forms that only [`addr`] knows: an IPv4 address in brackets, or an IPv6 address with

@@ -6,7 +6,7 @@
 //!   requests to the handler threads, and `refusals` counts those that an overloaded handler
 //!   refuses. `tracking` follows the requests that this node sends.
 //! - **Streams.** `stream` is the handle that programs use. `pipe` carries a stream between two
-//!   applications of one node.
+//!   applications of one node. `chunk_buffer` serves the threads that copy a stream.
 //! - **Memory.** `memory` counts the bytes that all streams of the process buffer. `assembly`
 //!   bounds the large messages, requests and replies that have not reached their application yet.
 //! - **Waiting.** `wait_list` lines up the calls that wait for room, and `places` those that wait
@@ -17,6 +17,7 @@
 
 pub(crate) mod absent;
 pub(crate) mod assembly;
+pub(crate) mod chunk_buffer;
 pub(crate) mod inbox;
 pub(crate) mod late;
 pub(crate) mod memory;

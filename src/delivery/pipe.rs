@@ -254,19 +254,24 @@ impl Half {
         let flow = self.incoming();
         let mut state = flow.state.lock();
         while state.bytes.is_empty() && state.reader == Reader::Reading {
-            let error = match state.end {
-                Some(End::Finished) => break,
-                Some(End::Reset(code)) => StreamError::Reset { code: Some(code) },
-                Some(End::Refused(why)) => self.refusal(why),
-                Some(End::Aborted) => StreamError::Stopped,
-                None => {
-                    flow.wait(&mut state, deadline)?;
-                    continue;
-                }
-            };
-            return Err(error.of_read());
+            if let Some(end) = state.end {
+                self.check_end(end)?;
+                break;
+            }
+            flow.wait(&mut state, deadline)?;
         }
         Ok(state)
+    }
+
+    /// Returns what a read gets at this end of the incoming direction.
+    fn check_end(&self, end: End) -> io::Result<()> {
+        let error = match end {
+            End::Finished => return Ok(()),
+            End::Reset(code) => StreamError::Reset { code: Some(code) },
+            End::Refused(why) => self.refusal(why),
+            End::Aborted => StreamError::Stopped,
+        };
+        Err(error.of_read())
     }
 }
 
@@ -346,6 +351,11 @@ impl Pipe for Half {
             (_, Reader::Refused(why)) => Err(self.refusal(why).of_write()),
             _ => Ok(()),
         }
+    }
+
+    fn check_not_cut(&self) -> io::Result<()> {
+        let end = self.incoming().state.lock().end;
+        end.map_or(Ok(()), |end| self.check_end(end))
     }
 
     fn confirm(&self, deadline: Instant) -> io::Result<()> {

@@ -124,7 +124,7 @@ impl Refusals {
     fn warn(&self) {
         match &self.subject {
             Subject::Application(app) => log::warn!(target: "nodosum::node", app = app.as_str();
-                "an application is overloaded, and its requests wait too long to be answered, or take too much memory; unless its handlers hang, add handlers or replicas"),
+                "an application is overloaded, and its requests wait too long to be answered, or take too much memory, or its streams find no place; unless its handlers hang, add handlers or replicas"),
             Subject::Query(query) => log::warn!(target: "nodosum::node", query = query.as_str();
                 "a query handler is overloaded, and its queries wait too long to be answered; unless it hangs, ask less often or answer faster"),
         }

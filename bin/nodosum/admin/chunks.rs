@@ -47,9 +47,20 @@ pub(crate) enum StreamReply {
 
 /// Writes a line and its payload, usually with one system call, and without copying the payload.
 pub(crate) fn write_chunk(
+    socket: &UnixStream,
+    line: &impl Serialize,
+    payload: &[u8],
+) -> io::Result<()> {
+    write_chunk_while(socket, line, payload, || Ok(()))
+}
+
+/// Does the same as [`write_chunk`], and calls `check` at each timeout of the socket. If that
+/// fails, a part of the chunk may be written, so nothing may follow.
+pub(super) fn write_chunk_while(
     mut socket: &UnixStream,
     line: &impl Serialize,
     payload: &[u8],
+    mut check: impl FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
     let line = json::line(line);
     let mut parts = &mut [IoSlice::new(line.as_bytes()), IoSlice::new(payload)][..];
@@ -58,6 +69,7 @@ pub(crate) fn write_chunk(
             Ok(0) => return Err(ErrorKind::WriteZero.into()),
             Ok(count) => IoSlice::advance_slices(&mut parts, count),
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => check()?,
             Err(error) => return Err(error),
         }
     }

@@ -13,7 +13,7 @@
 //! - [`application`] makes a client an application of the node, [`watch`] follows members and user
 //!   events, and [`state`] serves the shared state. [`views`] paces the clients that follow.
 //! - [`relay`] carries a stream between a client and a peer, in [`chunks`], and [`offers`] has the
-//!   streams that wait for a client.
+//!   streams that wait for a client. [`tunnel`] carries one to a socket that the client hands over.
 //! - [`process`] is what the server asks of the process around the node: its log and settings.
 //! - [`callers`] remembers the load of the replicas that clients ask.
 //! - [`liveness`] notices that the node has stopped or left.
@@ -39,7 +39,7 @@ mod offers;
 mod permits;
 pub(crate) mod process;
 pub(crate) mod protocol;
-mod relay;
+pub(crate) mod relay;
 pub(crate) mod replies;
 pub(crate) mod server;
 pub(crate) mod socket;
@@ -47,6 +47,7 @@ mod state;
 mod stop;
 mod streams;
 pub(crate) mod trust;
+pub(crate) mod tunnel;
 mod views;
 mod wait;
 pub(crate) mod waiting;

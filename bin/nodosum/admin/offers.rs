@@ -3,20 +3,22 @@
 //! Each stream gets a connection of its own, so that one that pauses delays no other. So the node
 //! only offers a stream to the client of its application, under an id. The client then connects
 //! again, and names that id.
+//!
+//! Each stream is offered at once, so that those of one sender hide no other sender's from the
+//! client. The inbox of the application still counts and limits them.
 
 use std::{
     collections::BTreeMap,
     hash::{BuildHasher as _, RandomState},
     mem,
     sync::Arc,
+    time::{Duration, Instant},
 };
 
-use nodosum::{Stream, unversioned::wire::control::StreamRefusal};
+use nodosum::{NodeId, Stream, unversioned::wire::control::StreamRefusal};
 use parking_lot::Mutex;
 
-/// The most streams that are offered to one client. Further ones wait in the inbox of its
-/// application, which limits them.
-const MAX_OFFERS: usize = 256;
+use crate::print::clock::now;
 
 /// The offers to all clients.
 pub(super) struct Offers(Mutex<Table>);
@@ -28,6 +30,7 @@ struct Table {
 
 struct Offer {
     stream: Stream,
+    offered_at: Instant,
     /// A clone of [`ClientOffers::identity`].
     client: Arc<()>,
 }
@@ -53,6 +56,14 @@ impl Offers {
         }
     }
 
+    pub(super) fn sender_of(&self, id: u64) -> Option<NodeId> {
+        let table = self.0.lock();
+        table
+            .by_id
+            .get(&id)
+            .map(|offer| offer.stream.peer().clone())
+    }
+
     pub(super) fn take(&self, id: u64) -> Option<Stream> {
         self.0.lock().by_id.remove(&id).map(|offer| offer.stream)
     }
@@ -66,8 +77,15 @@ pub(super) struct ClientOffers<'a> {
 }
 
 impl ClientOffers<'_> {
-    pub(super) fn has_room(&self) -> bool {
-        Arc::strong_count(&self.identity) <= MAX_OFFERS
+    pub(super) fn count(&self) -> usize {
+        Arc::strong_count(&self.identity) - 1
+    }
+
+    pub(super) fn longest_wait(&self) -> Duration {
+        let table = self.all.0.lock();
+        let mut offers = table.by_id.values();
+        let oldest = offers.find(|offer| Arc::ptr_eq(&offer.client, &self.identity));
+        oldest.map_or(Duration::ZERO, |offer| now() - offer.offered_at)
     }
 
     /// Returns the id of the offer.
@@ -76,15 +94,22 @@ impl ClientOffers<'_> {
         let mut table = self.all.0.lock();
         table.last_id += 1;
         let id = table.last_id;
-        table.by_id.insert(id, Offer { stream, client });
+        let offer = Offer {
+            stream,
+            offered_at: now(),
+            client,
+        };
+        table.by_id.insert(id, offer);
         id
     }
 
-    /// Refuses a stream for which the client has no room, unless it is taken.
-    pub(super) fn decline(&self, id: u64) {
-        if let Some(stream) = self.all.take(id) {
-            stream.refuse(StreamRefusal::Overloaded);
-        }
+    /// Refuses a stream for which the client has no room. Returns false if it is not offered.
+    pub(super) fn decline(&self, id: u64) -> bool {
+        let Some(stream) = self.all.take(id) else {
+            return false;
+        };
+        stream.refuse(StreamRefusal::Overloaded);
+        true
     }
 
     /// Refuses all streams that are not taken, because the application has ended.

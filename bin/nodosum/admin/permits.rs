@@ -3,18 +3,26 @@
 //! Clients that stay for long have limits of their own, so that they never shut out a command such
 //! as `status`. Each client begins as a [`Kind::Command`], and changes its permit when the server
 //! has read its request.
+//!
+//! Peers decide how many streams there are to take. So those have limits of their own too, and no
+//! peer gets their last places.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use nodosum::{NodeId, unversioned::FairPlaces};
 use parking_lot::{Condvar, Mutex};
+use rustix::process::{Resource, getrlimit};
 
-use crate::print::Failure;
+use crate::{args::script_commands::MAX_TUNNELS, print::Failure};
 
 /// How long a new client waits for a permit. When many clients connect at once, most of them soon
 /// leave or change permits.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The file descriptors that tunnels leave to the rest of the node.
+const SPARED_FILES: u64 = 512;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     /// A command that ends within its timeout.
     Command,
@@ -24,8 +32,14 @@ pub(super) enum Kind {
     Lock,
     /// A client that has registered an application, or holds an entry of the shared state.
     Provider,
-    /// A client that has opened or taken a stream.
+    /// A client that has opened a stream.
     Stream,
+    /// A client that has taken the stream of a peer.
+    TakenStream,
+    /// A connection to a `nodosum stream --listen`.
+    Tunnel,
+    /// A connection of a `nodosum accept --connect`.
+    TakenTunnel,
 }
 
 impl Kind {
@@ -39,7 +53,18 @@ impl Kind {
             // Each is a process on this host, usually one for each of its services.
             Self::Provider => 256,
             // Each has two threads, and a chunk for each: 64 MiB for all of them.
-            Self::Stream => 256,
+            Self::Stream | Self::TakenStream => 256,
+            Self::Tunnel | Self::TakenTunnel => {
+                let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+                (files.saturating_sub(SPARED_FILES) / 2).clamp(1, MAX_TUNNELS as u64) as usize
+            }
+        }
+    }
+
+    fn places(self) -> FairPlaces<Option<NodeId>> {
+        match self {
+            Self::TakenStream | Self::TakenTunnel => FairPlaces::new(self.limit()),
+            _ => FairPlaces::with_reserve(self.limit(), 0),
         }
     }
 
@@ -53,31 +78,28 @@ impl Kind {
                 format!("too many clients are applications or hold state; the limit is {limit}")
             }
             Self::Stream => format!("too many clients have a stream; the limit is {limit}"),
+            Self::Tunnel => {
+                format!("the node has too many connections of --listen; the limit is {limit}")
+            }
+            Self::TakenStream | Self::TakenTunnel => format!(
+                "the node has no place for another stream of this sender; the limit is {limit} for all senders"
+            ),
         })
     }
 }
 
 #[derive(Default)]
 struct Taken {
-    commands: usize,
-    followers: usize,
-    locks: usize,
-    providers: usize,
-    streams: usize,
+    /// The places of each kind, by the peer whose streams have them.
+    places: BTreeMap<Kind, FairPlaces<Option<NodeId>>>,
     /// True if a client has waited in vain, and no command has ended since. Further clients are
     /// refused at once.
     is_jammed: bool,
 }
 
 impl Taken {
-    fn count(&mut self, kind: Kind) -> &mut usize {
-        match kind {
-            Kind::Command => &mut self.commands,
-            Kind::Follower => &mut self.followers,
-            Kind::Lock => &mut self.locks,
-            Kind::Provider => &mut self.providers,
-            Kind::Stream => &mut self.streams,
-        }
+    fn places(&mut self, kind: Kind) -> &mut FairPlaces<Option<NodeId>> {
+        self.places.entry(kind).or_insert_with(|| kind.places())
     }
 }
 
@@ -91,25 +113,29 @@ impl Permits {
     /// Returns a permit for a client that has just connected.
     pub(super) fn admit(self: &Arc<Self>) -> Result<Permit, Failure> {
         let mut taken = self.taken.lock();
-        let is_full = |taken: &mut Taken| taken.commands == Kind::Command.limit();
+        let is_full = |taken: &mut Taken| !taken.places(Kind::Command).admits(&None);
         if !taken.is_jammed {
             let wait = self
                 .freed
                 .wait_while_for(&mut taken, is_full, PERMIT_TIMEOUT);
             taken.is_jammed = wait.timed_out();
         }
-        self.take(&mut taken, Kind::Command)
+        self.take(&mut taken, Kind::Command, None)
     }
 
-    fn take(self: &Arc<Self>, taken: &mut Taken, kind: Kind) -> Result<Permit, Failure> {
-        let count = taken.count(kind);
-        if *count == kind.limit() {
+    fn take(
+        self: &Arc<Self>,
+        taken: &mut Taken,
+        kind: Kind,
+        sender: Option<NodeId>,
+    ) -> Result<Permit, Failure> {
+        if !taken.places(kind).take(&sender) {
             return Err(kind.refusal());
         }
-        *count += 1;
         Ok(Permit {
             permits: Arc::clone(self),
             kind,
+            sender,
         })
     }
 }
@@ -118,15 +144,17 @@ impl Permits {
 pub(super) struct Permit {
     permits: Arc<Permits>,
     kind: Kind,
+    sender: Option<NodeId>,
 }
 
 impl Permit {
-    pub(super) fn change_to(self, kind: Kind) -> Result<Self, Failure> {
+    /// `sender` is the peer whose stream the client takes.
+    pub(super) fn change_to(self, kind: Kind, sender: Option<NodeId>) -> Result<Self, Failure> {
         if kind == self.kind {
             return Ok(self);
         }
         let mut taken = self.permits.taken.lock();
-        let permit = self.permits.take(&mut taken, kind);
+        let permit = self.permits.take(&mut taken, kind, sender);
         // Dropping the old permit takes the lock again.
         drop(taken);
         permit
@@ -136,7 +164,7 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut taken = self.permits.taken.lock();
-        *taken.count(self.kind) -= 1;
+        taken.places(self.kind).give_back(&self.sender);
         if self.kind == Kind::Command {
             taken.is_jammed = false;
             self.permits.freed.notify_one();
@@ -156,17 +184,36 @@ mod tests {
             Kind::Lock,
             Kind::Provider,
             Kind::Stream,
+            Kind::Tunnel,
             Kind::Follower,
             Kind::Command,
         ] {
             for _ in 0..kind.limit() {
-                admitted.push(permits.admit().unwrap().change_to(kind).unwrap());
+                admitted.push(permits.admit().unwrap().change_to(kind, None).unwrap());
             }
-            let refused = permits.admit().and_then(|permit| permit.change_to(kind));
+            let refused = permits
+                .admit()
+                .and_then(|permit| permit.change_to(kind, None));
             assert_eq!(refused.err(), Some(kind.refusal()));
         }
 
         admitted.pop();
         assert!(permits.admit().is_ok());
+    }
+
+    #[test]
+    fn the_streams_of_one_peer_leave_places_for_other_peers_and_for_outgoing_ones() {
+        let permits = Arc::new(Permits::default());
+        let take = |peer: &str| {
+            permits
+                .admit()?
+                .change_to(Kind::TakenStream, peer.parse().ok())
+        };
+
+        let hanging = Vec::from_iter(std::iter::from_fn(|| take("edge-1").ok()));
+        assert_eq!(hanging.len(), 224);
+        assert!(take("edge-2").is_ok());
+        let outgoing = permits.admit().unwrap().change_to(Kind::Stream, None);
+        assert!(outgoing.is_ok());
     }
 }

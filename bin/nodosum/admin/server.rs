@@ -214,11 +214,18 @@ fn answer(
     let kind = match &request.command {
         Command::Lock { .. } => Kind::Lock,
         Command::Register(_) | Command::HoldState { .. } => Kind::Provider,
-        Command::Stream { .. } | Command::TakeStream { .. } => Kind::Stream,
+        Command::Stream { .. } => Kind::Stream,
+        Command::TakeStream { .. } => Kind::TakenStream,
+        Command::Tunnel { .. } => Kind::Tunnel,
+        Command::TakeTunnel { .. } => Kind::TakenTunnel,
         command if command.is_following() => Kind::Follower,
         _ => Kind::Command,
     };
-    let _permit = permit.change_to(kind)?;
+    let sender = match &request.command {
+        Command::TakeStream { id, .. } | Command::TakeTunnel { id } => shared.offers.sender_of(*id),
+        _ => None,
+    };
+    let _permit = permit.change_to(kind, sender)?;
     if kind == Kind::Follower {
         stream
             .set_write_timeout(Some(FOLLOWER_TIMEOUT))

@@ -367,6 +367,14 @@ pub(super) fn has_hung_up(stream: &UnixStream) -> bool {
     poll(&mut fds, Some(&Timespec::default())).is_ok() && !fds[0].revents().is_empty()
 }
 
+/// Waits until [`has_hung_up`] is true.
+pub(super) fn await_hang_up(stream: &UnixStream) {
+    while !has_hung_up(stream) {
+        // An error means that a signal has arrived.
+        let _ = poll(&mut [PollFd::new(stream, PollFlags::HUP)], None);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

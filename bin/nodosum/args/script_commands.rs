@@ -1,20 +1,27 @@
 //! The commands that act on what happens in the cluster, and those for the shared state.
 
-use std::{ffi::OsString, time::Duration};
+use std::{ffi::OsString, net::SocketAddr, time::Duration};
 
-use clap::{Args, Subcommand, ValueEnum, value_parser};
+use clap::{Args, Subcommand, ValueEnum, builder::ArgPredicate, value_parser};
 use nodosum::{MemberStatus, NodeId};
 use regex::Regex;
 
 use super::common::{Admin, App, Read};
 use crate::{
     pattern::NamePattern,
-    values::{Item, member_statuses, run_timeout, tag, timeout, watch_interval},
+    values::{
+        Item, Server, listen_addr, member_statuses, run_timeout, server, tag, timeout,
+        watch_interval,
+    },
 };
 
 /// The most commands that run at once. Each costs up to four threads and six file descriptors, and
 /// the usual limit of open files is 1,024.
-const MAX_PARALLEL: i64 = 128;
+pub(crate) const MAX_PARALLEL: i64 = 128;
+
+/// The most connections of `accept --connect`, and of all those on one node. Each costs the node
+/// two threads and two file descriptors.
+pub(crate) const MAX_TUNNELS: i64 = 2_048;
 
 /// A reply has at most 16 MiB.
 const MAX_OUTPUT_BYTES: i64 = 16 << 20;
@@ -51,24 +58,26 @@ COMMAND gets the payload on standard input, and the sender's name in NODOSUM_FRO
 come faster than they are handled, their senders wait.")]
     Receive(Receive),
 
-    /// Connect standard input and output to another node
+    /// Connect standard input and output, or a port, to another node
     #[command(after_help = "\
 Example:
   nodosum stream --to n1 --app logs < logs.tar
   ssh -o ProxyCommand='nodosum stream --to %h --app ssh' edge-7
+  nodosum stream --to edge-7 --app postgres --listen 5432
 
-Exits with 0 only if both directions have ended cleanly. So it waits for the end of standard input; \
-add `< /dev/null` if you have nothing to send.")]
+Exits with 0 only if the peer has finished cleanly, and has read all input. With --listen, it opens a \
+stream for each connection, for up to 1024 at once, and resets further ones.")]
     Stream(Stream),
 
-    /// Run a command for each stream to an application
+    /// Run a command, or connect to a port, for each stream
     #[command(after_help = "\
 Example:
   nodosum accept --app logs -- sh -c 'cat > part && mv part logs.tar'
-  nodosum accept --app ssh --from 'ops-*' -- socat -t 60 - TCP:127.0.0.1:22
+  nodosum accept --app ssh --from 'ops-*' --connect 127.0.0.1:22
 
 The stream is the standard input and output of COMMAND, and NODOSUM_FROM has the sender's name. If \
-COMMAND fails, the stream is reset. If its input is cut, COMMAND is terminated, and sees no end.")]
+COMMAND fails, the stream is reset. If its input is cut, COMMAND is terminated, and sees no end. \
+An eighth of --parallel is kept for senders that have few streams.")]
     Accept(Accept),
 
     /// Show or change the state that the members publish
@@ -150,14 +159,17 @@ pub(crate) struct Answer {
     pub(crate) command: Vec<OsString>,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct Stream {
-    /// The node at the other end
+    /// The node at the other end [default: any that has the application]
     #[arg(long, value_name = "NODE")]
-    pub(crate) to: NodeId,
+    pub(crate) to: Option<NodeId>,
     /// The application on that node
     #[arg(long, value_name = "NAME")]
     pub(crate) app: String,
+    /// Open a stream for each connection to this port; without an IP, it is on loopback
+    #[arg(long, value_name = "[IP:]PORT", value_parser = listen_addr)]
+    pub(crate) listen: Option<SocketAddr>,
     /// Give up if there is no connection to that node after this time
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]
     pub(crate) connect_timeout: Duration,
@@ -171,14 +183,19 @@ pub(crate) struct Accept {
     pub(crate) app: App,
     #[command(flatten)]
     pub(crate) senders: Senders,
-    /// How many commands may run at once
-    #[arg(long, value_name = "N", default_value_t = 32, value_parser = value_parser!(u16).range(1..=MAX_PARALLEL))]
+    /// Connect each stream to this PORT, HOST:PORT or Unix socket, in place of a command
+    #[arg(long, value_name = "ADDRESS", value_parser = server, conflicts_with = "command")]
+    pub(crate) connect: Option<Server>,
+    /// How many commands may run at once, up to 128; with --connect, 1200 connections, up to 2048
+    #[arg(long, value_name = "N", default_value_t = 32, value_parser = value_parser!(u16).range(1..=MAX_TUNNELS))]
+    #[arg(default_value_if("connect", ArgPredicate::IsPresent, "1200"))]
     pub(crate) parallel: u16,
-    /// What happens to further streams: wait or refuse
+    /// What happens to further streams: wait or refuse; with --connect, refuse
     #[arg(
         long,
         value_name = "ACTION",
         default_value = "wait",
+        default_value_if("connect", ArgPredicate::IsPresent, "refuse"),
         hide_possible_values = true
     )]
     pub(crate) when_busy: WhenBusy,
@@ -191,7 +208,7 @@ pub(crate) struct Accept {
     #[command(flatten)]
     pub(crate) admin: Admin,
     /// What to run, with its arguments
-    #[arg(last = true, required = true)]
+    #[arg(last = true, required_unless_present = "connect")]
     pub(crate) command: Vec<OsString>,
 }
 

@@ -41,11 +41,12 @@ use super::{
     copying::is_transient,
     environment::{command_without_secrets, pass_socket_on, spawn_alone},
     input::{self, Feeder},
-    stream_run,
+    stream_run, tunnel_run,
 };
 use crate::{
+    admin::relay::is_reset_by_peer,
     print::{Deadline, Exit, Failure, bytes, clean, duration, note},
-    values::MAX_TIMEOUT,
+    values::{MAX_TIMEOUT, Server},
 };
 
 /// How long the processes of a run have between SIGTERM and SIGKILL, and how often to look whether
@@ -102,6 +103,8 @@ pub(crate) enum Input {
     Bytes(Vec<u8>),
     /// The stream that the node has offered under this id.
     Stream(u64),
+    /// Such a stream, which goes to this server and to no program.
+    Tunnel(u64, Server),
 }
 
 /// What has caused a run.
@@ -146,13 +149,30 @@ pub(crate) struct Outcome {
     pub(crate) result: Result<Vec<u8>, RunError>,
     /// The end of the captured standard error.
     pub(crate) stderr: String,
+    pub(crate) moved: Moved,
+}
+
+/// The bytes that a run has got from its sender, and those that it has sent back.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Moved {
+    pub(crate) received_bytes: u64,
+    pub(crate) sent_bytes: u64,
 }
 
 impl Outcome {
+    pub(super) fn of_stream(result: Result<(), RunError>, moved: Moved) -> Self {
+        Self {
+            result: result.map(|()| Vec::new()),
+            stderr: String::new(),
+            moved,
+        }
+    }
+
     pub(crate) fn not_started(error: io::Error) -> Self {
         Self {
             result: Err(RunError::NotStarted(error)),
             stderr: String::new(),
+            moved: Moved::default(),
         }
     }
 
@@ -177,13 +197,38 @@ pub(crate) enum RunError {
     /// The program has exited, but the rest of its output may be missing.
     OutputOpen,
     /// The program's stream has failed for this reason, before the end of the input.
-    Cut(String),
+    Cut(Failure),
+    /// The program has got SIGPIPE, because the peer reads no more.
+    OutputUnwanted,
     /// The program has succeeded, but the peer may not have read its stream to the end.
     OutputUnread,
     Aborted,
+    /// A stream for which no program runs has failed.
+    Stream(Failure),
+    /// One end of a tunnel has closed it in this way, as TCP connections often are.
+    Closed(&'static str),
+    /// This process has cut a tunnel for this reason.
+    Ended(&'static str),
 }
 
 impl RunError {
+    /// Returns false if the sender or the server has chosen to end the run, as at a logout.
+    pub(crate) fn is_fault(&self) -> bool {
+        match self {
+            Self::Cut(failure) | Self::Stream(failure) => !is_reset_by_peer(failure),
+            Self::OutputUnwanted | Self::Closed(_) => false,
+            Self::NotStarted(_)
+            | Self::Unsupervised(_)
+            | Self::Exited(_)
+            | Self::TimedOut(_)
+            | Self::TooMuchOutput(_)
+            | Self::OutputOpen
+            | Self::OutputUnread
+            | Self::Aborted
+            | Self::Ended(_) => true,
+        }
+    }
+
     /// Returns the error, followed by what the program has said about it.
     pub(crate) fn with(&self, stderr: &str) -> String {
         match stderr.lines().count() {
@@ -196,24 +241,49 @@ impl RunError {
 
 impl fmt::Display for RunError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the command ")?;
         match self {
             Self::NotStarted(error) | Self::Unsupervised(error) => {
-                write!(f, "cannot be run: {error}")
+                write!(f, "the command cannot be run: {error}")
             }
             Self::Exited(status) => match status.signal() {
-                Some(signal) => write!(f, "was killed by signal {signal}"),
-                None => write!(f, "exited with {}", status.code().unwrap_or_default()),
+                Some(signal) => write!(f, "the command was killed by signal {signal}"),
+                None => write!(
+                    f,
+                    "the command exited with {}",
+                    status.code().unwrap_or_default()
+                ),
             },
-            Self::TimedOut(timeout) => write!(f, "timed out after {}", duration(*timeout)),
-            Self::TooMuchOutput(max) => write!(f, "wrote more than {}", bytes(*max as u64)),
+            Self::TimedOut(timeout) => {
+                write!(f, "the command timed out after {}", duration(*timeout))
+            }
+            Self::TooMuchOutput(max) => {
+                write!(f, "the command wrote more than {}", bytes(*max as u64))
+            }
             Self::OutputOpen => f.write_str(
-                "has exited, but a background process still has its output open; \
+                "the command has exited, but a background process still has its output open; \
                  redirect the output of that process",
             ),
-            Self::Cut(why) => write!(f, "was terminated, because its input was cut: {why}"),
-            Self::OutputUnread => f.write_str("has succeeded, but the sender may lack its output"),
-            Self::Aborted => f.write_str("was terminated, because nodosum is stopping"),
+            Self::Cut(failure) if is_reset_by_peer(failure) => {
+                f.write_str("the command was terminated, because the peer reset the stream")
+            }
+            Self::Cut(failure) => write!(
+                f,
+                "the command was terminated, because its input was cut: {}",
+                failure.message
+            ),
+            Self::OutputUnwanted => {
+                f.write_str("the command got SIGPIPE, because the sender reads no more")
+            }
+            Self::OutputUnread => {
+                f.write_str("the command has succeeded, but the sender may lack its output")
+            }
+            Self::Aborted => f.write_str("the command was terminated, because nodosum is stopping"),
+            Self::Stream(failure) if is_reset_by_peer(failure) => {
+                f.write_str("the peer reset the stream")
+            }
+            Self::Stream(failure) => f.write_str(&failure.message),
+            Self::Closed(how) => f.write_str(how),
+            Self::Ended(why) => write!(f, "the connection was reset, because {why}"),
         }
     }
 }
@@ -274,6 +344,7 @@ impl Program {
             Input::Empty => &[][..],
             Input::Bytes(bytes) => bytes,
             Input::Stream(id) => return stream_run::run(self, &job, *id, abort, report),
+            Input::Tunnel(id, server) => return report(tunnel_run::run(self, *id, server, abort)),
         };
 
         let deadline = Deadline::after(self.timeout);
@@ -346,7 +417,18 @@ impl Program {
             };
             let stderr = String::from_utf8_lossy(&pipes.stderr.bytes);
             let stderr = stderr.trim_end().to_owned();
-            Ok((Outcome { result, stderr }, feeder))
+            let moved = Moved {
+                received_bytes: bytes.len() as u64,
+                sent_bytes: result.as_ref().map_or(0, |output| output.len() as u64),
+            };
+            Ok((
+                Outcome {
+                    result,
+                    stderr,
+                    moved,
+                },
+                feeder,
+            ))
         })
     }
 

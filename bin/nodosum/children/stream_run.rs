@@ -8,6 +8,8 @@
 //! - The peer gets a clean end only if the program has exited with 0, its output has ended, and
 //!   nobody waits for more input. In every other case the connection just closes, and the node
 //!   resets the stream.
+//! - The program's output is closed as soon as the peer reads no more, so that its next write
+//!   fails.
 //!
 //! `nd-input` and `nd-output` copy one direction each, and `nd-wait` waits for the exit. The first
 //! that knows the outcome raises the flag `over`, which ends the waits of the others.
@@ -15,18 +17,22 @@
 use std::{
     io::{self, ErrorKind},
     net::Shutdown,
-    os::unix::net::UnixStream,
+    os::unix::{net::UnixStream, process::ExitStatusExt as _},
     process::{Child, ChildStdout, ExitStatus},
-    sync::OnceLock,
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     thread::{self, Scope, ScopedJoinHandle},
 };
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use rustix::process::Pid;
+use signal_hook::consts::signal::SIGPIPE;
 
 use super::{
-    child::{Flag, Job, Outcome, Program, RunError, has_exited, poll_until, terminate},
-    copying::{Uplink, UplinkError, write_all},
+    child::{Flag, Job, Moved, Outcome, Program, RunError, has_exited, poll_until, terminate},
+    copying::{Uplink, UplinkError, write_all, write_while_open},
     sentry::GuardedPipe,
 };
 use crate::{
@@ -53,36 +59,44 @@ pub(super) fn run(
         Err(error) => return report(Outcome::not_started(error)),
     };
 
-    let started = Flag::new().and_then(|over| {
-        let (client, socket) =
-            take(program, id).map_err(|failure| io::Error::other(failure.message))?;
-        Ok((over, client, socket, program.spawn(job, stdin)?))
-    });
-    let result = match started {
-        Ok((over, client, socket, child)) => {
-            let run = Run {
-                program,
-                socket: &socket,
-                uplink: Uplink::new(&socket),
-                status: OnceLock::new(),
-                over,
-            };
-            run.supervise(client, child, &mut input, abort)
+    let (client, socket) = match take(program, id) {
+        Ok(taken) => taken,
+        Err(failure) => {
+            let result = Err(RunError::Stream(failure));
+            return report(Outcome::of_stream(result, Moved::default()));
         }
-        Err(error) => Err(RunError::NotStarted(error)),
+    };
+    let (over, child) = match Flag::new().and_then(|over| Ok((over, program.spawn(job, stdin)?))) {
+        Ok(started) => started,
+        Err(error) => return report(Outcome::not_started(error)),
     };
 
-    report(Outcome {
-        result: result.map(|()| Vec::new()),
-        stderr: String::new(),
-    });
+    let run = Run {
+        program,
+        socket: &socket,
+        uplink: Uplink::new(&socket),
+        received_bytes: AtomicU64::new(0),
+        status: OnceLock::new(),
+        unwanted_output: OnceLock::new(),
+        over,
+    };
+    let result = run.supervise(client, child, &mut input, abort);
+    let moved = Moved {
+        received_bytes: run.received_bytes.load(Relaxed),
+        sent_bytes: run.uplink.sent_bytes(),
+    };
+    report(Outcome::of_stream(result, moved));
 }
 
 fn take(program: &Program, id: u64) -> Result<(Client, UnixStream), Failure> {
     let admin = Admin {
         path: program.admin.clone(),
     };
-    let mut client = Client::ask(&admin, Command::TakeStream { id }, &[], None)?;
+    let command = Command::TakeStream {
+        id,
+        end_early: true,
+    };
+    let mut client = Client::ask(&admin, command, &[], None)?;
     let socket = client.begin_stream()?;
     Ok((client, socket))
 }
@@ -92,9 +106,20 @@ struct Run<'a> {
     program: &'a Program,
     socket: &'a UnixStream,
     uplink: Uplink<'a>,
+    received_bytes: AtomicU64,
     /// `None` if the system has lost the exit status.
     status: OnceLock<Option<ExitStatus>>,
+    /// Set if the program's output was closed, because the peer reads no more.
+    unwanted_output: OnceLock<UplinkError>,
     over: Flag,
+}
+
+/// How the program's input has ended, if it was not cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum InputEnd {
+    Finished,
+    /// Nobody has it open any more.
+    Unwanted,
 }
 
 impl Run<'_> {
@@ -106,7 +131,7 @@ impl Run<'_> {
         abort: &Flag,
     ) -> Result<(), RunError> {
         let group = Pid::from_child(&child);
-        // Both pipes stay open until the program is terminated, so that it cannot act on their end.
+        // The input stays open until the program is terminated, so that it cannot act on its end.
         let mut output = child.stdout.take();
         let (input_done, await_input) = bounded(1);
 
@@ -133,8 +158,11 @@ impl Run<'_> {
 
             let received = receiving?.join().expect("nd-input does not panic");
             match own_status {
+                Some(Some(status)) if self.is_of_closed_output(status) => {
+                    Err(RunError::OutputUnwanted)
+                }
                 Some(Some(status)) if !status.success() => Err(RunError::Exited(status)),
-                _ => received,
+                _ => received.and_then(|is_confirmed| self.judge_output(is_confirmed)),
             }
         });
 
@@ -144,6 +172,22 @@ impl Run<'_> {
         // This is needed only if `nd-wait` has not started.
         let _ = child.wait();
         outcome
+    }
+
+    /// Returns true if the program, or the last command of its script, has died of the SIGPIPE that
+    /// this run has caused.
+    fn is_of_closed_output(&self, status: ExitStatus) -> bool {
+        let is_sigpipe = status.signal() == Some(SIGPIPE) || status.code() == Some(128 + SIGPIPE);
+        is_sigpipe && self.unwanted_output.get().is_some()
+    }
+
+    /// Fails if the peer may lack something that the program has written.
+    fn judge_output(&self, is_confirmed: bool) -> Result<(), RunError> {
+        let has_unsent = matches!(self.unwanted_output.get(), Some(UplinkError::Refused));
+        if has_unsent || (!is_confirmed && self.uplink.sent_bytes() > 0) {
+            return Err(RunError::OutputUnread);
+        }
+        Ok(())
     }
 
     /// Waits until a thread knows the outcome. Fails if a stop or the timeout comes first.
@@ -175,70 +219,116 @@ impl Run<'_> {
     }
 
     /// Copies the program's output to the stream, and finishes that if the run has succeeded.
-    fn send(&self, output: &mut Option<ChildStdout>, input_done: Receiver<()>) {
+    fn send(&self, output: &mut Option<ChildStdout>, input_done: Receiver<InputEnd>) {
         let pipe = output.as_mut().expect("the output is a pipe");
         sys::widen_pipe(&*pipe);
-        let sent = self.uplink.send_all(pipe, Some(&self.over));
-        if matches!(sent, Err(UplinkError::Refused)) && !self.over.is_raised() {
-            // The peer reads no more, which the program learns as in a pipeline.
-            *output = None;
-        }
+        let is_whole = match self.uplink.send_all(pipe, Some(&self.over)) {
+            Ok(()) => true,
+            Err(why @ (UplinkError::Closed | UplinkError::Refused)) if !self.over.is_raised() => {
+                // The peer reads no more, which the program learns as in a pipeline.
+                self.unwanted_output.get_or_init(|| why);
+                *output = None;
+                false
+            }
+            Err(_) => return self.over.raise(),
+        };
 
-        if !self.await_success() || input_done.recv().is_err() {
+        if !self.await_success() {
             return;
         }
-        let finished = sent.and_then(|()| self.uplink.send(StreamCommand::Finish, &[]));
-        if finished.is_err() {
+        let Ok(input_end) = input_done.recv() else {
+            return;
+        };
+        let is_finished = is_whole && self.uplink.send(StreamCommand::Finish, &[]).is_ok();
+        // The node may have missed `stop` too, and would then wait for the peer.
+        if !is_finished && input_end == InputEnd::Unwanted {
             self.over.raise();
         }
     }
 
     /// Copies the stream to the program's input, and then waits for the node's last word. Returns
-    /// `Ok` if the peer has read all output.
+    /// true if the peer has read all that the node has got.
     fn receive(
         &self,
         mut client: Client,
         input: &mut GuardedPipe,
-        input_done: Sender<()>,
-    ) -> Result<(), RunError> {
-        if let Err(failure) = self.feed(&mut client, input) {
+        input_done: Sender<InputEnd>,
+    ) -> Result<bool, RunError> {
+        let input_end = self.feed(&mut client, input).map_err(|failure| {
             self.over.raise();
-            return Err(RunError::Cut(failure.message));
-        }
-        let _ = input_done.send(());
+            RunError::Cut(failure)
+        })?;
+        let _ = input_done.send(input_end);
 
         let mut unwanted = Vec::new();
-        let outcome = loop {
+        let is_confirmed = loop {
             match client.stream_reply(&mut unwanted) {
                 Ok(StreamReply::Data { .. } | StreamReply::Finished) => {}
-                Ok(StreamReply::End) => break Ok(()),
-                Err(_) => break Err(RunError::OutputUnread),
+                Ok(StreamReply::End) => break true,
+                Err(_) => break false,
             }
         };
         self.status.wait();
         self.over.raise();
-        outcome
+        Ok(is_confirmed)
     }
 
     /// Returns when the input is complete, or nobody has it open any more. Fails if it is cut.
-    fn feed(&self, client: &mut Client, input: &mut GuardedPipe) -> Result<(), Failure> {
+    fn feed(&self, client: &mut Client, input: &mut GuardedPipe) -> Result<InputEnd, Failure> {
         let pipe = input.writer().expect("only this function ends the input");
         let mut chunk = Vec::new();
-        while client.await_more(&*pipe, None)? == More::Reply {
-            if client.stream_reply(&mut chunk)? == StreamReply::Finished {
-                input.finish();
-                return Ok(());
+        let written = loop {
+            if client.await_more(&*pipe, None)? != More::Reply {
+                break Err(ErrorKind::BrokenPipe.into());
             }
-            match write_all(pipe, &chunk, Some(&self.over)) {
-                Ok(()) => {}
-                Err(error) if error.kind() == ErrorKind::BrokenPipe => break,
-                Err(error) => return Err(Failure::failed(error)),
+            if !self.read_chunk(client, &mut chunk)? {
+                break Ok(());
             }
-        }
 
-        // If the node takes no more commands, `nd-output` notices that too.
-        let _ = self.uplink.send(StreamCommand::Stop, &[]);
-        Ok(())
+            match write_while_open(pipe, &chunk, Some(self.socket), Some(&self.over)) {
+                Ok([]) => {}
+                Ok(unwritten) => {
+                    let rest = self.read_rest(client, unwritten.to_vec())?;
+                    break write_all(pipe, &rest, Some(&self.over));
+                }
+                Err(error) => break Err(error),
+            }
+        };
+
+        match written {
+            Ok(()) => {
+                input.finish();
+                Ok(InputEnd::Finished)
+            }
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => {
+                // If the node takes no more commands, `nd-output` notices that too.
+                let _ = self.uplink.send(StreamCommand::Stop, &[]);
+                Ok(InputEnd::Unwanted)
+            }
+            Err(error) => Err(Failure::failed(error)),
+        }
+    }
+
+    /// Adds the rest of the input to `bytes`, after the node has closed the connection. That is no
+    /// more than a socket holds. Fails if the input is not whole.
+    fn read_rest(&self, client: &mut Client, mut bytes: Vec<u8>) -> Result<Vec<u8>, Failure> {
+        let mut chunk = Vec::new();
+        while self.read_chunk(client, &mut chunk)? {
+            bytes.append(&mut chunk);
+        }
+        Ok(bytes)
+    }
+
+    /// Returns false at the clean end of the input.
+    fn read_chunk(&self, client: &mut Client, chunk: &mut Vec<u8>) -> Result<bool, Failure> {
+        match client.stream_reply(chunk)? {
+            StreamReply::Data { payload_bytes } => {
+                self.received_bytes.fetch_add(payload_bytes, Relaxed);
+                Ok(true)
+            }
+            StreamReply::Finished => Ok(false),
+            StreamReply::End => Err(crate::admin::unexpected()),
+        }
     }
 }
 

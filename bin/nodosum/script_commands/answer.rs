@@ -8,9 +8,9 @@
 //! A run that has begun goes on without its sender, because half a deployment is
 //! worse than one that nobody waits for.
 
-use std::{collections::VecDeque, num::NonZeroU16};
+use std::{collections::VecDeque, num::NonZeroU16, time::Instant};
 
-use nodosum::NodeId;
+use nodosum::{NodeId, unversioned::FairPlaces};
 
 use super::{
     event_loop::{Event, EventLoop, Reading, Settings, Unstarted},
@@ -26,7 +26,8 @@ use crate::{
     },
     args::script_commands::{Answer, WhenBusy},
     children::child::{Input, Job, Kind, Origin, Outcome, Output, Program},
-    print::{Deadline, Exit, Failure, clean_lines, note},
+    print::{Deadline, Exit, Failure, bytes, clean_lines, clock::now, duration, note},
+    values::Server,
 };
 
 const BUSY: &str = "busy: the command was not run, because it is running already";
@@ -60,7 +61,9 @@ pub(super) fn run(args: &Answer) -> Result<Exit, Failure> {
         printer: None,
     })?;
     let traffic = "requests and queries";
-    Answerer::new(events, &args.app.name, traffic, args.when_busy).run()
+    // The node shares the turns among the callers.
+    let places = FairPlaces::with_reserve(args.parallel.into(), 0);
+    Answerer::new(events, &args.app.name, traffic, args.when_busy, places).run()
 }
 
 /// Lets calls take turns. For `nodosum accept`, a stream is such a call.
@@ -70,6 +73,9 @@ pub(super) struct Answerer<'a> {
     /// What the application has registered for, in words.
     traffic: &'a str,
     when_busy: WhenBusy,
+    places: FairPlaces<NodeId>,
+    /// Where the streams go, if no command runs for them.
+    server: Option<Server>,
     /// The calls that wait for their turn.
     waiting: VecDeque<(Caller, Input)>,
 }
@@ -80,14 +86,21 @@ impl<'a> Answerer<'a> {
         app: &'a str,
         traffic: &'a str,
         when_busy: WhenBusy,
+        places: FairPlaces<NodeId>,
     ) -> Self {
         Self {
             events,
             app,
             traffic,
             when_busy,
+            places,
+            server: None,
             waiting: VecDeque::new(),
         }
+    }
+
+    pub(super) fn connecting_to(self, server: Option<Server>) -> Self {
+        Self { server, ..self }
     }
 
     pub(super) fn run(mut self) -> Result<Exit, Failure> {
@@ -104,13 +117,20 @@ impl<'a> Answerer<'a> {
                 Reply::Request(call) => self.admit_call(Kind::Request, call, payload),
                 Reply::Query(call) => self.admit_call(Kind::Query, call, payload),
                 Reply::Stream { id, from } => {
-                    self.admit(self.caller(Kind::Stream, id, from), Input::Stream(id));
+                    let input = match &self.server {
+                        Some(server) => Input::Tunnel(id, server.clone()),
+                        None => Input::Stream(id),
+                    };
+                    self.admit(self.caller(Kind::Stream, id, from), input);
                 }
                 Reply::Cancelled { id } => self.waiting.retain(|(caller, _)| caller.id != id),
                 Reply::Refused { from } => warn_of_refusal(&from),
                 _ => {}
             },
-            Event::Finished(caller, outcome) => caller.finish(outcome),
+            Event::Finished(caller, outcome) => {
+                self.places.give_back(&caller.origin.from);
+                caller.finish(outcome);
+            }
             Event::Disconnected => self.waiting.clear(),
             Event::Stopping => {
                 for (caller, _) in self.waiting.drain(..) {
@@ -136,6 +156,7 @@ impl<'a> Answerer<'a> {
             connection: connection.clone(),
             id,
             deadline: None,
+            started_at: now(),
             origin: Origin {
                 kind,
                 name: self.app.to_owned(),
@@ -147,8 +168,15 @@ impl<'a> Answerer<'a> {
     fn admit(&mut self, caller: Caller, input: Input) {
         if self.events.is_stopping() {
             caller.refuse_while_stopping();
-        } else if self.when_busy == WhenBusy::Refuse && !self.events.has_room() {
+        } else if self.when_busy == WhenBusy::Refuse && !self.places.admits(&caller.origin.from) {
             caller.reply(Err(BUSY.to_owned()));
+            if caller.origin.kind == Kind::Stream {
+                note(&format!(
+                    "warning: {}: refused, because --parallel {} leaves no place for this sender",
+                    caller.origin,
+                    self.places.limit()
+                ));
+            }
         } else {
             self.waiting.push_back((caller, input));
         }
@@ -156,15 +184,25 @@ impl<'a> Answerer<'a> {
 
     fn start_waiting(&mut self) {
         while self.events.has_room()
-            && let Some((caller, input)) = self.waiting.pop_front()
+            && let Some((mut caller, input)) = self.next_with_place()
         {
             // The node cancels an expired call too, but a moment later.
             if caller.deadline.is_some_and(Deadline::is_over) {
                 continue;
             }
+
+            let has_place = self.places.take(&caller.origin.from);
+            assert!(has_place, "it was chosen for that");
+            caller.started_at = now();
             let origin = Some(caller.origin.clone());
             self.events.start(caller, Job { input, origin });
         }
+    }
+
+    fn next_with_place(&mut self) -> Option<(Caller, Input)> {
+        let mut waiting = self.waiting.iter();
+        let index = waiting.position(|(caller, _)| self.places.admits(&caller.origin.from))?;
+        self.waiting.remove(index)
     }
 }
 
@@ -174,30 +212,45 @@ pub(super) struct Caller {
     connection: Connection,
     id: u64,
     deadline: Option<Deadline>,
+    started_at: Instant,
     origin: Origin,
 }
 
 impl Caller {
-    fn finish(self, Outcome { result, stderr }: Outcome) {
-        let for_log = match &result {
-            Ok(_) => stderr.clone(),
-            Err(error) => error.with(&stderr),
-        };
+    fn finish(self, outcome: Outcome) {
+        let for_log = self.describe(&outcome);
+        let Outcome { result, stderr, .. } = outcome;
         let for_sender = match self.origin.kind {
             // The refusal of a query is cut after 256 characters, and is shown in a table.
             Kind::Query => stderr.lines().last().unwrap_or_default(),
             Kind::Request | Kind::Message | Kind::Event | Kind::Stream => &stderr,
         };
-        let level = if result.is_err() { "warning: " } else { "" };
 
         self.reply(result.map_err(|error| error.with(for_sender)));
-        if !for_log.is_empty() {
-            note(&format!(
-                "{level}{}: {}",
-                self.origin,
-                clean_lines(&for_log)
-            ));
+        note(&for_log);
+    }
+
+    /// Returns the line of the log for a run, followed by what its command has said.
+    fn describe(&self, outcome: &Outcome) -> String {
+        let (level, verdict) = match &outcome.result {
+            Ok(_) => ("", "ok".to_owned()),
+            Err(error) if error.is_fault() => ("warning: ", error.to_string()),
+            Err(error) => ("", error.to_string()),
+        };
+        let mut text = format!(
+            "{level}{}: {verdict} ({}, {} in, {} out)",
+            self.origin,
+            duration(now() - self.started_at),
+            bytes(outcome.moved.received_bytes),
+            bytes(outcome.moved.sent_bytes),
+        );
+
+        match outcome.stderr.lines().count() {
+            0 => {}
+            1 => text += &format!(": {}", outcome.stderr),
+            _ => text += &format!(":\n{}", outcome.stderr),
         }
+        clean_lines(&text)
     }
 
     fn reply(&self, outcome: Result<Vec<u8>, String>) {

@@ -1,6 +1,9 @@
 //! `nodosum stream` opens a stream, copies standard input to it, and copies it to standard output.
 //!
 //! It handles no signal. If it dies before its input has ended, the node resets the stream.
+//!
+//! Programs such as rsync close its input only after it has exited. So it does not wait for more
+//! input once the peer has finished, and reads no more.
 
 use std::{
     fs::File,
@@ -10,7 +13,7 @@ use std::{
 };
 
 use crossbeam_channel::{Sender, bounded};
-use nodosum::unversioned::spawn_for_app;
+use nodosum::{errors::StreamError, unversioned::spawn_for_app};
 use rustix::{fs::fstat, net, stdio::dup2_stdout};
 
 use crate::{
@@ -32,16 +35,25 @@ pub(super) fn run(args: &Stream) -> Result<Exit, Failure> {
     let command = Command::Stream {
         to: args.to.clone(),
         app: args.app.clone(),
+        end_early: true,
     };
     let mut client = Client::ask(&args.admin, command, &[], Some(args.connect_timeout))?;
     let socket = client.begin_stream()?;
 
     // Nothing can interrupt a read of standard input, so the thread ends with the process.
-    let (report, input_failure) = bounded(1);
+    let (report, sent) = bounded(1);
     spawn_for_app("nd-input", move || send(input, &socket, &report)).map_err(&failed)?;
 
-    receive(&mut client, output).map_err(|failure| input_failure.try_recv().unwrap_or(failure))?;
-    Ok(Exit::Done)
+    let (received, sent) = match receive(&mut client, output) {
+        // The node has closed the connection, so the thread looks for input only once more.
+        Ok(()) => (Ok(Exit::Done), sent.recv().ok()),
+        Err(failure) => (Err(failure), sent.try_recv().ok()),
+    };
+    match sent {
+        Some(Err(UplinkError::Source(error))) => Err(cannot("read standard input")(error)),
+        Some(Err(UplinkError::Refused)) => received.and(Err(Failure::failed(StreamError::NotRead))),
+        Some(Ok(()) | Err(UplinkError::Closed)) | None => received,
+    }
 }
 
 /// The standard library would look for lines in the output, and copy it once more.
@@ -51,14 +63,17 @@ fn unbuffered(standard: impl AsFd) -> io::Result<File> {
     Ok(file)
 }
 
-fn send(mut input: File, socket: &UnixStream, report: &Sender<Failure>) {
+fn send(mut input: File, socket: &UnixStream, report: &Sender<Result<(), UplinkError>>) {
     let uplink = Uplink::new(socket);
-    let sent = uplink
-        .send_all(&mut input, None)
-        .and_then(|()| uplink.send(StreamCommand::Finish, &[]));
+    let sent = uplink.send_all(&mut input, None);
+    if sent.is_ok() {
+        // The node's last line tells whether the peer has read all.
+        let _ = uplink.send(StreamCommand::Finish, &[]);
+    }
 
-    if let Err(UplinkError::Source(error)) = sent {
-        let _ = report.send(cannot("read standard input")(error));
+    let is_unreadable = matches!(sent, Err(UplinkError::Source(_)));
+    let _ = report.send(sent);
+    if is_unreadable {
         let _ = socket.shutdown(Shutdown::Both);
     }
 }

@@ -224,6 +224,19 @@ impl Pipe for RemotePipe {
         self.check(session)
     }
 
+    fn check_not_cut(&self) -> io::Result<()> {
+        match self.peek(&mut [0], clock::now()) {
+            Err(error) if error.kind() != io::ErrorKind::TimedOut => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+
+        let mut state = self.lock()?;
+        if state.session.phase.has_ended() && !state.is_broken && !state.session.is_whole(self.id) {
+            return Err(self.ended(&state.session));
+        }
+        Ok(())
+    }
+
     fn confirm(&self, deadline: Instant) -> io::Result<()> {
         let confirmed = self.await_outbox(deadline, Outbox::await_confirmation, |session| {
             if let Some(outcome) = session.outbox.confirmation_of(self.id) {

@@ -83,7 +83,7 @@ fn a_failure_reaches_the_sender_with_the_end_of_standard_error() {
         "{error}"
     );
     assert!(error.len() < 8_000);
-    answer.await_note("warning: request job from n1: the command exited with 3");
+    answer.await_note("warning: request job from n1: the command exited with 3 (");
 
     let report = n1.client(&[&["query", "--app", "job", "-o", "json"][..], &LONG].concat());
     let report: serde_json::Value = serde_json::from_slice(&report.stdout).unwrap();

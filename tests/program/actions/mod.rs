@@ -9,6 +9,7 @@
 mod answer;
 mod children;
 mod fleet;
+mod ports;
 mod receive;
 mod recipes;
 mod running;

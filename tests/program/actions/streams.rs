@@ -160,6 +160,142 @@ fn a_command_that_has_its_whole_input_goes_on_without_its_sender() {
 }
 
 #[test]
+fn stream_exits_with_its_command_although_its_input_stays_open() {
+    let site = Site::new(crate::PROGRAM, "stream-early");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    let accept = accept(&n1, &[], "read -r code; echo bye; exit $code");
+
+    for node in [&n1, &n2] {
+        let mut talk = Running::job(stream(node, "n1"));
+        type_into(&mut talk, "0\n");
+        assert_eq!(talk.line(), "bye");
+        assert_eq!(talk.exit_code(), Some(0));
+        let line = accept.await_note(&format!("stream job from {}: ok (", node.name));
+        assert!(line.ends_with(", 2 B in, 4 B out)"), "{line}");
+
+        let mut talk = Running::job(stream(node, "n1"));
+        type_into(&mut talk, "3\n");
+        assert_eq!(talk.exit_code(), Some(1));
+    }
+}
+
+#[test]
+fn stream_fails_on_unread_input_although_its_input_stays_open() {
+    let site = Site::new(crate::PROGRAM, "stream-early-unread");
+    let [n1] = cluster(&site, ["n1"]);
+    let server = program(&site, "server", &n1);
+    let app = server.register("job").unwrap();
+
+    let mut talk = Running::job(stream(&n1, "server"));
+    type_into(&mut talk, "unread");
+    let peer = app.streams().recv_timeout(TIMEOUT).unwrap();
+    assert_eq!(peer.peek(&mut [0]).unwrap(), 1);
+    peer.finish();
+    drop(peer);
+
+    talk.await_note("wants no more");
+    assert_eq!(talk.exit_code(), Some(1));
+}
+
+#[test]
+fn without_to_stream_takes_a_node_that_has_the_application() {
+    let site = Site::new(crate::PROGRAM, "stream-any");
+    let [n1, n2, _n3] = cluster(&site, ["n1", "n2", "n3"]);
+    let any = || with_input(n1.command(&["stream", "--app", "job"]), b"");
+    eventually("nobody has it", || any().status.code() == Some(4));
+
+    let _accept = accept(&n2, &[], "echo here");
+    n1.text(&["wait", "--app", "job"]);
+    for _ in 0..5 {
+        assert_eq!(any().stdout, b"here\n");
+    }
+}
+
+/// A line of shell that waits until nobody reads its output. It reads no input.
+const AWAIT_CLOSED_OUTPUT: &str =
+    "python3 -c 'import select; p = select.poll(); p.register(1, 0); p.poll(300000)'";
+
+#[test]
+fn the_first_write_after_the_sender_has_gone_fails_and_the_whole_input_stays() {
+    if kit::tools::find("python3").is_none() {
+        return;
+    }
+    let site = Site::new(crate::PROGRAM, "stream-gone");
+    let [n1] = cluster(&site, ["n1"]);
+    let script = format!("{AWAIT_CLOSED_OUTPUT}; wc -c > size; echo result && touch removed");
+    let accept = accept(&n1, &[], &script);
+
+    // The sizes end in the command's pipe, in the socket before it, and in the node.
+    for size in [10, 300 << 10, 900 << 10] {
+        let sender = program(&site, &format!("sender-{size}"), &n1);
+        let jobs = sender.client("job").unwrap();
+        let mut stream = jobs.open_stream(&id("n1"), TIMEOUT).unwrap();
+        stream.write_all(&vec![0; size]).unwrap();
+        drop(stream);
+        assert_eq!(sender.shutdown(TIMEOUT).streams_lost, 0);
+
+        let line = accept.await_note("got SIGPIPE");
+        assert!(!line.contains("warning"), "{line}");
+        assert_eq!(await_file(&site, "size").trim(), size.to_string());
+        assert!(!site.path("removed").exists());
+    }
+}
+
+#[test]
+fn an_interrupted_follower_frees_the_place_of_its_quiet_command() {
+    if kit::tools::find("python3").is_none() {
+        return;
+    }
+    let site = Site::new(crate::PROGRAM, "stream-follower");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    let script = format!("cat; echo begun; {AWAIT_CLOSED_OUTPUT}");
+    let _accept = accept(&n1, &["--parallel", "1"], &script);
+
+    for node in [&n1, &n2, &n1] {
+        let mut follower = Running::job(stream(node, "n1"));
+        follower.close_stdin();
+        assert_eq!(follower.line(), "begun");
+    }
+}
+
+#[test]
+fn a_command_that_is_not_reading_is_terminated_when_its_input_is_cut() {
+    for victim in ["stream", "sender", "receiver"] {
+        let site = Site::new(crate::PROGRAM, &format!("stream-stuck-{victim}"));
+        let [mut n1, mut n2] = cluster(&site, ["n1", "n2"]);
+        let _accept = accept(&n1, &[], &format!("echo $$ > pid; {GATE}"));
+        let mut upload = Running::job(stream(&n2, "n1"));
+        let script = await_file(&site, "pid");
+        // This is more than the pipes and sockets on the way hold.
+        type_into(&mut upload, &"x".repeat(1_400 << 10));
+
+        match victim {
+            "stream" => upload.signal(Signal::KILL),
+            "sender" => n2.kill(),
+            _ => n1.kill(),
+        }
+        await_exit_of(&script);
+    }
+}
+
+#[test]
+fn the_hanging_streams_of_one_sender_leave_a_place_and_are_reported() {
+    let site = Site::new(crate::PROGRAM, "stream-fair");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    let _accept = accept(&n1, &["--parallel", "3"], "exec cat");
+    let greedy = program(&site, "greedy", &n1);
+    let jobs = greedy.client("job").unwrap();
+    let hanging = Vec::from_iter((0..300).map(|_| jobs.open_stream(&id("n1"), TIMEOUT).unwrap()));
+
+    eventually("the node reports it", || {
+        n1.text(&["status", "-o", "json"])
+            .contains("\"overloaded\"")
+    });
+    assert_eq!(with_input(stream(&n2, "n1"), b"mine").stdout, b"mine");
+    hanging.iter().for_each(|stream| stream.reset(0));
+}
+
+#[test]
 fn a_job_in_the_background_gets_the_whole_stream() {
     let site = Site::new(crate::PROGRAM, "stream-background");
     let [n1] = cluster(&site, ["n1"]);
@@ -235,7 +371,8 @@ fn an_input_that_cannot_be_read_is_no_end() {
     let error = error_of(&stream(&n1, "n1").stdin(directory).output().unwrap(), 1);
     assert!(error.contains("cannot read standard input"), "{error}");
 
-    accept.await_note("the peer reset the stream");
+    let line = accept.await_note("the peer reset the stream");
+    assert!(!line.contains("warning"), "{line}");
     assert!(!site.path("whole").exists());
 }
 
@@ -320,8 +457,7 @@ fn streams_beyond_parallel_wait_or_are_refused() {
     assert_eq!(first.exit_code(), Some(0));
     assert_eq!(refusing.stop(), Some(0));
 
-    // These are more than the node offers at once.
-    let _waiting = accept(&n1, &["--parallel", "2"], "exec cat");
+    let _waiting = accept(&n1, &["--parallel", "3"], "exec cat");
     let caller = program(&site, "caller", &n1);
     let jobs = caller.client("job").unwrap();
     let streams = Vec::from_iter((0..300).map(|number| {

@@ -13,6 +13,7 @@ use kit::{
     namespaces::ip,
     processes::{Node, Running, Site, Sshd},
     tools::find,
+    wait::eventually,
 };
 
 /// Prepares a line that may be a pipeline.
@@ -44,6 +45,21 @@ fn the_recipe_for_a_file_stores_it_whole() {
         &send.replace("/var/log/app.log", "logs/big"),
     ));
 
+    assert!(fs::read(site.path("n2.copy")).unwrap() == log);
+
+    let has_part = || {
+        let mut files = fs::read_dir(site.path("")).unwrap();
+        files.any(|it| {
+            it.unwrap()
+                .file_name()
+                .to_string_lossy()
+                .starts_with("part.")
+        })
+    };
+    let cut = Running::job(n2.command(&["stream", "--to", "n1", "--app", "logs"]));
+    eventually("the upload begins", has_part);
+    drop(cut);
+    eventually("its part is removed", || !has_part());
     assert!(fs::read(site.path("n2.copy")).unwrap() == log);
 }
 
@@ -78,7 +94,7 @@ fn add_host_behind_nat(network: &mut Network) -> String {
 
 #[test]
 fn ssh_and_rsync_reach_a_guest_behind_a_nat() {
-    let (Some(ssh), Some(_), Some(_)) = (find("ssh"), find("rsync"), find("socat")) else {
+    let (Some(ssh), Some(_)) = (find("ssh"), find("rsync")) else {
         return;
     };
     let Some(mut network) = Network::new("tunnel", 2) else {
@@ -105,7 +121,7 @@ fn ssh_and_rsync_reach_a_guest_behind_a_nat() {
 
     let [accept, config, commands] = blocks(&site, "Reach a host that has no open port");
     let accept = format!("ip netns exec {edge_host} {accept}");
-    let _accept = Running::start(typed(&site, &edge, &accept)).ready();
+    let accept = Running::start(typed(&site, &edge, &accept)).ready();
 
     let keys = fs::read_to_string(&sshd.client_config).unwrap();
     fs::write(&sshd.client_config, keys + &config).unwrap();
@@ -123,4 +139,8 @@ fn ssh_and_rsync_reach_a_guest_behind_a_nat() {
     assert!(said.contains("load average"), "{said}");
     assert!(fs::read(site.path("edge-7/logs/big")).unwrap() == log);
     assert_eq!(ops.member("edge-7")["guest"], true);
+    for _ in 0..2 {
+        let logout = accept.await_note("stream ssh from ops-1");
+        assert!(!logout.contains("warning"), "{logout}");
+    }
 }

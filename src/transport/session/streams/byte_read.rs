@@ -21,7 +21,7 @@ use crate::{
     },
     wire::{
         control::StreamRefusal,
-        framing::{END_FINISHED, StreamKind},
+        framing::{END_FINISHED, MAX_FRAME_BYTES, StreamKind},
     },
 };
 
@@ -150,6 +150,32 @@ impl Session {
 
         self.note_read(id);
         read
+    }
+
+    /// Returns true if the rest of a byte stream has arrived, up to a clean end. quiche tells that
+    /// only to a reader, so the rest moves out of it. Call this only after the end of the
+    /// connection, because that would widen the window.
+    #[cold]
+    pub(crate) fn is_whole(&mut self, id: u64) -> bool {
+        debug_assert!(self.phase.has_ended());
+        if let Some(incoming) = self.incoming_at(id).filter(|it| it.fin) {
+            return incoming.reset.is_none();
+        }
+
+        let mut rest = Vec::new();
+        let mut piece = vec![0; MAX_FRAME_BYTES];
+        let is_whole = loop {
+            match self.take_bytes(id, &mut piece) {
+                ByteRead::Done(Ok(0)) => break true,
+                ByteRead::Done(Ok(count)) => rest.extend_from_slice(&piece[..count]),
+                ByteRead::Done(Err(_)) | ByteRead::Wait(_) => break false,
+            }
+        };
+        if let Some(Some(incoming)) = self.inbound.streams.get_mut(&id) {
+            rest.shrink_to_fit();
+            incoming.leftover = rest;
+        }
+        is_whole
     }
 
     /// Fills `buffer` as far as bytes have arrived. Those of an earlier peek come by themselves, so
