@@ -29,6 +29,7 @@ pub(crate) const EVERYTHING: &str = "*";
 pub enum Right {
     Call,
     Serve,
+    Reach,
     Lease,
     Watch,
     State,
@@ -38,9 +39,10 @@ pub enum Right {
 }
 
 impl Right {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Call,
         Self::Serve,
+        Self::Reach,
         Self::Lease,
         Self::Watch,
         Self::State,
@@ -53,6 +55,7 @@ impl Right {
         match self {
             Self::Call => "call",
             Self::Serve => "serve",
+            Self::Reach => "reach",
             Self::Lease => "lease",
             Self::Watch => "watch",
             Self::State => "state",
@@ -82,6 +85,9 @@ impl Right {
             Self::Call | Self::Serve | Self::Hear | Self::Emit => {
                 !pattern.contains(['/', '=', ':', '+', '@', '%'])
             }
+            Self::Reach => pattern
+                .bytes()
+                .all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || b"-*".contains(&it)),
             Self::Lease | Self::Watch => true,
             // A node signs its map as a whole.
             Self::State => pattern == EVERYTHING,
@@ -96,6 +102,7 @@ impl Right {
 /// |---|---|
 /// | `call:APP` | sending messages, requests, streams, datagrams and queries |
 /// | `serve:APP` | registering the application or a handler of the query, and getting those |
+/// | `reach:NODE` | opening streams to that guest through a member, and listing it |
 /// | `lease:NAME`, `watch:NAME` | taking and watching a lease; only watching it. `watch:*` also lists |
 /// | `hear:EVENT`, `emit:EVENT` | getting an event; sending it |
 /// | `tag:KEY=VALUE` | having that tag |
@@ -119,9 +126,9 @@ pub struct Grants(Arc<BTreeSet<String>>);
 pub enum InvalidGrant {
     /// This text has no known right, or an invalid pattern.
     #[error(
-        "{0:?} is no grant; write call:APP, serve:APP, lease:NAME, watch:NAME, hear:EVENT, \
-         emit:EVENT, tag:KEY=VALUE or state:*, with '*' only at the end, and other bytes \
-         than letters, digits and ._-/=:+@ as in a URI, such as %20"
+        "{0:?} is no grant; write call:APP, serve:APP, reach:NODE, lease:NAME, watch:NAME, \
+         hear:EVENT, emit:EVENT, tag:KEY=VALUE or state:*, with '*' only at the end, and other \
+         bytes than letters, digits and ._-/=:+@ as in a URI, such as %20"
     )]
     Malformed(String),
     /// The grants would not fit into a certificate.
@@ -132,11 +139,21 @@ pub enum InvalidGrant {
 /// The certificate of a guest lacks one of the [`Grants`]. The guest is this node, or the peer to
 /// which it sends.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the guest's certificate does not grant {grant}")]
+#[error("{}the guest's certificate does not grant {grant}", background(.grant))]
 #[non_exhaustive]
 pub struct NotGranted {
     /// The missing grant, such as `call:orders`.
     pub grant: String,
+}
+
+/// Returns what the reader must know to understand why a grant is needed.
+fn background(grant: &str) -> &'static str {
+    match split(grant) {
+        Some((right, _)) if right == Right::Reach.as_str() => {
+            "no member has that name, guests do not see each other, and "
+        }
+        Some(_) | None => "",
+    }
 }
 
 impl NotGranted {
@@ -348,6 +365,8 @@ mod tests {
             "tag:site",
             "call:é",
             "call:a+b",
+            "reach:Edge-7",
+            "reach:edge.example",
             "lease:50%",
             "lease:%c3",
         ] {

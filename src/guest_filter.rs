@@ -8,6 +8,7 @@
 //! | what a guest certificate may sign | `trust::Verifier` |
 //! | the messages about leases | `lease::Core::handle_guest_message` |
 //! | the names of members and voters | `GuestPlaces` in `transport` |
+//! | the host and the application of a relayed stream | `apps::relay` |
 //! | the answers to queries | `apps::queries` |
 
 #![deny(clippy::wildcard_enum_match_arm)]
@@ -137,6 +138,7 @@ impl GuestFilter {
             None => self.grants.allows(Right::Call, app),
             // Each of these judges a call by its content.
             Some(InternalApp::Certificates | InternalApp::Queries | InternalApp::Leases) => true,
+            Some(InternalApp::Relay) => self.grants.has_any(Right::Reach),
             Some(InternalApp::Trust | InternalApp::Rtts | InternalApp::Versions) => false,
         }
     }
@@ -145,6 +147,7 @@ impl GuestFilter {
     pub(crate) fn admits_call(&self, app: &str) -> bool {
         match InternalApp::named(app) {
             None => self.admits(Right::Call, app),
+            Some(InternalApp::Relay) => self.may_call(app) || self.admits(Right::Reach, EVERYTHING),
             Some(_) => self.may_call(app) || self.refuse(),
         }
     }
@@ -159,6 +162,8 @@ impl GuestFilter {
             // These two only ask the guest about itself.
             Some(InternalApp::Trust | InternalApp::Rtts) => true,
             Some(InternalApp::Versions) => self.grants.allows(Right::State, EVERYTHING),
+            // The relay checks each stream by its application.
+            Some(InternalApp::Relay) => self.grants.has_any(Right::Serve),
             Some(InternalApp::Certificates) => false,
         }
     }

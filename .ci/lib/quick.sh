@@ -7,6 +7,7 @@
 long_in_library="
     backpressure::a_thousand_stalled_streams
     eviction::beyond_the_hard_limit
+    grants::relay::one_caller_gets_a_thousand
     hostile::
     isolation::a_subscriber_that_never_reads
     large::"

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::{Reactor, commands::Command, issuing::Issuing, reports::Reports, writer::Writer};
 use crate::{
     apps::{
-        context::AppContext, leases::Leases, queries::Queries, rtts::Rtts,
+        context::AppContext, leases::Leases, queries::Queries, relay::Relay, rtts::Rtts,
         subscribers::Subscribers, versions::Versions,
     },
     credentials::Denials,
@@ -85,6 +85,7 @@ pub(crate) struct Shared {
     /// question from them.
     pub(crate) rtts: Rtts,
     pub(crate) versions: Versions,
+    pub(crate) relay: Relay,
     /// `None` if the node has no list of voters.
     pub(crate) leases: Option<Arc<Leases>>,
     /// The most bytes of shared state that this node holds of other members.

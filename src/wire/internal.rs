@@ -15,16 +15,19 @@ pub(crate) enum InternalApp {
     Versions,
     /// Carries the messages about leases.
     Leases,
+    /// Carries streams between guests through a member, and tells a guest whom it can reach.
+    Relay,
 }
 
 impl InternalApp {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Queries,
         Self::Certificates,
         Self::Trust,
         Self::Rtts,
         Self::Versions,
         Self::Leases,
+        Self::Relay,
     ];
 
     /// Returns `None` for the name of a program's application.
@@ -40,6 +43,7 @@ impl InternalApp {
             Self::Rtts => "nodosum.rtts",
             Self::Versions => "nodosum.receipts",
             Self::Leases => super::framing::LEASES_APP,
+            Self::Relay => "nodosum.relay",
         }
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod event;
 pub mod framing;
 pub(crate) mod internal;
 pub mod record;
+pub mod relay;
 pub mod state;
 pub mod trust;
 

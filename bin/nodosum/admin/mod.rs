@@ -16,6 +16,7 @@
 //!   streams that wait for a client. [`tunnel`] carries one to a socket that the client hands over.
 //! - [`process`] is what the server asks of the process around the node: its log and settings.
 //! - [`callers`] remembers the load of the replicas that clients ask.
+//! - [`reach`] finds the other guests that a guest may reach.
 //! - [`liveness`] notices that the node has stopped or left.
 //! - [`jobs`] lets the jobs of `nodosum lock` end before the node stops.
 //! - [`trust`] collects what the members say about their certificates.
@@ -39,6 +40,7 @@ mod offers;
 mod permits;
 pub(crate) mod process;
 pub(crate) mod protocol;
+pub(crate) mod reach;
 pub(crate) mod relay;
 pub(crate) mod replies;
 pub(crate) mod server;

@@ -114,6 +114,8 @@ pub(crate) struct Origin {
     /// The name of the application, query or event.
     pub(crate) name: String,
     pub(crate) from: NodeId,
+    /// The member that relays the stream of another guest.
+    pub(crate) relay: Option<NodeId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,7 +142,11 @@ impl Kind {
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = clean(&self.name);
-        write!(f, "{} {name} from {}", self.kind.as_str(), self.from)
+        write!(f, "{} {name} from {}", self.kind.as_str(), self.from)?;
+        match &self.relay {
+            Some(relay) => write!(f, " through {relay}"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -451,6 +457,10 @@ impl Program {
                 .env("NODOSUM_NAME", &origin.name)
                 .env("NODOSUM_WORKER_PID", std::process::id().to_string())
                 .env("NODOSUM_FROM", origin.from.as_str());
+            match &origin.relay {
+                Some(relay) => command.env("NODOSUM_RELAY", relay.as_str()),
+                None => command.env_remove("NODOSUM_RELAY"),
+            };
         }
 
         spawn_alone(command).map_err(|error| self.explain(error))

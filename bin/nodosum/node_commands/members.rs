@@ -6,9 +6,9 @@ use nodosum::{MemberStatus, unversioned::json::Member};
 
 use super::{explain, status::grants_in_words, unknown_last, wanted_tags};
 use crate::{
-    admin::client,
-    args::{MemberOrder, Members},
-    print::{self, Cell, Exit, Failure, Format, cell, render, watch},
+    admin::{Command, Reply, call, client, reach::has_reach, unexpected},
+    args::{Admin, MemberOrder, Members},
+    print::{self, Cell, Exit, Failure, Format, cell, note, render, watch},
 };
 
 type Column = print::Column<Member>;
@@ -98,6 +98,7 @@ pub(crate) fn run(args: &Members) -> Result<Exit, Failure> {
 
     watch(read.layout.output, args.watch.interval, || {
         let mut answer = client::members(&read.admin)?;
+        add_reachable_guests(&read.admin, &mut answer.members)?;
         select(args, &mut answer.members);
         let columns = columns(read.layout.output, &answer.members);
 
@@ -106,6 +107,29 @@ pub(crate) fn run(args: &Members) -> Result<Exit, Failure> {
         let exit = Exit::found(&answer.members);
         Ok((render(read.layout, columns, &answer.members, &answer), exit))
     })
+}
+
+/// Adds the other guests that the node may reach, which only its members know.
+fn add_reachable_guests(admin: &Admin, members: &mut Vec<Member>) -> Result<(), Failure> {
+    let own = members.iter().find(|member| member.is_self);
+    let grants = own.iter().flat_map(|own| own.grants.iter().flatten());
+    if !has_reach(grants.map(String::as_str)) {
+        return Ok(());
+    }
+
+    match call(admin, Command::ReachableGuests) {
+        Ok(Reply::Members(guests)) => {
+            // A member that has left may have come back as a guest.
+            members.retain(|member| guests.members.iter().all(|guest| guest.node != member.node));
+            members.extend(guests.members);
+        }
+        Ok(_) => return Err(unexpected()),
+        Err(failure) => note(&format!(
+            "warning: cannot list the other guests: {}",
+            failure.message
+        )),
+    }
+    Ok(())
 }
 
 /// Removes all members that do not match the filters. Sorts the other members in the order that the

@@ -116,12 +116,14 @@ impl<'a> Answerer<'a> {
             Event::Reply(reply, payload) => match *reply {
                 Reply::Request(call) => self.admit_call(Kind::Request, call, payload),
                 Reply::Query(call) => self.admit_call(Kind::Query, call, payload),
-                Reply::Stream { id, from } => {
+                Reply::Stream { id, from, relay } => {
                     let input = match &self.server {
                         Some(server) => Input::Tunnel(id, server.clone()),
                         None => Input::Stream(id),
                     };
-                    self.admit(self.caller(Kind::Stream, id, from), input);
+                    let mut caller = self.caller(Kind::Stream, id, from);
+                    caller.origin.relay = relay;
+                    self.admit(caller, input);
                 }
                 Reply::Cancelled { id } => self.waiting.retain(|(caller, _)| caller.id != id),
                 Reply::Refused { from } => warn_of_refusal(&from),
@@ -161,6 +163,7 @@ impl<'a> Answerer<'a> {
                 kind,
                 name: self.app.to_owned(),
                 from,
+                relay: None,
             },
         }
     }

@@ -56,6 +56,7 @@ pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
                         kind: Kind::Message,
                         name: args.app.name.clone(),
                         from,
+                        relay: None,
                     };
                     let job = Job {
                         input: Input::Bytes(payload),

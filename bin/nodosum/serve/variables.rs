@@ -24,10 +24,11 @@ const OTHERS: [&str; 6] = [
 
 /// What a script of `nodosum answer` inherits. `NODOSUM_NAME` alone is more likely meant as
 /// `NODOSUM_NODE`.
-const OF_SCRIPTS: [&str; 4] = [
+const OF_SCRIPTS: [&str; 5] = [
     "NODOSUM_KIND",
     "NODOSUM_NAME",
     "NODOSUM_FROM",
+    "NODOSUM_RELAY",
     "NODOSUM_WORKER_PID",
 ];
 

@@ -16,6 +16,7 @@ use std::{
 use crate::{
     delivery::stream::{Given, Pipe, Stream},
     error::StreamError,
+    guest_filter::GuestFilter,
     names::NodeId,
     sys::{clock, lock::Mutex, slot::Slot},
     transport::{
@@ -25,7 +26,7 @@ use crate::{
     },
     wire::{
         close::{CloseCode, CloseReason},
-        control::StreamRefusal,
+        control::{Done, StreamRefusal},
     },
 };
 
@@ -40,6 +41,7 @@ pub(crate) struct RemotePipe {
     state: Arc<Mutex<Locked>>,
     id: u64,
     peer: NodeId,
+    guest_filter: Option<Arc<GuestFilter>>,
 }
 
 impl Connection {
@@ -56,6 +58,7 @@ impl RemotePipe {
             state: Arc::clone(&connection.state),
             id,
             peer: connection.peer_name(),
+            guest_filter: connection.guest_filter().cloned(),
         }
     }
 
@@ -188,6 +191,40 @@ impl RemotePipe {
             "the peer took too long"
         };
         io::Error::new(io::ErrorKind::TimedOut, why)
+    }
+}
+
+/// What a relay needs besides the calls of any stream.
+impl RemotePipe {
+    /// Returns what the peer may do, or `None` unless it has a guest certificate.
+    pub(crate) fn guest_filter(&self) -> Option<&GuestFilter> {
+        self.guest_filter.as_deref()
+    }
+
+    /// Reads, but leaves it to [`stop_as`](Self::stop_as) to confirm the end.
+    pub(crate) fn read_unconfirmed(
+        &self,
+        buffer: &mut [u8],
+        deadline: Instant,
+    ) -> io::Result<usize> {
+        self.await_read(Session::read_byte_stream_unconfirmed, buffer, deadline)
+    }
+
+    /// Waits until the peer reads no more, and returns what it has said about that.
+    pub(crate) fn await_done(&self, deadline: Instant) -> io::Result<Done> {
+        let awaited = self.await_outbox(deadline, Outbox::await_confirmation, |session| {
+            let done = session.outbox.done_of(self.id);
+            if done.is_none() {
+                self.check(session)?;
+            }
+            Ok(done)
+        });
+        awaited.map(|(done, _)| done)
+    }
+
+    /// Ends the receiving direction, and tells the peer what another reader has said.
+    pub(crate) fn stop_as(&self, done: Done) {
+        self.change(move |session, stream| session.stop_byte_stream_as(Done { stream, ..done }));
     }
 }
 

@@ -24,6 +24,7 @@ use nodosum::{
             control::{Apps, Control, Count, Entry, Join, Known, Processes, SyncFrame, View},
             framing::{Decoder, LEASES_APP, NOT_GRANTED, StreamKind},
             record::{Record, Signed},
+            relay::{Header, Verdict},
             state::{Fetch, Offer, StateFrame},
         },
     },
@@ -31,10 +32,12 @@ use nodosum::{
 use prost::Message as _;
 use ring::rand::SystemRandom;
 
-use super::in_contact;
+use super::{guest_builder, in_contact};
 
 /// It is lower than the members' names, so the guest chooses the connection.
 const NAME: &str = "edge";
+
+const RELAY: &str = "nodosum.relay";
 
 struct Hostile {
     raw: Raw,
@@ -188,6 +191,20 @@ impl Hostile {
             }
         }
         events
+    }
+
+    /// Asks for a stream to a host, and returns the member's first byte.
+    fn ask_relay(&mut self, host: &str, app: &str) -> Verdict {
+        let stream = self.open_bidirectional(StreamKind::ByteStream, RELAY);
+        let header = Header {
+            guest: id(host),
+            app: app.to_owned(),
+        };
+        self.raw.push(stream, header.encode());
+        self.raw.until("the member's verdict", |raw| {
+            raw.received.get(&stream).is_some_and(|it| !it.is_empty())
+        });
+        Verdict::decode(self.raw.received[&stream][0])
     }
 
     fn has_received(&self, text: &str) -> bool {
@@ -792,4 +809,92 @@ fn streams_without_any_byte_count_towards_the_limit_of_memory() {
         guest.raw.end(),
         End::Code(CloseCode::HOLDS_TOO_MUCH.to_wire())
     );
+}
+
+#[test]
+fn it_gets_a_relayed_stream_only_with_all_three_grants_and_under_its_own_name() {
+    let lab = Lab::new("relay");
+    let member = in_contact(lab.builder("n1"));
+    let hosts = [
+        ("host-1", "serve:*"),
+        ("host-2", "serve:logs"),
+        ("vault", "serve:*"),
+    ]
+    .map(|(name, grant)| in_contact(guest_builder(&lab, name, &[grant], &member)));
+    let apps = [(0, "ssh"), (0, "logs"), (1, "logs"), (2, "ssh")]
+        .map(|(host, app)| hosts[host].register(app).unwrap());
+    let of_member = member.register("ssh").unwrap();
+    member
+        .client("ssh")
+        .unwrap()
+        .wait_for_members(3, TIMEOUT)
+        .unwrap();
+    let grants = ["reach:host-*", "reach:n1", "call:ssh", "call:nodosum.*"];
+    let mut guest = Hostile::join(&lab, &grants, &member);
+
+    assert_eq!(guest.ask_relay("vault", "ssh"), Verdict::NoReach);
+    assert_eq!(guest.ask_relay("nobody", "ssh"), Verdict::NoReach);
+    assert_eq!(guest.ask_relay("host-1", "logs"), Verdict::NoCall);
+    assert_eq!(guest.ask_relay("host-2", "ssh"), Verdict::NoServe);
+    assert_eq!(guest.ask_relay("n1", "ssh"), Verdict::NotConnected);
+    assert_eq!(refusals(&member), 3);
+
+    // The host must not read the second header, which names another caller.
+    let forged = Header {
+        guest: id("ops-laptop"),
+        app: "ssh".to_owned(),
+    };
+    for app in [RELAY, "ssh"] {
+        let stream = guest.open_bidirectional(StreamKind::ByteStream, RELAY);
+        let header = Header {
+            guest: id("host-1"),
+            app: app.to_owned(),
+        };
+        guest
+            .raw
+            .push(stream, [header.encode(), forged.encode()].concat());
+        guest.raw.until("the member has decided", |raw| {
+            raw.received.contains_key(&stream)
+        });
+    }
+    guest.await_frame(
+        "the host refuses the relay's own name",
+        |frame| matches!(frame, Control::Done(done) if done.refused().is_some()),
+    );
+    let stream = apps[0].streams().recv_timeout(TIMEOUT).unwrap();
+    assert_eq!(
+        (stream.peer(), stream.relay()),
+        (&id(NAME), Some(member.id()))
+    );
+    assert!(
+        apps.iter()
+            .chain([&of_member])
+            .all(|app| app.streams().is_empty())
+    );
+
+    guest.expect_reply(RELAY, b"", b"host-2");
+    assert!(!guest.has_received("vault"));
+}
+
+#[test]
+fn without_any_reach_it_gets_nothing_of_the_relay() {
+    let lab = Lab::new("no-reach");
+    let member = in_contact(lab.builder("n1"));
+    let host = in_contact(guest_builder(&lab, "host-1", &["serve:*"], &member));
+    let ssh = host.register("ssh").unwrap();
+    let mut guest = Hostile::join(&lab, &["call:*", "serve:*"], &member);
+
+    let stream = guest.open_bidirectional(StreamKind::ByteStream, RELAY);
+    let header = Header {
+        guest: id("host-1"),
+        app: "ssh".to_owned(),
+    };
+    guest.raw.push(stream, header.encode());
+    guest.await_frame("the refusal", |frame| {
+        matches!(frame, Control::Done(done) if done.stream == stream && done.refused().is_some())
+    });
+    guest.expect_reply(RELAY, b"", NOT_GRANTED);
+
+    assert_eq!(refusals(&member), 2);
+    assert!(ssh.streams().is_empty() && !guest.has_received("host-1"));
 }

@@ -4,6 +4,7 @@ mod expiry;
 mod honest;
 mod hostile;
 mod issuing;
+mod relay;
 
 use kit::nodes::Lab;
 use nodosum::{Builder, Node, Profile, Ready, testing::TIMEOUT};

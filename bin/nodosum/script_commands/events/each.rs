@@ -93,6 +93,7 @@ impl Queue {
             kind: Kind::Event,
             name: user.name,
             from: event.node.ok_or_else(unexpected)?,
+            relay: None,
         };
         let payload = bytes_of(user.payload).ok_or_else(unexpected)?;
         self.waiting.push_back((origin, payload));

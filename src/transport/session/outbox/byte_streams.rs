@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The error code with which this node aborts a stream that one of the two nodes has refused.
-pub(in super::super) const NOBODY_TAKES_IT: u64 = 1;
+pub(crate) const NOBODY_TAKES_IT: u64 = 1;
 
 impl Outbox {
     pub(crate) fn byte_streams(&self) -> &ByteStreams {
@@ -145,6 +145,11 @@ impl Outbox {
                 .streams
                 .iter()
                 .any(|it| it.kind == StreamKind::ByteStream)
+    }
+
+    /// Returns the peer's word that it reads no more of a stream, once that has come.
+    pub(crate) fn done_of(&self, id: u64) -> Option<Done> {
+        self.byte_streams.get(id)?.peer_done
     }
 
     /// Returns why the peer has refused a stream, if it has.

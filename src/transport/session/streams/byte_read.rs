@@ -20,7 +20,7 @@ use crate::{
         outbox::{NOBODY_TAKES_IT, byte_table::ByteStream},
     },
     wire::{
-        control::StreamRefusal,
+        control::{Done, StreamRefusal},
         framing::{END_FINISHED, MAX_FRAME_BYTES, StreamKind},
     },
 };
@@ -115,21 +115,30 @@ impl Session {
     /// Reads bytes from the byte stream `id` into `buffer`, for an application.
     pub(crate) fn read_byte_stream(&mut self, id: u64, buffer: &mut [u8]) -> ByteRead {
         let read = self.take_arrived(id, buffer);
-        match read {
-            ByteRead::Done(Ok(0)) => {
-                self.end_reading(id, None);
-                if self.incoming_at(id).is_some_and(|it| !it.refused) {
-                    self.inbound.streams.remove(&id);
-                }
+        if matches!(read, ByteRead::Done(Ok(0))) {
+            self.end_reading(id, None);
+            if self.incoming_at(id).is_some_and(|it| !it.refused) {
+                self.inbound.streams.remove(&id);
             }
-            ByteRead::Done(Ok(count)) => {
-                self.note_freed(count);
-                self.limit_guest_memory_if_due();
-                if self.outbox.byte_streams_mut().note_read(id, count) == count as u64 {
-                    self.note_first_read();
-                }
+        }
+        self.count_read(id, read)
+    }
+
+    /// Does the same as [`read_byte_stream`](Self::read_byte_stream), but does not tell the peer
+    /// when it has reached the end.
+    pub(crate) fn read_byte_stream_unconfirmed(&mut self, id: u64, buffer: &mut [u8]) -> ByteRead {
+        let read = self.take_arrived(id, buffer);
+        self.count_read(id, read)
+    }
+
+    #[inline]
+    fn count_read(&mut self, id: u64, read: ByteRead) -> ByteRead {
+        if let ByteRead::Done(Ok(count @ 1..)) = read {
+            self.note_freed(count);
+            self.limit_guest_memory_if_due();
+            if self.outbox.byte_streams_mut().note_read(id, count) == count as u64 {
+                self.note_first_read();
             }
-            ByteRead::Done(Err(_)) | ByteRead::Wait(_) => {}
         }
 
         self.note_read(id);
@@ -302,6 +311,18 @@ impl Session {
         }
         if is_over {
             self.inbound.streams.remove(&id);
+        }
+    }
+
+    /// Stops reading a byte stream, and tells the peer `done` in place of what this node has read.
+    pub(crate) fn stop_byte_stream_as(&mut self, done: Done) {
+        let own = self
+            .outbox
+            .byte_streams_mut()
+            .end_reading(done.stream, None);
+        if own.is_some() {
+            self.outbox.push_done(done);
+            self.stop_byte_stream(done.stream, None);
         }
     }
 

@@ -1,0 +1,139 @@
+//! What guests and members say to each other about a relayed stream.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+
+use super::framing::is_app_name;
+use crate::names::NodeId;
+
+/// The code with which a member aborts a stream whose other connection has ended. No application is
+/// likely to use it.
+pub const RELAY_LOST: u64 = u64::MAX;
+
+/// The beginning of a stream to or from the relay. One byte with its length comes first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Header {
+    /// The guest at the far end: the host on the way to the member, and the caller from there on.
+    pub guest: NodeId,
+    /// The application on the host.
+    pub app: String,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct HeaderWire {
+    #[prost(string, tag = "1")]
+    guest: String,
+    #[prost(string, tag = "2")]
+    app: String,
+}
+
+impl Header {
+    /// Returns the length and the header.
+    ///
+    /// # Panics
+    ///
+    /// If the name of the application is far too long.
+    pub fn encode(&self) -> Vec<u8> {
+        let wire = HeaderWire {
+            guest: self.guest.to_string(),
+            app: self.app.clone(),
+        };
+        let length = u8::try_from(wire.encoded_len()).expect("both names have at most 64 bytes");
+        [vec![length], wire.encode_to_vec()].concat()
+    }
+
+    /// Decodes the bytes that follow the length.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let HeaderWire { guest, app } = HeaderWire::decode(bytes).ok()?;
+        let guest = NodeId::new(&guest).ok()?;
+        is_app_name(&app).then_some(Self { guest, app })
+    }
+}
+
+/// The first byte that a member sends to the caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// The host's bytes follow.
+    Opened = 0,
+    /// The member has no connection to the host, or one of the two is stopping.
+    NotConnected = 1,
+    /// The member has no place for another stream of this caller.
+    Full = 2,
+    /// The caller lacks `reach` for the host.
+    NoReach = 3,
+    /// The caller lacks `call` for the application.
+    NoCall = 4,
+    /// The host lacks `serve` for the application.
+    NoServe = 5,
+}
+
+impl Verdict {
+    /// A verdict of a later version reads as `NotConnected`, so that the caller tries another
+    /// member.
+    pub fn decode(byte: u8) -> Self {
+        match byte {
+            0 => Self::Opened,
+            2 => Self::Full,
+            3 => Self::NoReach,
+            4 => Self::NoCall,
+            5 => Self::NoServe,
+            _ => Self::NotConnected,
+        }
+    }
+}
+
+/// A member's reply to an empty request: its guests that the caller may reach.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Hosts {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) hosts: Vec<Host>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Host {
+    #[prost(string, tag = "1")]
+    pub(crate) node: String,
+    #[prost(uint64, tag = "2")]
+    pub(crate) incarnation: u64,
+    #[prost(bytes = "vec", tag = "3")]
+    pub(crate) boot: Vec<u8>,
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub(crate) tags: BTreeMap<String, String>,
+    #[prost(string, tag = "5")]
+    pub(crate) version: String,
+    #[prost(uint32, tag = "6")]
+    pub(crate) protocol: u32,
+    #[prost(bytes = "vec", tag = "7")]
+    pub(crate) certificate: Vec<u8>,
+    #[prost(bool, tag = "8")]
+    pub(crate) stopping: bool,
+    #[prost(string, repeated, tag = "9")]
+    pub(crate) apps: Vec<String>,
+    /// True if it has a guest certificate, whose URIs are then in `grants`.
+    #[prost(bool, tag = "10")]
+    pub(crate) is_limited: bool,
+    #[prost(string, repeated, tag = "11")]
+    pub(crate) grants: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_header_survives_the_wire_and_nonsense_is_refused() {
+        let mut header = Header {
+            guest: "g".repeat(63).parse().unwrap(),
+            app: "a".repeat(64),
+        };
+        let bytes = header.encode();
+        assert_eq!(usize::from(bytes[0]), bytes.len() - 1);
+        assert_eq!(Header::decode(&bytes[1..]).as_ref(), Some(&header));
+
+        header.app = "a/b".to_owned();
+        for nonsense in [&header.encode()[1..], b"", b"\xff\xff"] {
+            assert_eq!(Header::decode(nonsense), None);
+        }
+    }
+}
