@@ -14,6 +14,7 @@ long_in_library="
 long_in_program="
     actions::ports::a_thousand
     actions::streams::a_gigabyte
+    actions::tunnels::ssh_rsync_and_http
     bench::
     churn::
     commands::the_commands_are_right_beyond_max_connections
