@@ -1,14 +1,18 @@
-//! Compares `nodosum stream` and `nodosum accept` with `ssh host cat`: `./run bench ssh`.
+//! Compares `nodosum stream` and `nodosum accept` with OpenSSH: `./run bench ssh`.
 //!
-//! Two network namespaces are joined by a virtual cable. Each candidate carries the bytes of `dd`
-//! from a pipe in one to `cat` in the other. The time of an empty transfer is subtracted, so that
-//! the handshake of `ssh` does not count against it.
+//! Three network namespaces are joined by virtual cables. In the first table, each candidate
+//! carries the bytes of `dd` from a pipe in the client to `cat` in the server. The time of an empty
+//! transfer is subtracted, so that the handshake of `ssh` does not count against it. [`ports`] makes
+//! the second table.
 
 #![expect(clippy::print_stdout, reason = "a program for people")]
 #![expect(
     clippy::disallowed_methods,
     reason = "real processes run against the real clock"
 )]
+
+mod ports;
+mod probe;
 
 use std::{
     env,
@@ -35,12 +39,19 @@ const ROUNDS: usize = 3;
 
 const CLIENT: &str = "10.78.0.1";
 const SERVER: &str = "10.78.0.2";
+/// The host in the middle, as the client and as the server reach it.
+const JUMP_FOR_CLIENT: &str = "10.78.1.3";
+const JUMP_FOR_SERVER: &str = "10.78.2.3";
+/// The client and the server, as that host reaches them.
+const CLIENT_FOR_JUMP: &str = "10.78.1.1";
+const SERVER_FOR_JUMP: &str = "10.78.2.2";
 const SINK: &str = "cat > /dev/null";
 
-/// The namespaces of the two hosts. Dropping it removes them.
+/// The namespaces of the three hosts. Dropping it removes them.
 struct Hosts {
     client: String,
     server: String,
+    jump: String,
 }
 
 impl Hosts {
@@ -49,27 +60,58 @@ impl Hosts {
         let hosts = Self {
             client: name_of("ssh", "client"),
             server: name_of("ssh", "server"),
+            jump: name_of("ssh", "jump"),
         };
-        let Self { client, server } = &hosts;
-        ip(&["netns", "add", client]);
-        ip(&["netns", "add", server]);
-        ip(&[
-            "-n", client, "link", "add", "eth0", "type", "veth", "peer", "eth0", "netns", server,
-        ]);
-
-        for (host, address) in [(client, CLIENT), (server, SERVER)] {
-            let with_mask = format!("{address}/24");
-            ip(&["-n", host, "address", "add", &with_mask, "dev", "eth0"]);
-            ip(&["-n", host, "link", "set", "eth0", "up"]);
+        let Self {
+            client,
+            server,
+            jump,
+        } = &hosts;
+        for host in [client, server, jump] {
+            ip(&["netns", "add", host]);
             ip(&["-n", host, "link", "set", "lo", "up"]);
         }
+
+        cable("eth0", [(client, CLIENT), (server, SERVER)]);
+        cable("eth1", [(client, CLIENT_FOR_JUMP), (jump, JUMP_FOR_CLIENT)]);
+        cable("eth2", [(server, SERVER_FOR_JUMP), (jump, JUMP_FOR_SERVER)]);
+        // A guest dials the address that its member advertises.
+        ip(&[
+            "-n",
+            server,
+            "route",
+            "add",
+            JUMP_FOR_CLIENT,
+            "via",
+            JUMP_FOR_SERVER,
+        ]);
         hosts
+    }
+}
+
+/// Joins two hosts, each of which gets this interface and its address.
+fn cable(name: &str, ends: [(&String, &str); 2]) {
+    let [(one, _), (other, _)] = ends;
+    ip(&[
+        "-n", one, "link", "add", name, "type", "veth", "peer", name, "netns", other,
+    ]);
+    for (host, address) in ends {
+        ip(&[
+            "-n",
+            host,
+            "address",
+            "add",
+            &format!("{address}/24"),
+            "dev",
+            name,
+        ]);
+        ip(&["-n", host, "link", "set", name, "up"]);
     }
 }
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for host in [&self.client, &self.server] {
+        for host in [&self.client, &self.server, &self.jump] {
             system("ip", &["netns", "delete", host]);
         }
     }
@@ -93,6 +135,10 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
             println!("{USAGE}");
             return Ok(ExitCode::SUCCESS);
         }
+        [flag] if flag == probe::SERVE => return probe::serve(),
+        [flag, port, mebibytes] if flag == probe::MEASURE => {
+            return probe::measure(port.parse()?, mebibytes.parse()?);
+        }
         _ => return Err(USAGE.into()),
     };
     if !rustix::process::geteuid().is_root() {
@@ -101,7 +147,7 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
 
     let hosts = Hosts::new();
     let site = Site::new(PROGRAM, "bench-ssh");
-    let _sshd = Sshd::start(&site, &hosts.server, SERVER).ok_or("OpenSSH is missing")?;
+    let _sshd = Sshd::start(&site, &hosts.server, "0.0.0.0").ok_or("OpenSSH is missing")?;
     let server = start_node(&site, "server", &hosts.server, SERVER, &[]);
     let seed = ["--seed", &server.quic];
     let client = start_node(&site, "client", &hosts.client, CLIENT, &seed);
@@ -131,10 +177,22 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
         }
     }
 
+    let forwarders = ports::compare(&site, &hosts, [&client, &server], mebibytes)?;
+
     println!("{}", Machine::detect().render("ssh", Format::Table));
     print_table(&candidates);
+    println!();
+    ports::print_table(&forwarders);
+
+    let mut behind = ports::where_behind(&forwarders);
     if ratios(&candidates[0], &candidates[1]).median < 1.0 {
-        println!("FAIL: slower than ssh with its default cipher");
+        behind.push("the rate of a pipe".to_owned());
+    }
+    if !behind.is_empty() {
+        println!(
+            "FAIL: behind ssh with its default cipher in {}",
+            behind.join(", ")
+        );
         return Ok(ExitCode::FAILURE);
     }
     println!("PASS: at least as fast as ssh with its default cipher");
