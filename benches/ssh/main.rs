@@ -2,8 +2,8 @@
 //!
 //! Three network namespaces are joined by virtual cables. In the first table, each candidate
 //! carries the bytes of `dd` from a pipe in the client to `cat` in the server. The time of an empty
-//! transfer is subtracted, so that the handshake of `ssh` does not count against it. [`ports`] makes
-//! the second table.
+//! transfer is subtracted, so that the handshake of `ssh` does not count against it. [`ports`]
+//! makes the second table.
 
 #![expect(clippy::print_stdout, reason = "a program for people")]
 #![expect(

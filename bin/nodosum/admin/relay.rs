@@ -350,6 +350,9 @@ pub(super) fn broken(stream: &Stream, error: &io::Error) -> Failure {
     let failure = Failure::failed(format!("stream with {peer}: {error}"));
     match StreamError::of(error) {
         Some(StreamError::Stopped) => stopped(),
+        Some(StreamError::NoApplication { .. }) if stream.relay().is_some() => failure.hint(format!(
+            "{peer} needs version 0.4.0 or later, and a program or a 'nodosum accept' for it, whose --from allows this node"
+        )),
         Some(StreamError::NoApplication { .. }) => failure.hint(format!(
             "{peer} needs a program or a 'nodosum accept' for it, whose --from allows this node"
         )),

@@ -28,6 +28,8 @@ use crate::{
     wire::{
         close::CloseReason,
         control::{Control, StreamRefusal},
+        internal::InternalApp,
+        record::NodeRole,
     },
 };
 
@@ -203,6 +205,11 @@ impl Connections {
         };
         let stats = self.shared.context.registry.stats_of(app);
         stats.drop_for(dropped, streams);
+        // A stream that a member only relays is none of its program's, and both ends learn its
+        // fate.
+        if app == InternalApp::Relay.name() && self.shared.context.role == NodeRole::Member {
+            return;
+        }
         self.shared.streams_lost.fetch_add(streams, Relaxed);
 
         let link = self.endpoint.connection(connection);

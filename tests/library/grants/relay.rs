@@ -197,6 +197,7 @@ fn a_refusal_of_the_host_names_the_application() {
         assert_eq!(reason(stream.read(&mut [0])), missing);
         assert_eq!(reason(stream.finish_confirmed(TIMEOUT)), missing);
     }
+    assert_eq!(scene.member.shutdown(TIMEOUT).streams_lost, 0);
 }
 
 #[test]
