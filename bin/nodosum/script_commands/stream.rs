@@ -51,7 +51,9 @@ pub(super) fn run(args: &Stream) -> Result<Exit, Failure> {
     };
     match sent {
         Some(Err(UplinkError::Source(error))) => Err(cannot("read standard input")(error)),
-        Some(Err(UplinkError::Refused)) => received.and(Err(Failure::failed(StreamError::NotRead))),
+        Some(Err(UplinkError::Refused)) => {
+            received.and_then(|_| Err(Failure::failed(StreamError::NotRead)))
+        }
         Some(Ok(()) | Err(UplinkError::Closed)) | None => received,
     }
 }
