@@ -185,6 +185,8 @@ impl GuestFilter {
             Missing(_) | Intermediate(_) => true,
             // The answer concerns only members.
             Inquiry(_) => true,
+            // A CA must have signed an order, and the guest gets only those that it was offered.
+            Offer(_) | Want(_) | Order(_) | OfferAgain(_) => true,
             DenyList(_) | Finding(_) => self.refuse(),
             Record(signed) => self.takes_own_record(signed),
             Apps(apps) => {
@@ -274,6 +276,8 @@ impl GuestFilter {
             // These name no entry of the list.
             DenyList(_) | Finding(_) => true,
             Inquiry(_) => false,
+            // `Exchange` leaves out the orders about other guests.
+            Offer(_) | Want(_) | Order(_) | OfferAgain(_) => true,
             UserEvent(signed) => self.gives_event(signed),
             State(_) => self.grants.allows(Right::State, EVERYTHING),
             Keyring(_) | KeysHeld(_) | Missing(_) | Enroll(_) | Enrolled(_) => false,

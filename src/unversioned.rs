@@ -32,9 +32,9 @@ pub use crate::{
     grants::Right,
     lag::SchedulingLag,
     names::ConnectionId,
-    node::{StateLock, check_seed, roster_in},
+    node::{Aim, Confirmations, Hit, StateLock, check_seed, roster_in},
     observe::{
-        certificates::{Silence, TrustReport},
+        certificates::{Keeping, OrdersReport, Silence, TrustReport},
         words::new_certificate_advice,
     },
     reactor::reachability::{WrongAddress, wrong_address},

@@ -23,6 +23,7 @@ long_in_program="
     grants::floods::
     guests::guests_that_come
     http::the_filter_finds_members_beyond_the_rows
+    identities::orders::a_new_ca_loses
     identities::rotation::the_manual_replaces_the_ca
     netns::a_partition_of_a_minute
     page::open::

@@ -45,8 +45,8 @@ use clap::{FromArgMatches as _, error::ErrorKind};
 use crate::{
     args::{Ca, Cert, Cli, Command, LogFormat, Tls},
     node_commands::{
-        cluster, conns, debug, doctor, keys, leases, lock, log_filter, members, messages, query,
-        reload, status, tags, top, trust, wait,
+        cluster, conns, debug, deny, doctor, keys, leases, lock, log_filter, members, messages,
+        query, reload, status, succession, tags, top, trust, wait,
     },
     offline_commands::{config, credentials, inspect, manual, tls},
     print::{Exit, Failure, Paint},
@@ -172,6 +172,8 @@ fn execute(cli: Cli) -> Result<Exit, Failure> {
         Command::Secret(args) => credentials::secret(&args),
         Command::Token(args) => credentials::token(&args),
         Command::Tls(Tls::Ca(Ca::Create(args))) => tls::create_authority(&args),
+        Command::Tls(Tls::Ca(Ca::Replace(args))) => succession::replace(&args),
+        Command::Tls(Tls::Ca(Ca::Retire(args))) => succession::retire(&args),
         Command::Tls(Tls::Cert(Cert::Create(args))) => tls::create_certificate(&args),
         Command::Tls(Tls::Inspect { file, output }) => inspect::run(&file, output),
         Command::Tls(Tls::Status(args)) => trust::status(&args),
@@ -196,6 +198,7 @@ fn execute(cli: Cli) -> Result<Exit, Failure> {
         Command::Leave { timeout, admin } => cluster::leave(&admin, timeout),
         Command::ForceLeave { node, admin } => cluster::force_leave(&admin, node),
         Command::Reload { admin } => reload::run(&admin),
+        Command::Deny(args) => deny::run(&args),
         Command::Keys(args) => keys::run(&args),
         Command::Log(args) => log_filter::run(&args),
         Command::Top(args) => top::run(&args),

@@ -13,16 +13,17 @@
 //! once it has a certificate from that token, for the same key.
 //!
 //! The node **trusts** its secrets, and the CAs in the operator's `ca.pem`. Only without that file
-//! does it trust the CAs that came with its certificate.
+//! does it trust the CAs that came with its certificate. Orders add to those, and retire some.
 
 use std::{collections::BTreeSet, time::SystemTime};
 
-use super::{Credentials, Idle, Leftover, Step};
+use super::{Credentials, Idle, Leftover, Orders, Step};
 use crate::{
     error::{EnrollError, IdentityError},
     names::{CaId, ClusterName, Fingerprint, NodeId},
     observe::certificates::{CaExpiry, CertificateSource, IssuerRefusal},
     trust::{Applicant, Bundle, Flaw, Identity, Issuer, JoinToken, Secret, Setback, TokenScope},
+    wire::record::Signed,
 };
 
 /// All that the decision depends on, apart from the time.
@@ -48,6 +49,9 @@ pub struct Inputs {
     pub stored: Option<Identity>,
     /// The renewed certificate in the state directory.
     pub renewed: Option<Bundle>,
+    /// The saved orders, of which only those about CAs matter here. No order keeps a node from
+    /// starting, or it could never hear of a lift.
+    pub orders: Vec<Signed>,
     /// What the roster in the state directory says.
     pub roster: Option<Roster>,
     /// The deny-list.
@@ -231,7 +235,7 @@ fn identity_of(inputs: &Inputs) -> Result<Option<Identity>, Conflict> {
     let in_memory = inputs.running.as_ref().filter(|it| it.is_ephemeral());
 
     let mut identity = if let Some(held) = inputs.stored.as_ref().or(in_memory) {
-        let own = held.trusted_without_secrets();
+        let own = held.anchors_without_secrets();
         held.trusting_only(inputs.trusted.clone().unwrap_or(own))
     } else if let (None, Some(secret)) = (&inputs.token, inputs.secrets.first()) {
         let identity = Identity::from_secret(secret, name_of(inputs)?)?;
@@ -246,13 +250,16 @@ fn identity_of(inputs: &Inputs) -> Result<Option<Identity>, Conflict> {
     for secret in &inputs.secrets {
         identity = identity.trusting_secret(secret)?;
     }
+    let succession = Orders::succession_in(&inputs.orders, &identity);
+    identity = identity.under(&succession);
     if let Some(renewed) = &inputs.renewed {
         identity = identity.or_renewed(renewed);
     }
     if let Some(running) = &inputs.running {
         identity = identity.or_renewed(&running.certificates());
     }
-    Ok(Some(identity))
+    // Only the certificate that has won can keep a retired CA.
+    Ok(Some(identity.under(&succession)))
 }
 
 fn name_of(inputs: &Inputs) -> Result<&NodeId, Conflict> {

@@ -24,6 +24,8 @@ pub struct Denials {
     keys: BTreeMap<Fingerprint, Fingerprint>,
     /// The keys that a guest refuses because the members do.
     followed: BTreeSet<Fingerprint>,
+    /// The entries that orders deny.
+    ordered: BTreeSet<Fingerprint>,
 }
 
 impl Denials {
@@ -87,17 +89,26 @@ impl Denials {
         self.followed = keys;
     }
 
+    /// Replaces the entries that orders deny. Returns false if they are the same.
+    pub fn set_ordered(&mut self, entries: BTreeSet<Fingerprint>) -> bool {
+        std::mem::replace(&mut self.ordered, entries) != self.ordered
+    }
+
     /// Returns all that the node denies, together with the keys of the listed certificates.
     pub fn all(&self) -> DenyList {
         let keys = self.listed.iter().filter_map(|entry| self.keys.get(entry));
         let all = self.listed.iter().chain(keys).chain(&self.followed);
-        Arc::new(all.copied().collect())
+        Arc::new(all.chain(&self.ordered).copied().collect())
     }
 
     /// Returns what members compare. It leaves out the keys of certificates, because those depend
     /// on whom a node has met.
     pub fn summary(&self) -> ListSummary {
-        let entries: Vec<&[u8]> = self.listed.iter().map(|entry| &entry.0[..]).collect();
+        let entries: Vec<&[u8]> = self
+            .listed
+            .union(&self.ordered)
+            .map(|entry| &entry.0[..])
+            .collect();
         if entries.is_empty() {
             return ListSummary::default();
         }

@@ -268,7 +268,7 @@ fn role_of(identity: &Identity, configured: &Issuer, now: SystemTime) -> Issuanc
     }
     Issuance::Issuer {
         is_announced: has_mark && issuer.has_signed(identity),
-        leftover: configured.missing_in(&issuer).map(Leftover),
+        leftover: configured.missing_in(&issuer, identity).map(Leftover),
         issuer,
     }
 }

@@ -11,6 +11,7 @@
 //! - `issuing` signs within quotas, and combines the replies of several issuers.
 //! - `denials` widens the denial of a certificate to its key, and `rekey` decides when a new gossip
 //!   key follows.
+//! - `orders` holds what the key of a CA has ordered, and passes it on.
 //! - `verdicts` lets a guest follow the denials of the members.
 //! - `expiries` decides when the connection of a guest certificate has lasted too long.
 //! - `rounds` tells who lags in a rotation.
@@ -20,6 +21,7 @@ mod denials;
 mod expiries;
 mod held;
 mod issuing;
+mod orders;
 mod rekey;
 mod renewal;
 mod rounds;
@@ -34,6 +36,8 @@ pub use denials::Denials;
 pub(crate) use expiries::Expiries;
 pub use held::{Credentials, Idle, Leftover, Step};
 pub use issuing::{Counter, Issued, TokenEntries, ask_in_turn};
+pub use orders::{Exchange, Held, InForce, Orders, Refusal as OrderRefusal};
+pub(crate) use orders::{Sources, StartGate};
 pub use rekey::Rekey;
 pub use renewal::{Action, Notice, Renewal, wait_at_start};
 pub use rounds::{Lag, Round, Target, laggards, relied_on};

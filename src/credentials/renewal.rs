@@ -372,6 +372,7 @@ impl Renewal {
                 .or(leftover),
             is_renewal_requested: status.is_renewal_requested,
             request_error: status.request_error,
+            orders: None,
         }
     }
 }

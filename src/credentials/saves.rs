@@ -20,6 +20,8 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 /// The files that a running node writes, in the order in which it writes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum File {
+    /// The orders. A node may need them to trust the CA of its certificate.
+    Orders,
     /// The renewed certificate.
     Certificate,
     /// The notes of [`Denials`](super::Denials).
@@ -37,6 +39,7 @@ pub enum File {
 impl fmt::Display for File {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Orders => "its orders",
             Self::Certificate => "its certificate",
             Self::DeniedKeys => "the keys of denied certificates",
             Self::DeniedMembers => "the members that it refuses",

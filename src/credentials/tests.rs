@@ -328,6 +328,7 @@ fn round_two_waits_until_all_have_seen_the_new_certificates() {
             problem: None,
             is_renewal_requested: false,
             request_error: None,
+            orders: None,
         })
     };
     let lags = |first, second| {

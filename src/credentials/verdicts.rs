@@ -338,7 +338,8 @@ impl Verdicts {
     }
 }
 
-#[cfg(all(test, feature = "ca"))]
+#[cfg(feature = "ca")]
+#[cfg(test)]
 mod tests {
     use std::time::Duration;
 

@@ -170,6 +170,16 @@ impl Issuing {
         }
     }
 
+    /// Returns the CAs that have signed the certificates of the living issuers.
+    pub(super) fn cas_of_issuers(&self) -> BTreeSet<CaId> {
+        let state = self.state.lock();
+        let issuers = state.issuers.iter();
+        issuers
+            .filter_map(|it| state.signers.get(it))
+            .copied()
+            .collect()
+    }
+
     pub(super) fn set_anchors(&self, certificates: &trust::Certificates) {
         self.state.lock().anchors = certificates.anchors();
     }
@@ -433,7 +443,8 @@ impl Reactor {
     pub(crate) fn install(&mut self, now: Instant, own: Credentials) -> Result<(), RenewError> {
         not_left(&self.cluster).map_err(RenewError::Command)?;
         let shared = Arc::clone(&self.shared);
-        let identity = own.identity().clone();
+        let identity = self.under_orders(own.identity());
+        let own = own.with_identity(identity.clone(), SystemTime::now())?;
         let quic = quic_config(&identity, &shared.context.config).map_err(RenewError::Tls)?;
         *shared.context.quic.lock() = quic;
         *shared.certificate.lock() = (identity.not_before(), identity.not_after());
@@ -459,6 +470,7 @@ impl Reactor {
     pub(crate) fn reload(&mut self, now: Instant, own: Credentials) -> Result<(), RenewError> {
         let before = self.certificates.identity().certificate_fingerprint();
         self.install(now, own)?;
+        self.review_anchors(now);
 
         let writer = &self.shared.writer;
         if self.certificates.identity().certificate_fingerprint() != before {
@@ -551,8 +563,10 @@ impl Reactor {
         };
         let issuing = &self.shared.issuing;
 
+        let is_too_early = issuing.credentials().issuer().is_some() && self.awaits_first_orders();
+
         let mut state = issuing.state.lock();
-        let has_room = state.relays < MAX_RELAYS;
+        let has_room = state.relays < MAX_RELAYS && !is_too_early;
         if has_room {
             state.relays += 1;
         }

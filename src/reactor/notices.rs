@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::{
     apps::events::EventKind,
+    credentials::Exchange,
     membership, mesh,
     names::{ConnectionId, Fingerprint, NodeId, full_name},
     observe::{certificates::IssuerRefusal, rows::MemberStatus},
@@ -184,12 +185,10 @@ impl Reactor {
             ..
         } = self;
         let gossip = match handshake.role {
-            NodeRole::Member => self.gossip.as_mut(),
+            NodeRole::Member => self.gossip.as_ref(),
             NodeRole::Guest => None,
         };
-        let rings_differ = gossip
-            .as_ref()
-            .is_some_and(|it| it.differs_from(keyring_digest));
+        let rings_differ = gossip.is_some_and(|it| it.differs_from(keyring_digest));
         let waiting = self
             .certificates
             .learn_from_handshake(now, peer, &certificate);
@@ -213,20 +212,24 @@ impl Reactor {
         let is_outdated = self
             .announced_before
             .is_some_and(|first| connection < first);
+        self.on_order_link(now, connection, handshake, holdings);
+        let may_give_keys = self.may_give_keys(connection);
         let mut frames = Vec::new();
         if is_outdated {
             frames = self.certificates.own_intermediates();
         }
-        if let Some(gossip) = gossip {
-            if cluster.mesh.links(peer) == [connection] {
+        if let Some(gossip) = &mut self.gossip
+            && handshake.role == NodeRole::Member
+        {
+            if self.cluster.mesh.links(peer) == [connection] {
                 gossip.forget_confirmations(peer);
             }
-            if is_outdated {
+            if is_outdated && may_give_keys {
                 frames.push(Control::Keyring(gossip.encode_keys()));
             }
             frames.push(gossip.keys_held());
         }
-        connections.tell(connection, frames);
+        self.connections.tell(connection, frames);
         self.on_list_link(connection, handshake, &chain, holdings.map(|it| it.list));
         self.on_state_link(connection, peer);
     }
@@ -250,6 +253,7 @@ impl Reactor {
 
         self.syncs.handle_down(connection);
         self.on_list_link_down(connection);
+        self.ordering.handle_down(connection);
         self.on_state_link_down(now, connection);
         self.cluster.handle_down(now, connection, reason);
         let unreported = self.execute_all_after_close(now, unacknowledged);
@@ -304,6 +308,12 @@ impl Reactor {
             Control::GaveUpAck(_) => connections.on_gave_up_ack(connection, &peer),
             Control::UserEvent(signed) => certificates.handle_event(now, cluster, signed),
             Control::State(frame) => self.on_state_frame(now, connection, *frame),
+            Control::Order(order) => self.on_order(now, connection, order),
+            Control::Offer(offer) => self.on_offer(now, connection, &offer),
+            Control::Want(ids) => {
+                self.exchange_with(connection, |it, orders| it.handle_want(orders, &ids))
+            }
+            Control::OfferAgain(_) => self.exchange_with(connection, Exchange::handle_offer_again),
             Control::DenyList(list) => self.on_peer_list(connection, list),
             Control::Inquiry(inquiry) => self.answer_inquiry(connection, inquiry),
             Control::Finding(finding) => self
@@ -333,10 +343,17 @@ impl Reactor {
         }
     }
 
-    /// Returns true if the peer may get gossip keys, and give some. The peer of a stale connection
+    /// Returns true if this node takes gossip keys from the peer. The peer of a stale connection
     /// could plant a key that it knows.
-    pub(super) fn may_share_keys(&self, connection: ConnectionId) -> bool {
+    fn may_take_keys(&self, connection: ConnectionId) -> bool {
         self.cluster.leads_to_member(connection) && !self.certificates.is_stale(connection)
+    }
+
+    /// Returns true if the peer may get gossip keys.
+    pub(super) fn may_give_keys(&self, connection: ConnectionId) -> bool {
+        self.may_take_keys(connection)
+            && self.ordering.is_confirmed(connection)
+            && !self.certificates.is_denied(connection)
     }
 
     pub(super) fn merge_keyring(
@@ -346,9 +363,10 @@ impl Reactor {
         peer: &NodeId,
         bytes: &[u8],
     ) {
-        if self.may_share_keys(connection)
+        if self.may_take_keys(connection)
             && let Some(gossip) = &mut self.gossip
             && let Some(answer) = gossip.merge(now, peer, bytes)
+            && self.may_give_keys(connection)
         {
             self.connections.tell(connection, vec![answer]);
         }

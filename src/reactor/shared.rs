@@ -11,7 +11,10 @@ use std::{
 use crossbeam_channel::{RecvTimeoutError, SendTimeoutError, Sender};
 use parking_lot::Mutex;
 
-use super::{Reactor, commands::Command, issuing::Issuing, reports::Reports, writer::Writer};
+use super::{
+    Reactor, commands::Command, issuing::Issuing, orders::Published, reports::Reports,
+    writer::Writer,
+};
 use crate::{
     apps::{
         context::AppContext, leases::Leases, queries::Queries, relay::Relay, rtts::Rtts,
@@ -70,6 +73,7 @@ pub(crate) struct Shared {
     pub(crate) reports: Reports,
     /// The parts of the list in `Context::denied`. Only the reactor changes them.
     pub(crate) denials: Mutex<Denials>,
+    pub(crate) orders: Mutex<Published>,
     /// The members whose deny-lists lack entries. This node can be one of them.
     pub(crate) short_lists: Mutex<BTreeMap<NodeId, ShortList>>,
     pub(crate) context: Arc<Context>,

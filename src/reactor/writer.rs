@@ -2,7 +2,7 @@
 //! hang.
 //!
 //! [`Saves`] decides what is written when. A node without a state directory has only its
-//! certificate to save, so it starts the thread at its first renewal.
+//! certificate and its orders to save, so it starts the thread when it first needs it.
 
 use std::{
     io,
@@ -14,7 +14,7 @@ use std::{
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
-    credentials::{File, Saves},
+    credentials::{File, Held, Saves},
     roster::{
         Image,
         disk::{ROSTER, StateDir},
@@ -24,6 +24,7 @@ use crate::{
         threads::{self, log_safely},
     },
     trust::{self, INTERMEDIATES, Identity, Unsaved},
+    wire::orders::encode_file,
 };
 
 /// The name of the file with the notes of [`Denials`](crate::credentials::Denials).
@@ -40,6 +41,8 @@ pub(crate) const LEASES: &str = "leases";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) enum Content {
+    /// The identity says where its certificate is.
+    Orders(Identity, Vec<Arc<Held>>),
     Certificate(Identity),
     DeniedKeys(String),
     DeniedMembers(String),
@@ -52,6 +55,7 @@ pub(crate) enum Content {
 impl Content {
     fn file(&self) -> File {
         match self {
+            Self::Orders(..) => File::Orders,
             Self::Certificate(_) => File::Certificate,
             Self::DeniedKeys(_) => File::DeniedKeys,
             Self::DeniedMembers(_) => File::DeniedMembers,
@@ -63,6 +67,10 @@ impl Content {
 
     fn write(&self, dir: Option<&StateDir>) -> Result<(), String> {
         match (self, dir) {
+            (Self::Orders(identity, orders), _) => {
+                let bytes = encode_file(orders.iter().map(|held| &held.signed));
+                identity.save_orders(&bytes, dir.map(StateDir::path))
+            }
             (Self::Certificate(identity), _) => {
                 save_renewed(identity, dir.map(StateDir::path)).map_err(|error| error.to_string())
             }
@@ -158,7 +166,9 @@ impl Writer {
     pub(crate) fn save(&self, content: Content) {
         let file = content.file();
         let mut state = self.queue.state.lock();
-        if state.closed_at.is_some() || (!self.has_dir && file != File::Certificate) {
+        if state.closed_at.is_some()
+            || (!self.has_dir && !matches!(file, File::Certificate | File::Orders))
+        {
             return;
         }
 

@@ -104,9 +104,9 @@ impl Identity {
         Bundle(self.authority().to_vec())
     }
 
-    /// Returns the same without those of shared secrets.
-    pub(crate) fn trusted_without_secrets(&self) -> Bundle {
-        let mut cas = self.authority().to_vec();
+    /// Returns the [anchors](Self::anchors) without those of shared secrets.
+    pub(crate) fn anchors_without_secrets(&self) -> Bundle {
+        let mut cas = self.anchors().0;
         cas.retain(|ca| marks::source(ca) != CertificateSource::Secret);
         Bundle(cas)
     }

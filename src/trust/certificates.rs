@@ -310,6 +310,15 @@ impl Certificates {
         self.get(fingerprint).is_some_and(|leaf| leaf.is_issuer)
     }
 
+    /// Returns whether `entries` deny the certificate `der`. Parses it only if it is not in the
+    /// table.
+    pub(crate) fn is_on(&self, der: &[u8], entries: &BTreeSet<Fingerprint>) -> bool {
+        match self.get(&fingerprint(der)) {
+            Some(leaf) => leaf.is_on(entries),
+            None => super::is_denied(der, entries),
+        }
+    }
+
     /// Returns the grants of the certificate `der`, if it is a guest certificate.
     pub(crate) fn grants(&self, fingerprint: &[u8; 32], der: &[u8]) -> Option<Grants> {
         match self.get(fingerprint) {

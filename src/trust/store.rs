@@ -16,13 +16,25 @@ use super::{
     load::{belongs_to, certificates, read_file},
     wipe,
 };
-use crate::sys::files::{self, LockError};
+use crate::{
+    sys::{
+        files::{self, LockError},
+        text_file,
+    },
+    wire::{orders::decode_file, record::Signed},
+};
 
 const CERTIFICATE: &str = "node.pem";
 
 /// The intermediate CAs of the members. Without them, a node could not verify its roster after a
 /// restart.
 pub(crate) const INTERMEDIATES: &str = "intermediates.pem";
+
+/// The orders, in the state directory and beside the certificate.
+const ORDERS: &str = "orders";
+
+/// A node holds no more orders than fit into half of this.
+const MAX_ORDERS_BYTES: u64 = 32 << 20;
 
 /// Exists while a process writes a first identity.
 const LOCK: &str = "node.lock";
@@ -46,6 +58,19 @@ pub enum Unsaved {
 /// Returns the renewed certificate in a state directory, if it has a readable one.
 pub fn read_renewed(state_dir: &Path) -> Option<Bundle> {
     Bundle::from_pem(&read_file(&state_dir.join(CERTIFICATE), false).ok()?).ok()
+}
+
+/// Returns the orders in a state directory, and those beside the certificate of `identity`. If a
+/// file is unreadable, the members bring them again.
+pub fn read_orders(identity: Option<&Identity>, state_dir: Option<&Path>) -> Vec<Signed> {
+    let beside = identity.and_then(|it| it.dir_outside(state_dir));
+    let mut orders = Vec::new();
+    for dir in [state_dir, beside].into_iter().flatten() {
+        let read = fs::File::open(dir.join(ORDERS))
+            .and_then(|file| text_file::read_bytes(file, MAX_ORDERS_BYTES));
+        orders.extend(decode_file(&read.unwrap_or_default()));
+    }
+    orders
 }
 
 /// Returns the intermediate CAs in a state directory, in DER. If the file is damaged, the members
@@ -127,6 +152,32 @@ impl Identity {
         saved.map(Some)
     }
 
+    /// Saves the file of orders. A copy goes beside the certificate, because that may be of a CA
+    /// which only an order makes trusted.
+    pub(crate) fn save_orders(&self, bytes: &[u8], state_dir: Option<&Path>) -> Result<(), String> {
+        let write = |dir: &Path| {
+            files::replace(&dir.join(ORDERS), bytes)
+                .map_err(|error| files::describe_error(dir, ORDERS, &error))
+        };
+
+        let mut saved = Err(Unsaved::NoPlace.to_string());
+        if let Some(dir) = self.dir_outside(state_dir)
+            && self.file().is_some_and(|path| self.owns(path))
+        {
+            saved = write(dir);
+        }
+        state_dir.map_or(saved, write)
+    }
+
+    /// Returns the directory of the certificate's file, unless that is in the state directory.
+    fn dir_outside(&self, state_dir: Option<&Path>) -> Option<&Path> {
+        let dir = self.file()?.parent()?;
+        let state_dir = state_dir.and_then(|it| std::path::absolute(it).ok());
+        state_dir
+            .is_none_or(|it| !dir.starts_with(it))
+            .then_some(dir)
+    }
+
     /// Writes this certificate over that of `earlier`, which has the same key. Returns this
     /// identity with that home. The state directory is no way out here, because a start takes only
     /// renewals from there.
@@ -181,7 +232,7 @@ fn replace_keeping_mode(path: &Path, bytes: &[u8]) -> io::Result<()> {
     fs::set_permissions(path, permissions)
 }
 
-fn to_pem(certificates: &[X509]) -> io::Result<Vec<u8>> {
+pub(super) fn to_pem(certificates: &[X509]) -> io::Result<Vec<u8>> {
     let mut pem = Vec::new();
     for certificate in certificates {
         pem.extend(certificate.to_pem()?);

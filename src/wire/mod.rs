@@ -9,6 +9,7 @@ pub mod enrollment;
 pub(crate) mod event;
 pub mod framing;
 pub(crate) mod internal;
+pub mod orders;
 pub mod record;
 pub mod relay;
 pub mod state;

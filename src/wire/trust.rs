@@ -4,7 +4,7 @@ use prost::Message as _;
 
 use crate::{
     names::{CaId, Fingerprint},
-    observe::certificates::TrustReport,
+    observe::certificates::{Keeping, OrdersReport, TrustReport},
     wire::{DecodeError, decode},
 };
 
@@ -46,6 +46,18 @@ struct ReportWire {
     /// One for each of `trusted`.
     #[prost(fixed64, repeated, tag = "9")]
     expiries: Vec<u64>,
+    #[prost(message, optional, tag = "10")]
+    orders: Option<OrdersWire>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct OrdersWire {
+    #[prost(fixed64, tag = "1")]
+    denials: u64,
+    #[prost(string, optional, tag = "2")]
+    unsaved: Option<String>,
+    #[prost(bool, tag = "3")]
+    is_ephemeral: bool,
 }
 
 /// What one member wants from another. The answer to both is a [`TrustReport`].
@@ -96,6 +108,7 @@ pub fn encode_report(report: &TrustReport) -> Vec<u8> {
         problem: report.problem.as_deref().map(shorten),
         is_renewal_requested: report.is_renewal_requested,
         request_error: report.request_error.as_deref().map(shorten),
+        orders: report.orders.as_ref().map(write_orders),
     };
     wire.encode_to_vec()
 }
@@ -123,7 +136,30 @@ pub fn decode_report(bytes: &[u8]) -> Result<TrustReport, DecodeError> {
         problem: wire.problem.as_deref().map(shorten),
         is_renewal_requested: wire.is_renewal_requested,
         request_error: wire.request_error.as_deref().map(shorten),
+        orders: wire.orders.map(read_orders),
     })
+}
+
+fn write_orders(report: &OrdersReport) -> OrdersWire {
+    OrdersWire {
+        denials: report.denials,
+        unsaved: match &report.keeping {
+            Keeping::Unsaved(why) => Some(shorten(why)),
+            Keeping::Saved | Keeping::Ephemeral => None,
+        },
+        is_ephemeral: report.keeping == Keeping::Ephemeral,
+    }
+}
+
+fn read_orders(wire: OrdersWire) -> OrdersReport {
+    OrdersReport {
+        denials: wire.denials,
+        keeping: match wire.unsaved {
+            Some(why) => Keeping::Unsaved(shorten(&why)),
+            None if wire.is_ephemeral => Keeping::Ephemeral,
+            None => Keeping::Saved,
+        },
+    }
 }
 
 fn shorten(text: &str) -> String {

@@ -226,7 +226,7 @@ fn a_cluster_moves_to_another_authority_and_renews_every_certificate_under_load(
             params.not_before = begins.into();
         })
     };
-    // All nodes finish a step before the next step begins, as docs/IDENTITIES.md requires.
+    // All nodes finish a step before the next step begins, as docs/internals/BY-HAND.md requires.
     let steps: [(&CertificateAuthority, &[&CertificateAuthority]); 4] = [
         (old, &[old]),
         (old, &[old, &new]),

@@ -36,6 +36,7 @@ mod load;
 mod manual;
 mod member_watch;
 mod nonblocking;
+mod orders;
 #[cfg(unix)]
 mod outages;
 mod packets;

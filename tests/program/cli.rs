@@ -71,12 +71,14 @@ fn mode(path: &str) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
 
-const COMMANDS: [&[&str]; 62] = [
+const COMMANDS: [&[&str]; 65] = [
     &["run"],
     &["demo"],
     &["tls"],
     &["tls", "ca"],
     &["tls", "ca", "create"],
+    &["tls", "ca", "replace"],
+    &["tls", "ca", "retire"],
     &["tls", "cert"],
     &["tls", "cert", "create"],
     &["tls", "inspect"],
@@ -109,6 +111,7 @@ const COMMANDS: [&[&str]; 62] = [
     &["join"],
     &["leave"],
     &["force-leave"],
+    &["deny"],
     &["keys"],
     &["keys", "list"],
     &["keys", "rotate"],

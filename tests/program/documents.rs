@@ -441,7 +441,7 @@ fn json_is_what_its_document_says() {
             .iter()
             .any(|row| row["next_dial_seconds"].is_number())
     });
-    let reads: [(&str, &[&str]); 21] = [
+    let reads: [(&str, &[&str]); 22] = [
         ("members", &["members"]),
         ("conns", &["conns"]),
         ("status", &["status"]),
@@ -459,6 +459,7 @@ fn json_is_what_its_document_says() {
         ("leases-name", &["leases", "report"]),
         ("leases-name", &["leases", "free"]),
         ("keys-list", &["keys", "list"]),
+        ("deny---list", &["deny", "--list"]),
         ("log-show", &["log", "set", "info", "--for", "5m"]),
         ("members---explain", &["members", "n3", "--explain"]),
         ("doctor", &["doctor", "--tls-dir", "n1"]),
@@ -467,6 +468,7 @@ fn json_is_what_its_document_says() {
         ("tls-status", &["tls", "status"]),
         ("config-show", &["config", "show", "--tls-dir", "n1"]),
     ];
+    n1.client(&["deny", "stolen", "--ca", "ca", "--timeout", "1s"]);
     for (anchor, command) in reads {
         let args = [command, &["-o", "json"]].concat();
         let output = if ["tls-inspect", "config-show"].contains(&anchor) {

@@ -774,9 +774,10 @@ fn the_procedures_of_the_manual_work_one_after_the_other() {
         fs::write(site.path(&format!("n{host}.sh")), own).unwrap();
     }
     let identities = fs::read_to_string(root.join("docs/IDENTITIES.md")).unwrap();
+    let internals = fs::read_to_string(root.join("docs/internals/BY-HAND.md")).unwrap();
     let renew = typed_under(&identities, "Renewing certificates")[0];
     let [begin, _, first, _, by_hand, _, third, end] =
-        typed_under(&identities, "Replacing the CA")[..]
+        typed_under(&internals, "Replacing the CA")[..]
     else {
         panic!("other blocks than those of the three rounds")
     };
@@ -785,7 +786,7 @@ fn the_procedures_of_the_manual_work_one_after_the_other() {
     let rotate = typed_under(&identities, "Rotating gossip keys")[0];
     // The next two procedures contain placeholders. A reader of the manual replaces each
     // placeholder with a value from the output of the previous command.
-    let deny = typed_under(&identities, "Locking a node out")[0]
+    let deny = typed_under(&internals, "Locking a node out")[0]
         .replace("-o wide", "-o wide | grep -o '[0-9a-f]\\{64\\}$' > hash")
         .replace("HASH", "$(cat hash)");
     // The machine with the CA has no node that could answer.

@@ -20,6 +20,7 @@
 //! - [`liveness`] notices that the node has stopped or left.
 //! - [`jobs`] lets the jobs of `nodosum lock` end before the node stops.
 //! - [`trust`] collects what the members say about their certificates.
+//! - [`orders`] takes orders, and tells who has saved them.
 //! - [`waiting`] answers while the node has no certificate yet.
 //! - [`streams`] writes the replies.
 //! - [`lines`] carries the messages about a lease that a client holds.
@@ -37,6 +38,7 @@ pub(crate) mod lines;
 pub(crate) mod liveness;
 mod lock;
 mod offers;
+pub(crate) mod orders;
 mod permits;
 pub(crate) mod process;
 pub(crate) mod protocol;

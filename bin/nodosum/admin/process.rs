@@ -18,6 +18,9 @@ pub(crate) trait Process: Sync {
 
     fn settings(&self) -> InUse;
 
+    /// Returns the lines of the deny-list that are in force.
+    fn deny_list(&self) -> Vec<String>;
+
     fn reload(&self, timeout: Duration) -> Result<Reloaded, Failure>;
 }
 

@@ -315,7 +315,7 @@ each. Changes last until the node stops.")]
 
     /// Show which members own an application's key
     #[command(after_help = "\
-Examples:
+Example:
   nodosum owners customer-17 --tag role=cache
   nodosum owners customer-17 --count 2 --across zone
 
@@ -395,6 +395,18 @@ Does what SIGHUP does, and waits for the result. Exits with 5 if the node has re
         #[command(flatten)]
         admin: Admin,
     },
+
+    /// Lock a node, a key or a token out of the cluster
+    #[command(after_help = "\
+Example:
+  nodosum deny n3
+  nodosum deny --list
+  nodosum deny --lift n3
+
+Signs an order with the key of the CA. All nodes pass it on and save it, so it also reaches those \
+that are off or new. Then replaces the gossip keys. Exits with 4 and names the living members that \
+have not saved the order in time. It is harmless to repeat the command.")]
+    Deny(Deny),
 
     /// List, rotate and remove the keys that encrypt gossip
     #[command(

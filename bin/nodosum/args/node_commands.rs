@@ -3,7 +3,7 @@
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, builder::PossibleValuesParser, value_parser};
-use nodosum::{ConnectionState, KeyId, NodeId};
+use nodosum::{ConnectionState, Fingerprint, KeyId, NodeId};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,37 @@ use super::{
 use crate::values::{
     Item, connection_states, event_name, log_filter, seed, tag, timeout, watch_interval,
 };
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("whom").required(true).args(["node", "key", "token", "list"]))]
+pub(crate) struct Deny {
+    /// Deny this name, and the key that the node has now
+    pub(crate) node: Option<NodeId>,
+    /// Deny every certificate for this key; 'nodosum members -o wide' shows the hash
+    #[arg(long, value_name = "HASH")]
+    pub(crate) key: Option<Fingerprint>,
+    /// Deny a join token and all nodes that have joined with it; 'nodosum token inspect' shows its
+    /// fingerprint
+    #[arg(long, value_name = "HASH")]
+    pub(crate) token: Option<Fingerprint>,
+    /// Only close the token: the nodes that have joined with it stay
+    #[arg(long, conflicts_with_all = ["node", "key", "list"])]
+    pub(crate) keep_nodes: bool,
+    /// Lift the denial that the same arguments have ordered
+    #[arg(long, conflicts_with = "list")]
+    pub(crate) lift: bool,
+    /// Show what is denied, and which members have not confirmed the orders
+    #[arg(long)]
+    pub(crate) list: bool,
+    /// Directory with ca.pem and ca.key [default: that of the node, if it is an issuer]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) ca: Option<PathBuf>,
+    /// How long to wait for the members
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = timeout)]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) read: Read,
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct Members {

@@ -46,6 +46,7 @@ const GROUPS: [Group; 5] = [
             "reload",
             "tls",
             "token",
+            "deny",
             "keys",
             "join",
             "leave",

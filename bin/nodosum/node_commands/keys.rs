@@ -36,9 +36,24 @@ pub(crate) fn run(args: &Keys) -> Result<Exit, Failure> {
             let answer = client::keys(&read.admin)?;
             print(&render(read.layout, &COLUMNS, &answer.keys, &answer))
         }
-        Keys::Rotate { admin, timeout } => rotate(admin, *timeout),
+        Keys::Rotate { admin, timeout } => {
+            let newest = rotate(admin, *timeout)?.swap_remove(0);
+            print(&format!(
+                "{} is in use; {} members confirmed it\n",
+                clean(&newest.key),
+                confirmed(&newest)
+            ))
+        }
         Keys::Remove { key, admin } => remove(admin, key.to_string()),
     }
+}
+
+/// Creates a new key, and removes all earlier ones.
+pub(super) fn replace_all(admin: &Admin, timeout: Duration) -> Result<(), Failure> {
+    if let Some(previous) = rotate(admin, timeout)?.get(1) {
+        remove(admin, previous.key.clone())?;
+    }
+    Ok(())
 }
 
 /// Removes a key, and names the members that have not confirmed that in time. They are no failure,
@@ -62,7 +77,8 @@ fn remove(admin: &Admin, key: String) -> Result<Exit, Failure> {
 }
 
 /// Creates a new key. Waits until the node uses the new key and all members have confirmed it.
-fn rotate(admin: &Admin, timeout: Duration) -> Result<Exit, Failure> {
+/// Returns the keys, of which that one is the first.
+fn rotate(admin: &Admin, timeout: Duration) -> Result<Vec<Key>, Failure> {
     let deadline = Deadline::after(timeout);
     let Reply::Rotated { key: created } = call(admin, Command::RotateKey)? else {
         return Err(unexpected());
@@ -74,11 +90,7 @@ fn rotate(admin: &Admin, timeout: Duration) -> Result<Exit, Failure> {
         // If two people rotate at the same time, all members will use the newer of the two keys.
         let newest = keys.first().ok_or_else(unexpected)?;
         if newest.seals && newest.confirmed == newest.members {
-            return print(&format!(
-                "{} is in use; {} members confirmed it\n",
-                clean(&newest.key),
-                confirmed(newest)
-            ));
+            return Ok(keys);
         }
         if deadline.is_over() {
             return Err(unfinished(&created, newest, timeout));

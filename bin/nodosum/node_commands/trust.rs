@@ -15,7 +15,7 @@ use nodosum::{
 use crate::{
     admin::{
         Client, Command, Reply, client,
-        protocol::Survey,
+        protocol::{Scope, Survey},
         trust::{Member, Trust},
         unexpected,
     },
@@ -31,7 +31,7 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 const MIN_SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause between two surveys. Nodes need about two seconds to load a changed file.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum number of names in one request. They fit into its line.
 const MAX_NAMES: usize = 500;
@@ -80,6 +80,7 @@ pub(crate) fn status(args: &TlsStatus) -> Result<Exit, Failure> {
         to: target.cas.iter().map(CaId::to_string).collect(),
         expiries: target.cas.iter().map(|ca| target.expiries[ca]).collect(),
         parents: target.parents.iter().map(CaId::to_string).collect(),
+        scope: Scope::All,
     };
     let deadline = Deadline::after(args.timeout);
     let trust = loop {
@@ -104,12 +105,14 @@ pub(crate) fn status(args: &TlsStatus) -> Result<Exit, Failure> {
         );
     }
     let members = plural(trust.members.len(), "member");
-    note(&format!("round {round} is complete on {members}"));
+    note(&format!(
+        "round {round} is complete on {members}; absent guests are unchecked"
+    ));
     shown
 }
 
 /// A command without any time makes one whole survey.
-fn survey_timeout(of_command: Duration, deadline: &Deadline) -> Duration {
+pub(super) fn survey_timeout(of_command: Duration, deadline: &Deadline) -> Duration {
     if of_command.is_zero() {
         return SURVEY_TIMEOUT;
     }
@@ -124,7 +127,7 @@ fn is_settled(trust: &Trust) -> bool {
     members.all(|member| member.problem.is_none())
 }
 
-fn problems(trust: &Trust) -> BTreeMap<NodeId, String> {
+pub(super) fn problems(trust: &Trust) -> BTreeMap<NodeId, String> {
     let members = trust.members.iter();
     members
         .filter_map(|member| Some((member.node.clone(), member.problem.clone()?)))
@@ -302,14 +305,14 @@ fn ask_each(
     Ok(answers)
 }
 
-fn ask(admin: &Admin, command: Command, timeout: Duration) -> Result<Trust, Failure> {
+pub(super) fn ask(admin: &Admin, command: Command, timeout: Duration) -> Result<Trust, Failure> {
     match Client::ask(admin, command, &[], Some(timeout))?.reply()? {
         Reply::Trust(trust) => Ok(trust),
         _ => Err(unexpected()),
     }
 }
 
-fn unmet(summary: &str, reasons: &BTreeMap<NodeId, String>) -> Failure {
+pub(super) fn unmet(summary: &str, reasons: &BTreeMap<NodeId, String>) -> Failure {
     let named = reasons.iter().take(MAX_NAMED);
     let named = join(
         named.map(|(node, why)| format!("{node}: {}", clean(why))),

@@ -25,6 +25,10 @@ impl Process for ThisProcess {
         settings::in_use()
     }
 
+    fn deny_list(&self) -> Vec<String> {
+        settings::deny_list()
+    }
+
     fn reload(&self, timeout: Duration) -> Result<Reloaded, Failure> {
         reloads::request(timeout)
     }

@@ -82,6 +82,12 @@ impl Certificates {
         self.removals.stale.contains_key(&connection)
     }
 
+    /// Returns true if the connection is closing because its peer has been denied.
+    pub(in crate::reactor) fn is_denied(&self, connection: ConnectionId) -> bool {
+        let chain = self.removals.presented.get(&connection);
+        chain.is_some_and(|chain| self.table().is_denied(&trust::fingerprint(&chain[0])))
+    }
+
     pub(in crate::reactor) fn handle_down(
         &mut self,
         connection: ConnectionId,

@@ -17,5 +17,5 @@ mod socket;
 mod state;
 mod stopping;
 mod streams;
-mod tunnels;
+pub(crate) mod tunnels;
 mod watch;

@@ -66,7 +66,7 @@ fn the_recipe_for_a_file_stores_it_whole() {
 }
 
 /// Puts the host `name` behind `router`, which translates its address, and lets nothing in unasked.
-fn add_host_behind_nat(network: &mut Network, name: &str, router: &str) -> String {
+pub(crate) fn add_host_behind_nat(network: &mut Network, name: &str, router: &str) -> String {
     let host = network.add(name);
     let script = format!(
         "ip link add inner type veth peer name eth0 netns {host}

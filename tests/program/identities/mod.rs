@@ -5,6 +5,7 @@
 //! - `company` and `hierarchies`: roots, intermediate CAs, and their extended copies.
 //! - `openssl`: nodes and OpenSSL agree on which chains are safe.
 //! - `operator`: reloads, checks and the list of problems say what the node really does.
+//! - `orders`: one command locks a host out, and one replaces the CA.
 //! - `rotation`: the operator sees and drives the replacement of a CA or a secret.
 #![allow(
     clippy::unwrap_used,
@@ -18,6 +19,7 @@ mod hierarchies;
 mod insiders;
 mod openssl;
 mod operator;
+mod orders;
 mod outsiders;
 mod rotation;
 

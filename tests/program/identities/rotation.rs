@@ -113,7 +113,7 @@ fn renewing_now_names_the_members_that_get_nothing() {
 fn the_manual_replaces_the_ca_of_two_issuers_under_requests_while_token_nodes_come_and_go() {
     let site = Site::new(crate::PROGRAM, "replacement");
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let manual = fs::read_to_string(root.join("docs/IDENTITIES.md")).unwrap();
+    let manual = fs::read_to_string(root.join("docs/internals/BY-HAND.md")).unwrap();
     let blocks = typed_under(&manual, "Replacing the CA");
     let names = [
         "begin", "token1", "round1", "round2", "by_hand", "token3", "round3", "end",

@@ -17,13 +17,14 @@ mod grants;
 mod http;
 mod input;
 mod names;
+mod orders;
 mod roster;
 mod state;
 
 /// The name and the function of a fuzz target.
 pub type Target = (&'static str, fn(&[u8]));
 
-pub const TARGETS: [Target; 13] = [
+pub const TARGETS: [Target; 14] = [
     ("gossip_sealed", gossip::sealed),
     ("gossip", gossip::plaintext),
     ("frames", connection::frames),
@@ -31,6 +32,7 @@ pub const TARGETS: [Target; 13] = [
     ("retry_token", connection::retry_token),
     ("credentials", credentials::secret_or_token),
     ("certificate_request", credentials::certificate_request),
+    ("orders", orders::read),
     ("grants", grants::parse),
     ("roster", roster::decode),
     ("http_head", http::parse_head),

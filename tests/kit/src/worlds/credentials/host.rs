@@ -129,6 +129,7 @@ impl Host {
                 .map(|dir| dir.issuer.clone().with_policy(policy)),
             trusted: disk.trusted.clone(),
             stored: disk.stored.clone(),
+            orders: Vec::new(),
             renewed: disk.renewed.clone(),
             roster: disk.roster.clone(),
             denied: list.entries.clone(),

@@ -12,6 +12,7 @@
 //! - `invariants` is what must hold.
 //! - `sites` is the second part of each run: intermediate CAs, the gossip key and the state
 //!   directory, second by second.
+//! - `orders` is the third part: denials and new CAs that nodes pass on to each other.
 //!
 //! Keys are random, but no decision depends on their bits. So a seed repeats its run.
 
@@ -19,6 +20,7 @@ mod faults;
 mod host;
 mod invariants;
 mod nodes;
+mod orders;
 mod pki;
 mod rotation;
 mod sites;
@@ -35,6 +37,7 @@ use nodosum::{
 use self::{
     host::{Disk, Host, List, Storage},
     invariants::Outsider,
+    orders::Orderly,
     pki::{Ca, CaDir, DAY},
     rotation::Rotation,
     sites::Sites,
@@ -44,6 +47,7 @@ use super::random::Draw as _;
 use crate::sim::{self, Coverage, Group, Outcome, Seeded, World};
 
 const REQUIRED_COUNTS: &[&str] = &[
+    "added_cas",
     "ca_warnings",
     "closed_tokens",
     "cross_signings",
@@ -55,11 +59,14 @@ const REQUIRED_COUNTS: &[&str] = &[
     "idle_issuers",
     "joins",
     "lags",
+    "lifts",
+    "lost_orders",
     "lost_volumes",
     "mass_restarts",
     "moves_to_a_ca",
     "new_cas",
     "new_secrets",
+    "ordered_denials",
     "refused_lists",
     "refused_outsiders",
     "refused_starts",
@@ -67,6 +74,8 @@ const REQUIRED_COUNTS: &[&str] = &[
     "renewals_at_start",
     "reported_saves",
     "restarts",
+    "retired_cas",
+    "retired_keys_tried",
     "rotations",
     "starts_alone",
     "stolen_cas",
@@ -86,9 +95,12 @@ impl World for CredentialsWorld {
         required: &[(Group::Counts, REQUIRED_COUNTS)],
     };
 
-    /// Each step of time has one fault, and the sites have some more.
+    /// Each step of time has one fault, and the other two parts have some more.
     fn generate(&self, seed: u64) -> Seeded {
-        Seeded::new(seed, time::steps(seed).len() + sites::FAULTS)
+        Seeded::new(
+            seed,
+            time::steps(seed).len() + sites::FAULTS + orders::FAULTS,
+        )
     }
 
     fn run(&self, script: &Seeded, verbose: bool) -> Outcome {
@@ -103,6 +115,13 @@ impl World for CredentialsWorld {
         let first_fault = time::steps(script.seed).len();
         if let Err(why) = Sites::new(script.seed, &mut outcome, verbose).run(script, first_fault) {
             outcome.violate(format!("sites: {why}"));
+            return outcome;
+        }
+
+        if let Err(why) =
+            Orderly::new(script.seed, &mut outcome).run(script, first_fault + sites::FAULTS)
+        {
+            outcome.violate(format!("orders: {why}"));
         }
         outcome
     }
