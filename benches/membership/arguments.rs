@@ -9,9 +9,9 @@ use crate::cycles::E15;
 pub(crate) const USAGE: &str = "\
 usage: ./run bench membership [OPTIONS]
 
-  --experiment NAME  one of E1 E2 E3 E4 E5 E6 E7 E8 E13 E14 E15 E16 E17 E18; may be repeated (default: all)
+  --experiment NAME  one of E1 E2 E3 E4 E5 E6 E7 E8 E13 E14 E15 E16 E17 E18 E19; may be repeated (default: all)
   --svg PATH         write the plots into this directory, or the only plot to this file
-  --nodes N          the size of E3, E5, E7, E13, E14, E15, E16, E17, E18
+  --nodes N          the size of E3, E5, E7, E13, E14, E15, E16, E17, E18, E19
                      (default: 2000, 1000, 1000, 1500, 3600, 10000, 5000, 1000)
   --threads N        runs played at the same time (default: one for each core)
   --quick            tiny runs that show that it works; their figures mean nothing

@@ -77,14 +77,10 @@ fn come_and_go(arena: &mut Arena, nodes: Range<usize>) -> Vec<Figure> {
         }
         arena.run_for(SECOND / 2);
         arena.crash(node);
-
-        for lasting in 0..LASTING {
-            arena.reviewed_cluster(lasting);
-        }
     }
 
     let roster = arena.roster_entries(0);
-    let cluster = arena.reviewed_cluster(0);
+    let cluster = arena.cluster(0);
     let count = |metric, value: usize| Figure {
         metric,
         value: value as f64,

@@ -6,6 +6,7 @@
 mod asymmetric;
 mod bootstrap;
 mod churn;
+mod contact;
 mod context;
 mod crashes;
 mod findings;
@@ -52,4 +53,5 @@ pub const EXPERIMENTS: &[Experiment] = &[
     large_cluster::E16,
     joins::E17,
     churn::E18,
+    contact::E19,
 ];

@@ -65,6 +65,7 @@ impl Arena {
 
     fn drain_cluster(&mut self, node: usize) {
         let now = self.clock.instant();
+        let mut is_reviewed = false;
         while let Some(cluster) = self.nodes[node].cluster_mut() {
             cluster.pass_on(now);
             if let Some(action) = cluster.poll_action() {
@@ -75,8 +76,13 @@ impl Arena {
                 }
             } else if let Some(transmit) = cluster.swim.poll_transmit() {
                 self.send_datagram(node, transmit);
-            } else if cluster.poll_changed().is_none() {
+            } else if cluster.poll_changed().is_some() {
+                continue;
+            } else if is_reviewed {
                 return;
+            } else {
+                cluster.standing(now);
+                is_reviewed = true;
             }
         }
     }

@@ -22,7 +22,7 @@ mod ping;
 mod streams;
 mod time;
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use nodosum::{
     MemberStatus,
@@ -148,13 +148,17 @@ impl Arena {
         self.nodes[node].swim()
     }
 
-    /// Returns a node that runs and is whole. It has just reviewed whom it misses, which a real
-    /// node does after each input.
-    pub(crate) fn reviewed_cluster(&mut self, node: usize) -> &Cluster {
-        let now = self.clock.instant();
-        self.running_cluster(node).standing(now);
-        self.settle(node);
+    /// Returns a node that runs and is whole.
+    pub(crate) fn cluster(&mut self, node: usize) -> &Cluster {
         self.running_cluster(node)
+    }
+
+    /// Returns how many of these nodes are in contact. They must run, and be whole.
+    pub(crate) fn in_contact(&mut self, nodes: Range<usize>) -> usize {
+        let now = self.clock.instant();
+        nodes
+            .filter(|node| self.running_cluster(*node).standing(now).contact.is_ok())
+            .count()
     }
 
     /// Returns how many members are in the roster that a node would save now.

@@ -9,7 +9,7 @@ use nodosum::{
         cluster::SyncKind,
         membership::SyncEntry,
         wire::{
-            control::{Control, Known},
+            control::{Control, Count, Known},
             record::VerifiedRecord,
         },
     },
@@ -54,16 +54,19 @@ pub(super) struct SyncMessage {
 
 enum SyncRole {
     Request { stream: u64, known: Known },
-    Response { omitted: Vec<NodeId> },
+    Response { omitted: Vec<NodeId>, count: Count },
 }
 
 impl SyncMessage {
     fn wire_bytes(&self) -> usize {
         let mut bytes = match &self.role {
             SyncRole::Request { known, .. } => MARK_BYTES * known.marks.len(),
-            SyncRole::Response { omitted } => {
-                omitted.iter().map(|name| name.as_str().len() + 1).sum()
-            }
+            SyncRole::Response { omitted, count } => omitted
+                .iter()
+                .chain(&count.vanished)
+                .chain(&count.presumed)
+                .map(|name| name.as_str().len() + 1)
+                .sum(),
         };
         for entry in &self.entries {
             let signed = &entry.record.signed;
@@ -132,7 +135,7 @@ impl Arena {
         let stream = self.nodes[node].last_stream;
         let role = match kind {
             SyncKind::Request(known) => SyncRole::Request { stream, known },
-            SyncKind::Response { omitted, .. } => SyncRole::Response { omitted },
+            SyncKind::Response { omitted, count, .. } => SyncRole::Response { omitted, count },
         };
         let sync = SyncMessage { entries, role };
         let bytes = sync.wire_bytes();
@@ -227,9 +230,10 @@ impl Arena {
                 cluster.handle_entries(now, id, entries);
                 cluster.handle_sync_request(now, id, stream, known);
             }
-            SyncRole::Response { omitted } => {
+            SyncRole::Response { omitted, count } => {
                 cluster.handle_omitted(&omitted);
                 cluster.handle_entries(now, id, entries);
+                cluster.handle_count(now, id, &count);
                 cluster.handle_sync_response(now, id);
             }
         }
