@@ -7,9 +7,6 @@ use boring::{nid::Nid, pkey::Id, x509::X509Ref};
 
 use super::leaf::{has_unknown_critical_extension, may_be_anchor, path_length, serves_both_ends};
 
-/// How each error for one of these rules begins.
-pub const UNSAFE_CHAIN: &str = "unsafe chain";
-
 const MIN_RSA_BITS: u32 = 2_048;
 
 /// What is wrong with a certificate of a chain, and what its owner must do.

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use jiff::Timestamp;
 use nodosum::{
     EnrollError, Grants, Identity, IdentityError, IssuerRefusal, StartError,
-    unversioned::{new_certificate_advice, trust::UNSAFE_CHAIN},
+    unversioned::new_certificate_advice,
 };
 use rustix::process::geteuid;
 
@@ -28,9 +28,9 @@ pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
         IdentityError::KeyReadable { path, .. } if path.ends_with("tls.key") => {
             "in Kubernetes, give the secret's volume 'defaultMode: 0440', and the pod an 'fsGroup'"
         }
-        IdentityError::Name(why) if why.contains("P-256") => {
-            "in cert-manager, set 'privateKey: {algorithm: ECDSA, size: 256}'; docs/IDENTITIES.md has a whole \
-             Certificate, and the commands for OpenSSL"
+        IdentityError::Name(_) => {
+            "docs/IDENTITIES.md lists the requirements, under 'Certificates of another CA', with the commands for OpenSSL; \
+             cert-manager needs 'privateKey: {algorithm: ECDSA, size: 256}'"
         }
         IdentityError::DeniedCa(_) => {
             "take that CA out of ca.pem, and give the node a certificate of another one; or remove the line"
@@ -45,9 +45,9 @@ pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
             "keep state_dir where no other user can write, neither to it nor to a directory above it"
         }
         IdentityError::Validity { .. } => "set the clock, or renew the certificate",
-        IdentityError::Untrusted { why, .. } if !why.starts_with(UNSAFE_CHAIN) => {
-            "ca.pem needs the CA, and node.pem the intermediate certificates after its own; 'nodosum tls inspect FILE' \
-             shows the ids of the CAs; if the CA has been replaced, the node needs a new certificate"
+        IdentityError::Untrusted { .. } => {
+            "'nodosum tls inspect FILE' shows the chain, which must lead from node.pem through its intermediate certificates to a \
+             CA in ca.pem, and meet the requirements in docs/IDENTITIES.md; if the CA has been replaced, the node needs a new certificate"
         }
         IdentityError::Denied { .. } => {
             "remove its line from denied_file, or give the node a new certificate with a new key"

@@ -179,7 +179,7 @@ fn config_check_names_the_flaw_of_each_chain_that_openssl_refuses() {
         assert!(!openssl.accepts("n1"), "{flaw}");
         let said = exited(5, &run(site, "config check n1.toml"));
         assert!(said.contains(flaw), "{flaw}: {said}");
-        assert!(!said.contains("ca.pem needs the CA"), "{said}");
+        assert!(said.contains("meet the requirements"), "{said}");
     }
 }
 
