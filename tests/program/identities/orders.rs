@@ -269,6 +269,12 @@ fn a_leaked_token_is_closed_first_and_its_nodes_are_expelled_later() {
         panic!("other commands than three in the manual")
     };
     let with_hash = |line: &[&str]| n1.client(&words(&line.join(" ").replace("HASH", &hash)));
+    let key = field(&done(&site, "token inspect token"), "to close it");
+    let by_key = format!("--token {} --keep-nodes", key.trim_start_matches("key "));
+    exited(0, &n1.client(&words(&format!("deny {by_key}"))));
+    assert!(refusal(&site, &joining).contains("deny-list"));
+    exited(0, &n1.client(&words(&format!("deny --lift {by_key}"))));
+
     exited(0, &with_hash(close));
     assert!(refusal(&site, &joining).contains("deny-list"));
     assert!(lists(&n1, second));
