@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path, thread, time::Duration};
 
-use nodosum::{CaId, NodeId, unversioned::trust::Issuer};
+use nodosum::{CaId, MemberStatus, NodeId, unversioned::trust::Issuer};
 
 use super::{
     orders::{await_saved, confirmations, fetch, submit},
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     admin::{
-        Command,
+        Command, client,
         protocol::{Scope, Survey},
         trust::Trust,
     },
@@ -174,7 +174,22 @@ pub(crate) fn retire(args: &CaRetire) -> Result<Exit, Failure> {
         plural(trust.members.len(), "member")
     ))?;
     note("hint: its tokens and certificates admit nobody any more; destroy its key");
+    warn_of_absent_members(admin)?;
     Ok(Exit::Done)
+}
+
+/// A member that has left may be gone for good, so it holds up no retirement.
+fn warn_of_absent_members(admin: &Admin) -> Result<(), Failure> {
+    let members = client::members(admin)?.members.into_iter();
+    let left = members.filter(|member| member.status == MemberStatus::Left && !member.guest);
+    let left: Vec<NodeId> = left.map(|member| member.node).collect();
+    if !left.is_empty() {
+        note(&format!(
+            "warning: these members have left, and need a new token or certificate if they had not renewed theirs: {}",
+            join(left, ", ")
+        ));
+    }
+    Ok(())
 }
 
 /// Keeps the old CA out of new tokens and certificates.
