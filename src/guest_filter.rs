@@ -181,8 +181,8 @@ impl GuestFilter {
             | GivesWay(_) | Aborted(_) | Evict(_) | EvictReply(_) | GaveUp(_) | GaveUpAck(_)
             | Throttle(_) | Window(_) | Narrow(_) | Done(_) | Parked(_) | DelayAcks(_)
             | Allowance(_) | Stopping(_) | Flushed(_) | Recall(_) => true,
-            // The first only asks, and a trusted CA must have signed the second.
-            Missing(_) | Intermediate(_) => true,
+            // A trusted CA must have signed it.
+            Intermediate(_) => true,
             // The answer concerns only members.
             Inquiry(_) => true,
             // A CA must have signed an order, and the guest gets only those that it was offered.
@@ -207,7 +207,9 @@ impl GuestFilter {
             }
             // An honest guest may pass on what it has heard, so this counts as no refusal.
             Join(_) => false,
-            Keyring(_) | KeysHeld(_) | Gone(_) | View(_) | Enroll(_) | Enrolled(_) => self.refuse(),
+            Keyring(_) | KeysHeld(_) | Unseated(_) | View(_) | Enroll(_) | Enrolled(_) => {
+                self.refuse()
+            }
         }
     }
 
@@ -270,9 +272,7 @@ impl GuestFilter {
             | Throttle(_) | Window(_) | Narrow(_) | Done(_) | Parked(_) | DelayAcks(_)
             | Allowance(_) | Stopping(_) | Flushed(_) | Recall(_) => true,
             // Every guest knows the members.
-            Record(_) | Apps(_) | Join(_) | Intermediate(_) | Gone(_) | View(_) | EventClock(_) => {
-                true
-            }
+            Record(_) | Apps(_) | Join(_) | Intermediate(_) | View(_) | EventClock(_) => true,
             // These name no entry of the list.
             DenyList(_) | Finding(_) => true,
             Inquiry(_) => false,
@@ -280,7 +280,7 @@ impl GuestFilter {
             Offer(_) | Want(_) | Order(_) | OfferAgain(_) => true,
             UserEvent(signed) => self.gives_event(signed),
             State(_) => self.grants.allows(Right::State, EVERYTHING),
-            Keyring(_) | KeysHeld(_) | Missing(_) | Enroll(_) | Enrolled(_) => false,
+            Keyring(_) | KeysHeld(_) | Unseated(_) | Enroll(_) | Enrolled(_) => false,
         }
     }
 

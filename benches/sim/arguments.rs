@@ -15,9 +15,10 @@ usage: ./run bench sim [OPTIONS]
   --healthy       play all kinds of calls among dials and evictions, without any fault
   --aftermath     play membership with and without churn, and compare what remains
   --splits        play large clusters of which a third or 45 % is cut off (default: 45 nodes)
+  --contact       play cuts among restarts, joiners and jobs, and check who is in contact
   --seeds N       seeds to play (default 2000)
   --from SEED     the first of them (default 1)
-  --nodes A..B    membership and splits: only clusters of A to B nodes
+  --nodes A..B    membership, splits and contact: only clusters of A to B nodes
   --threads N     seeds played at the same time (default: one for each core)
   --stop-at-first end the campaign at the first seed that breaks
   --seed S        play one seed and print everything that happens
@@ -46,6 +47,7 @@ pub(crate) enum WorldName {
     Healthy,
     Aftermath,
     Splits,
+    Contact,
 }
 
 #[derive(Debug, Default)]
@@ -79,6 +81,7 @@ impl Arguments {
                 "--healthy" => arguments.choose(WorldName::Healthy)?,
                 "--aftermath" => arguments.choose(WorldName::Aftermath)?,
                 "--splits" => arguments.choose(WorldName::Splits)?,
+                "--contact" => arguments.choose(WorldName::Contact)?,
                 "--credentials" => arguments.choose(WorldName::Credentials)?,
                 "--seeds" => arguments.seeds = Some(number(&value()?)?),
                 "--from" => arguments.from = Some(number(&value()?)?),
@@ -105,7 +108,7 @@ impl Arguments {
     fn choose(&mut self, world: WorldName) -> Result<(), String> {
         if self.world != WorldName::Cluster {
             return Err(
-                "choose one of --leases, --state, --credentials, --load, --transport, --healthy, --aftermath and --splits".into(),
+                "choose one of --leases, --state, --credentials, --load, --transport, --healthy, --aftermath, --splits and --contact".into(),
             );
         }
         self.world = world;
@@ -125,8 +128,13 @@ impl Arguments {
         if plays_one && (self.seeds.is_some() || self.from.is_some() || self.json || self.planted) {
             return Err("--seeds, --from, --planted and -o json are only for campaigns");
         }
-        if self.nodes.is_some() && !matches!(self.world, WorldName::Cluster | WorldName::Splits) {
-            return Err("--nodes is only for membership and splits");
+        if self.nodes.is_some()
+            && !matches!(
+                self.world,
+                WorldName::Cluster | WorldName::Splits | WorldName::Contact
+            )
+        {
+            return Err("--nodes is only for membership, splits and contact");
         }
         if self.only.is_some() && !self.planted {
             return Err("--only needs --planted");
@@ -145,6 +153,7 @@ impl Arguments {
             WorldName::Healthy => " --healthy",
             WorldName::Aftermath => " --aftermath",
             WorldName::Splits => " --splits",
+            WorldName::Contact => " --contact",
             WorldName::Credentials => " --credentials",
         };
         let nodes = match &self.nodes {

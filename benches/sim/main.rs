@@ -30,7 +30,7 @@ use arguments::{Arguments, USAGE, WorldName};
 use kit::{
     sim::{self, World, campaign, shrink::shrink},
     worlds::{
-        cluster::{AftermathWorld, ClusterWorld, SplitWorld},
+        cluster::{AftermathWorld, ClusterWorld, ContactWorld, SplitWorld},
         credentials::CredentialsWorld,
         leases::LeasesWorld,
         load::LoadWorld,
@@ -77,6 +77,12 @@ fn run(arguments: &Arguments) -> Result<ExitCode, String> {
         WorldName::Aftermath => drive(&AftermathWorld, arguments),
         WorldName::Splits => drive(
             &SplitWorld {
+                nodes: arguments.nodes.clone(),
+            },
+            arguments,
+        ),
+        WorldName::Contact => drive(
+            &ContactWorld {
                 nodes: arguments.nodes.clone(),
             },
             arguments,

@@ -196,7 +196,10 @@ fn execute(cli: Cli) -> Result<Exit, Failure> {
         Command::Leases(args) => leases::run(&args),
         Command::Join(args) => cluster::join(&args),
         Command::Leave { timeout, admin } => cluster::leave(&admin, timeout),
-        Command::ForceLeave { node, admin } => cluster::force_leave(&admin, node),
+        Command::ForceLeave { node, admin, .. } => match node {
+            Some(node) => cluster::force_leave(&admin, node),
+            None => cluster::force_leave_missing(&admin),
+        },
         Command::Reload { admin } => reload::run(&admin),
         Command::Deny(args) => deny::run(&args),
         Command::Keys(args) => keys::run(&args),

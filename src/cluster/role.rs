@@ -29,10 +29,10 @@ pub(super) enum OwnRole {
 }
 
 impl OwnRole {
-    /// Returns the members that count towards the majority although they have vanished.
+    /// Returns the members that have a seat on the roll although they have vanished.
     pub(super) fn missed(&self) -> &BTreeSet<NodeId> {
         static NOBODY: BTreeSet<NodeId> = BTreeSet::new();
-        self.contact().map_or(&NOBODY, |it| it.losses.counted())
+        self.contact().map_or(&NOBODY, |it| it.roll.missing())
     }
 
     /// Returns true if this node dials `node` although it has given up on it.

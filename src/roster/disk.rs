@@ -204,6 +204,7 @@ mod tests {
             node: "n1".parse().unwrap(),
             incarnation,
             entries: Vec::new(),
+            roll: None,
         }
     }
 

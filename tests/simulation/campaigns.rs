@@ -9,7 +9,7 @@ use kit::{
         planted, play,
     },
     worlds::{
-        cluster::{AftermathWorld, ClusterWorld, Script, SplitWorld},
+        cluster::{AftermathWorld, ClusterWorld, ContactWorld, Script, SplitWorld},
         credentials::CredentialsWorld,
         leases::LeasesWorld,
         load::LoadWorld,
@@ -73,6 +73,11 @@ fn clusters_are_the_same_after_churn_as_without_it() {
 #[test]
 fn only_the_larger_side_of_a_large_cluster_stays_in_contact() {
     assert_campaign_passes(&SplitWorld::default(), 20, "--splits");
+}
+
+#[test]
+fn at_most_one_side_of_a_cut_is_in_contact() {
+    assert_campaign_passes(&ContactWorld::default(), 400, "--contact");
 }
 
 #[test]

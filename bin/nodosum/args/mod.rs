@@ -376,11 +376,16 @@ you see which members confirm the leave. Exits with 6 if messages are still unha
     #[command(after_help = "\
 Example:
   nodosum force-leave n3
+  nodosum force-leave --missing
 
-Acts on a member that this node considers dead; exits with 4 otherwise.")]
+Acts on a member that this node considers dead; exits with 4 otherwise. Use --missing only if those members have stopped: if they run behind a partition, both sides are in contact afterwards.")]
     ForceLeave {
         /// The dead member
-        node: NodeId,
+        #[arg(required_unless_present = "missing")]
+        node: Option<NodeId>,
+        /// Force out all members that 'nodosum status' lists as missing, and print their names
+        #[arg(long, conflicts_with = "node")]
+        missing: bool,
         #[command(flatten)]
         admin: Admin,
     },

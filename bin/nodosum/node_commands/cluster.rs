@@ -63,6 +63,16 @@ pub(crate) fn force_leave(admin: &Admin, node: NodeId) -> Result<Exit, Failure> 
     Ok(Exit::Done)
 }
 
+pub(crate) fn force_leave_missing(admin: &Admin) -> Result<Exit, Failure> {
+    let Reply::ForcedOut { nodes } = call(admin, Command::ForceLeaveMissing)? else {
+        return Err(unexpected());
+    };
+    if nodes.is_empty() {
+        return print("no member is missing\n");
+    }
+    print(&format!("forced out {}\n", join_names(nodes, ", ")))
+}
+
 #[derive(Serialize)]
 struct Owner {
     node: NodeId,

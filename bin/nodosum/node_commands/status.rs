@@ -165,7 +165,7 @@ fn missing(status: &Status) -> Option<(&'static str, String)> {
     }
     if !endless.is_empty() {
         phrases.push(format!(
-            "{} until more members answer, or force-leave",
+            "{} until more members answer, or force-leave --missing",
             endless.join(", ")
         ));
     }

@@ -4,28 +4,30 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{
-    losses::{PROBATION, RECOVERY},
+    calls::{PROBATION, RETRY_AFTER},
+    roll::RECOVERY,
     *,
 };
 use crate::{
     cluster::{
-        Action,
+        Action, SyncKind,
         announce::ANNOUNCE_AFTER,
-        tests::{addr, first_of_two, handshake, name, record},
+        tests::{addr, first_of_two, handshake, name, record, says},
     },
-    membership::{self, FailureSign, SyncEntry},
+    membership::{self, Body, FailureSign, Message, SyncEntry},
     mesh,
     names::ConnectionId,
     observe::rows::{MemberStatus, Side},
-    roster,
+    roster::{self, SavedRoll},
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, Count, Process, Processes},
+        control::{Control, Count, Known},
         record::VerifiedRecord,
     },
 };
 
 const TICK: Duration = Duration::from_millis(50);
+const HOUR: Duration = Duration::from_secs(3_600);
 
 struct Transcript {
     cluster: Cluster,
@@ -33,7 +35,10 @@ struct Transcript {
     /// The peers that answer pings.
     answering: Vec<ConnectionId>,
     dials: Vec<(ConnectionId, SocketAddr)>,
-    pinged: Vec<ConnectionId>,
+    /// The distant members that answer datagrams.
+    distant: Vec<u8>,
+    /// The receivers of the datagrams that count the majority.
+    called: Vec<NodeId>,
     told: Vec<(ConnectionId, Control)>,
 }
 
@@ -53,7 +58,11 @@ impl Transcript {
         seeds: &[u8],
     ) -> Self {
         let (_, now) = first_of_two();
-        let mut cluster = Cluster::new(membership::Config::lan(), mesh, record(1, 1, 1), 7, now);
+        let swim = membership::Config {
+            max_connections: mesh.max_connections,
+            ..membership::Config::lan()
+        };
+        let mut cluster = Cluster::new(swim, mesh, record(1, 1, 1), 7, now);
         for &number in remembered {
             let saved = record(number, 1, number);
             let entry = roster::Entry {
@@ -64,6 +73,12 @@ impl Transcript {
             };
             cluster.remember(now, &saved.record, &entry);
         }
+        if !remembered.is_empty() && status.is_here() {
+            cluster.remember_roll(&SavedRoll {
+                seats: names(&[&[1], remembered].concat()),
+                seniority: HOUR,
+            });
+        }
         cluster.start(now, seeds.iter().map(|it| addr(*it).to_string()).collect());
 
         let mut transcript = Self {
@@ -71,7 +86,8 @@ impl Transcript {
             now,
             answering: Vec::new(),
             dials: Vec::new(),
-            pinged: Vec::new(),
+            distant: Vec::new(),
+            called: Vec::new(),
             told: Vec::new(),
         };
         transcript.standing();
@@ -84,6 +100,7 @@ impl Transcript {
         loop {
             self.cluster.pass_on(now);
             while self.cluster.poll_changed().is_some() {}
+            let standing = self.cluster.standing(now);
             match self.cluster.poll_action() {
                 Some(Action::Mesh(mesh::Action::Resolve { seed })) => {
                     let addrs = vec![seed.parse().unwrap()];
@@ -99,13 +116,12 @@ impl Transcript {
                     };
                     self.cluster.handle_signed(now, Arc::new(signed));
                 }
-                Some(Action::Ping { connection }) => self.pinged.push(connection),
                 Some(Action::Tell { connection, frames }) => {
                     self.told
                         .extend(frames.into_iter().map(|it| (connection, it)));
                 }
                 Some(_) => {}
-                None => return self.cluster.standing(now),
+                None => return standing,
             }
         }
     }
@@ -119,8 +135,32 @@ impl Transcript {
             for connection in self.answering.clone() {
                 self.cluster.handle_answered(self.now, connection, self.now);
             }
+            self.answer_datagrams();
+            self.standing();
         }
         self.standing()
+    }
+
+    fn answer_datagrams(&mut self) {
+        while let Some(transmit) = self.cluster.swim.poll_transmit() {
+            let message = Message::decode(&name(1), &transmit.payload).unwrap();
+            let Body::Ping { seq, target } = message.body else {
+                continue;
+            };
+            if seq == membership::RESERVED_SEQ {
+                self.called.push(target.clone());
+            }
+            if names(&self.distant).contains(&target) {
+                let answer = says(Body::Ack { seq });
+                let swim = &mut self.cluster.swim;
+                swim.handle_message(self.now, &target, answer, Vec::new());
+            }
+        }
+    }
+
+    fn seats(&self) -> Vec<NodeId> {
+        let roll = &self.cluster.role.contact().unwrap().roll;
+        roll.seats().cloned().collect()
     }
 
     fn take_dial(&mut self, number: u8) -> Option<ConnectionId> {
@@ -144,16 +184,23 @@ impl Transcript {
     }
 
     fn sync(&mut self, connection: ConnectionId, members: &[(u8, MemberStatus)]) -> Standing {
-        self.sync_counting(connection, members, &[], false)
+        let mut living = vec![self.cluster.peer_of(connection).unwrap().clone()];
+        let listed = members.iter().filter(|(_, status)| status.is_here());
+        living.extend(listed.map(|(number, _)| name(*number)));
+        let count = Count {
+            seniority: Some(0),
+            members: living,
+            has_majority: true,
+        };
+        self.sync_counting(connection, members, &count)
     }
 
-    /// Plays the response of a peer that still counts the members in `vanished`.
+    /// Plays the response of a peer with a roll.
     fn sync_counting(
         &mut self,
         connection: ConnectionId,
         members: &[(u8, MemberStatus)],
-        vanished: &[u8],
-        has_majority: bool,
+        count: &Count,
     ) -> Standing {
         let entries = members.iter().map(|&(number, status)| SyncEntry {
             record: record(number, 1, number),
@@ -163,12 +210,7 @@ impl Transcript {
         });
         self.cluster
             .handle_entries(self.now, connection, entries.collect());
-        let count = Count {
-            vanished: vanished.iter().map(|number| name(*number)).collect(),
-            presumed: Vec::new(),
-            has_majority,
-        };
-        self.cluster.handle_count(self.now, connection, &count);
+        self.cluster.handle_count(self.now, connection, count);
         self.cluster.handle_sync_response(self.now, connection);
         self.standing()
     }
@@ -184,6 +226,15 @@ impl Transcript {
         let mut node = Self::new(&[], &[]);
         let links: Vec<_> = (2..=size).map(|number| node.connect(number, 1)).collect();
         assert_eq!(node.sync(links[0], &[]).incomplete(), None);
+        node.wait(TICK * 2);
+        assert_eq!(node.seats().len(), usize::from(size));
+        (node, links)
+    }
+
+    /// Returns a node of a cluster that has had `size` members for a while, and its connections.
+    fn settled(size: u8) -> (Self, Vec<ConnectionId>) {
+        let (mut node, links) = Self::joined(size);
+        node.wait(PROBATION * 2);
         (node, links)
     }
 
@@ -195,6 +246,18 @@ impl Transcript {
             let is_complete = self.wait(TICK).incomplete().is_none();
             assert!(!is_complete || self.cluster.swim.live_count() == living);
         }
+    }
+}
+
+fn names(numbers: &[u8]) -> Vec<NodeId> {
+    numbers.iter().map(|number| name(*number)).collect()
+}
+
+fn roll(seats: &[u8], seniority: Duration, has_majority: bool) -> Count {
+    Count {
+        seniority: Some(seniority.as_millis() as u64),
+        members: names(seats),
+        has_majority,
     }
 }
 
@@ -263,31 +326,34 @@ fn a_joiner_that_hears_both_dead_and_alive_of_a_member_waits_for_it() {
 }
 
 #[test]
-fn a_joiner_that_knows_a_farewell_waits_only_for_another_process_of_that_member() {
-    for (boot, is_awaited) in [(4, false), (44, true)] {
-        let mut node = Transcript::new(&[], &[2]);
-        let mut farewell = VerifiedRecord::clone(&record(4, 8, boot));
-        farewell.record.left = true;
-        node.cluster
-            .swim
-            .handle_heard(node.now, &name(1), Arc::new(farewell));
+fn a_joiner_that_knows_a_farewell_waits_for_a_member_that_the_majority_counts() {
+    let mut node = Transcript::new(&[], &[2]);
+    let mut farewell = VerifiedRecord::clone(&record(4, 8, 44));
+    farewell.record.left = true;
+    node.cluster
+        .swim
+        .handle_heard(node.now, &name(1), Arc::new(farewell));
 
-        let seed = node.connect(2, 1);
-        let standing = node.sync(seed, &[(4, MemberStatus::Alive)]);
-        assert_eq!(standing.unaccounted.is_some(), is_awaited);
+    let seed = node.connect(2, 1);
+    let count = roll(&[2, 3, 4], HOUR, true);
+    let members = [3, 4].map(|number| (number, MemberStatus::Alive));
+    assert!(
+        node.sync_counting(seed, &members, &count)
+            .unaccounted
+            .is_some()
+    );
 
-        // The process is connected, but has yet to outbid the farewell.
-        let link = node.connect(4, 1);
-        assert_eq!(node.standing().unaccounted.is_some(), is_awaited);
+    // The process is connected, but has yet to outbid the farewell.
+    let link = node.connect(4, 1);
+    assert!(node.standing().unaccounted.is_some());
 
-        node.cluster.handle_record(node.now, link, record(4, 9, 4));
-        assert_eq!(node.standing().incomplete(), None);
-    }
+    node.cluster.handle_record(node.now, link, record(4, 9, 4));
+    assert_eq!(node.standing().incomplete(), None);
 }
 
 #[test]
 fn the_death_of_a_minority_is_accepted_as_soon_as_the_others_answer() {
-    let (mut node, links) = Transcript::joined(3);
+    let (mut node, links) = Transcript::settled(3);
     node.silence(links[1]);
     while node.cluster.swim.live_count() == 3 {
         assert_eq!(node.wait(TICK).incomplete(), None);
@@ -297,7 +363,7 @@ fn the_death_of_a_minority_is_accepted_as_soon_as_the_others_answer() {
 
 #[test]
 fn a_node_that_was_cut_off_waits_for_the_rest_when_the_majority_is_back() {
-    let (mut node, links) = Transcript::joined(5);
+    let (mut node, links) = Transcript::settled(5);
     for link in &links {
         node.silence(*link);
     }
@@ -319,7 +385,7 @@ fn a_node_that_was_cut_off_waits_for_the_rest_when_the_majority_is_back() {
 
 #[test]
 fn the_roster_keeps_only_the_losses_that_are_not_accepted_as_living() {
-    let (mut node, links) = Transcript::joined(3);
+    let (mut node, links) = Transcript::settled(3);
     node.silence(links[1]);
     while node.cluster.swim.live_count() == 3 {
         node.wait(TICK);
@@ -333,27 +399,27 @@ fn the_roster_keeps_only_the_losses_that_are_not_accepted_as_living() {
 }
 
 #[test]
-fn a_restarted_node_counts_whom_it_remembers_unless_all_seeds_know_better() {
-    let mut seedless = Transcript::new(&[2, 3, 4, 5], &[]);
-    let link = seedless.connect(2, 1);
-    seedless.sync(link, &[]);
-    assert_eq!(seedless.wait(RECOVERY * 3).contact, minority(2, 5));
-
-    let mut node = Transcript::new(&[2, 3, 4, 5], &[2]);
-    let link = node.connect(2, 1);
-    let standing = node.sync(link, &[]);
-    assert_eq!(standing.contact, Ok(()));
-    assert_eq!(standing.unaccounted.unwrap().count, 3);
-    let standing = node.wait(RECOVERY + TICK);
-    assert!(standing.incomplete().is_none() && !standing.has_majority);
+fn a_restarted_node_counts_whom_it_remembers_unless_a_senior_roll_does_not() {
+    for (seniority, contact) in [(HOUR / 2, minority(2, 5)), (HOUR * 2, Ok(()))] {
+        let mut node = Transcript::new(&[2, 3, 4, 5], &[2]);
+        let link = node.connect(2, 1);
+        node.sync_counting(link, &[], &roll(&[1, 2], seniority, true));
+        assert_eq!(node.wait(RECOVERY * 3).contact, contact);
+    }
 }
 
 #[test]
-fn a_restart_beside_the_seeds_does_not_turn_a_minority_into_the_cluster() {
-    let mut node = Transcript::remembering(&[2, 3, 4, 5], MemberStatus::Suspect, &[2]);
-    let link = node.connect(2, 1);
-    node.sync(link, &[]);
-    assert_eq!(node.wait(RECOVERY * 3).contact, minority(2, 5));
+fn a_node_that_has_left_restarts_without_its_seat() {
+    let (mut node, _) = Transcript::settled(3);
+    let saved = |node: &mut Transcript| {
+        let image = node.cluster.image(node.now, |_| Arc::default());
+        image.roll.unwrap()
+    };
+    assert_eq!(saved(&mut node).seats, names(&[1, 2, 3]));
+    assert!(saved(&mut node).seniority >= PROBATION);
+
+    node.cluster.leave(node.now);
+    assert_eq!(saved(&mut node).seats, names(&[2, 3]));
 }
 
 #[test]
@@ -383,7 +449,7 @@ fn a_paused_node_is_out_of_contact_until_its_peers_answer_again() {
 
 #[test]
 fn a_handshake_that_the_peer_then_refuses_is_no_contact() {
-    let (mut node, links) = Transcript::joined(2);
+    let (mut node, links) = Transcript::settled(2);
     let superseded = CloseReason::Peer(CloseCode::Superseded);
     node.cluster.handle_down(node.now, links[0], &superseded);
     assert_eq!(node.standing().contact, Err(NoContact::Displaced));
@@ -399,7 +465,7 @@ fn a_handshake_that_the_peer_then_refuses_is_no_contact() {
 
 #[test]
 fn later_versions_of_the_state_are_announced_only_while_a_member_is_out_of_reach() {
-    let (mut node, links) = Transcript::joined(3);
+    let (mut node, links) = Transcript::settled(3);
     let announced = |node: &Transcript| node.cluster.swim.me().record.state_version;
     node.cluster.handle_state_published(1);
     node.cluster.handle_state_published(2);
@@ -429,7 +495,6 @@ fn members_that_a_busy_seed_has_omitted_are_awaited() {
     let seed = node.connect(2, 1);
     node.cluster.handle_omitted(&[name(3), name(4)]);
     let standing = node.sync(seed, &[]);
-    assert_eq!(standing.contact, Ok(()));
     assert_eq!(standing.unaccounted.map(|it| it.count), Some(2));
 
     node.connect(3, 1);
@@ -510,6 +575,7 @@ fn forgetful_minority(give_up_after: Option<Duration>) -> (Transcript, Connectio
     let mut node = Transcript::configured(config, &[], MemberStatus::Alive, &[]);
     let links: Vec<_> = (2..=5).map(|number| node.connect(number, 1)).collect();
     node.sync(links[0], &[]);
+    node.wait(PROBATION * 2);
 
     for link in &links[1..] {
         node.silence(*link);
@@ -556,32 +622,6 @@ impl Transcript {
                 .handle_down(self.now, connection, &CloseReason::Idle);
         }
     }
-
-    fn hear_gone(&mut self, link: ConnectionId, gone: &[(u8, u8)]) -> Result<(), NoContact> {
-        let frame = Control::Gone(processes(gone));
-        self.cluster.handle_frame(self.now, link, frame);
-        self.standing().contact
-    }
-
-    fn answer_to(&mut self, link: ConnectionId, missing: &[(u8, u8)]) -> Vec<Control> {
-        let frame = Control::Missing(processes(missing));
-        self.cluster.handle_frame(self.now, link, frame);
-        match self.cluster.poll_action() {
-            Some(Action::Tell { frames, .. }) => frames,
-            _ => Vec::new(),
-        }
-    }
-}
-
-/// Each pair has the number of a member, and that of its process.
-fn processes(pairs: &[(u8, u8)]) -> Processes {
-    let list = pairs.iter().map(|&(number, boot)| Process {
-        node: name(number).to_string(),
-        boot: vec![boot; 16],
-    });
-    Processes {
-        list: list.collect(),
-    }
 }
 
 #[test]
@@ -615,31 +655,15 @@ fn the_dials_end_when_a_majority_has_returned_but_not_when_new_members_make_one(
 }
 
 #[test]
-fn a_minority_stops_counting_and_dialling_whom_a_peer_knows_to_be_gone_also_after_a_restart() {
+fn a_minority_stops_counting_and_dialling_whom_the_senior_roll_lacks() {
     let (mut node, link) = forgetful_minority(None);
 
-    assert_eq!(node.hear_gone(link, &[(3, 3)]), minority(2, 4));
-    assert_eq!(node.hear_gone(link, &[(4, 9)]), Ok(()));
-    assert_eq!(node.wait(RECOVERY + TICK * 4).incomplete(), None);
+    let count = roll(&[1, 2], HOUR, true);
+    assert_eq!(node.sync_counting(link, &[], &count).incomplete(), None);
 
+    node.wait(TICK * 4);
     node.time_out();
     assert!(dialled(&node).is_empty());
-}
-
-#[test]
-fn only_a_majority_vouches_and_only_for_those_that_it_neither_lists_nor_misses() {
-    let (mut node, links) = Transcript::joined(5);
-    node.silence(links[3]);
-    while node.cluster.swim.live_count() == 5 {
-        node.wait(TICK);
-    }
-    let gone = [Control::Gone(processes(&[(5, 9), (6, 6)]))];
-    assert_eq!(node.answer_to(links[0], &[(4, 9), (5, 9), (6, 6)]), gone);
-
-    node.silence(links[1]);
-    node.silence(links[2]);
-    node.await_deaths_without_contact(2);
-    assert_eq!(node.answer_to(links[0], &[(4, 4), (5, 5), (6, 6)]), []);
 }
 
 impl Transcript {
@@ -648,28 +672,32 @@ impl Transcript {
         self.cluster.handle_down(self.now, connection, reason);
     }
 
-    /// Lets members appear one after the other. The connection of each ends with `reason` before
-    /// the next one appears.
-    fn crash_loop(&mut self, numbers: std::ops::Range<u8>, reason: &CloseReason) {
+    /// Lets members appear one after the other. Each falls silent before the next one appears, and
+    /// nothing says that it has exited.
+    fn crash_loop(&mut self, numbers: std::ops::Range<u8>) {
         for number in numbers {
             let link = self.connect(number, 1);
             self.wait(TICK * 2);
-            self.close(link, reason);
+            self.answering.retain(|it| *it != link);
             self.wait(TICK * 2);
         }
     }
 
-    /// Returns a node of a cluster that has had `size` members for a while, and its connections.
-    fn settled(size: u8) -> (Self, Vec<ConnectionId>) {
-        let (mut node, links) = Self::joined(size);
-        node.wait(RECOVERY * 2);
-        (node, links)
-    }
-
-    fn assert_no_contact_for_good(&mut self) {
-        let until = self.now + UNTIL_ALL_ARE_DEAD;
-        while self.now < until {
-            assert!(self.wait(TICK).contact.is_err());
+    /// Returns what this node answers to the request of a sync.
+    fn count_for(&mut self, link: ConnectionId, seniority: Option<Duration>) -> Count {
+        let known = Known {
+            seniority: seniority.map(|it| it.as_millis() as u64),
+            ..Known::default()
+        };
+        self.cluster.handle_sync_request(self.now, link, 4, known);
+        loop {
+            if let Action::SendSync {
+                kind: SyncKind::Response { count, .. },
+                ..
+            } = self.cluster.poll_action().unwrap()
+            {
+                return count;
+            }
         }
     }
 }
@@ -679,39 +707,28 @@ const UNTIL_ALL_ARE_DEAD: Duration = Duration::from_secs(120);
 
 #[test]
 fn a_crash_loop_costs_no_contact_while_it_runs_or_afterwards() {
-    let (mut node, _) = Transcript::settled(3);
-    for number in 10..110 {
-        node.crash_loop(number..number + 1, &CloseReason::Refused);
+    let (mut node, _) = Transcript::settled(2);
+    for number in 10..40 {
+        node.crash_loop(number..number + 1);
         assert_eq!(node.standing().contact, Ok(()));
     }
     assert_eq!(node.wait(UNTIL_ALL_ARE_DEAD).incomplete(), None);
+    assert_eq!(node.seats(), names(&[1, 2]));
 }
 
 #[test]
-fn the_names_of_a_crash_loop_count_as_one_although_one_sync_brings_them_all() {
+fn members_that_have_never_answered_get_no_seats() {
     let (mut node, links) = Transcript::settled(3);
-    let names = [10, 11, 12, 13].map(|number| (number, MemberStatus::Alive));
-    node.sync(links[0], &names);
+    let stale = [10, 11, 12, 13].map(|number| (number, MemberStatus::Alive));
+    node.sync(links[0], &stale);
 
-    for _ in 0..UNTIL_ALL_ARE_DEAD.as_secs() {
-        for (dial, _) in std::mem::take(&mut node.dials) {
-            node.close(dial, &CloseReason::Refused);
-        }
-        node.wait(Duration::from_secs(1));
-    }
-    assert_eq!(node.standing().incomplete(), None);
-}
-
-#[test]
-fn new_members_count_if_their_hosts_are_silent() {
-    let (mut node, _) = Transcript::settled(3);
-    node.crash_loop(10..26, &CloseReason::Idle);
-    node.assert_no_contact_for_good();
+    assert_eq!(node.wait(UNTIL_ALL_ARE_DEAD).incomplete(), None);
+    assert_eq!(node.seats(), names(&[1, 2, 3]));
 }
 
 #[test]
 fn members_that_ran_together_count_behind_a_rejecting_firewall_however_new_they_are() {
-    for age in [TICK, RECOVERY * 2] {
+    for age in [TICK * 4, PROBATION * 2] {
         let (mut node, _) = Transcript::settled(3);
         let mut links = Vec::new();
         for number in 10..14 {
@@ -722,280 +739,245 @@ fn members_that_ran_together_count_behind_a_rejecting_firewall_however_new_they_
         for link in links {
             node.close(link, &CloseReason::Refused);
         }
-        node.assert_no_contact_for_good();
-        assert_eq!(node.standing().contact, minority(3, 7));
+        assert_eq!(node.wait(UNTIL_ALL_ARE_DEAD).contact, minority(3, 7));
     }
 }
 
 #[test]
-fn a_crash_loop_gives_a_minority_no_contact_and_does_not_hinder_its_return() {
+fn joiners_give_a_minority_no_contact_and_do_not_hinder_its_return() {
     let (mut node, links) = Transcript::settled(5);
     for link in &links[1..] {
         node.close(*link, &CloseReason::Refused);
     }
-    node.crash_loop(10..26, &CloseReason::Refused);
-    node.assert_no_contact_for_good();
+    for number in 10..20 {
+        node.connect(number, 1);
+    }
+    assert_eq!(node.wait(UNTIL_ALL_ARE_DEAD).contact, minority(2, 5));
 
     for number in 3..=5 {
         node.connect(number, 2);
     }
     assert_eq!(node.wait(RECOVERY * 2).incomplete(), None);
+    assert_eq!(node.seats().len(), 15);
 }
 
 #[test]
-fn a_new_member_makes_the_node_ping_the_other_new_ones_unless_they_are_many() {
-    let (mut node, _) = Transcript::settled(3);
-    let first = node.connect(10, 1);
-    node.connect(11, 1);
-    assert_eq!(node.pinged, [first]);
+fn a_joiner_breaks_a_tie() {
+    let (mut node, links) = Transcript::settled(2);
+    node.close(links[0], &CloseReason::Refused);
+    assert_eq!(node.wait(UNTIL_ALL_ARE_DEAD).contact, minority(1, 2));
 
-    for number in 12..100 {
-        node.connect(number, 1);
+    // One that crashes soon leaves the tie as it was.
+    let brief = node.connect(3, 1);
+    assert_eq!(node.wait(RECOVERY / 2).contact, Ok(()));
+    node.close(brief, &CloseReason::Refused);
+    assert_eq!(node.wait(UNTIL_ALL_ARE_DEAD).contact, minority(1, 2));
+
+    node.connect(4, 1);
+    assert_eq!(node.wait(RECOVERY * 2).incomplete(), None);
+    assert_eq!(node.seats(), names(&[1, 4]));
+}
+
+#[test]
+fn a_roll_outranks_that_of_a_member_which_has_just_left_it() {
+    let (mut node, links) = Transcript::settled(3);
+    let before = node.cluster.as_member().unwrap().seniority(node.now);
+
+    let mut farewell = VerifiedRecord::clone(&record(3, 2, 3));
+    farewell.record.left = true;
+    node.cluster
+        .handle_record(node.now, links[1], Arc::new(farewell));
+    node.standing();
+
+    let count = node.count_for(links[0], Some(Duration::from_millis(before)));
+    assert_eq!(count.members, names(&[1, 2]));
+}
+
+#[test]
+fn a_node_tells_its_peers_who_has_lost_a_seat_and_takes_their_word() {
+    let (mut node, links) = Transcript::settled(5);
+    node.silence(links[3]);
+    while node.seats().len() == 5 {
+        node.wait(TICK);
     }
-    assert!(node.pinged.len() < 40);
+    let frame = Control::Unseated("n5".to_owned());
+    assert!(node.told.contains(&(links[0], frame)));
+
+    node.silence(links[2]);
+    let frame = Control::Unseated("n3 n4".to_owned());
+    node.cluster.handle_frame(node.now, links[0], frame);
+    assert_eq!(node.seats(), names(&[1, 2]));
+
+    node.wait(PING_TIMEOUT * 2);
+    assert_eq!(node.seats(), names(&[1, 2, 3]), "n3 still answers");
+}
+
+#[test]
+fn seniority_grows_only_with_a_majority_of_two_or_more() {
+    let seniority = |node: &Transcript| node.cluster.role.contact().unwrap().seniority;
+    let mut alone = Transcript::new(&[], &[]);
+    alone.wait(RECOVERY);
+    assert_eq!(seniority(&alone), Duration::ZERO);
+
+    let (mut node, _) = forgetful_minority(None);
+    let before = seniority(&node);
+    node.wait(RECOVERY);
+    assert!(before >= PROBATION && seniority(&node) == before);
+
+    let (mut paused, _) = Transcript::settled(3);
+    paused.now += HOUR;
+    paused.wait(TICK);
+    assert!(seniority(&paused) < HOUR);
+}
+
+#[test]
+fn only_a_junior_gets_the_roll_and_an_old_node_gets_the_missing_members() {
+    let (mut node, link) = forgetful_minority(None);
+
+    let junior = node.count_for(link, Some(Duration::ZERO));
+    assert_eq!(junior.members, names(&[1, 2, 3, 4, 5]));
+    assert!(junior.seniority.is_some() && !junior.has_majority);
+
+    assert_eq!(node.count_for(link, Some(HOUR)), Count::default());
+
+    let old = node.count_for(link, None);
+    assert_eq!((old.members, old.seniority), (names(&[3, 4, 5]), None));
+}
+
+#[test]
+fn a_majority_of_a_junior_roll_yields_to_a_senior_minority() {
+    let (mut node, links) = Transcript::settled(3);
+    let count = roll(&[2, 4, 5, 6], HOUR, false);
+    let standing = node.sync_counting(links[0], &[], &count);
+    assert_eq!(standing.contact, minority(2, 5));
 }
 
 /// Returns a node that has joined `n2`, which counts `n3` to `n5`, and has an entry only for `n3`.
-fn late_joiner() -> (Transcript, ConnectionId) {
+fn late_joiner(count: &Count) -> (Transcript, ConnectionId) {
     let mut node = Transcript::new(&[], &[2]);
     let seed = node.connect(2, 1);
-    let standing = node.sync_counting(seed, &[(3, MemberStatus::Dead)], &[3, 4, 5], false);
+    let standing = node.sync_counting(seed, &[(3, MemberStatus::Dead)], count);
     assert_eq!(standing.contact, minority(2, 5));
     (node, seed)
 }
 
 #[test]
-fn a_node_that_joins_a_minority_has_no_contact_until_the_others_return() {
-    let (mut node, seed) = late_joiner();
-    assert_eq!(node.wait(3 * RECOVERY).contact, minority(2, 5));
-    assert_eq!(node.sync(seed, &[]).contact, minority(2, 5));
-    assert_eq!(
-        node.cluster.as_member().unwrap().count().vanished,
-        [3, 4, 5].map(name)
-    );
+fn a_node_that_joins_a_minority_of_either_version_has_no_contact_until_the_others_return() {
+    let old = Count {
+        seniority: None,
+        members: names(&[3, 4, 5]),
+        has_majority: false,
+    };
+    for count in [roll(&[2, 3, 4, 5], HOUR, false), old] {
+        let (mut node, _) = late_joiner(&count);
+        assert_eq!(node.wait(3 * RECOVERY).contact, minority(2, 5));
 
-    node.connect(3, 2);
-    node.connect(4, 2);
-    assert!(matches!(
-        node.standing().incomplete(),
-        Some(Incomplete::Unaccounted(_))
-    ));
-    node.connect(5, 2);
-    assert_eq!(node.standing().incomplete(), None);
+        node.connect(3, 2);
+        node.connect(4, 2);
+        let incomplete = node.standing().incomplete();
+        assert!(matches!(incomplete, Some(Incomplete::Unaccounted(_))));
+        node.connect(5, 2);
+        assert_eq!(node.standing().incomplete(), None);
+    }
 }
 
 #[test]
-fn a_joiner_asks_its_other_seeds_about_the_members_that_a_stale_seed_counts() {
-    let mut node = Transcript::new(&[], &[2, 6]);
-    let healthy = node.connect(6, 1);
-    node.sync_counting(healthy, &[], &[], true);
-    let stale = node.connect(2, 1);
-    let standing = node.sync_counting(stale, &[], &[3, 4, 5], false);
-    assert_eq!(standing.contact, minority(3, 6));
-
-    let inherited = [(3, 0), (4, 0), (5, 0)];
-    let question = Control::Missing(processes(&inherited));
-    assert!(node.told.contains(&(healthy, question)));
-    assert_eq!(node.hear_gone(healthy, &inherited), Ok(()));
-    assert_eq!(node.wait(RECOVERY + TICK).incomplete(), None);
-}
-
-#[test]
-fn a_late_joiner_waits_a_while_for_a_member_that_the_majority_lists_as_living() {
-    for does_return in [true, false] {
-        let (mut node, _) = late_joiner();
-        node.connect(5, 1);
-        let healed = node.connect(4, 1);
-
-        // The record of `n3` does not outrank its death until `n3` has refuted that.
-        let standing = node.sync_counting(healed, &[(3, MemberStatus::Alive)], &[], true);
-        assert_eq!(standing.contact, Ok(()));
-        assert_eq!(standing.unaccounted, SomeNodes::of([name(3)].iter()));
-
-        if does_return {
-            node.connect(3, 2);
-        } else {
-            node.wait(2 * RECOVERY);
+fn a_joiner_takes_the_senior_roll_whichever_seed_answers_first() {
+    let healthy = roll(&[2, 6], HOUR * 2, true);
+    let stale = roll(&[2, 3, 4, 5], HOUR, false);
+    for counts in [[&healthy, &stale], [&stale, &healthy]] {
+        let mut node = Transcript::new(&[], &[2, 6]);
+        let links = [node.connect(2, 1), node.connect(6, 1)];
+        for (link, count) in links.into_iter().zip(counts) {
+            node.sync_counting(link, &[], count);
         }
         assert_eq!(node.standing().incomplete(), None);
     }
 }
 
 #[test]
-fn an_operator_can_force_out_a_member_that_a_late_joiner_knows_only_by_name() {
-    let (mut node, _) = late_joiner();
-    for number in [4, 5] {
-        node.cluster.force_leave(node.now, &name(number)).unwrap();
+fn new_nodes_that_meet_only_each_other_count_the_voters() {
+    for (has_majority, contact) in [(false, minority(1, 4)), (true, Ok(()))] {
+        let mut node = Transcript::new(&[], &[2]);
+        node.cluster.set_voters(names(&[7, 8, 9]));
+        let seed = node.connect(2, 1);
+        node.sync_counting(seed, &[], &roll(&[], Duration::ZERO, has_majority));
+        assert_eq!(node.wait(RECOVERY * 2).contact, contact);
     }
-    assert_eq!(node.standing().contact, Ok(()));
 }
 
 #[test]
-fn the_long_dead_do_not_delay_a_joiner_and_a_member_inherits_nobody() {
-    let mut node = Transcript::new(&[], &[2]);
-    let seed = node.connect(2, 1);
-    let dead = [3, 4, 5].map(|number| (number, MemberStatus::Dead));
-    assert_eq!(
-        node.sync_counting(seed, &dead, &[], true).incomplete(),
-        None
-    );
+fn one_command_gives_up_on_all_missing_members_and_tells_the_peers() {
+    let (mut node, seed) = late_joiner(&roll(&[2, 3, 4, 5], HOUR, false));
 
-    let standing = node.sync_counting(seed, &[], &[3, 4, 5], false);
-    assert_eq!(standing.incomplete(), None);
+    assert_eq!(
+        node.cluster.force_leave_missing(node.now),
+        names(&[3, 4, 5])
+    );
+    assert_eq!(node.standing().incomplete(), None);
+    let frame = Control::Unseated("n3 n4 n5".to_owned());
+    assert!(node.told.contains(&(seed, frame)));
 }
 
 /// The members of a large cluster with which `n1` has no connection.
-const DISTANT: std::ops::Range<u8> = 4..21;
+const DISTANT: std::ops::Range<u8> = 4..101;
 
 impl Transcript {
-    /// Returns a node of a cluster of 20, in which only `n2` and `n3` answer it.
-    fn with_a_sample() -> (Self, ConnectionId) {
-        let mut node = Self::new(&[], &[2]);
+    /// Returns a node of a cluster of 100, which is connected only to `n2` and `n3`.
+    fn in_a_large_cluster() -> (Self, ConnectionId) {
+        let config = mesh::Config {
+            max_connections: 4,
+            ..mesh::Config::default()
+        };
+        let mut node = Self::configured(config, &[], MemberStatus::Alive, &[2]);
+        node.distant = DISTANT.collect();
         let seed = node.connect(2, 1);
         node.connect(3, 1);
-        let distant: Vec<_> = DISTANT.map(|it| (it, MemberStatus::Alive)).collect();
-        assert_eq!(
-            node.sync_counting(seed, &distant, &[], true).contact,
-            Ok(())
-        );
+
+        let members: Vec<_> = DISTANT.map(|it| (it, MemberStatus::Alive)).collect();
+        let seats: Vec<u8> = (1..DISTANT.end).collect();
+        let standing = node.sync_counting(seed, &members, &roll(&seats, HOUR, true));
+        assert_eq!(standing.incomplete(), None);
+        node.wait(RETRY_AFTER * 2);
         (node, seed)
     }
 
-    /// Lets time pass, while the living members without a connection refute each suspicion.
-    fn wait_among_the_living(&mut self, time: Duration, silent: Option<u8>) -> Standing {
-        let until = self.now + time;
-        while self.now < until {
-            let suspects: Vec<_> = self
-                .cluster
-                .swim
-                .members()
-                .filter(|it| it.status == MemberStatus::Suspect)
-                .map(|it| (it.record.record.boot.0[0], it.record.record.incarnation))
-                .filter(|(number, _)| Some(*number) != silent)
-                .collect();
-            for (number, incarnation) in suspects {
-                let refutation = record(number, incarnation + 1, number);
-                self.cluster
-                    .swim
-                    .handle_heard(self.now, &name(2), refutation);
-            }
+    /// Silences a distant member, and waits until this node has declared it dead.
+    fn lose_distant(&mut self, number: u8, informant: ConnectionId) -> Standing {
+        self.distant.retain(|it| *it != number);
+        self.sync(informant, &[(number, MemberStatus::Dead)]);
+        while self.cluster.swim.status(&name(number)) != Some(MemberStatus::Dead) {
             self.wait(TICK);
         }
-        self.standing()
-    }
-
-    /// Waits until this node has declared a member dead, and its peers have answered since.
-    fn lose_distant(&mut self, number: u8, informant: ConnectionId) -> Standing {
-        let member = self.cluster.swim.member(&name(number)).unwrap();
-        let accusation = SyncEntry {
-            record: Arc::clone(member.record),
-            status: MemberStatus::Dead,
-            gone_for: Duration::ZERO,
-            forced: None,
-        };
-        self.cluster
-            .handle_entries(self.now, informant, vec![accusation]);
-
-        while self.cluster.swim.status(&name(number)) != Some(MemberStatus::Dead) {
-            self.wait_among_the_living(TICK, Some(number));
-        }
-        self.wait_among_the_living(TICK, None)
+        self.wait(PING_TIMEOUT * 2)
     }
 }
 
 #[test]
-fn a_sample_that_keeps_answering_does_not_give_up_on_half_of_a_large_cluster() {
-    let (mut node, seed) = Transcript::with_a_sample();
-    for number in DISTANT.take(7) {
+fn a_node_of_a_large_cluster_pings_nobody_at_rest_and_a_few_after_a_death() {
+    let (mut node, seed) = Transcript::in_a_large_cluster();
+    assert_eq!(node.called, []);
+
+    assert_eq!(node.lose_distant(4, seed).incomplete(), None);
+    assert!((1..20).contains(&node.called.len()), "{:?}", node.called);
+}
+
+#[test]
+fn a_node_whose_connections_all_answer_still_finds_the_exact_majority() {
+    for (side, is_in_contact) in [(50, false), (51, true)] {
+        let (mut node, _) = Transcript::in_a_large_cluster();
+        node.distant.truncate(side - 3);
+
+        let standing = node.wait(Duration::from_secs(15));
+        assert_eq!(standing.contact.is_ok(), is_in_contact, "{side} of 100");
+    }
+}
+
+#[test]
+fn a_large_cluster_can_lose_most_of_its_members_one_after_the_other() {
+    let (mut node, seed) = Transcript::in_a_large_cluster();
+    for number in DISTANT.take(60) {
         assert_eq!(node.lose_distant(number, seed).incomplete(), None);
     }
-    assert_eq!(node.answer_to(seed, &[(4, 4)]), []);
-
-    for number in DISTANT.skip(7).take(3) {
-        node.lose_distant(number, seed);
-    }
-    let standing = node.wait_among_the_living(PROBATION + RECOVERY, None);
-    assert!(matches!(
-        standing.contact,
-        Err(NoContact::Minority { members: 20, .. })
-    ));
-    assert_eq!(standing.unaccounted.unwrap().count, 10);
-}
-
-#[test]
-fn a_large_cluster_can_lose_any_number_of_members_over_time() {
-    let (mut node, seed) = Transcript::with_a_sample();
-    for number in DISTANT.take(7) {
-        node.lose_distant(number, seed);
-    }
-    node.wait_among_the_living(PROBATION, None);
-
-    for number in DISTANT.skip(7).take(4) {
-        assert_eq!(node.lose_distant(number, seed).incomplete(), None);
-    }
-}
-
-#[test]
-fn members_that_crash_and_return_under_new_names_cost_a_large_cluster_no_contact() {
-    let (mut node, seed) = Transcript::with_a_sample();
-    for number in DISTANT {
-        assert_eq!(node.lose_distant(number, seed).incomplete(), None);
-        node.sync(seed, &[(number + 100, MemberStatus::Alive)]);
-        assert_eq!(node.cluster.as_member().unwrap().counted_members(), 20);
-    }
-}
-
-#[test]
-fn a_large_cluster_that_is_scaled_down_after_some_crashes_keeps_its_contact() {
-    let (mut node, seed) = Transcript::with_a_sample();
-    for number in DISTANT.take(5) {
-        node.lose_distant(number, seed);
-    }
-
-    for number in DISTANT.skip(5) {
-        let known = node.cluster.swim.member(&name(number)).unwrap();
-        let mut farewell = VerifiedRecord::clone(known.record);
-        farewell.record.incarnation += 1;
-        farewell.record.left = true;
-        node.cluster
-            .swim
-            .handle_heard(node.now, &name(2), Arc::new(farewell));
-        assert_eq!(node.standing().incomplete(), None);
-    }
-    assert_eq!(node.cluster.as_member().unwrap().counted_members(), 3);
-}
-
-#[test]
-fn a_joiner_counts_whom_its_seed_presumes_dead_for_the_rest_of_the_probation() {
-    let mut node = Transcript::new(&[], &[2]);
-    let seed = node.connect(2, 1);
-    let mut entries = Vec::new();
-    for (number, status) in [
-        (3, MemberStatus::Alive),
-        (4, MemberStatus::Alive),
-        (5, MemberStatus::Dead),
-    ] {
-        entries.push(SyncEntry {
-            record: record(number, 1, number),
-            status,
-            gone_for: PROBATION - RECOVERY,
-            forced: None,
-        });
-    }
-    let count = Count {
-        vanished: Vec::new(),
-        presumed: vec![name(5)],
-        has_majority: true,
-    };
-    node.cluster.handle_entries(node.now, seed, entries);
-    node.cluster.handle_count(node.now, seed, &count);
-    node.cluster.handle_sync_response(node.now, seed);
-
-    assert_eq!(node.standing().incomplete(), None);
-    assert_eq!(
-        node.cluster.as_member().unwrap().count().presumed,
-        [name(5)]
-    );
-    node.wait_among_the_living(RECOVERY + TICK, None);
-    assert_eq!(node.cluster.as_member().unwrap().count().presumed, []);
+    assert_eq!(node.seats().len(), 40);
 }

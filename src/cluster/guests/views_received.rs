@@ -54,6 +54,10 @@ struct HeardView {
 }
 
 impl HeardView {
+    fn is_lone(&self) -> bool {
+        self.living.len() <= 1
+    }
+
     fn is_in_contact(&self) -> bool {
         self.standing.as_ref().is_some_and(|it| it.is_in_contact)
     }
@@ -232,7 +236,21 @@ impl Cluster {
         }
     }
 
+    /// A member that knows only itself may have just restarted, so its word comes last.
     fn informants(&self) -> impl Iterator<Item = (&NodeId, &HeardView)> {
+        self.answering_views()
+            .filter(|(_, view)| !view.is_lone() || self.has_nobody_else_to_ask())
+    }
+
+    fn has_nobody_else_to_ask(&self) -> bool {
+        let lone = self.answering_views().filter(|(_, view)| view.is_lone());
+        let lone: BTreeSet<&NodeId> = lone.map(|(node, _)| node).collect();
+        let mut members = self.mesh.connected_members();
+        !self.mesh.has_untried_seeds()
+            && members.all(|(node, _)| lone.contains(node) || self.reach(node) == Reach::Silent)
+    }
+
+    fn answering_views(&self) -> impl Iterator<Item = (&NodeId, &HeardView)> {
         let views = match &self.role {
             OwnRole::Member { .. } => None,
             OwnRole::Guest(received) => Some(&received.views),
@@ -334,7 +352,8 @@ impl Cluster {
         if !self.hearing.has_met_a_member() {
             return NoContact::NoSeedReached;
         }
-        if !self.has_synced || self.informant_with(HeardView::is_in_contact).is_some() {
+        let is_awaiting = self.informant_with(HeardView::is_in_contact).is_some();
+        if !self.has_synced || is_awaiting || self.mesh.has_untried_seeds() {
             return NoContact::Joining;
         }
 

@@ -52,6 +52,7 @@ impl Certificates {
         }
 
         let denied = Arc::clone(&self.shared.context.denied.lock());
+        let mut roll = image.roll();
         for entry in image.entries {
             match Record::decode(&entry.record.payload) {
                 Ok(record)
@@ -59,6 +60,7 @@ impl Certificates {
                         || trust::is_denied(&entry.certificate, &denied) =>
                 {
                     log::debug!(target: "nodosum::swim", node:% = record.node; "saved member is denied");
+                    roll.seats.retain(|node| *node != record.node);
                 }
                 Ok(record) => {
                     cluster.remember(now, &record, &entry);
@@ -67,6 +69,7 @@ impl Certificates {
                 Err(error) => log::debug!(target: "nodosum::swim", error:%; "saved record refused"),
             }
         }
+        cluster.remember_roll(&roll);
     }
 
     /// Verifies the next few members from the roster file. Returns `false` if no saved member
@@ -127,9 +130,8 @@ impl Certificates {
             return;
         }
 
-        for node in cluster.roster.expel(|print| untrusted.contains(print)) {
+        for node in cluster.forget_denied(now, |print| untrusted.contains(print)) {
             log::debug!(target: "nodosum::swim", node:%; "saved member is of a removed CA");
-            cluster.mesh.member_forgotten(now, &node);
         }
     }
 }

@@ -21,7 +21,7 @@ use nodosum::{
         transport::{Budgets, Config},
         trust::Keyring,
         wire::{
-            control::{Apps, Control, Count, Entry, Join, Known, Processes, SyncFrame, View},
+            control::{Apps, Control, Count, Entry, Join, Known, SyncFrame, View},
             framing::{Decoder, LEASES_APP, NOT_GRANTED, StreamKind},
             record::{Record, Signed},
             relay::{Header, Verdict},
@@ -94,8 +94,13 @@ impl Hostile {
 
     /// Returns once the member's reactor has handled the frame.
     fn tell(&mut self, frame: Control) {
-        self.probes += 1;
         self.raw.push(CONTROL, control(frame));
+        self.await_reactor();
+    }
+
+    /// Waits until the member's reactor has handled all that this guest has sent.
+    fn await_reactor(&mut self) {
+        self.probes += 1;
         self.raw.push(CONTROL, control(Control::Probe(self.probes)));
         let answer = Control::ProbeAck(self.probes);
         self.raw.until("the answer to a probe", |raw| {
@@ -350,7 +355,7 @@ fn it_tells_nothing_about_other_nodes_and_forces_nobody_out() {
         certificate,
     })));
     guest.tell(Control::Record(record));
-    guest.tell(Control::Gone(Processes::default()));
+    guest.tell(Control::Unseated("n1".to_owned()));
     guest.tell(Control::View(Box::<View>::default()));
 
     let mut forced = known.remove("n3").unwrap();
@@ -382,11 +387,11 @@ fn it_tells_nothing_about_other_nodes_and_forces_nobody_out() {
     let mut frames: Vec<_> = frames.into_iter().map(SyncFrame::Entry).collect();
     frames.push(SyncFrame::Omitted(vec![id("n8")]));
     frames.push(SyncFrame::Count(Count {
-        vanished: vec![id("n7")],
+        members: vec![id("n7")],
         ..Count::default()
     }));
     guest.sync(frames);
-    guest.tell(Control::Missing(Processes::default()));
+    guest.await_reactor();
 
     assert_eq!(listed(member, "n9"), None);
     assert_eq!(listed(member, "n3").unwrap().status, MemberStatus::Dead);
@@ -476,7 +481,7 @@ fn it_sends_and_gets_only_granted_events_and_queries_and_relays_none() {
     let _queries = [query("config"), query("agent")];
     // A sync also brings the recent events.
     guest.sync(vec![SyncFrame::Known(Known::default())]);
-    guest.tell(Control::Missing(Processes::default()));
+    guest.await_reactor();
     let heard = guest.events_heard().into_iter();
     let heard: BTreeSet<_> = heard.map(|it| (it.name, it.query.is_some())).collect();
     assert_eq!(
@@ -517,7 +522,7 @@ fn it_reads_state_only_with_the_grant_and_never_offers_any() {
                 contains(&raw.received[&CONTROL], b"a secret")
             });
         }
-        guest.tell(Control::Missing(Processes::default()));
+        guest.await_reactor();
 
         for frame in guest.raw.control_frames() {
             if let Control::State(frame) = frame {
@@ -657,7 +662,7 @@ fn it_takes_and_watches_only_granted_leases_and_its_list_of_voters_blocks_none()
     rival.claim(now, "ci/b");
     rival.handle_timeout(now);
     guest.send_leases(&mut rival);
-    guest.tell(Control::Missing(Processes::default()));
+    guest.await_reactor();
 
     assert_eq!(member.lease_state("leader", TIMEOUT), Ok(LeaseState::Free));
     member

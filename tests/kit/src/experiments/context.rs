@@ -18,8 +18,8 @@ pub struct Context {
     /// Makes all runs tiny. They show that an experiment works, but their figures mean nothing.
     pub quick: bool,
     pub threads: usize,
-    /// Replaces the size of the cluster in E3, E5, E7 and E13 to E17 and E19, and the number of short-lived
-    /// nodes in E18.
+    /// Replaces the size of the cluster in E3, E5, E7 and E13 to E17 and E19, and the number of
+    /// short-lived nodes in E18.
     pub nodes: Option<usize>,
     /// E4 and E6 report on the same run.
     pub(super) mass_crash: OnceLock<MassCrash>,

@@ -60,6 +60,9 @@ impl Planted {
         if self.name.starts_with("splits-") {
             return Some("--splits");
         }
+        if self.name.starts_with("roll-") {
+            return Some("--contact");
+        }
         if self.name.starts_with("aftermath-") {
             return Some("--aftermath");
         }

@@ -15,7 +15,7 @@ use nodosum::{
         membership::{self, FailureSign, Message},
         mesh,
         wire::{
-            control::{Control, Handshake, Known},
+            control::{Control, Count, Handshake, Known},
             record::NodeRole,
         },
     },
@@ -197,11 +197,12 @@ impl Harness {
 
     fn receive_frame(&mut self, input: &mut Input<'_>, connection: ConnectionId) {
         let seq = u32::from(input.byte());
-        let frame = match input.byte() % 5 {
+        let frame = match input.byte() % 6 {
             0 => Control::LeaveAck(arbitrary::counter(input)),
             1 => Control::Probe(seq),
             2 => Control::ProbeAck(seq),
             3 => Control::GivesWay(true),
+            4 => Control::Unseated(arbitrary::node(input).to_string()),
             _ => {
                 let record = arbitrary::record(input);
                 self.core.handle_record(self.now, connection, record);
@@ -218,6 +219,8 @@ impl Harness {
         let known = Known {
             marks: (0..input.byte() % 3).map(u64::from).collect(),
             is_asked_back: input.one_in(2),
+            seniority: input.one_in(2).then(|| arbitrary::counter(input)),
+            is_joining: input.one_in(2),
         };
 
         if !is_request && let Some(first) = entries.first() {
@@ -230,8 +233,15 @@ impl Harness {
             self.core
                 .handle_sync_request(self.now, connection, SYNC_STREAM, known);
         } else {
+            let count = Count {
+                seniority: known.seniority,
+                members: arbitrary::list(input, 5, arbitrary::node),
+                has_majority: input.one_in(2),
+            };
+            self.core.handle_count(self.now, connection, &count);
             self.core.handle_sync_response(self.now, connection);
         }
+        self.core.standing(self.now);
     }
 
     /// Denies the certificate that belongs to one boot id.

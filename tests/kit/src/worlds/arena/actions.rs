@@ -106,7 +106,9 @@ impl Arena {
             membership::Action::PingOverConnection { node: peer, seq } => {
                 self.request_pong(node, node_named(peer.as_str()), seq);
             }
-            membership::Action::SignForcedLeave(_) => {}
+            membership::Action::SignForcedLeave(_)
+            | membership::Action::Answered { .. }
+            | membership::Action::Doubt => {}
         }
     }
 

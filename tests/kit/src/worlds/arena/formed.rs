@@ -46,6 +46,9 @@ impl Arena {
         }
 
         for node in 0..nodes {
+            if let Some(cluster) = arena.nodes[node].cluster_mut() {
+                cluster.assume_formed();
+            }
             arena.settle(node);
         }
         if is_large {

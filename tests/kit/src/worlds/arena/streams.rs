@@ -63,8 +63,7 @@ impl SyncMessage {
             SyncRole::Request { known, .. } => MARK_BYTES * known.marks.len(),
             SyncRole::Response { omitted, count } => omitted
                 .iter()
-                .chain(&count.vanished)
-                .chain(&count.presumed)
+                .chain(&count.members)
                 .map(|name| name.as_str().len() + 1)
                 .sum(),
         };

@@ -28,7 +28,7 @@ impl Simulation {
             Kind::Leave { node, .. } => self.begin_leave(act, node),
             Kind::Stop { node, .. } => self.begin_stop(act, node),
 
-            Kind::Pause { node } => self.freeze(node, act, Scope::Process),
+            Kind::Pause { node } | Kind::Sleep { node } => self.freeze(node, act, Scope::Process),
             Kind::Stall { node } => self.freeze(node, act, Scope::Reactor),
             Kind::Stress { .. } | Kind::Busy { .. } => self.on_freeze(act),
 
@@ -76,6 +76,7 @@ impl Simulation {
                 self.restart(act, node, memory, false)
             }
             Kind::Overlap { node } => self.end_overlap(act, node),
+            Kind::Sleep { node } => self.wake_host(node, act),
             Kind::Pause { node }
             | Kind::Stall { node }
             | Kind::Stress { node, .. }

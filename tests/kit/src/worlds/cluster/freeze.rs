@@ -115,6 +115,23 @@ impl Simulation {
         self.run_timers(node);
     }
 
+    /// Ends a sleep, of which the host's clock shows nothing.
+    pub(super) fn wake_host(&mut self, node: usize, act: usize) {
+        let now = self.now();
+        let slot = &mut self.nodes[node];
+        if let Some(process) = &mut slot.process
+            && process.freezer.holds.contains_key(&act)
+            && let Some(frozen_at) = &mut process.freezer.frozen_at
+        {
+            slot.drift.slept += now - *frozen_at;
+            *frozen_at = now;
+            process.freezer.datagrams.clear();
+            process.owed_sync = None;
+            process.timer_at = None;
+        }
+        self.thaw(node, act);
+    }
+
     pub(super) fn on_freeze(&mut self, act: usize) {
         if let Some(cycle) = self.cycle_of(act) {
             self.freeze(cycle.node, act, Scope::Process);

@@ -14,7 +14,8 @@
 //! - `check` has the rules that hold while the faults last. `ending` has what must be true after
 //!   the faults.
 //! - `aftermath` is a second world on the same simulation, which compares a run with and without a
-//!   trigger. `split` is a third, which cuts large clusters in two.
+//!   trigger. `split` is a third, which cuts large clusters in two. `contact` is a fourth, which
+//!   checks that only one side of a cut is in contact.
 
 mod acts;
 mod aftermath;
@@ -22,6 +23,7 @@ mod applications;
 mod check;
 mod conditions;
 mod connections;
+mod contact;
 mod coverage;
 mod datagrams;
 mod driver;
@@ -43,6 +45,7 @@ mod watcher;
 use std::ops::RangeInclusive;
 
 pub use aftermath::AftermathWorld;
+pub use contact::ContactWorld;
 pub use script::Script;
 use simulation::Simulation;
 pub use split::SplitWorld;

@@ -169,12 +169,14 @@ impl Process {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Drift {
     pub(super) ppm: i64,
+    /// The true time for which the clock has stood still.
+    pub(super) slept: Duration,
 }
 
 impl Drift {
     /// Returns what the clock shows at a true time.
     pub(super) fn to_local(self, time: Duration) -> Duration {
-        Duration::from_nanos(self.local_nanos(time.as_nanos() as u64))
+        Duration::from_nanos(self.local_nanos((time - self.slept).as_nanos() as u64))
     }
 
     /// Returns the first true time at which the clock shows `local`.
@@ -190,7 +192,7 @@ impl Drift {
         while self.local_nanos(nanos) < wanted {
             nanos += 1;
         }
-        Duration::from_nanos(nanos)
+        Duration::from_nanos(nanos) + self.slept
     }
 
     fn local_nanos(self, nanos: u64) -> u64 {

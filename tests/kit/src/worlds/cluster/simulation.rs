@@ -37,6 +37,7 @@ const MAX_EVENTS: u64 = 5_000_000;
 pub(super) struct Config {
     pub(super) swim: membership::Config,
     pub(super) mesh: mesh::Config,
+    pub(super) voters: Vec<NodeId>,
 }
 
 impl Config {
@@ -61,6 +62,7 @@ impl Config {
                 give_up_after: script.give_up_after(),
                 ..mesh::Config::default()
             },
+            voters: Vec::new(),
         }
     }
 
@@ -128,7 +130,8 @@ impl Simulation {
         let mut nodes = Vec::new();
         for index in 0..slots {
             let ppm = rng.below(2 * script.clocks_ppm + 1) as i64 - script.clocks_ppm as i64;
-            nodes.push(Node::new(index, Drift { ppm }));
+            let slept = Duration::ZERO;
+            nodes.push(Node::new(index, Drift { ppm, slept }));
         }
 
         for guest in script.guests.iter() {

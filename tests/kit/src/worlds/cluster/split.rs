@@ -23,15 +23,15 @@ use crate::sim::{
 };
 
 /// The `max_connections` that the manual advises for large clusters.
-const ADVISED_LIMIT: usize = 24;
+pub(super) const ADVISED_LIMIT: usize = 24;
 
 /// After this long, no member is new any more.
 const SETTLING: Duration = Duration::from_secs(15);
 
-const JUDGED_WITHIN: Duration = Duration::from_secs(90);
+const JUDGED_WITHIN: Duration = Duration::from_secs(15);
 
-/// Twice as long as a node with a majority waits for missing members.
-const WATCHED: Duration = Duration::from_secs(30);
+/// In this time, the nodes declare the other side dead, and a majority gives up on it.
+const WATCHED: Duration = Duration::from_secs(105);
 
 /// In this time after the cut, the nodes declare most members of the other side dead.
 const JOINS_WITHIN: Duration = Duration::from_secs(45);
@@ -91,7 +91,7 @@ impl Simulation {
         self.block(larger, smaller, until);
         self.join_early(smaller);
 
-        self.run_until(judged_at);
+        self.run_until(judged_at.max(self.now()));
         while !self.has_failed() && self.now() + POLL < until {
             if let Err(why) = self.check_sides(smaller, larger) {
                 self.fail(why);

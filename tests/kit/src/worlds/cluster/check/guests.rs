@@ -50,7 +50,7 @@ impl Simulation {
             reached, members, ..
         })) = process.state.incomplete
         {
-            let vanished = cluster.missing().count() + cluster.presumed_dead().count();
+            let vanished = cluster.missing().count();
             let all = count_members(cluster, MemberStatus::is_here) + vanished;
             let alive = count_members(cluster, |status| status == MemberStatus::Alive);
             if members > all || reached > alive {

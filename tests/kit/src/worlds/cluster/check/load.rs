@@ -14,6 +14,9 @@ use crate::worlds::cluster::{
 /// The maximum number of extra pings at the same time. Nodes use them to check suspicions.
 const MAX_CHECKS: u64 = 64;
 
+/// How often a node of a large cluster pings a silent member to count its majority.
+const PINGS_IN_A_CALL: u64 = 4;
+
 /// How many members a leaving node tells directly.
 const LEAVE_FANOUT: u64 = 32;
 
@@ -110,7 +113,11 @@ impl Simulation {
 
         // A node may send its own messages of two intervals within one. A request to ping a third
         // member causes this ping and an answer. Each received statement may need a correction.
-        let allowed = 2 * own_messages(&self.config.swim) + 2 * window.received + window.statements;
+        let mut allowed =
+            2 * own_messages(&self.config.swim) + 2 * window.received + window.statements;
+        if self.script.nodes > self.config.swim.max_connections {
+            allowed += PINGS_IN_A_CALL * self.script.nodes as u64;
+        }
         if window.sent > allowed {
             return Err(format!(
                 "sent {} messages in {millis} ms, {allowed} are allowed",

@@ -184,10 +184,6 @@ impl Simulation {
         }
         observer.members.on_step(cluster);
         observer.user_events.on_step(cluster);
-        // The node may miss such a member again before the next periodic check.
-        for member in cluster.presumed_dead() {
-            observer.progress.end_doubt(member);
-        }
 
         if is_due {
             observer.next_periodic_check = now + CHECK_INTERVAL;

@@ -5,7 +5,8 @@
 //!    [`ARRIVES_WITHIN`], if the two have a connection that no fault touches. The faults of all
 //!    other members are no excuse.
 //! 2. `doubt_ends`: a node misses a member for at most [`RECOVERY`] in contact, and for at most
-//!    `give_up_after` in a minority of two or more.
+//!    `give_up_after` in a minority of two or more. The first time begins anew if a further member
+//!    goes missing while the node is out of contact.
 //! 3. `dead_are_dropped`: a watcher drops the entries of a member that is gone and no longer
 //!    missed, unless it has no others.
 //! 4. `missing_are_kept`, the opposite error: it drops none of a member that is missed, and no
@@ -41,6 +42,7 @@ pub(crate) struct Progress {
     /// For each owner, the oldest version that the watcher is known to lack.
     awaited: BTreeMap<usize, Awaited>,
     doubts: BTreeMap<NodeId, Doubt>,
+    was_out_of_contact: bool,
     /// Since when the watcher has kept the entries of each member without a reason but the grace
     /// period.
     needless_since: BTreeMap<usize, Duration>,
@@ -168,6 +170,16 @@ impl Simulation {
         let recovery = RECOVERY + Duration::from_secs(further as u64);
 
         let mut earlier = mem::take(&mut progress.doubts);
+        let is_out_of_contact = matches!(incomplete, Some(Incomplete::NoContact(_)));
+        let was_out_of_contact = mem::replace(&mut progress.was_out_of_contact, is_out_of_contact);
+        if (is_out_of_contact || was_out_of_contact)
+            && missing.iter().any(|it| !earlier.contains_key(&it.node))
+        {
+            for doubt in earlier.values_mut() {
+                doubt.in_contact = Duration::ZERO;
+            }
+        }
+
         for member in missing {
             let Some(mut doubt) = earlier.remove(&member.node) else {
                 progress.doubts.insert(member.node, Doubt::default());

@@ -46,7 +46,9 @@ impl Simulation {
         if self.were_healthy_since(node, member, earliest) {
             return Err(format!("{name} is dead, and nothing was wrong with it"));
         }
-        if seen.pinged_at.is_none_or(|at| at < earliest) {
+        // A probe outlasts the sleep of its host.
+        let slept = self.nodes[node].drift.slept;
+        if seen.pinged_at.is_none_or(|at| at + slept < earliest) {
             return Err(format!("{name} is dead without a ping from here"));
         }
 

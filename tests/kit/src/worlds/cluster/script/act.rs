@@ -52,6 +52,10 @@ pub(crate) enum Kind {
     Pause {
         node: usize,
     },
+    /// Suspends the host. Its clock stands still, and the datagrams that arrive are lost.
+    Sleep {
+        node: usize,
+    },
     /// Freezes only the thread that makes the node's decisions. Its connections continue.
     Stall {
         node: usize,
@@ -205,6 +209,7 @@ impl Kind {
             Self::Role { .. } => "role",
             Self::Overlap { .. } => "overlap",
             Self::Pause { .. } => "pause",
+            Self::Sleep { .. } => "sleep",
             Self::Stall { .. } => "stall",
             Self::Stress { .. } => "stress",
             Self::Busy { .. } => "busy",
@@ -248,6 +253,7 @@ impl Kind {
             | Self::Role { node: other, .. }
             | Self::Overlap { node: other }
             | Self::Pause { node: other }
+            | Self::Sleep { node: other }
             | Self::Stall { node: other }
             | Self::Stress { node: other, .. }
             | Self::Busy { node: other, .. }
@@ -289,6 +295,7 @@ impl Kind {
             | Self::Stop { .. }
             | Self::Overlap { .. }
             | Self::Pause { .. }
+            | Self::Sleep { .. }
             | Self::Stall { .. }
             | Self::Stress { .. }
             | Self::Busy { .. }

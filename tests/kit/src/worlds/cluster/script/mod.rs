@@ -22,6 +22,7 @@
 //! In the code, nodes have an index: `n1` is node 0.
 
 mod act;
+mod cuts;
 mod faults;
 mod generate;
 mod guests;
@@ -33,6 +34,7 @@ mod triggers;
 use std::{ops::Range, time::Duration};
 
 pub(super) use act::{Act, Hostility, Kind, LinkFault, Memory, Noise, Role};
+pub(super) use cuts::{FORMED_AT, generate_cuts};
 pub(super) use generate::{generate, generate_calm};
 pub(super) use simplify::simplify;
 pub(super) use triggers::generate_trigger;

@@ -128,6 +128,7 @@ fn kind(words: &[&str]) -> Result<Kind, String> {
         },
         ["overlap", name] => Kind::Overlap { node: node(name)? },
 
+        ["sleep", name] => Kind::Sleep { node: node(name)? },
         ["pause", name] => Kind::Pause { node: node(name)? },
         ["stall", name] => Kind::Stall { node: node(name)? },
         ["stress", name, "still", still, "run", run] => Kind::Stress {

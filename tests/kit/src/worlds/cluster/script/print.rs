@@ -69,6 +69,7 @@ impl Display for Kind {
             Self::Role { node, role } => write!(f, "role {} {role}", Name(node)),
             Self::Overlap { node } => write!(f, "overlap {}", Name(node)),
 
+            Self::Sleep { node } => write!(f, "sleep {}", Name(node)),
             Self::Pause { node } => write!(f, "pause {}", Name(node)),
             Self::Stall { node } => write!(f, "stall {}", Name(node)),
             Self::Busy { node, still } => write!(f, "busy {} still {}", Name(node), Millis(still)),

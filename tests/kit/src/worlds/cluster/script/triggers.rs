@@ -76,9 +76,8 @@ pub(crate) fn generate_trigger(seed: u64) -> Script {
         latency: Duration::from_micros(rng.pick(&[300, 10_000])),
         jitter: Duration::from_micros(500),
         clocks_ppm: rng.pick(&[0, 200]),
-        // The dials of hosts that refuse nothing take longest. But without closed ports, a crash
-        // loop looks like a partition.
-        icmp: rng.one_in(4) || crashes_in_a_loop,
+        // The dials of hosts that refuse nothing take longest.
+        icmp: rng.one_in(4),
         tombstone: Duration::from_secs(86_400),
         remember_for: rng.pick(&[Duration::from_secs(10), Duration::from_secs(30), WEEK]),
         certificates_expire,
