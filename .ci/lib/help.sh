@@ -224,7 +224,7 @@ Comparisons
   load         an overloaded service, on nodosum and on NATS
   raft         a replicated store, on nodosum and on TLS (root)
   serf         30 real nodes with 30 agents of Serf
-  ssh          nodosum stream with ssh host cat, and forwarded ports with ssh -L and -J (root)
+  ssh          streams and ports with ssh host cat, ssh -L and ssh -J (root)
   state        shared state with chitchat
   regressions  the checkout with an earlier commit (root)
 

@@ -79,6 +79,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "names",
             "observe",
             "output_queue",
+            "rng",
             "lag",
             "wire",
             "error",

@@ -69,6 +69,8 @@ const PROMISES: &[Promise] = &[
     promise("E16", "connections_at_most", 1_000, AtMost(32.0)),
     promise("E17", "known_everywhere_p99", 300, AtMost(1.0)),
     promise("E17", "known_everywhere_max", 300, AtMost(5.0)),
+    promise("E19", "cut_noticed_after", 1_000, AtMost(15.0)),
+    promise("E19", "larger_side_without_contact", 1_000, AtMost(0.0)),
 ];
 
 impl Promise {
