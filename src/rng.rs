@@ -7,7 +7,7 @@ use std::time::Duration;
 /// The same seed always gives the same random numbers. The node uses this generator for decisions,
 /// such as which member to probe next. The node never uses it for keys, because anybody who knows
 /// the seed can calculate all numbers.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Rng {
     state: u64,
 }

@@ -46,7 +46,7 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_secs(4);
 
 /// The changes that take effect once a majority has answered.
 #[derive(Debug)]
-struct Call {
+pub(super) struct Call {
     going: Vec<NodeId>,
     coming: Vec<NodeId>,
     pings: usize,
@@ -54,7 +54,7 @@ struct Call {
 
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Calls {
-    running: Option<Call>,
+    pub(super) running: Option<Call>,
     /// The members that have got their seats within [`PROBATION`], each with the end of that time.
     probations: BTreeMap<NodeId, Instant>,
     /// True if distant members may have fallen silent.
@@ -65,13 +65,6 @@ pub(in crate::cluster) struct Calls {
     retry_at: Option<Instant>,
     /// When the next wave of pings leaves, unless the last one is answered sooner.
     wave_at: Option<Instant>,
-}
-
-impl Calls {
-    /// Drops the running call, whose answers prove nothing any more.
-    pub(super) fn cancel(&mut self) {
-        self.running = None;
-    }
 }
 
 impl AsMember<'_> {
@@ -272,8 +265,9 @@ impl AsMember<'_> {
 
     /// Takes the next step of a node without a majority. Returns true if another may follow.
     pub(super) fn seek_majority(&mut self, now: Instant) -> bool {
-        self.contact.calls.cancel();
-        if let Some(at) = self.gives_up_at(now)
+        self.contact.calls.running = None;
+        if let Some(remaining) = self.contact.time_to_give_up(self.mesh)
+            && let Some(at) = now.checked_add(remaining)
             && self.contact.has_reached(now, Some(at))
         {
             let missing = self.contact.roll.missing().clone();
@@ -314,11 +308,6 @@ impl AsMember<'_> {
         for (_, connection) in peers.into_iter().take(count) {
             self.syncs.plan(now, connection, SyncCause::Own);
         }
-    }
-
-    /// Returns when a minority gives up on its missing members, or `None` for never.
-    fn gives_up_at(&self, now: Instant) -> Option<Instant> {
-        now.checked_add(self.contact.time_to_give_up(self.mesh)?)
     }
 
     pub(in crate::cluster) fn seat(&mut self, node: &NodeId) {

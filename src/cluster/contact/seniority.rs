@@ -116,7 +116,7 @@ impl AsMember<'_> {
         let surplus: Vec<NodeId> = seats.filter(|it| !names.contains(it)).cloned().collect();
         self.unseat(now, surplus);
         self.seat_counted(count);
-        self.contact.calls.cancel();
+        self.contact.calls.running = None;
 
         let roll = &mut self.contact.roll;
         roll.has_majority = count.has_majority && (is_joining || roll.has_majority);
@@ -139,29 +139,23 @@ impl AsMember<'_> {
         // If two processes overlap, the farewell of the old one can outrank the record of the new
         // one. A joiner waits for that to be settled.
         let doubts_farewells = count.has_majority && !self.contact.joining.is_over();
-        for node in &count.members {
-            if doubts_farewells || self.voice_of(node) != Voice::Left {
-                self.seat_if_room(node);
-            }
-        }
+        self.seat_all(&count.members, doubts_farewells);
     }
 
     /// Gives seats to members that a joining node must wait for.
     pub(in crate::cluster) fn expect(&mut self, nodes: &[NodeId]) {
-        if self.contact.joining.is_over() {
-            return;
-        }
-        for node in nodes {
-            if self.voice_of(node) != Voice::Left {
-                self.seat_if_room(node);
-            }
+        if !self.contact.joining.is_over() {
+            self.seat_all(nodes, false);
         }
     }
 
-    fn seat_if_room(&mut self, node: &NodeId) {
-        let has_room = self.contact.roll.seat_count() < self.swim.config().max_members;
-        if has_room && !self.swim.lists_guest(node) {
-            self.seat(node);
+    fn seat_all(&mut self, nodes: &[NodeId], doubts_farewells: bool) {
+        for node in nodes {
+            let has_room = self.contact.roll.seat_count() < self.swim.config().max_members;
+            let is_member = doubts_farewells || self.voice_of(node) != Voice::Left;
+            if has_room && is_member && !self.swim.lists_guest(node) {
+                self.seat(node);
+            }
         }
     }
 

@@ -423,6 +423,17 @@ fn a_node_that_has_left_restarts_without_its_seat() {
 }
 
 #[test]
+fn a_node_that_has_left_still_lists_itself_when_it_loses_its_seat() {
+    let (mut node, links) = Transcript::settled(3);
+    node.cluster.leave(node.now);
+    node.standing();
+
+    node.sync_counting(links[0], &[], &roll(&[2, 3], HOUR, true));
+    node.wait(TICK);
+    assert_eq!(node.cluster.swim.status(&name(1)), Some(MemberStatus::Left));
+}
+
+#[test]
 fn after_a_restart_of_all_a_seed_that_refuses_the_dial_still_gets_its_time() {
     let mut node = Transcript::new(&[2, 3], &[2, 3]);
     let link = node.connect(2, 1);
