@@ -573,7 +573,7 @@ fn only_a_thorough_run_installs_large_tools_and_none_touches_a_container_engine(
         .filter(|line| line.contains("download") || line.contains("openssh-server"));
     let mut expected = vec!["apt-get download openssh-server"];
     // The script looks there, whatever the `PATH` is.
-    if std::fs::exists("/usr/sbin/sshd").unwrap() {
+    if fs::exists("/usr/sbin/sshd").unwrap() {
         expected.clear();
     }
     assert_eq!(Vec::from_iter(packages), expected);
