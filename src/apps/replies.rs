@@ -45,7 +45,8 @@ impl App {
     /// #     app.on_request(1, |_| Ok(Vec::new()))?;
     /// #     Ok((builder.start()?, app))
     /// # });
-    /// # let (node, store) = (cluster.node("n1"), cluster.program("n1"));
+    /// # let node = cluster.node("n1");
+    /// # let store = cluster.program("n1");
     /// let replicas = node.owners("colour", 3, |_| true);
     /// let replies = store.request_many(&replicas, "colour=red", Duration::from_secs(5));
     /// let copies = replies.filter(|(_, reply)| reply.is_ok()).take(2).count();
