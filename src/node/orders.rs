@@ -16,7 +16,6 @@ use crate::{
     names::{Fingerprint, NodeId},
     observe::{
         certificates::{Keeping, OrdersReport},
-        contact::NoContact,
         rows::MemberStatus,
     },
     reactor::Reactor,
@@ -46,6 +45,8 @@ pub struct Aim {
     pub audience: Audience,
     /// The known nodes that it locks out.
     pub hits: Vec<Hit>,
+    /// The connected guests that would need the order, but whose version knows none.
+    pub outdated_guests: Vec<NodeId>,
 }
 
 /// A node that a denial locks out.
@@ -66,7 +67,7 @@ pub struct Hit {
 pub struct Confirmations {
     /// The number of those that have.
     pub confirmed: usize,
-    /// The living members that have not, each with the reason.
+    /// The members that have not and may be alive, each with the reason.
     pub lagging: BTreeMap<NodeId, String>,
     /// Those of them whose version knows no orders.
     pub outdated: Vec<NodeId>,
@@ -80,7 +81,8 @@ impl Node {
     /// All nodes pass orders on and save them, so a node that is off or new gets this one too. It
     /// has the effects of an entry in [`set_denied`](Self::set_denied) on each of them.
     ///
-    /// Returns when all living members have saved the order. Calling it again is harmless.
+    /// Returns when all living members have saved the order, and this node is in
+    /// [contact](Self::contact). Calling it again is harmless.
     ///
     /// # Errors
     ///
@@ -190,7 +192,7 @@ impl Node {
             return Err(CommandError::Guest);
         }
         let wanted = self.ask(|reactor, _| reactor.ordering.orders.denials_digest())?;
-        let contact = self.status().contact;
+        let status = self.status();
 
         let mut outcome = Confirmations::default();
         let mut living = Vec::new();
@@ -226,12 +228,16 @@ impl Node {
             outcome.lagging.insert(node, lag);
         }
 
-        // A node that has not joined knows no members, and would take its own word for that of all.
-        if let Err(why) = contact
-            && !matches!(why, NoContact::Minority { .. })
-        {
+        // Without contact, the members that this node calls dead or does not know may be the
+        // cluster.
+        if let Err(why) = status.contact {
             let lag = format!("it has no contact: {why}");
             outcome.lagging.insert(self.id().clone(), lag);
+            for missing in status.missing {
+                outcome.dead.retain(|node| *node != missing.node);
+                let lag = "it is missing, and may run behind a partition";
+                outcome.lagging.insert(missing.node, lag.to_owned());
+            }
         }
         if outcome.lagging.is_empty() && !is_saved_anywhere {
             let lag = "no member has a state directory, so orders last only while one runs";
@@ -297,10 +303,15 @@ fn aim(reactor: &Reactor, denied: Denied) -> Result<Aim, OrderError> {
             "the order would lock out the last issuer; if that is stolen, only a new CA by hand helps".to_owned(),
         ));
     }
+    let outdated_guests = match audience {
+        Audience::All => reactor.ordering.outdated_guests(),
+        Audience::Members => Vec::new(),
+    };
     Ok(Aim {
         key,
         audience,
         hits,
+        outdated_guests,
     })
 }
 

@@ -93,6 +93,17 @@ impl Ordering {
         })
     }
 
+    /// Returns the connected guests whose version knows no orders.
+    pub(crate) fn outdated_guests(&self) -> Vec<NodeId> {
+        let mut guests = BTreeSet::new();
+        for link in self.links.values() {
+            if link.role == NodeRole::Guest && link.exchange.is_none() {
+                guests.insert(link.node.clone());
+            }
+        }
+        guests.into_iter().collect()
+    }
+
     pub(super) fn handle_down(&mut self, connection: ConnectionId) {
         self.links.remove(&connection);
     }

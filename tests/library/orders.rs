@@ -81,6 +81,16 @@ struct Hostile {
 
 impl Hostile {
     fn dial(lab: &Lab, target: &Node, is_guest: bool, digest: u64) -> Self {
+        let holdings = Holdings {
+            orders: digest,
+            orders_for_guests: digest,
+            ..Holdings::default()
+        };
+        Self::dial_with(lab, target, is_guest, Some(holdings))
+    }
+
+    /// A node of 0.3.0 has no `holdings`.
+    fn dial_with(lab: &Lab, target: &Node, is_guest: bool, holdings: Option<Holdings>) -> Self {
         let issued = if is_guest {
             lab.issue_guest("evil", &["call:ingest"])
         } else {
@@ -89,11 +99,7 @@ impl Hostile {
         let mut config = config(Some(&issued.into()), &[ALPN]);
         let mut raw = Raw::dial(target.quic_addr(), None, &mut config);
         let hello = Hello {
-            holdings: Some(Holdings {
-                orders: digest,
-                orders_for_guests: digest,
-                ..Holdings::default()
-            }),
+            holdings,
             ..hello("evil", lab.cluster())
         };
         raw.push(CONTROL, preamble(StreamKind::Control, ""));
@@ -151,10 +157,53 @@ fn a_denial_reaches_members_guests_and_newcomers_and_outlasts_a_restart_until_it
         is_refused_by_seed(&n3)
     });
 
-    // The other members are missing, which keeps neither the lift nor its report from working.
+    // The lift works, but the missing members may run behind a cut, and lack it.
     n2.wait_ready(Ready::Started, TIMEOUT).unwrap();
-    n2.lift(&lab.authority, &node("n3"), TIMEOUT).unwrap();
+    let error = n2.lift(&lab.authority, &node("n3"), Duration::ZERO);
+    assert!(
+        matches!(&error, Err(OrderError::Unconfirmed(lags)) if lags.contains_key(&id("n4"))),
+        "{error:?}"
+    );
     eventually("n3 is back", || is_connected(&n2, "n3"));
+}
+
+#[test]
+fn a_denied_holder_loses_its_lease_before_the_only_other_member_gets_it() {
+    let lab = Lab::new("denied-holder");
+    let dirs = Dirs::new(&lab);
+    let builder = |name: &str| {
+        let builder = lab.builder(name).state_dir(dirs.0.join(name));
+        builder.voters(["n1"]).lease_time(Duration::from_secs(2))
+    };
+    let n1 = builder("n1").start().unwrap();
+    let n2 = builder("n2").seed(n1.quic_addr()).start().unwrap();
+    full_mesh(&[n1.clone(), n2.clone()], TIMEOUT);
+    let stolen = n2.lease("job", TIMEOUT).unwrap();
+
+    n1.deny(&lab.authority, node("n2"), TIMEOUT).unwrap();
+    let lease = n1.lease("job", TIMEOUT).unwrap();
+    assert!(!stolen.is_held());
+    assert!(lease.fencing_token() > stolen.fencing_token());
+}
+
+#[test]
+fn a_denial_names_the_guests_that_know_no_orders() {
+    let lab = Lab::new("old-guest");
+    let n1 = lab.builder("n1").start().unwrap();
+    let n2 = lab.builder("n2").seed(n1.quic_addr()).start().unwrap();
+    let new = Node::builder(lab.load(&lab.issue_guest("new", &["call:ingest"])));
+    let new = new.seed(n1.quic_addr()).start().unwrap();
+    for node in [&n2, &new] {
+        node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+    }
+    let _old = Hostile::dial_with(&lab, &n1, true, None);
+
+    eventually("n1 has all three", || {
+        let aim = n1.aim(node("n2")).unwrap();
+        aim.outdated_guests == [id("evil")] && is_connected(&n1, "new")
+    });
+    // The denial of a guest is no concern of other guests.
+    assert_eq!(n1.aim(node("new")).unwrap().outdated_guests, []);
 }
 
 #[test]

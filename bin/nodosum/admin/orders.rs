@@ -54,6 +54,7 @@ pub(crate) struct Aim {
     pub(crate) key: Option<String>,
     pub(crate) is_for_guests: bool,
     pub(crate) hits: Vec<Hit>,
+    pub(crate) outdated_guests: Vec<NodeId>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -128,6 +129,7 @@ pub(super) fn aim(node: &Node, whom: &Whom) -> Result<Aim, Failure> {
         key: aim.key.map(|key| key.to_string()),
         is_for_guests: aim.audience == Audience::All,
         hits: hits.collect(),
+        outdated_guests: aim.outdated_guests,
     })
 }
 

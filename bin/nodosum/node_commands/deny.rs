@@ -2,7 +2,7 @@
 //! lists what is denied.
 
 use nodosum::{
-    Denied,
+    Denied, NodeId,
     unversioned::{
         credentials::Orders,
         trust::Issuer,
@@ -25,7 +25,7 @@ use crate::{
     print::{self, Cell, Exit, Failure, cannot, cell, clean, join, note, plural, print, render},
 };
 
-/// The maximum number of nodes that the command names as locked out.
+/// The maximum number of nodes that the command names in one line.
 const MAX_NAMED: usize = 10;
 
 type Column = print::Column<DenialRow>;
@@ -116,11 +116,14 @@ fn explain(denied: &Denied, aim: &Aim) {
         return;
     }
 
-    let mut names = join(aim.hits.iter().take(MAX_NAMED).map(|hit| &hit.node), ", ");
-    if aim.hits.len() > MAX_NAMED {
-        names += &format!(" and {} more", aim.hits.len() - MAX_NAMED);
-    }
+    let names = first_of(aim.hits.iter().map(|hit| &hit.node));
     note(&format!("locking out {names}"));
+    if !aim.outdated_guests.is_empty() {
+        note(&format!(
+            "warning: these guests run a version that knows no orders; upgrade them, or use their denied_file: {}",
+            first_of(aim.outdated_guests.iter())
+        ));
+    }
 
     for hit in &aim.hits {
         let node = &hit.node;
@@ -138,6 +141,15 @@ fn explain(denied: &Denied, aim: &Aim) {
             ));
         }
     }
+}
+
+fn first_of<'a>(nodes: impl ExactSizeIterator<Item = &'a NodeId>) -> String {
+    let more = nodes.len().saturating_sub(MAX_NAMED);
+    let names = join(nodes.take(MAX_NAMED), ", ");
+    if more == 0 {
+        return names;
+    }
+    format!("{names} and {more} more")
 }
 
 fn lift(args: &Deny, ca: &Issuer, mut orders: Orders, denied: &Denied) -> Result<Exit, Failure> {

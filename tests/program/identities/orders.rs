@@ -290,6 +290,31 @@ fn a_leaked_token_is_closed_first_and_its_nodes_are_expelled_later() {
     n1.wait(2, 1, TIMEOUT);
 }
 
+/// For all that `n1` knows, the other two run behind a cut, and are the cluster.
+#[test]
+fn no_order_is_a_success_on_the_smaller_side_of_a_partition() {
+    let site = Site::new(crate::PROGRAM, "smaller");
+    let n1 = started(site.node("n1").flags(&words("--ca ca")));
+    let others = ["n2", "n3"].map(|name| started(site.node(name).flags(&["--seed", &n1.quic])));
+    for node in others.iter().chain([&n1]) {
+        node.wait(3, 2, TIMEOUT);
+    }
+    for mut node in others {
+        node.kill();
+    }
+    eventually("n1 calls both dead", || {
+        n1.status_of("n2") == "dead" && n1.status_of("n3") == "dead"
+    });
+
+    for command in ["deny thief", "tls ca replace --ca ca --out ca.new"] {
+        let said = exited(4, &n1.client(&words(&format!("{command} --timeout 1s"))));
+        assert!(said.contains("n2") && said.contains("n3"), "{said}");
+    }
+
+    exited(0, &n1.client(&words("force-leave --missing")));
+    exited(0, &n1.client(&words("deny thief")));
+}
+
 #[test]
 fn deny_says_what_it_cannot_do_and_names_who_has_not_saved_the_order() {
     let site = Site::new(crate::PROGRAM, "cannot");
