@@ -106,8 +106,17 @@ fn a_script_that_names_a_stranger_is_refused_with_its_line() {
 
 #[test]
 fn what_was_broken_once_stays_mended() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios/bugs");
-    let mut files: Vec<_> = fs::read_dir(folder)
+    play_kept_scripts(&CLUSTERS, "bugs");
+}
+
+#[test]
+fn an_outdated_roll_gives_no_contact() {
+    play_kept_scripts(&ContactWorld::default(), "contact");
+}
+
+fn play_kept_scripts(world: &impl World<Script = Script>, folder: &str) {
+    let scenarios = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
+    let mut files: Vec<_> = fs::read_dir(scenarios.join(folder))
         .expect("the kept scripts")
         .map(|entry| entry.expect("readable").path())
         .collect();
@@ -117,7 +126,7 @@ fn what_was_broken_once_stays_mended() {
         let script: Script = text
             .parse()
             .unwrap_or_else(|why| panic!("{} is no script of a cluster: {why}", file.display()));
-        let violation = play(&CLUSTERS, &script, false).violation;
+        let violation = play(world, &script, false).violation;
         assert_eq!(violation, None, "{}", file.display());
     }
 }

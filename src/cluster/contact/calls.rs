@@ -327,7 +327,7 @@ impl AsMember<'_> {
             if self.contact.roll.unseat(&node) {
                 self.swim.handle_given_up(now, &node);
                 self.roster.handle_given_up(&node);
-                self.roster.handle_changed();
+                self.roster.handle_lost_seat(now);
                 unseated.push(node);
             }
         }

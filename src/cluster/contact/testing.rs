@@ -16,6 +16,26 @@ impl Cluster {
         }
     }
 
+    /// Describes the roll, for the log of a simulation. A missing member has a question mark.
+    pub fn describe_roll(&self) -> Option<String> {
+        let roll = &self.role.contact()?.roll;
+        let mut text = if roll.has_majority {
+            "a majority of"
+        } else {
+            "a minority of"
+        }
+        .to_owned();
+        for node in roll.seats() {
+            let mark = if roll.missing().contains(node) {
+                "?"
+            } else {
+                ""
+            };
+            text += &format!(" {node}{mark}");
+        }
+        Some(text)
+    }
+
     /// Returns true if this node has a majority, and hears members that are not on its roll yet.
     pub(crate) fn has_seats_to_give(&self) -> bool {
         self.role.contact().is_some_and(|contact| {

@@ -47,6 +47,7 @@ impl Simulation {
             }
         }
 
+        self.log_roll(node);
         self.check_step(node);
         self.exit_if_left(node);
         self.arm_timer(node);

@@ -113,6 +113,8 @@ pub(super) struct Process {
     pub(super) open_ends: BTreeSet<EndId>,
     pub(super) syncs_sent: u64,
     pub(super) owed_sync: Option<OwedSync>,
+    /// The roll, as the log of a verbose run has last shown it.
+    pub(super) logged_roll: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,6 +155,7 @@ impl Process {
             open_ends: BTreeSet::new(),
             syncs_sent: 0,
             owed_sync: None,
+            logged_roll: None,
         }
     }
 

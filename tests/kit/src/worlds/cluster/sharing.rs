@@ -39,6 +39,9 @@ pub(super) struct Sharing {
     /// What the process last said about its view.
     pub(super) incomplete: Option<Incomplete>,
     pub(super) has_joined: bool,
+    is_in_contact: bool,
+    /// How often the process has gained contact, however briefly.
+    pub(super) contacts_gained: u32,
     pub(super) expected: Expectations,
 }
 
@@ -50,6 +53,8 @@ impl Sharing {
             watcher: Watcher::new(),
             incomplete: Some(Incomplete::NoContact(nodosum::NoContact::Joining)),
             has_joined: false,
+            is_in_contact: false,
+            contacts_gained: 0,
             expected: Expectations::default(),
         }
     }
@@ -93,6 +98,10 @@ impl Sharing {
         self.core.handle_timeout(now, &Table(cluster));
         let standing = cluster.standing(now);
         self.has_joined = standing.has_joined;
+        if standing.contact.is_ok() && !self.is_in_contact {
+            self.contacts_gained += 1;
+        }
+        self.is_in_contact = standing.contact.is_ok();
         self.incomplete = self.core.incomplete(standing.incomplete());
         while let Some((node, _)) = self.core.poll_changed() {
             self.watcher.show(&node, self.core.replica(&node));

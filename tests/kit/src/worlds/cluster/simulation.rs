@@ -232,6 +232,25 @@ impl Simulation {
         }
     }
 
+    pub(super) fn log_roll(&mut self, node: usize) {
+        if !self.verbose {
+            return;
+        }
+        let Some(process) = self.process_mut(node) else {
+            return;
+        };
+        let roll = process.cluster.describe_roll();
+        if std::mem::replace(&mut process.logged_roll, roll.clone()) != roll {
+            self.log(|| {
+                format!(
+                    "{} counts {}",
+                    self.nodes[node].name,
+                    roll.unwrap_or_default()
+                )
+            });
+        }
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         self.violation.is_some()
     }

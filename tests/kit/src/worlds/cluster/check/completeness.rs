@@ -162,6 +162,20 @@ impl Simulation {
         is_announced && holds_map(process, &owner.node, owner.boot) && !self.is_taken_for_gone(seed)
     }
 
+    /// Returns true if another node has given up on a member that it knows only from its roster.
+    /// `process` takes that node's roll.
+    fn has_another_given_up(&self, process: &Process, name: &NodeId) -> bool {
+        (0..self.nodes.len())
+            .filter_map(|other| self.process(other))
+            .filter(|other| other.boot != process.boot && other.state.has_joined)
+            .map(|other| &other.cluster)
+            .any(|it| {
+                it.roster.is_dead(name)
+                    && it.swim.member(name).is_none()
+                    && it.missing().all(|missing| missing.node != *name)
+            })
+    }
+
     /// Returns true if some node lists the running process of `member` as gone, or lists another
     /// process.
     fn is_taken_for_gone(&self, member: usize) -> bool {
@@ -288,7 +302,10 @@ impl Simulation {
             let is_running = self.process(member).is_some_and(|owner| owner.boot == boot);
             let may_give_up = route == Route::Roster || process.cluster.swim.is_large();
             let has_given_up = may_give_up && self.now() > process.started_at + AWAITED_FOR;
-            if is_running && !has_given_up && !holds_map(process, name, boot) {
+            if !is_running || has_given_up || holds_map(process, name, boot) {
+                continue;
+            }
+            if route != Route::Roster || !self.has_another_given_up(process, name) {
                 return Some(format!("it lacks the map of {name}, known by {route:?}"));
             }
         }

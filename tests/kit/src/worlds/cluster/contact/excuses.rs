@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 
-use super::Cut;
+use super::{Cut, SEATED_WITHIN};
 use crate::worlds::cluster::{
     node::{Fate, name_of},
     script::{FORMED_AT, Kind, Memory, Script},
@@ -15,9 +15,6 @@ use crate::worlds::cluster::{
 
 /// A node has the senior roll this long after it has met a node with that roll.
 const LEARNS_WITHIN: Duration = Duration::from_secs(10);
-
-/// A member that arrives has its seat on all rolls of its side within this time.
-const SEATED_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a node can know of the cluster that the script has formed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

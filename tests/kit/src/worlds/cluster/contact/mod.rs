@@ -1,8 +1,8 @@
 //! Cuts the network while nodes restart, join and sleep, and checks who is in contact.
 //!
 //! 1. `one_side_in_contact`: from [`NOTICED_WITHIN`] after a cut has begun or moved, at most one
-//!    side has nodes in contact. A host that wakes up gets that time too. `excuses` has the
-//!    situations in which no rule can promise that.
+//!    side has nodes in contact, even for a moment. A host that wakes up gets that time too.
+//!    `excuses` has the situations in which no rule can promise that.
 //! 2. `larger_side_in_contact`, the opposite error: if the cut is the only thing that has
 //!    happened, all nodes of the larger side are in contact.
 //! 3. `contact_without_operator`: after the last cut, all nodes regain contact by themselves. If
@@ -26,6 +26,9 @@ use super::{
 use crate::sim::{Coverage, Group, Outcome, World, network::Hosts};
 
 const NOTICED_WITHIN: Duration = Duration::from_secs(15);
+
+/// A member that arrives has its seat on all rolls of its side within this time.
+pub(super) const SEATED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Longer than a node takes to ask its peers for a senior roll twice.
 const OPERATOR_WAITS_FOR: Duration = Duration::from_secs(30);
@@ -90,7 +93,7 @@ impl Simulation {
         let mut excuse = None;
 
         while !self.has_failed() && self.now() < self.script.faults_end {
-            self.run_for(POLL);
+            let gainers = self.run_and_find_gainers(POLL);
             let cut = self.cut();
             history.note(self, cut.as_ref());
             let Some(cut) = cut.filter(|cut| self.now() >= cut.since + NOTICED_WITHIN) else {
@@ -101,7 +104,7 @@ impl Simulation {
             if !cut.is_first {
                 rules.push("one_side_in_contact_after_a_move");
             }
-            let [one, other] = [true, false].map(|it| self.in_contact_on(&cut, it));
+            let [one, other] = [true, false].map(|it| self.in_contact_on(&cut, it, &gainers));
             if !one.is_empty() && !other.is_empty() {
                 excuse = history.excuse(self, &cut, [&one, &other]);
                 if excuse.is_none() {
@@ -132,6 +135,23 @@ impl Simulation {
         }
     }
 
+    /// Returns the nodes that have gained contact in this time. A moment of it is enough to wake a
+    /// program that waits for contact.
+    fn run_and_find_gainers(&mut self, time: Duration) -> Vec<usize> {
+        for node in &mut self.nodes {
+            if let Some(process) = &mut node.process {
+                process.state.contacts_gained = 0;
+            }
+        }
+        self.run_for(time);
+
+        let has_gained = |node: &usize| {
+            self.process(*node)
+                .is_some_and(|it| it.state.contacts_gained > 0)
+        };
+        (0..self.nodes.len()).filter(has_gained).collect()
+    }
+
     fn cut(&self) -> Option<Cut> {
         let mut is_first = true;
         for act in &self.script.acts {
@@ -158,10 +178,11 @@ impl Simulation {
     }
 
     /// Returns the nodes that are in contact inside or outside of `cut.side`.
-    fn in_contact_on(&mut self, cut: &Cut, is_inside: bool) -> Vec<usize> {
+    fn in_contact_on(&mut self, cut: &Cut, is_inside: bool, gainers: &[usize]) -> Vec<usize> {
         let mut nodes: Vec<usize> = (0..self.nodes.len()).collect();
         nodes.retain(|node| cut.side.contains(*node) == is_inside && self.is_awake(*node));
-        nodes.retain(|node| !self.has_just_slept(*node) && self.is_in_contact(*node));
+        nodes.retain(|node| !self.has_just_slept(*node));
+        nodes.retain(|node| gainers.contains(node) || self.is_in_contact(*node));
         nodes
     }
 

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::POLL;
+use super::{super::contact::SEATED_WITHIN, POLL};
 use crate::{
     sim::network::{Hosts, below},
     worlds::cluster::{
@@ -66,6 +66,9 @@ impl Simulation {
             self.tally.excused("late_joiner_has_no_contact");
             return;
         }
+
+        // The two would be the majority of a roll on which the returning members have no seats yet.
+        self.run_for(SEATED_WITHIN);
 
         let minority = [*seed, *joiner];
         let until = self.now() + MAX_PARTITION + JOINER_WATCHED_FOR;
