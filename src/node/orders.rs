@@ -115,7 +115,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`OrderError`], as for [`deny`](Self::deny).
+    /// [`OrderError`], as for [`deny`](Self::deny). It is `Refused` if no order has denied
+    /// `denied`.
     #[cfg(feature = "ca")]
     pub fn lift(
         &self,
@@ -123,7 +124,14 @@ impl Node {
         denied: &Denied,
         timeout: Duration,
     ) -> Result<(), OrderError> {
-        self.order(ca, timeout, |orders, ca| orders.lift(ca, denied))
+        self.order(ca, timeout, |orders, ca| {
+            let lifts = orders.lift(ca, denied)?;
+            if !orders.has_lifted(denied) {
+                let why = "no order has denied that; lift a denial as it was given";
+                return Err(OrderError::Refused(why.to_owned()));
+            }
+            Ok(lifts)
+        })
     }
 
     #[cfg(feature = "ca")]

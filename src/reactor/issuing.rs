@@ -557,13 +557,19 @@ impl Reactor {
     }
 
     /// Answers somebody who has connected to ask for a certificate.
-    pub(super) fn handle_enrollment(&self, connection: ConnectionId, request: Vec<u8>) {
+    pub(super) fn handle_enrollment(
+        &self,
+        now: Instant,
+        connection: ConnectionId,
+        request: Vec<u8>,
+    ) {
         let Some(link) = self.connections.get(connection).cloned() else {
             return;
         };
         let issuing = &self.shared.issuing;
 
-        let is_too_early = issuing.credentials().issuer().is_some() && self.awaits_first_orders();
+        let is_too_early =
+            issuing.credentials().issuer().is_some() && self.awaits_first_orders(now);
 
         let mut state = issuing.state.lock();
         let has_room = state.relays < MAX_RELAYS && !is_too_early;

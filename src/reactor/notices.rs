@@ -116,7 +116,7 @@ impl Reactor {
                 connections.on_eviction(now, cluster, connection, is_agreed)
             }
             Notice::Pinged(pong) => connections.tell(connection, vec![Control::Pong(pong)]),
-            Notice::Enroll { request } => self.handle_enrollment(connection, request),
+            Notice::Enroll { request } => self.handle_enrollment(now, connection, request),
             Notice::Control(frame) => self.handle_control(now, connection, frame),
             Notice::Sync { stream, frame } => {
                 self.handle_sync_frame(now, SyncKey { connection, stream }, frame);

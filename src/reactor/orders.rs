@@ -62,12 +62,12 @@ pub(crate) struct Published {
 
 impl Ordering {
     /// The node's identity and deny-list must have taken `orders` into account.
-    pub(crate) fn new(orders: Orders) -> Self {
+    pub(crate) fn new(now: Instant, orders: Orders) -> Self {
         Self {
             gate: if orders.has_no_signer() {
                 StartGate::Open
             } else {
-                StartGate::Unconnected
+                StartGate::Unconnected { since: now }
             },
             applied_epoch: orders.epoch(),
             orders,
@@ -257,15 +257,10 @@ impl Reactor {
 
     /// Returns true if this node may be about to hear of orders that it has missed. An issuer would
     /// otherwise certify a stranger whose token was closed while it was off.
-    pub(super) fn awaits_first_orders(&self) -> bool {
-        match self.ordering.gate {
-            StartGate::Unconnected => {
-                self.shared.snapshot.stage() == Stage::Joining
-                    && self.sources_of_orders().expects_more
-            }
-            StartGate::Closed { .. } => true,
-            StartGate::Open => false,
-        }
+    pub(super) fn awaits_first_orders(&self, now: Instant) -> bool {
+        let is_dialling =
+            self.shared.snapshot.stage() == Stage::Joining && self.sources_of_orders().expects_more;
+        self.ordering.gate.awaits_orders(now, is_dialling)
     }
 
     fn sources_of_orders(&self) -> Sources {

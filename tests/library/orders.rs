@@ -253,6 +253,9 @@ fn an_order_that_cannot_be_meant_or_kept_is_no_success() {
         .unwrap_err();
     assert!(matches!(error, OrderError::Unconfirmed(_)), "{error}");
     eventually("it is in force all the same", || in_force(&n1) == 1);
+
+    let error = n2.lift(&lab.authority, &node("n4"), TIMEOUT).unwrap_err();
+    assert!(matches!(error, OrderError::Refused(_)), "{error}");
 }
 
 #[test]

@@ -230,7 +230,9 @@ fn old_issuers(trust: &Trust, new: CaId) -> Lags {
         if let Some(ca) = &member.signs_with
             && *ca != new.to_string()
         {
-            lags.insert(member.node.clone(), format!("it signs with {ca}"));
+            // A problem says why, for example that only one of the two files was copied.
+            lags.entry(member.node.clone())
+                .or_insert_with(|| format!("it signs with {ca}"));
         }
     }
     lags

@@ -1,10 +1,14 @@
 //! Holds the calls of peers back until a starting node has the orders that it may have missed.
 //!
 //! The first peer may be the very node that those orders deny, and would not pass them on. So the
-//! node also waits for a second member, if it is dialling one. Both waits have a limit, because a
+//! node also waits for a second member, if it is dialling one. All waits have a limit, because a
 //! peer can stall them.
 
 use std::time::{Duration, Instant};
+
+/// How long after its start an issuer waits for a peer that it dials. A handshake between
+/// continents takes less, and a seed that is off holds up no new host for longer.
+const FIRST_PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long after its first connection the node waits for a second member. Dials that began
 /// together end within this time, unless a packet is lost or a host is down.
@@ -17,7 +21,7 @@ const RECEIVING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Whether applications may hear from peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartGate {
-    Unconnected,
+    Unconnected { since: Instant },
     Closed { since: Instant, until: Instant },
     Open,
 }
@@ -35,7 +39,7 @@ pub(crate) struct Sources {
 
 impl StartGate {
     pub(crate) fn handle_up(&mut self, now: Instant) {
-        if *self == Self::Unconnected {
+        if let Self::Unconnected { .. } = self {
             *self = Self::Closed {
                 since: now,
                 until: now,
@@ -68,10 +72,19 @@ impl StartGate {
         };
     }
 
+    /// Returns true if the node may be about to hear of orders that it has missed.
+    pub(crate) fn awaits_orders(self, now: Instant, is_dialling: bool) -> bool {
+        match self {
+            Self::Unconnected { since } => is_dialling && now < since + FIRST_PEER_TIMEOUT,
+            Self::Closed { .. } => true,
+            Self::Open => false,
+        }
+    }
+
     pub(crate) fn poll_timeout(self) -> Option<Instant> {
         match self {
             Self::Closed { until, .. } => Some(until),
-            Self::Unconnected | Self::Open => None,
+            Self::Unconnected { .. } | Self::Open => None,
         }
     }
 }
@@ -96,12 +109,22 @@ mod tests {
                 expects_more,
             };
             let now = Instant::now();
-            let mut gate = StartGate::Unconnected;
+            let mut gate = StartGate::Unconnected { since: now };
             gate.handle_up(now);
             gate.review(now, sources);
             assert_eq!(gate.poll_timeout().unwrap_or(now), now + wait);
             gate.review(now + wait, sources);
             assert_eq!(gate, StartGate::Open);
         }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "any instant can be the start")]
+    fn an_issuer_waits_for_its_first_peer_but_not_for_a_seed_that_is_off() {
+        let since = Instant::now();
+        let gate = StartGate::Unconnected { since };
+        assert!(gate.awaits_orders(since, true));
+        assert!(!gate.awaits_orders(since, false));
+        assert!(!gate.awaits_orders(since + FIRST_PEER_TIMEOUT, true));
     }
 }
