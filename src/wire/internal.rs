@@ -35,6 +35,16 @@ impl InternalApp {
         Self::ALL.into_iter().find(|app| app.name() == name)
     }
 
+    /// Returns true if the traffic is a program's own work, which must neither wait for the
+    /// handshakes of other peers nor hold them up. The other applications ask rare questions, and
+    /// often ask all peers.
+    pub(crate) fn needs_own_thread(self) -> bool {
+        match self {
+            Self::Leases | Self::Relay => true,
+            Self::Queries | Self::Certificates | Self::Trust | Self::Rtts | Self::Versions => false,
+        }
+    }
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Queries => "nodosum.query",

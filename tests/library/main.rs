@@ -27,6 +27,7 @@ mod guide;
 mod habits;
 mod hooked_file;
 mod hostile;
+mod idle_guests;
 mod isolation;
 mod keys;
 #[cfg(target_os = "linux")]

@@ -87,12 +87,6 @@ impl Dispatch {
         !self.effects.is_empty() && !self.is_running
     }
 
-    /// Returns true if the peer has ever sent a message, a request or a datagram to an application.
-    /// Also returns true if `effects` contains work, such as a reply for a callback.
-    pub(in crate::transport) fn is_used(&self) -> bool {
-        self.asked_at.is_some() || !self.effects.is_empty()
-    }
-
     /// Returns whether the peer has sent a message, a request or a datagram to an application
     /// within the last `span`.
     pub(in crate::transport) fn is_asked(&self, span: Duration, now: Instant) -> bool {
@@ -106,9 +100,20 @@ impl Connection {
     /// the effects.
     pub(in crate::transport) fn run_effects<'a>(
         &'a self,
+        state: Guard<'a>,
+        buffer: &mut [u8],
+        now: Instant,
+    ) -> Guard<'a> {
+        self.run_effects_while(state, buffer, now, || true)
+    }
+
+    /// Does the same, but asks `may_run` before each effect, and leaves the rest in the queue.
+    pub(in crate::transport) fn run_effects_while<'a>(
+        &'a self,
         mut state: Guard<'a>,
         buffer: &mut [u8],
         now: Instant,
+        may_run: impl Fn() -> bool,
     ) -> Guard<'a> {
         if !state.dispatch.has_work() {
             return state;
@@ -117,7 +122,9 @@ impl Connection {
         state.dispatch.is_running = true;
         let is_measured = self.context.registry.is_measured();
         let mut done = 0;
-        while let Some(effect) = state.dispatch.effects.pop_front() {
+        while may_run()
+            && let Some(effect) = state.dispatch.effects.pop_front()
+        {
             // Sends now if data is waiting (`has_more`), because the next handler may be slow. Also
             // sends after every `EFFECTS_AT_ONCE` effects, so that the first replies do not wait
             // for the last.

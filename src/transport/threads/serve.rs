@@ -22,7 +22,7 @@ use crate::{
 pub(super) enum AfterCycle {
     /// Nothing, until its socket or its waker has news.
     Sleeps,
-    /// Applications now use the connection, so it must leave the `nd-idle` thread.
+    /// A program now uses the connection, so it must leave the `nd-idle` thread.
     NeedsThread,
     /// The peer seems to send requests in a loop. A worker that serves only this connection waits
     /// for the next one in [`Connection::read_requests`].
@@ -32,7 +32,7 @@ pub(super) enum AfterCycle {
 
 impl Connection {
     /// Runs one cycle on the worker thread. `woken` says what woke the thread. `on_idle_thread` is
-    /// true on an `nd-idle` thread, which must not run application code.
+    /// true on an `nd-idle` thread, which must run no code of the program.
     pub(super) fn serve(&self, woken: Woken, on_idle_thread: bool) -> AfterCycle {
         let next = self
             .contain(|| self.work(woken, on_idle_thread))
@@ -82,17 +82,14 @@ impl Connection {
         }
 
         self.react(&mut state, buffer, now, commands);
-        if !on_idle_thread {
-            state = self.run_effects(state, buffer, now);
-        }
-
+        // Another thread can add work of the program between two effects of the library.
+        let may_stay = || !on_idle_thread || !self.needs_own_thread.load(Relaxed);
+        state = self.run_effects_while(state, buffer, now, may_stay);
         self.finish_cycle(&mut state, buffer, now);
-        // `on_idle_thread` is true if a shared `nd-idle` thread runs this cycle. That thread must
-        // not run application code, so a connection that an application has used needs its own
-        // thread. Even a closed connection needs one, because `end` runs the callbacks of
-        // unanswered requests.
-        let needs_thread = on_idle_thread && (state.dispatch.is_used() || state.session.is_used());
-        if needs_thread {
+
+        // Even a closed connection needs its thread, because `end` runs the callbacks of unanswered
+        // requests.
+        if !may_stay() {
             return AfterCycle::NeedsThread;
         }
 

@@ -4,10 +4,11 @@
 //! worker. The worker then receives and sends for this connection. One round of this work is called
 //! a *cycle* ([`serve`](super::serve)).
 //!
-//! Each connection begins on a thread that serves many connections. When an application of either
+//! Each connection begins on a thread that serves many connections. When the program of either
 //! node first uses the connection, the thread stays with that connection, and a new thread takes
 //! over the others. So an unused connection costs no thread, and application code delays no other
-//! connection. In a large cluster, most connections are unused.
+//! connection. In a large cluster, most connections are unused. The library's own questions, such as
+//! whether a write has arrived, do not count as a use.
 //!
 //! With [`Builder::workers`](crate::Builder::workers), all connections stay on a fixed number of
 //! threads. If a node has dozens of busy peers, this saves context switches. But a worker also runs
@@ -50,7 +51,7 @@ pub(in crate::transport) struct SharedWorker {
     /// The poll set of this worker's connections. The key of each entry is the connection's id.
     pub(in crate::transport) set: PollSet,
     served: Mutex<Served>,
-    /// True if this worker serves only connections that no application has used.
+    /// True if this worker serves only connections that no program has used.
     is_for_idle: bool,
 }
 
@@ -134,7 +135,7 @@ impl SharedWorker {
 
     /// Serves this worker's connections until none is left, and then returns `None`.
     ///
-    /// A worker for unused connections (`is_for_idle`) returns early when an application starts to
+    /// A worker for unused connections (`is_for_idle`) returns early when a program starts to
     /// use one. It returns that connection and a new poll set. The calling thread must then serve
     /// only that connection.
     fn run(self: &Arc<Self>) -> Option<(Arc<Connection>, PollSet)> {
