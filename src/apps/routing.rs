@@ -165,7 +165,7 @@ pub(crate) fn may_come(
 ) -> bool {
     let now = now();
     if now >= *ask_at && now < deadline {
-        snapshot.ask(to, deadline - now);
+        snapshot.ask_and_hasten(to, deadline - now);
         *ask_at = now + ASK_INTERVAL;
     }
     now < deadline && snapshot.may_connect(to)

@@ -227,6 +227,29 @@ fn the_higher_id_does_not_dial_once_the_lower_one_did() {
 }
 
 #[test]
+fn a_waiting_call_starts_the_first_dial_at_once_and_no_other() {
+    for name in ["a", "z"] {
+        let mut story = Story::new();
+        let until = story.now + 60 * SECOND;
+        story.member(name, 1);
+        story.member("b", 1);
+
+        story.mesh.handle_call(story.now, &id(name), until);
+        let dials = story.dials();
+        assert_eq!(dials.len(), 1, "{name}");
+        assert_eq!(dials[0].1, home(name));
+        story.mesh.handle_call(story.now, &id(name), until);
+        assert_eq!(story.dials(), []);
+
+        story.down(dials[0].0, CloseReason::Peer(CloseCode::Identity));
+        let pause = story.next_dial(name);
+        story.mesh.handle_call(story.now, &id(name), until);
+        assert_eq!(story.dials(), []);
+        assert_eq!(story.next_dial(name), pause);
+    }
+}
+
+#[test]
 fn this_node_itself_is_no_peer() {
     let mut story = Story::new();
     story.member("m", 0);

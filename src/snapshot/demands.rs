@@ -23,13 +23,24 @@ impl Snapshot {
         if self.peers.read().contains_key(to) || !self.is_on_demand(to) {
             return false;
         }
+        self.note_demand(to, timeout);
+        true
+    }
 
+    /// Does the same for a call that waits for the connection. That also hastens the first dial of
+    /// any other member.
+    pub(crate) fn ask_and_hasten(&self, to: &NodeId, timeout: Duration) {
+        if !self.ask(to, timeout) && self.row(to).is_some_and(|row| row.awaits_first_dial()) {
+            self.note_demand(to, timeout);
+        }
+    }
+
+    fn note_demand(&self, to: &NodeId, timeout: Duration) {
         let until = deadline_after(now(), timeout.max(MIN_DEMAND));
         let is_new = self.asked.lock().insert(to.clone(), until).is_none();
         if is_new {
             self.wake_reactor();
         }
-        true
     }
 
     /// Asks the reactor to connect to all members, if this node is a guest that has put that off.

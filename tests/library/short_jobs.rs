@@ -1,13 +1,13 @@
 //! Runs the manual's code for programs that call others right after their start.
 
-use std::{error::Error, time::Duration};
+use std::{error::Error, net::UdpSocket, time::Duration};
 
 use nodosum::{EventKind, Node, Ready};
 
 use crate::manual::assert_shown;
 use kit::{
     nodes::{Lab, await_event},
-    wait::TIMEOUT,
+    wait::{TIMEOUT, promptly},
 };
 
 /// Whether a job is ahead of its connections is a race, so several run.
@@ -60,6 +60,35 @@ fn the_first_request_of_a_job_finds_a_replica_that_is_no_seed() {
         assert_eq!(place_one_order(&job, b"an apple").unwrap(), b"done");
         job.shutdown(TIMEOUT);
     }
+}
+
+#[test]
+fn a_waiting_call_does_not_wait_for_the_dial_of_the_member_with_the_lower_name() {
+    /// The time for which the node with the higher name otherwise leaves the dial to its peer.
+    const GRACE: Duration = Duration::from_secs(3);
+
+    let lab = Lab::new("first-dial");
+    let nodes = lab.start_as(&["db1", "db2"]);
+    let replica = nodes[1].register("orders").unwrap();
+    replica.on_request(1, |_| Ok(Vec::new())).unwrap();
+
+    let mut jobs = Vec::new();
+    promptly(GRACE, || {
+        // No dial of a member reaches the job.
+        let black_hole = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let job = lab
+            .builder(&format!("web{}", jobs.len()))
+            .advertise(black_hole.local_addr().unwrap())
+            .seed(nodes[0].quic_addr())
+            .start()
+            .unwrap();
+        job.wait_ready(Ready::Members(3), TIMEOUT).unwrap();
+
+        let orders = job.client("orders").unwrap();
+        let reply = orders.request(nodes[1].id(), "", TIMEOUT);
+        jobs.push((job, black_hole));
+        reply.unwrap();
+    });
 }
 
 #[test]
