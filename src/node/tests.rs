@@ -84,6 +84,36 @@ fn connected_with(count: usize, config: &transport::Config) -> Vec<Node> {
     nodes
 }
 
+#[test]
+fn a_writer_asks_nobody_for_a_version_that_it_has_not_published() {
+    let nodes = connected(2);
+    let state = nodes[0].state();
+    let questions = || {
+        let stats = nodes[1].stats();
+        let app = stats.apps.get("nodosum.receipts");
+        app.map_or(0, |it| it.requests_received)
+    };
+
+    let (enter, entered) = crossbeam_channel::bounded(1);
+    let (release, released) = crossbeam_channel::bounded::<()>(0);
+    let _ = nodes[0].shared().ask(Duration::ZERO, move |_, _| {
+        enter.send(()).unwrap();
+        let _ = released.recv();
+    });
+    entered.recv_timeout(TIMEOUT).unwrap();
+
+    state.set("colour", "red").unwrap();
+    assert!(state.wait_replicated(Duration::from_millis(200)).is_err());
+    assert_eq!(questions(), 0);
+
+    drop(release);
+    state.wait_replicated(TIMEOUT).unwrap();
+    assert_eq!(
+        nodes[1].state().get(nodes[0].id(), "colour").unwrap(),
+        "red"
+    );
+}
+
 /// A second connection replaces the first one, and a third connection replaces the second one. The
 /// second connection ends, but the first one still has an unacknowledged message. Its receipt, and
 /// the messages on the third connection, must wait until the peer has acknowledged it.

@@ -9,7 +9,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     time::{Duration, Instant},
 };
@@ -71,6 +71,8 @@ pub(crate) struct StateStore {
     inner: Mutex<Inner>,
     /// True if this node's map has changed since the reactor last took it.
     is_unpublished: AtomicBool,
+    /// The version of this node's map that the reactor has last offered to the peers.
+    published_version: AtomicU64,
     progress: Mutex<Progress>,
     /// When the program first took a handle. A builder can hand one out before it knows its role.
     first_use: OnceLock<Instant>,
@@ -254,6 +256,14 @@ impl StateStore {
         let inner = self.inner.lock();
         self.is_unpublished.store(false, SeqCst);
         inner.view.get(me).cloned()
+    }
+
+    pub(crate) fn note_published(&self, version: u64) {
+        self.published_version.store(version, SeqCst);
+    }
+
+    pub(crate) fn has_published(&self, version: u64) -> bool {
+        self.published_version.load(SeqCst) >= version
     }
 
     /// Changes the maps of other nodes, and whether they are all, at one moment.
