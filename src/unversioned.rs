@@ -32,7 +32,7 @@ pub use crate::{
     grants::Right,
     lag::SchedulingLag,
     names::ConnectionId,
-    node::{Aim, Confirmations, Hit, StateLock, check_seed, roster_in},
+    node::{Aim, Confirmations, Hit, Revision, StateLock, check_seed, roster_in},
     observe::{
         certificates::{Keeping, OrdersReport, Silence, TrustReport},
         words::new_certificate_advice,

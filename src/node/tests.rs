@@ -114,6 +114,24 @@ fn a_writer_asks_nobody_for_a_version_that_it_has_not_published() {
     );
 }
 
+#[test]
+fn a_new_application_of_a_peer_wakes_the_threads_that_wait() {
+    let authority = authority();
+    let member = builder_of(&authority, "n1").start().unwrap();
+    let guest = builder_of(&authority, "guest").guest();
+    let guest = guest.seed(member.quic_addr()).start().unwrap();
+    guest.state().wait_synced(TIMEOUT).unwrap();
+
+    // One change can wake them by chance, but not each of several.
+    let snapshot = &member.shared().snapshot;
+    let mut apps = Vec::new();
+    for number in 0..10 {
+        let seen = snapshot.changes();
+        apps.push(guest.register(&format!("app{number}")).unwrap());
+        eventually("the threads are woken", || snapshot.changes() > seen);
+    }
+}
+
 /// A second connection replaces the first one, and a third connection replaces the second one. The
 /// second connection ends, but the first one still has an unacknowledged message. Its receipt, and
 /// the messages on the third connection, must wait until the peer has acknowledged it.

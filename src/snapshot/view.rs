@@ -25,8 +25,8 @@ pub(super) struct View {
     built_at: Instant,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Versions {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Versions {
     rows_and_peers: u64,
     own_apps: u64,
     apps_of_peers: u64,
@@ -36,11 +36,7 @@ impl Snapshot {
     /// Returns the same as [`members`](Self::members), but without a copy.
     pub(crate) fn view(&self) -> Arc<[MemberInfo]> {
         let built_at = now();
-        let versions = Versions {
-            rows_and_peers: self.view_version(),
-            own_apps: self.registry.version(),
-            apps_of_peers: self.registry.version_of_peers(),
-        };
+        let versions = self.versions();
         if let Some(view) = &*self.view.read()
             && view.versions == versions
             && built_at < view.built_at + MAX_AGE
@@ -58,6 +54,15 @@ impl Snapshot {
         let old = self.view.write().replace(view);
         drop(old);
         members
+    }
+
+    /// Returns a value that changes with the list, apart from its round-trip times.
+    pub(crate) fn versions(&self) -> Versions {
+        Versions {
+            rows_and_peers: self.view_version(),
+            own_apps: self.registry.version(),
+            apps_of_peers: self.registry.version_of_peers(),
+        }
     }
 
     /// Returns true if `node` is stopping or has left, so that its refusal of work is no failure.

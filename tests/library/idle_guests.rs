@@ -1,5 +1,7 @@
 //! What a member spends on guests that do nothing.
 
+use std::time::Duration;
+
 use nodosum::{
     Node, QueryFilter, Ready,
     testing::{TIMEOUT, eventually},
@@ -61,4 +63,30 @@ fn only_the_traffic_of_a_program_gives_a_connection_a_thread() {
     eventually("each connection has a thread", || {
         threads_of_connections(&member) == GUESTS
     });
+}
+
+#[test]
+fn the_revision_rests_with_the_cluster_and_changes_with_what_a_wait_can_name() {
+    let lab = Lab::new("revision");
+    let (member, guests) = member_with_guests(&lab);
+    let rest = || {
+        let mut seen = member.revision();
+        eventually("the revision rests", || {
+            seen = member.revision();
+            !member.await_revision(&seen, Duration::from_millis(300))
+        });
+        seen
+    };
+
+    let seen = rest();
+    let _app = guests[0].register("mail").unwrap();
+    assert!(member.await_revision(&seen, TIMEOUT));
+
+    let seen = rest();
+    let _app = member.register("mail").unwrap();
+    assert!(member.await_revision(&seen, TIMEOUT));
+
+    let seen = rest();
+    guests[1].shutdown(TIMEOUT);
+    assert!(member.await_revision(&seen, TIMEOUT));
 }

@@ -13,10 +13,15 @@ pub(crate) fn has_reach<'a>(grants: impl IntoIterator<Item = &'a str>) -> bool {
     grants.into_iter().any(|grant| grant.starts_with("reach:"))
 }
 
+/// Returns true if this node has a grant with which it lists other guests.
+pub(super) fn lists_guests(node: &Node) -> bool {
+    let grants = node.member(node.id()).and_then(|own| own.grants);
+    grants.is_some_and(|it| has_reach(it.iter()))
+}
+
 /// Asks the members, unless the node has no such grant.
 pub(super) fn guests(node: &Node) -> Result<Vec<MemberInfo>, RequestError> {
-    let grants = node.member(node.id()).and_then(|own| own.grants);
-    if !grants.is_some_and(|it| has_reach(it.iter())) {
+    if !lists_guests(node) {
         return Ok(Vec::new());
     }
     node.reachable_guests(LIST_TIMEOUT)
