@@ -9,8 +9,11 @@ use crate::{
     print::{Deadline, Exit, Failure},
 };
 
-/// The pause between two attempts, for example while no node is running yet.
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause between two attempts, for example while no node is running yet, is a tenth of the time
+/// waited, within these limits. A node that was started just before opens its socket within
+/// milliseconds.
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) fn run(args: &Wait) -> Result<Exit, Failure> {
     wanted_tags(&args.conditions.tags)?;
@@ -24,11 +27,16 @@ pub(crate) fn run(args: &Wait) -> Result<Exit, Failure> {
         match attempt(&args.admin, &conditions, deadline) {
             Ok(()) => return Ok(Exit::Done),
             Err(failure) if is_temporary(&failure) && !deadline.is_over() => {
-                thread::sleep(RETRY_INTERVAL.min(deadline.remaining()));
+                let remaining = deadline.remaining();
+                thread::sleep(pause_after(args.timeout - remaining).min(remaining));
             }
             Err(failure) => return Err(failure),
         }
     }
+}
+
+fn pause_after(waited: Duration) -> Duration {
+    (waited / 10).clamp(MIN_PAUSE, MAX_PAUSE)
 }
 
 fn is_temporary(failure: &Failure) -> bool {
@@ -44,5 +52,16 @@ fn attempt(admin: &Admin, conditions: &Conditions, deadline: Deadline) -> Result
     match client.reply()? {
         Reply::Done => Ok(()),
         _ => Err(unexpected()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_has_just_started_is_asked_soon_and_a_missing_one_rarely() {
+        let pauses = [0, 100, 60_000].map(|waited| pause_after(Duration::from_millis(waited)));
+        assert_eq!(pauses.map(|pause| pause.as_millis()), [1, 10, 50]);
     }
 }
