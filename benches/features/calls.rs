@@ -9,7 +9,10 @@ use kit::{
 use nodosum::{App, Node, NodeId};
 use serde_json::json;
 
-use crate::scene::{Interface, Scene};
+use crate::{
+    scene::{Interface, Scene},
+    socket::Socket,
+};
 
 /// Registers an application that returns each request, and discards each message.
 pub(crate) fn serve_echo(node: &Node) -> App {
@@ -148,8 +151,9 @@ pub(crate) fn datagrams(scene: &Scene<'_>, bytes: usize) {
     });
 }
 
-pub(crate) fn streams(scene: &Scene<'_>, bytes: usize) {
-    let source = scene.server.register("files").unwrap();
+/// Registers an application that sends `bytes` on each stream, once it has read that to its end.
+pub(crate) fn serve_files(node: &Node, bytes: usize) -> App {
+    let source = node.register("files").unwrap();
     let file = vec![7; bytes];
     source
         .on_stream(1, move |stream| {
@@ -157,8 +161,24 @@ pub(crate) fn streams(scene: &Scene<'_>, bytes: usize) {
             stream.write_all(&file)
         })
         .unwrap();
+    source
+}
+
+pub(crate) fn streams(scene: &Scene<'_>, bytes: usize) {
+    let _source = serve_files(&scene.server, bytes);
     let server = scene.server.id();
     let guest = scene.add_guest("guest");
+
+    // These come first, while the server alone has the application.
+    scene.host.text(&["wait", "--app", "files"]);
+    scene.time("download from any", Interface::Command, || {
+        let output = scene.host.client(&["stream", "--app", "files"]);
+        assert!(output.status.success() && output.stdout.len() == bytes);
+    });
+    scene.time("download from any", Interface::Socket, || {
+        let request = json!({"command": "stream", "app": "files"});
+        read_stream(scene.socket(request, b""));
+    });
 
     for (interface, node) in [
         (Interface::Library, &scene.client),
@@ -178,10 +198,7 @@ pub(crate) fn streams(scene: &Scene<'_>, bytes: usize) {
     });
     scene.time("open and download", Interface::Socket, || {
         let request = json!({"command": "stream", "to": "server", "app": "files"});
-        let mut socket = scene.socket(request, b"");
-        socket.await_reply("done");
-        socket.send(&json!({"command": "finish"}));
-        socket.await_reply("end");
+        read_stream(scene.socket(request, b""));
     });
 
     let host = scene.host_id();
@@ -201,7 +218,14 @@ pub(crate) fn streams(scene: &Scene<'_>, bytes: usize) {
     scene.time_with("accept with head", &accept, || download(&app, &host, bytes));
 }
 
-fn download(app: &App, from: &NodeId, bytes: usize) {
+/// Writes nothing to the stream that `socket` has asked for, and reads it to its end.
+pub(crate) fn read_stream(mut socket: Socket) {
+    socket.await_reply("done");
+    socket.send(&json!({"command": "finish"}));
+    socket.await_reply("end");
+}
+
+pub(crate) fn download(app: &App, from: &NodeId, bytes: usize) {
     let mut stream = app.open_stream(from, TIMEOUT).unwrap();
     stream.finish();
     assert_eq!(

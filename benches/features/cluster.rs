@@ -13,6 +13,9 @@ use crate::{
     state::Writer,
 };
 
+/// A node that has rested publishes this many versions of its state without a pause.
+const SHORT_BURST: u32 = 15;
+
 pub(crate) fn members(scene: &Scene<'_>, count: usize) {
     let added: Vec<Node> = (3..count)
         .map(|i| scene.add_member(&format!("member{i}")))
@@ -88,7 +91,20 @@ pub(crate) fn members(scene: &Scene<'_>, count: usize) {
         );
     });
 
+    scene.time("force_leave_missing", Interface::Library, || {
+        node.force_leave_missing().unwrap();
+    });
+    scene.time_command("force_leave_missing", &["force-leave", "--missing"]);
+    let request = json!({"command": "force_leave_missing"});
+    scene.time_socket("force_leave_missing", &request, "forced_out");
+
     let mut writer = Writer::new(node, "leader");
+    scene.at_most(SHORT_BURST, || {
+        scene.time("a few confirmed writes, each", Interface::Library, || {
+            writer.write();
+            node.state().wait_replicated(TIMEOUT).unwrap();
+        });
+    });
     scene.time("set a key and wait_replicated", Interface::Library, || {
         writer.write();
         node.state().wait_replicated(TIMEOUT).unwrap();
@@ -111,6 +127,9 @@ pub(crate) fn members(scene: &Scene<'_>, count: usize) {
         );
     });
 }
+
+/// A node limits its clients that follow something, and notices only later that one has gone.
+pub(crate) const FOLLOWERS: u32 = 20;
 
 /// Times the calls for sharding, with `count` members in three zones.
 pub(crate) fn shards(scene: &Scene<'_>, count: usize) {
@@ -155,6 +174,10 @@ pub(crate) fn shards(scene: &Scene<'_>, count: usize) {
     scene.time("begin a watch of members", Interface::Library, || {
         assert_eq!(node.watch_members().try_recv().unwrap().len(), count);
     });
+    let request = json!({"command": "watch_members"});
+    scene.at_most(FOLLOWERS, || {
+        scene.time_socket("begin a watch of members", &request, "member_view");
+    });
     let watch = node.watch_members();
     scene.time("poll a watch of members", Interface::Library, || {
         black_box(watch.try_recv().ok());
@@ -185,6 +208,10 @@ pub(crate) fn guests(scene: &Scene<'_>, count: usize) {
     scene.time("request", Interface::Guest, || {
         app.request(server, "hello", TIMEOUT).unwrap();
     });
+    scene.time("reachable_guests", Interface::Guest, || {
+        let others = guests[0].reachable_guests(TIMEOUT).unwrap();
+        assert_eq!(others.len(), count - 1);
+    });
     time_news(scene, Interface::Guest, &Vec::from_iter(&guests));
 
     time_visit(scene);
@@ -197,7 +224,10 @@ pub(crate) fn guests(scene: &Scene<'_>, count: usize) {
     });
 }
 
-/// Times a guest that calls a member other than its seed, in a cluster of `count` members.
+/// Few enough that the cluster keeps about its size.
+const JOINERS: u32 = 3;
+
+/// Times a new node that calls a member other than its seed, in a cluster of `count` members.
 pub(crate) fn visits(scene: &Scene<'_>, count: usize) {
     let _members: Vec<Node> = (3..count)
         .map(|i| scene.add_member(&format!("member{i}")))
@@ -215,6 +245,32 @@ pub(crate) fn visits(scene: &Scene<'_>, count: usize) {
         visitor.state().wait_synced(TIMEOUT).unwrap();
         black_box(visitor.state().get(scene.client.id(), "config"));
         visitor.shutdown(TIMEOUT);
+    });
+
+    scene.time("start, request and stop", Interface::Command, || {
+        let mut visitor = scene.process("visitor").flags(&["--role", "guest"]);
+        visitor.spawn();
+        visitor.text(&["wait", "--app", "mirror"]);
+        visitor.text(&["request", "--app", "mirror", "hello"]);
+        visitor.signal(Signal::TERM);
+        visitor.ended(TIMEOUT);
+    });
+
+    // Each joiner has a new name, which sorts after the client's. It stays, because a leave takes
+    // far longer than the rest.
+    let mut identities = (0..=JOINERS)
+        .map(|i| scene.identity(&format!("web{i}")))
+        .collect::<Vec<_>>();
+    let mut joiners = Vec::new();
+    scene.at_most(JOINERS, || {
+        scene.time("join as a member, and request", Interface::Library, || {
+            let builder = Node::builder(identities.pop().unwrap());
+            let joiner = builder.seed(scene.server.quic_addr()).start().unwrap();
+            joiner.wait_ready(Ready::Started, TIMEOUT).unwrap();
+            let client = joiner.client("mirror").unwrap();
+            client.request(scene.client.id(), "hello", TIMEOUT).unwrap();
+            joiners.push(joiner);
+        });
     });
 }
 

@@ -26,13 +26,19 @@ pub(crate) struct Cost {
     pub(crate) cpu: Duration,
 }
 
-/// Repeats `operation`. The CPU time is that of this process, of the children that exit meanwhile,
-/// and of the processes in `others`.
-pub(crate) fn measure(limits: Limits, others: &[u32], mut operation: impl FnMut()) -> Cost {
+/// The processes whose CPU time counts, beside the children that exit meanwhile.
+#[derive(Clone, Copy)]
+pub(crate) enum Payers<'a> {
+    ThisAnd(&'a [u32]),
+    Only(&'a [u32]),
+}
+
+/// Repeats `operation`.
+pub(crate) fn measure(limits: Limits, payers: Payers<'_>, mut operation: impl FnMut()) -> Cost {
     // The first call may open connections and start threads.
     operation();
 
-    let cpu_before = cpu_time(others);
+    let cpu_before = cpu_time(payers);
     let started_at = Instant::now();
     let mut repetitions = 0;
     while repetitions < limits.repetitions {
@@ -45,12 +51,16 @@ pub(crate) fn measure(limits: Limits, others: &[u32], mut operation: impl FnMut(
 
     Cost {
         time: started_at.elapsed() / repetitions,
-        cpu: (cpu_time(others) - cpu_before) / repetitions,
+        cpu: (cpu_time(payers) - cpu_before) / repetitions,
     }
 }
 
-fn cpu_time(others: &[u32]) -> Duration {
+fn cpu_time(payers: Payers<'_>) -> Duration {
     let own = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap();
+    let (own, others) = match payers {
+        Payers::ThisAnd(others) => (own, others),
+        Payers::Only(others) => (Duration::ZERO, others),
+    };
     let [_, _, children_user, children_system] = ticks_of("self");
     let of_others: u32 = others
         .iter()

@@ -15,10 +15,13 @@
 mod calls;
 mod cluster;
 mod cost;
+mod crowd;
 mod leases;
 mod scene;
 mod socket;
 mod state;
+mod trust;
+mod tunnels;
 mod waiting;
 
 use std::time::Duration;
@@ -51,6 +54,8 @@ const WORKLOADS: &[Workload] = &[
     Workload { name: "bursts", unit: "messages", usual_size: 200, play: calls::bursts },
     Workload { name: "datagrams", unit: "bytes", usual_size: 100, play: calls::datagrams },
     Workload { name: "streams", unit: "bytes", usual_size: 500_000, play: calls::streams },
+    Workload { name: "ports", unit: "bytes", usual_size: 500_000, play: tunnels::ports },
+    Workload { name: "relays", unit: "bytes", usual_size: 500_000, play: tunnels::relays },
     Workload { name: "senders", unit: "blocked senders", usual_size: 100, play: waiting::senders },
     Workload { name: "receipts", unit: "waiting threads", usual_size: 100, play: waiting::receipts },
     Workload { name: "handlers", unit: "threads", usual_size: 25, play: waiting::handlers },
@@ -59,6 +64,10 @@ const WORKLOADS: &[Workload] = &[
     Workload { name: "shards", unit: "members", usual_size: 4, play: cluster::shards },
     Workload { name: "guests", unit: "guests", usual_size: 10, play: cluster::guests },
     Workload { name: "visits", unit: "members", usual_size: 4, play: cluster::visits },
+    Workload { name: "crowd", unit: "guests", usual_size: 100, play: crowd::guests },
+    Workload { name: "orders", unit: "members", usual_size: 4, play: trust::members },
+    Workload { name: "denials", unit: "denials", usual_size: 50, play: trust::denials },
+    Workload { name: "succession", unit: "members", usual_size: 2, play: trust::succession },
     Workload { name: "keys", unit: "keys", usual_size: 400, play: state::keys },
     Workload { name: "values", unit: "bytes", usual_size: 100_000, play: state::values },
     Workload { name: "watches", unit: "watches", usual_size: 300, play: state::watches },

@@ -2,6 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    fs,
     time::Duration,
 };
 
@@ -9,11 +10,11 @@ use kit::{
     processes::{self, Running, Site},
     wait::{TIMEOUT, for_a_while},
 };
-use nodosum::{Builder, Identity, Node, NodeId, Ready};
+use nodosum::{Builder, Identity, Node, NodeId, Ready, ca::CertificateAuthority};
 use serde_json::Value;
 
 use crate::{
-    cost::{self, Cost, Limits},
+    cost::{self, Cost, Limits, Payers},
     socket::Socket,
 };
 
@@ -41,7 +42,7 @@ pub(crate) struct Row {
 
 /// Three members with default settings, to which a workload can add further nodes.
 pub(crate) struct Scene<'site> {
-    site: &'site Site,
+    pub(crate) site: &'site Site,
     /// The only voter, and the seed of all others.
     pub(crate) server: Node,
     pub(crate) client: Node,
@@ -98,13 +99,29 @@ impl<'site> Scene<'site> {
         identity(self.site, name)
     }
 
+    pub(crate) fn authority(&self) -> CertificateAuthority {
+        let [certificate, key] =
+            ["ca/ca.pem", "ca/ca.key"].map(|it| fs::read_to_string(self.site.path(it)).unwrap());
+        CertificateAuthority::from_pem(&certificate, &key).unwrap()
+    }
+
     /// Prepares a further node with a process of its own.
     pub(crate) fn process(&self, name: &str) -> processes::Node<'site> {
         process(self.site, name, &self.server)
     }
 
     pub(crate) fn socket(&self, request: Value, payload: &[u8]) -> Socket {
-        Socket::open(&self.site.short_path("host.sock"), request, payload)
+        self.socket_of(&self.host, request, payload)
+    }
+
+    pub(crate) fn socket_of(
+        &self,
+        node: &processes::Node<'_>,
+        request: Value,
+        payload: &[u8],
+    ) -> Socket {
+        let path = self.site.short_path(&format!("{}.sock", node.name));
+        Socket::open(&path, request, payload)
     }
 
     /// Times an operation. The CPU time of `host` counts only if the operation goes through it,
@@ -114,7 +131,7 @@ impl<'site> Scene<'site> {
             Interface::Library | Interface::Guest => Vec::new(),
             Interface::Command | Interface::Socket => vec![self.host.pid()],
         };
-        self.add_row(operation, interface, &others, work);
+        self.add_row(operation, interface, Payers::ThisAnd(&others), work);
     }
 
     /// Times a command, from the start of its process to the exit.
@@ -129,7 +146,12 @@ impl<'site> Scene<'site> {
     /// Times an operation in which a command takes part that keeps running.
     pub(crate) fn time_with(&self, operation: &'static str, command: &Running, work: impl FnMut()) {
         let others = [self.host.pid(), command.child.id()];
-        self.add_row(operation, Interface::Command, &others, work);
+        self.add_row(
+            operation,
+            Interface::Command,
+            Payers::ThisAnd(&others),
+            work,
+        );
     }
 
     /// Times a request to the admin socket, up to the reply of the kind `last`.
@@ -141,9 +163,14 @@ impl<'site> Scene<'site> {
 
     /// Calls `time`, which times operations that send events or queries.
     pub(crate) fn in_a_burst(&self, time: impl FnOnce()) {
+        self.at_most(GOSSIPED_REPETITIONS, time);
+    }
+
+    /// Calls `time`, whose operations are repeated no more often than this.
+    pub(crate) fn at_most(&self, repetitions: u32, time: impl FnOnce()) {
         let usual = self.limits.get();
         self.limits.set(Limits {
-            repetitions: GOSSIPED_REPETITIONS,
+            repetitions,
             ..usual
         });
         time();
@@ -157,14 +184,14 @@ impl<'site> Scene<'site> {
         });
     }
 
-    fn add_row(
+    pub(crate) fn add_row(
         &self,
         operation: &'static str,
         interface: Interface,
-        others: &[u32],
+        payers: Payers<'_>,
         work: impl FnMut(),
     ) {
-        let cost = cost::measure(self.limits.get(), others, work);
+        let cost = cost::measure(self.limits.get(), payers, work);
         self.rows.borrow_mut().push(Row {
             operation,
             interface,
