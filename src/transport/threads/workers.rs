@@ -4,11 +4,11 @@
 //! worker. The worker then receives and sends for this connection. One round of this work is called
 //! a *cycle* ([`serve`](super::serve)).
 //!
-//! Each connection begins on a thread that serves many connections. When the program of either
-//! node first uses the connection, the thread stays with that connection, and a new thread takes
-//! over the others. So an unused connection costs no thread, and application code delays no other
-//! connection. In a large cluster, most connections are unused. The library's own questions, such as
-//! whether a write has arrived, do not count as a use.
+//! Each connection begins on a thread that serves many connections. When the program of either node
+//! first uses the connection, the thread stays with that connection, and a new thread takes over
+//! the others. So an unused connection costs no thread, and application code delays no other
+//! connection. In a large cluster, most connections are unused. The library's own questions, such
+//! as whether a write has arrived, do not count as a use.
 //!
 //! With [`Builder::workers`](crate::Builder::workers), all connections stay on a fixed number of
 //! threads. If a node has dozens of busy peers, this saves context switches. But a worker also runs
