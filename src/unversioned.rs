@@ -28,7 +28,7 @@ expose!(
 pub use crate::sys::clock::simulate_lease_clocks;
 pub use crate::{
     apps::queries::RefusalKind,
-    delivery::{chunk_buffer::ChunkBuffer, stream::MAX_STREAMS},
+    delivery::{chunk_buffer::ChunkBuffer, fallback::with_fallbacks, stream::MAX_STREAMS},
     grants::Right,
     lag::SchedulingLag,
     names::ConnectionId,

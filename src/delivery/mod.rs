@@ -6,7 +6,8 @@
 //!   requests to the handler threads, and `refusals` counts those that an overloaded handler
 //!   refuses. `tracking` follows the requests that this node sends.
 //! - **Streams.** `stream` is the handle that programs use. `pipe` carries a stream between two
-//!   applications of one node. `chunk_buffer` serves the threads that copy a stream.
+//!   applications of one node. `chunk_buffer` serves the threads that copy a stream. `fallback`
+//!   takes a stream to the next replica after a refusal.
 //! - **Memory.** `memory` counts the bytes that all streams of the process buffer. `assembly`
 //!   bounds the large messages, requests and replies that have not reached their application yet.
 //! - **Waiting.** `wait_list` lines up the calls that wait for room, and `places` those that wait
@@ -18,6 +19,7 @@
 pub(crate) mod absent;
 pub(crate) mod assembly;
 pub(crate) mod chunk_buffer;
+pub(crate) mod fallback;
 pub(crate) mod inbox;
 pub(crate) mod late;
 pub(crate) mod memory;

@@ -323,7 +323,10 @@ impl Pipe for Half {
             }
 
             let window = self.streams().window(state.kept_up_bytes);
-            let room = window.saturating_sub(state.bytes.len());
+            let room = match bytes {
+                Given::Repeated(bytes) => bytes.len(),
+                Given::Borrowed(_) | Given::Shared(_) => window.saturating_sub(state.bytes.len()),
+            };
             let count = room.min(bytes.as_ref().len());
             if count > 0 {
                 state.bytes.extend(&bytes.as_ref()[..count]);

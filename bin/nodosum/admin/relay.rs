@@ -74,11 +74,13 @@ pub(super) fn take(offers: &Offers, id: u64) -> Result<Stream, Failure> {
     Ok(stream)
 }
 
-/// Serves the client until both directions have ended, or the stream is cut.
+/// Serves the client until both directions have ended, or the stream is cut. `refused` is the exit
+/// code for a refusal by the peer.
 pub(super) fn serve(
     mut reader: BufReader<&UnixStream>,
     stream: Stream,
     ending: Ending,
+    refused: Exit,
 ) -> io::Result<()> {
     // These timeouts only let the threads look whether the client is still there.
     stream.set_read_timeout(Some(DISCONNECT_CHECK_INTERVAL));
@@ -87,6 +89,7 @@ pub(super) fn serve(
         client: reader.get_ref(),
         stream,
         ending,
+        refused,
         is_stopped: AtomicBool::new(false),
         is_peer_stopped: AtomicBool::new(false),
         is_chunk_cut: AtomicBool::new(false),
@@ -132,6 +135,7 @@ struct Relay<'a> {
     client: &'a UnixStream,
     stream: Stream,
     ending: Ending,
+    refused: Exit,
     /// True once this end reads no more. A read then returns 0, although the peer has not finished.
     is_stopped: AtomicBool,
     /// True once the client's direction is closed, because the peer reads no more.
@@ -171,7 +175,7 @@ impl Relay<'_> {
                 Err(failure)
             }
             // A peer that reads no more may still have an answer.
-            ForwardError::Peer(error) => Err(broken(&self.stream, &error)),
+            ForwardError::Peer(error) => Err(self.failure(&error)),
         }
     }
 
@@ -240,7 +244,7 @@ impl Relay<'_> {
             let count = self
                 .while_client_waits(|mut stream| stream.read(&mut buffer))
                 .ok_or_else(client_gone)?
-                .map_err(|error| broken(&self.stream, &error))?;
+                .map_err(|error| self.failure(&error))?;
             if self.is_stopped.load(SeqCst) {
                 return Ok(());
             }
@@ -302,7 +306,17 @@ impl Relay<'_> {
     fn await_confirmation(&self) -> Result<(), Failure> {
         self.while_client_waits(|stream| stream.finish_confirmed(DISCONNECT_CHECK_INTERVAL))
             .ok_or_else(client_gone)?
-            .map_err(|error| broken(&self.stream, &error))
+            .map_err(|error| self.failure(&error))
+    }
+
+    fn failure(&self, error: &io::Error) -> Failure {
+        let mut failure = broken(&self.stream, error);
+        if let Some(StreamError::NoApplication { .. } | StreamError::Overloaded { .. }) =
+            StreamError::of(error)
+        {
+            failure.exit = self.refused;
+        }
+        failure
     }
 
     /// Repeats `call` for as long as it times out. Returns `None` if the client has gone meanwhile.

@@ -211,6 +211,76 @@ fn without_to_stream_takes_a_node_that_has_the_application() {
     }
 }
 
+#[test]
+fn without_to_a_refused_stream_goes_to_the_next_replica_with_all_its_bytes() {
+    let site = Site::new(crate::PROGRAM, "stream-next");
+    let [n1, n2, n3] = cluster(&site, ["n1", "n2", "n3"]);
+    let any = |input: &[u8]| with_input(n1.command(&["stream", "--app", "job"]), input);
+
+    // One replica is busy, and the caller's own node does not allow it.
+    let busy = accept(&n2, &["--parallel", "1", "--when-busy", "refuse"], STORE);
+    let _upload = begin_upload(&site, &n3, "n2");
+    let _closed = accept(&n1, &["--from", "nobody"], "echo wrong");
+    n1.text(&["wait", "--app", "job", "--count", "2"]);
+    error_of(&any(b"lost"), 4);
+    busy.await_note("leaves no place");
+
+    let _open = accept(&n3, &[], "exec cat");
+    n1.text(&["wait", "--app", "job", "--count", "3"]);
+    let large: Vec<u8> = (0..251).cycle().take(6 << 20).collect();
+    for size in [0, 1, 100 << 10, large.len()].repeat(3) {
+        fs::write(site.path("input"), &large[..size]).unwrap();
+        let input = fs::File::open(site.path("input")).unwrap();
+        let mut command = n1.command(&["stream", "--app", "job"]);
+        let output = command.stdin(input).output().unwrap();
+        error_of(&output, 0);
+        assert!(output.stdout == large[..size]);
+    }
+}
+
+#[test]
+fn without_to_a_stream_that_waits_goes_on_when_its_replica_stops() {
+    let site = Site::new(crate::PROGRAM, "stream-next-late");
+    let [n1, n2, n3] = cluster(&site, ["n1", "n2", "n3"]);
+    let mut replicas = [&n2, &n3].map(|node| {
+        let accept = accept(node, &["--parallel", "1"], "echo begun; exec cat");
+        let blocker = Running::job(stream(&n1, &node.name));
+        assert_eq!(blocker.line(), "begun");
+        (accept, blocker)
+    });
+    n1.text(&["wait", "--app", "job", "--count", "2"]);
+
+    // The input fills the window and the send queue, while the stream waits for a place.
+    let large: Vec<u8> = (b'a'..=b'z').cycle().take(6 << 20).collect();
+    fs::write(site.path("input"), &large).unwrap();
+    let mut command = n1.command(&["stream", "--app", "job"]);
+    command.stdin(fs::File::open(site.path("input")).unwrap());
+    command.stdout(fs::File::create(site.path("output")).unwrap());
+    let mut waiting = Process(command.spawn().unwrap());
+    let has_it = |node: &Node<'_>| node.text(&["status", "-o", "json"]).contains("overloaded");
+    eventually("the stream waits", || has_it(&n2) || has_it(&n3));
+
+    if has_it(&n3) {
+        replicas.reverse();
+    }
+    let [(first, _), (_, blocker_of_second)] = &mut replicas;
+    first.signal(Signal::TERM);
+    blocker_of_second.close_stdin();
+    assert!(waiting.await_exit().success());
+    assert!(fs::read(site.path("output")).unwrap() == [b"begun\n", &large[..]].concat());
+}
+
+#[test]
+fn without_to_a_stream_whose_command_has_failed_is_not_repeated() {
+    let site = Site::new(crate::PROGRAM, "stream-once");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    let _accepts = [&n1, &n2].map(|node| accept(node, &[], "echo run >> runs; exit 3"));
+    n1.text(&["wait", "--app", "job", "--count", "2"]);
+
+    error_of(&with_input(n1.command(&["stream", "--app", "job"]), b""), 1);
+    assert_eq!(await_file(&site, "runs"), "run");
+}
+
 /// A line of shell that waits until nobody reads its output. It reads no input.
 const AWAIT_CLOSED_OUTPUT: &str =
     "python3 -c 'import select; p = select.poll(); p.register(1, 0); p.poll(300000)'";

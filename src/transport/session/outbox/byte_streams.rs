@@ -176,10 +176,12 @@ impl Outbox {
         }
 
         let wanted = bytes.as_ref().len().min(framing::MAX_FRAME_BYTES);
-        let room = stream
-            .limit()
-            .saturating_sub(stream.queued_bytes)
-            .min(wanted);
+        let room = match bytes {
+            Given::Repeated(_) => wanted,
+            Given::Borrowed(_) | Given::Shared(_) => {
+                wanted.min(stream.limit().saturating_sub(stream.queued_bytes))
+            }
+        };
         if room == 0 {
             return Ok(None);
         }
