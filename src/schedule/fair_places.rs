@@ -16,9 +16,10 @@ pub struct FairPlaces<K> {
 }
 
 impl<K: Ord + Clone> FairPlaces<K> {
-    /// Creates `limit` places, of which an eighth is the reserve.
+    /// Creates `limit` places, of which an eighth is the reserve. It is rounded up, but a lone
+    /// sender keeps three quarters. So fewer than four places have none.
     pub fn new(limit: usize) -> Self {
-        Self::with_reserve(limit, limit.div_ceil(8))
+        Self::with_reserve(limit, limit.div_ceil(8).min(limit / 4))
     }
 
     /// Creates `limit` places. Without a reserve, any sender can take all.
@@ -44,8 +45,12 @@ impl<K: Ord + Clone> FairPlaces<K> {
     /// Returns true if `sender` would get a place now.
     pub fn admits(&self, sender: &K) -> bool {
         let free = self.limit - self.taken;
-        let held = self.by_sender.get(sender).copied().unwrap_or(0);
-        free > self.reserve || held < free
+        free > self.reserve || self.held_by(sender) < free
+    }
+
+    /// Returns the number of places that `sender` has.
+    pub fn held_by(&self, sender: &K) -> usize {
+        self.by_sender.get(sender).copied().unwrap_or(0)
     }
 
     /// Takes a place, or returns false if there is none for `sender`.
@@ -95,8 +100,9 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_sender_gets_a_single_place_and_all_of_those_without_a_reserve() {
-        assert_eq!(take_all(&mut FairPlaces::new(1), 'a'), 1);
+    fn a_lone_sender_gets_at_least_three_quarters_and_all_places_without_a_reserve() {
+        let got = [1, 2, 3, 4, 8, 9].map(|limit| take_all(&mut FairPlaces::new(limit), 'a'));
+        assert_eq!(got, [1, 2, 3, 3, 7, 7]);
         assert_eq!(take_all(&mut FairPlaces::with_reserve(5, 0), 'a'), 5);
     }
 }

@@ -77,7 +77,7 @@ Example:
 
 The stream is the standard input and output of COMMAND, and NODOSUM_FROM has the sender's name. If \
 COMMAND fails, the stream is reset. If its input is cut, COMMAND is terminated, and sees no end. \
-An eighth of --parallel is kept for senders that have few streams.")]
+An eighth of a --parallel above 3 is kept for senders that have few streams.")]
     Accept(Accept),
 
     /// Show or change the state that the members publish

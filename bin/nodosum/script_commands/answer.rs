@@ -202,9 +202,14 @@ impl<'a> Answerer<'a> {
         }
     }
 
+    /// Returns the oldest call of the senders with the fewest places. Without a reserve, a sender
+    /// would otherwise wait behind all that another has queued.
     fn next_with_place(&mut self) -> Option<(Caller, Input)> {
-        let mut waiting = self.waiting.iter();
-        let index = waiting.position(|(caller, _)| self.places.admits(&caller.origin.from))?;
+        let senders = self.waiting.iter().map(|(caller, _)| &caller.origin.from);
+        let (index, _) = senders
+            .enumerate()
+            .filter(|(_, sender)| self.places.admits(sender))
+            .min_by_key(|(_, sender)| self.places.held_by(sender))?;
         self.waiting.remove(index)
     }
 }

@@ -172,6 +172,8 @@ fn stream_exits_with_its_command_although_its_input_stays_open() {
         assert_eq!(talk.exit_code(), Some(0));
         let line = accept.await_note(&format!("stream job from {}: ok (", node.name));
         assert!(line.ends_with(", 2 B in, 4 B out)"), "{line}");
+        let late = talk.child.stdin.as_mut().unwrap().write(b"late");
+        assert_eq!(late.unwrap_err().kind(), ErrorKind::BrokenPipe);
 
         let mut talk = Running::job(stream(node, "n1"));
         type_into(&mut talk, "3\n");
@@ -352,7 +354,7 @@ fn a_command_that_is_not_reading_is_terminated_when_its_input_is_cut() {
 fn the_hanging_streams_of_one_sender_leave_a_place_and_are_reported() {
     let site = Site::new(crate::PROGRAM, "stream-fair");
     let [n1, n2] = cluster(&site, ["n1", "n2"]);
-    let _accept = accept(&n1, &["--parallel", "3"], "exec cat");
+    let _accept = accept(&n1, &["--parallel", "4"], "exec cat");
     let greedy = program(&site, "greedy", &n1);
     let jobs = greedy.client("job").unwrap();
     let hanging = Vec::from_iter((0..300).map(|_| jobs.open_stream(&id("n1"), TIMEOUT).unwrap()));
@@ -363,6 +365,34 @@ fn the_hanging_streams_of_one_sender_leave_a_place_and_are_reported() {
     });
     assert_eq!(with_input(stream(&n2, "n1"), b"mine").stdout, b"mine");
     hanging.iter().for_each(|stream| stream.reset(0));
+}
+
+#[test]
+fn a_lone_sender_gets_both_of_two_places_and_a_free_one_goes_to_another_sender_first() {
+    let site = Site::new(crate::PROGRAM, "stream-two");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    let flags = ["--parallel", "2", "--from", "n2,other"];
+    let accept = accept(&n1, &flags, "echo begun; exec cat");
+    let mut both = [(); 2].map(|()| Running::job(stream(&n2, "n1")));
+    for talk in &both {
+        assert_eq!(talk.line(), "begun");
+    }
+
+    let other = program(&site, "other", &n1);
+    let _third = Running::job(stream(&n2, "n1"));
+    let jobs = other.client("job").unwrap();
+    eventually("the third stream waits", || {
+        n1.text(&["status", "-o", "json"]).contains("overloaded")
+    });
+    let mut later = jobs.open_stream(&id("n1"), TIMEOUT).unwrap();
+    later.set_read_timeout(Some(TIMEOUT));
+    // The offers keep their order, so this one has arrived when a later stream is refused.
+    other.ping(&id("n1"), TIMEOUT).unwrap();
+    error_of(&with_input(stream(&n1, "n1"), b""), 1);
+    accept.await_note("refused n1");
+
+    both[0].close_stdin();
+    later.read_exact(&mut [0; 6]).unwrap();
 }
 
 #[test]
