@@ -17,8 +17,13 @@ use super::{
 };
 use crate::{
     apps::{
-        context::AppContext, leases::Leases, queries::Queries, relay::Relay, rtts::Rtts,
-        subscribers::Subscribers, versions::Versions,
+        context::{AppContext, Trust},
+        leases::Leases,
+        queries::Queries,
+        relay::Relay,
+        rtts::Rtts,
+        subscribers::Subscribers,
+        versions::Versions,
     },
     credentials::Denials,
     error::CommandError,
@@ -33,6 +38,7 @@ use crate::{
     snapshot::Snapshot,
     sys::{clock::deadline_after, fork},
     transport::{Context, holds_lock, is_reactor},
+    trust::{DenyList, Identity},
 };
 
 /// The counters of a node.
@@ -104,6 +110,16 @@ pub(crate) struct Shared {
     pub(crate) advertised: Mutex<AdvertisedAddrs>,
     /// Why other hosts cannot reach this node.
     pub(crate) wrong_address: Mutex<Option<Problem>>,
+}
+
+impl Trust for Shared {
+    fn identity(&self) -> Identity {
+        self.issuing.credentials().identity().clone()
+    }
+
+    fn denied(&self) -> DenyList {
+        self.context.denied.lock().clone()
+    }
 }
 
 impl Shared {

@@ -11,13 +11,18 @@ use crate::names::NodeId;
 /// likely to use it.
 pub const RELAY_LOST: u64 = u64::MAX;
 
-/// The beginning of a stream to or from the relay. One byte with its length comes first.
+/// The most bytes of a header. That is room for a chain of ten certificates with RSA keys.
+pub const MAX_HEADER_BYTES: usize = 16 << 10;
+
+/// The beginning of a stream to or from the relay. Two bytes with its length come first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Header {
     /// The guest at the far end: the host on the way to the member, and the caller from there on.
     pub guest: NodeId,
     /// The application on the host.
     pub app: String,
+    /// The caller's proof for the host. The member passes it on unread.
+    pub warrant: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -26,29 +31,65 @@ struct HeaderWire {
     guest: String,
     #[prost(string, tag = "2")]
     app: String,
+    #[prost(bytes = "vec", tag = "3")]
+    warrant: Vec<u8>,
 }
 
 impl Header {
     /// Returns the length and the header.
-    ///
-    /// # Panics
-    ///
-    /// If the name of the application is far too long.
     pub fn encode(&self) -> Vec<u8> {
         let wire = HeaderWire {
             guest: self.guest.to_string(),
             app: self.app.clone(),
+            warrant: self.warrant.clone(),
         };
-        let length = u8::try_from(wire.encoded_len()).expect("both names have at most 64 bytes");
-        [vec![length], wire.encode_to_vec()].concat()
+        // The peer refuses a header that is too long.
+        let length = u16::try_from(wire.encoded_len()).unwrap_or(u16::MAX);
+        [&length.to_be_bytes()[..], &wire.encode_to_vec()].concat()
     }
 
     /// Decodes the bytes that follow the length.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let HeaderWire { guest, app } = HeaderWire::decode(bytes).ok()?;
-        let guest = NodeId::new(&guest).ok()?;
-        is_app_name(&app).then_some(Self { guest, app })
+        let wire = HeaderWire::decode(bytes).ok()?;
+        if !is_app_name(&wire.app) {
+            return None;
+        }
+        Some(Self {
+            guest: NodeId::new(&wire.guest).ok()?,
+            app: wire.app,
+            warrant: wire.warrant,
+        })
     }
+}
+
+/// What the caller of a relayed stream signs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Route {
+    /// The guest that opens the stream.
+    pub caller: NodeId,
+    /// The member that it asks.
+    pub relay: NodeId,
+    /// The guest that takes the stream.
+    pub host: NodeId,
+    /// The application on the host.
+    pub app: String,
+}
+
+impl Route {
+    /// No name of a node has a space, so different routes give different bytes.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        format!("{} {} {} {}", self.caller, self.relay, self.host, self.app).into_bytes()
+    }
+}
+
+/// The caller's signature of a [`Route`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Warrant {
+    /// The certificates that the caller shows in a handshake, in DER.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub(crate) chain: Vec<Vec<u8>>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(crate) signature: Vec<u8>,
 }
 
 /// The first byte that a member sends to the caller.
@@ -122,17 +163,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_header_survives_the_wire_and_nonsense_is_refused() {
+    fn a_header_with_the_longest_names_survives_the_wire_and_nonsense_is_refused() {
         let mut header = Header {
             guest: "g".repeat(63).parse().unwrap(),
             app: "a".repeat(64),
+            warrant: vec![7; 1_000],
         };
         let bytes = header.encode();
-        assert_eq!(usize::from(bytes[0]), bytes.len() - 1);
-        assert_eq!(Header::decode(&bytes[1..]).as_ref(), Some(&header));
+        assert_eq!(bytes[..2], (bytes.len() as u16 - 2).to_be_bytes());
+        assert_eq!(Header::decode(&bytes[2..]).as_ref(), Some(&header));
 
         header.app = "a/b".to_owned();
-        for nonsense in [&header.encode()[1..], b"", b"\xff\xff"] {
+        for nonsense in [&header.encode()[2..], b"", b"\xff\xff"] {
             assert_eq!(Header::decode(nonsense), None);
         }
     }

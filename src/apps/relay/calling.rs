@@ -16,7 +16,7 @@ use crate::{
     snapshot::Snapshot,
     sys::clock::now,
     transport::must_not_wait,
-    wire::relay::{Header, RELAY_LOST, Verdict},
+    wire::relay::{Header, RELAY_LOST, Route, Verdict},
 };
 
 /// The members of 0.3.0 announce an earlier protocol, and relay nothing.
@@ -64,10 +64,6 @@ pub(in crate::apps) fn open(
         return Err(failure);
     }
 
-    let header = Header {
-        guest: host.clone(),
-        app: app.to_owned(),
-    };
     let relays = relays(&context.snapshot);
     for (index, member) in relays.iter().enumerate() {
         // A silent member must leave time for the others.
@@ -79,6 +75,7 @@ pub(in crate::apps) fn open(
             timeout /= 2;
         }
 
+        let header = header(context, member, host, app).ok_or(SendErrorKind::Stopped)?;
         let (right, name) = match ask(&context.snapshot, member, &header, now() + timeout) {
             Ok(leg) => return Ok(end::stream(leg, header)),
             Err(Verdict::Opened | Verdict::NotConnected) => continue,
@@ -97,6 +94,21 @@ pub(in crate::apps) fn open(
         return Err(NotGranted::new(right, name).into());
     }
     Err(failure)
+}
+
+/// Returns `None` if the node has stopped, or cannot sign.
+fn header(context: &AppContext, member: &NodeId, host: &NodeId, app: &str) -> Option<Header> {
+    let route = Route {
+        caller: context.node.clone(),
+        relay: member.clone(),
+        host: host.clone(),
+        app: app.to_owned(),
+    };
+    Some(Header {
+        warrant: context.trust()?.identity().sign_warrant(&route).ok()?,
+        guest: route.host,
+        app: route.app,
+    })
 }
 
 fn ask(

@@ -25,14 +25,16 @@ use crate::{
 pub(super) fn stream(leg: Leg, header: Header) -> Stream {
     Stream::new(Arc::new(End {
         leg,
-        header,
+        peer: header.guest,
+        app: header.app,
         has_answered: AtomicBool::new(false),
     }))
 }
 
 struct End {
     leg: Leg,
-    header: Header,
+    peer: NodeId,
+    app: String,
     /// True once the application has written or finished. The leg cannot tell, because it counts
     /// the header.
     has_answered: AtomicBool,
@@ -41,12 +43,12 @@ struct End {
 impl End {
     /// Returns the error as the application should see it.
     fn translate(&self, error: io::Error) -> io::Error {
-        let app = self.header.app.clone();
+        let app = self.app.clone();
         let translated = match StreamError::of(&error) {
             Some(StreamError::NoApplication { .. }) => StreamError::NoApplication { app },
             Some(StreamError::Overloaded { .. }) => StreamError::Overloaded { app },
             Some(StreamError::Reset { .. } | StreamError::NotRead) if self.is_lost() => {
-                let peer = self.header.guest.clone();
+                let peer = self.peer.clone();
                 let relay = self.leg.stream.peer().clone();
                 return StreamError::RelayLost { peer, relay }.of_read();
             }
@@ -71,7 +73,7 @@ impl End {
 
 impl Pipe for End {
     fn peer(&self) -> &NodeId {
-        &self.header.guest
+        &self.peer
     }
 
     fn relay(&self) -> Option<&NodeId> {

@@ -105,7 +105,7 @@ impl Service {
     fn open(&self, caller: &Leg, header: &Header) -> Result<Leg, Verdict> {
         let for_host = Header {
             guest: caller.stream.peer().clone(),
-            app: header.app.clone(),
+            ..header.clone()
         };
         let snapshot = &self.context.snapshot;
         let deadline = now() + OPEN_TIMEOUT;

@@ -10,6 +10,9 @@
 //! [`InternalApp::Relay`]. So it has the windows, budgets and shares of any stream. A host that
 //! lacks this application refuses it, and cannot take the member for the caller.
 //!
+//! The header also has the caller's *warrant*, so that the host need not take the member's word for
+//! who calls.
+//!
 //! - `calling` finds a member, and `end` hides the header from the applications at both ends.
 //! - `joining` is the member's part: it checks the grants, and opens the second leg. `legs` then
 //!   copies between the two.
@@ -27,7 +30,7 @@ use std::{
     collections::BTreeMap,
     io,
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use parking_lot::Mutex;
@@ -53,7 +56,7 @@ use crate::{
         control::StreamRefusal,
         internal::InternalApp,
         record::NodeRole,
-        relay::{Header, Verdict},
+        relay::{Header, MAX_HEADER_BYTES, Route, Verdict},
     },
 };
 
@@ -62,6 +65,9 @@ const MAX_RELAYED: usize = 2_048;
 
 /// How long a header may take. It leaves with the first packet of its stream.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The least time between two warnings about warrants, so that no member can flood the log.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps the internal application registered.
 pub(crate) struct Relay(App);
@@ -76,6 +82,7 @@ impl Relay {
             budgets: budgets.clone(),
             places: Mutex::new(FairPlaces::new(MAX_RELAYED)),
             places_of_hosts: Mutex::default(),
+            warned_at: Mutex::default(),
         });
 
         // The handlers hold what holds them. The node drops them when it stops.
@@ -103,6 +110,8 @@ struct Service {
     places: Mutex<FairPlaces<NodeId>>,
     /// On a member, the legs to each host, by their callers.
     places_of_hosts: Mutex<BTreeMap<NodeId, FairPlaces<NodeId>>>,
+    /// On a host, when it has last warned of a bad warrant.
+    warned_at: Mutex<Option<Instant>>,
 }
 
 /// The place of a leg that a peer has opened. Dropping it frees the place.
@@ -174,7 +183,7 @@ impl Service {
         let inbox = registry.get(&header.app).filter(|inbox| {
             inbox.owner == Owner::Program && !registry.restricts(inbox, Admission::Messages)
         });
-        let (Some(inbox), true) = (inbox, is_guest) else {
+        let (Some(inbox), true) = (inbox, is_guest && self.has_warrant(&leg, &header)) else {
             let stats = registry.stats_of(&header.app);
             stats.drop_for(DropReason::NoApplication, 1);
             return leg.pipe.refuse(StreamRefusal::NoApplication);
@@ -186,13 +195,48 @@ impl Service {
         }
         inbox.deliver_stream(end::stream(leg, header));
     }
+
+    fn has_warrant(&self, leg: &Leg, header: &Header) -> bool {
+        let Some(trust) = self.context.trust() else {
+            return false;
+        };
+        let route = Route {
+            caller: header.guest.clone(),
+            relay: leg.stream.peer().clone(),
+            host: self.context.node.clone(),
+            app: header.app.clone(),
+        };
+        let checked = trust.identity().check_warrant(
+            &route,
+            &header.warrant,
+            &trust.denied(),
+            SystemTime::now(),
+        );
+        let Err(why) = checked else {
+            return true;
+        };
+
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| now() >= at + WARNING_INTERVAL) {
+            *warned_at = Some(now());
+            drop(warned_at);
+            log::warn!(target: "nodosum::node", from:% = route.caller, relay:% = route.relay, error = why.as_str();
+                "a relayed stream is refused, because it does not prove its caller");
+        }
+        false
+    }
 }
 
 fn read_header(leg: &mut Leg) -> Option<Header> {
     let deadline = now() + HEADER_TIMEOUT;
-    let mut length = [0];
+    let mut length = [0; 2];
     read_exact(leg, &mut length, deadline).ok()?;
-    let mut bytes = vec![0; length[0].into()];
+    let length = usize::from(u16::from_be_bytes(length));
+    if length > MAX_HEADER_BYTES {
+        return None;
+    }
+
+    let mut bytes = vec![0; length];
     read_exact(leg, &mut bytes, deadline).ok()?;
     Header::decode(&bytes)
 }

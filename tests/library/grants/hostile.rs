@@ -24,7 +24,7 @@ use nodosum::{
             control::{Apps, Control, Count, Entry, Join, Known, SyncFrame, View},
             framing::{Decoder, LEASES_APP, NOT_GRANTED, StreamKind},
             record::{Record, Signed},
-            relay::{Header, Verdict},
+            relay::{Header, Route, Verdict},
             state::{Fetch, Offer, StateFrame},
         },
     },
@@ -201,11 +201,7 @@ impl Hostile {
     /// Asks for a stream to a host, and returns the member's first byte.
     fn ask_relay(&mut self, host: &str, app: &str) -> Verdict {
         let stream = self.open_bidirectional(StreamKind::ByteStream, RELAY);
-        let header = Header {
-            guest: id(host),
-            app: app.to_owned(),
-        };
-        self.raw.push(stream, header.encode());
+        self.raw.push(stream, header(&self.identity, host, app));
         self.raw.until("the member's verdict", |raw| {
             raw.received.get(&stream).is_some_and(|it| !it.is_empty())
         });
@@ -816,6 +812,46 @@ fn streams_without_any_byte_count_towards_the_limit_of_memory() {
     );
 }
 
+/// Returns the beginning of a stream of [`NAME`] through `n1`, with a warrant of `signer`.
+fn header(signer: &Identity, host: &str, app: &str) -> Vec<u8> {
+    let route = Route {
+        caller: id(NAME),
+        relay: id("n1"),
+        host: id(host),
+        app: app.to_owned(),
+    };
+    let header = Header {
+        warrant: signer.sign_warrant(&route).unwrap(),
+        guest: route.host,
+        app: route.app,
+    };
+    header.encode()
+}
+
+#[test]
+fn a_host_refuses_a_stream_for_whose_caller_it_has_only_the_word_of_a_member() {
+    let lab = Lab::new("warrant");
+    let member = in_contact(lab.builder("n1"));
+    let host = in_contact(guest_builder(&lab, "host-1", &["serve:*"], &member));
+    let ssh = host.register("ssh").unwrap();
+    let client = member.client("ssh").unwrap();
+    client.wait_for_members(1, TIMEOUT).unwrap();
+    let mut guest = Hostile::join(&lab, &["reach:*", "call:ssh"], &member);
+
+    // The member passes a warrant on unread, so the host gets what a hostile member could make.
+    let stream = guest.open_bidirectional(StreamKind::ByteStream, RELAY);
+    let of_member = header(&lab.identity("n1"), "host-1", "ssh");
+    guest.raw.push(stream, of_member);
+    guest.await_frame("the refusal", |frame| {
+        matches!(frame, Control::Done(done) if done.stream == stream && done.refused().is_some())
+    });
+    assert!(ssh.streams().is_empty());
+
+    assert_eq!(guest.ask_relay("host-1", "ssh"), Verdict::Opened);
+    let stream = ssh.streams().recv_timeout(TIMEOUT).unwrap();
+    assert_eq!(stream.peer(), &id(NAME));
+}
+
 #[test]
 fn it_gets_a_relayed_stream_only_with_all_three_grants_and_under_its_own_name() {
     let lab = Lab::new("relay");
@@ -845,19 +881,11 @@ fn it_gets_a_relayed_stream_only_with_all_three_grants_and_under_its_own_name() 
     assert_eq!(refusals(&member), 3);
 
     // The host must not read the second header, which names another caller.
-    let forged = Header {
-        guest: id("ops-laptop"),
-        app: "ssh".to_owned(),
-    };
+    let forged = header(&guest.identity, "ops-laptop", "ssh");
     for app in [RELAY, "ssh"] {
         let stream = guest.open_bidirectional(StreamKind::ByteStream, RELAY);
-        let header = Header {
-            guest: id("host-1"),
-            app: app.to_owned(),
-        };
-        guest
-            .raw
-            .push(stream, [header.encode(), forged.encode()].concat());
+        let header = header(&guest.identity, "host-1", app);
+        guest.raw.push(stream, [header, forged.clone()].concat());
         guest.raw.until("the member has decided", |raw| {
             raw.received.contains_key(&stream)
         });
@@ -890,11 +918,8 @@ fn without_any_reach_it_gets_nothing_of_the_relay() {
     let mut guest = Hostile::join(&lab, &["call:*", "serve:*"], &member);
 
     let stream = guest.open_bidirectional(StreamKind::ByteStream, RELAY);
-    let header = Header {
-        guest: id("host-1"),
-        app: "ssh".to_owned(),
-    };
-    guest.raw.push(stream, header.encode());
+    let header = header(&guest.identity, "host-1", "ssh");
+    guest.raw.push(stream, header);
     guest.await_frame("the refusal", |frame| {
         matches!(frame, Control::Done(done) if done.stream == stream && done.refused().is_some())
     });
