@@ -2,8 +2,8 @@
 //!
 //! The host has no handshake with the caller. Without a warrant, any member could open a stream in
 //! the name of any guest. With it, only a member can that this guest has asked for this very host
-//! and application. A warrant has no date of its own, because that member has the guest's streams in
-//! its hands anyway, and a host with a wrong clock must stay within reach.
+//! and application. A warrant has no date of its own, because that member has the guest's streams
+//! in its hands anyway, and a host with a wrong clock must stay within reach.
 
 use std::time::SystemTime;
 
