@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 use crate::{
     grants::{EVERYTHING, Grants, MAX_QUOTED_CHARS, NotGranted, Right, tag},
     names::NodeId,
-    observe::rows::MemberStatus,
-    sys::waker::Waker,
+    observe::rows::{MemberStatus, MissingGrant},
+    sys::{clock::now, waker::Waker},
     wire::{
         control::{Control, Entry, SyncFrame},
         event::EventHead,
@@ -42,11 +42,20 @@ const MEMBERSHIP: &str = "the certificate of a member";
 /// The most refusals that wait for the log. Further ones are only counted.
 const MAX_UNLOGGED: usize = 64;
 
+/// How many missing grants the status page can show. A new one replaces the one that was tried
+/// longest ago.
+const MAX_REMEMBERED: usize = 128;
+
+/// A guest can invent names without end, and must not push the other guests out with them.
+const MAX_REMEMBERED_PER_GUEST: usize = 8;
+
 /// Counts what a node has refused its guests. The reactor writes the log, because a connection must
 /// not do that under its lock.
 pub(crate) struct Refusals {
     count: AtomicU64,
     unlogged: Mutex<Vec<(NodeId, String)>>,
+    /// The latest last.
+    remembered: Mutex<Vec<MissingGrant>>,
     reactor: Arc<Waker>,
 }
 
@@ -55,6 +64,7 @@ impl Refusals {
         Self {
             count: AtomicU64::new(0),
             unlogged: Mutex::default(),
+            remembered: Mutex::default(),
             reactor,
         }
     }
@@ -68,17 +78,49 @@ impl Refusals {
         std::mem::take(&mut *self.unlogged.lock())
     }
 
+    /// Returns the grants that guests have lacked most recently, the latest last.
+    #[cfg_attr(
+        not(feature = "http"),
+        expect(dead_code, reason = "only the status page asks")
+    )]
+    pub(crate) fn missing_grants(&self) -> Vec<MissingGrant> {
+        self.remembered.lock().clone()
+    }
+
     fn note(&self, guest: &NodeId, needs: &str) {
+        let needs: String = needs.chars().take(MAX_QUOTED_CHARS).collect();
+        remember(&mut self.remembered.lock(), guest, &needs);
         self.count.fetch_add(1, Relaxed);
+
         let mut unlogged = self.unlogged.lock();
         if unlogged.len() < MAX_UNLOGGED {
-            unlogged.push((
-                guest.clone(),
-                needs.chars().take(MAX_QUOTED_CHARS).collect(),
-            ));
+            unlogged.push((guest.clone(), needs));
             self.reactor.wake();
         }
     }
+}
+
+/// Counts an attempt, and moves its row to the end.
+fn remember(rows: &mut Vec<MissingGrant>, guest: &NodeId, needs: &str) {
+    let mut attempts = 1;
+    if let Some(same) = rows
+        .iter()
+        .rposition(|row| row.guest == *guest && row.needs == needs)
+    {
+        attempts += rows.remove(same).attempts;
+    } else if rows.iter().filter(|row| row.guest == *guest).count() == MAX_REMEMBERED_PER_GUEST {
+        let oldest = rows.iter().position(|row| row.guest == *guest);
+        rows.remove(oldest.expect("the guest has rows"));
+    } else if rows.len() == MAX_REMEMBERED {
+        rows.remove(0);
+    }
+
+    rows.push(MissingGrant {
+        guest: guest.clone(),
+        needs: needs.to_owned(),
+        attempts,
+        last_at: now(),
+    });
 }
 
 /// The grants that a peer has shown in the handshake of one connection.
@@ -302,5 +344,31 @@ impl GuestFilter {
             };
             self.grants.allows(right, &event.name)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_grants_are_bounded_and_one_guest_pushes_no_other_out() {
+        let [noisy, quiet] = ["noisy", "quiet"].map(|name| NodeId::new(name).unwrap());
+        let mut rows = Vec::new();
+
+        remember(&mut rows, &quiet, "call:a");
+        for number in 0..1_000 {
+            remember(&mut rows, &noisy, &format!("call:{number}"));
+        }
+        assert_eq!(rows.len(), 1 + MAX_REMEMBERED_PER_GUEST);
+        remember(&mut rows, &quiet, "call:a");
+        let latest = rows.last().unwrap();
+        assert_eq!((&latest.guest, latest.attempts), (&quiet, 2));
+
+        for number in 0..1_000 {
+            remember(&mut rows, &format!("g{number}").parse().unwrap(), "call:a");
+        }
+        assert_eq!(rows.len(), MAX_REMEMBERED);
+        assert_eq!(rows.last().unwrap().guest.as_str(), "g999");
     }
 }

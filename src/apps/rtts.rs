@@ -49,17 +49,19 @@ impl Rtts {
         let context = self.0.context();
         let snapshot = &context.snapshot;
 
+        let mut rows = BTreeMap::from([(context.node.clone(), own_row(snapshot))]);
+        // The members would refuse a guest certificate, and warn of the attempt.
+        if context.grants.get().is_some() {
+            return rows;
+        }
+
         // A request to a peer that has lost its connection would take the whole timeout.
         let reachable: Vec<NodeId> = peers
             .iter()
             .filter(|peer| snapshot.peer(peer).is_some() || snapshot.is_on_demand(peer))
             .cloned()
             .collect();
-        let replies = self.0.request_many(&reachable, [], timeout);
-
-        let mut rows = BTreeMap::new();
-        rows.insert(context.node.clone(), own_row(snapshot));
-        for (peer, reply) in replies {
+        for (peer, reply) in self.0.request_many(&reachable, [], timeout) {
             if let Ok(bytes) = reply
                 && let Some(row) = decode(&bytes)
             {

@@ -32,7 +32,7 @@ impl Filter {
     /// Returns true if the text of the row contains every word.
     pub(super) fn matches(&self, row: &Html) -> bool {
         // Texts and attributes are escaped, so each angle bracket begins or ends a tag.
-        let row = row.clone().into_string();
+        let row = row.clone().into_string().replace("<wbr>", "");
         let texts: Vec<&str> = row.split(['<', '>']).step_by(2).collect();
         let text = clean(&texts.join(" ")).to_lowercase();
         self.words.iter().all(|word| text.contains(word))

@@ -11,6 +11,8 @@ use super::{
 };
 use crate::names::NodeId;
 
+const TITLE: &str = "Round-trip times in the cluster";
+
 /// With this number of nodes or more, the page draws the matrix with smaller cells.
 const MANY_NODES: usize = 13;
 
@@ -20,6 +22,16 @@ const MAX_HEADING: usize = 12;
 
 impl Page<'_> {
     pub(super) fn matrix(&self) -> Html {
+        if self.status.grants.is_some() {
+            let why = html! {
+                p class="none" {
+                    "With a guest certificate, this node may not ask the members. The page of a "
+                    "member has these times, and the table of connections has this guest's own."
+                }
+            };
+            return section("matrix", TITLE, "", &why);
+        }
+
         let matrix = &self.memory.matrix;
         let median = median(matrix);
         let is_large = matrix.nodes.len() >= MANY_NODES;
@@ -75,12 +87,7 @@ impl Page<'_> {
         if matrix.left_out > 0 {
             remark.push_str(&format!("; {} more nodes are left out", matrix.left_out));
         }
-        section(
-            "matrix",
-            "Round-trip times in the cluster",
-            &remark,
-            &content,
-        )
+        section("matrix", TITLE, &remark, &content)
     }
 }
 

@@ -427,6 +427,7 @@ fn applications(out: &mut Encoder, stats: &Stats) {
     out.counter("nodosum_handler_panics", "Panics of handlers")
         .each("app", &apps, |app| app.handler_panics);
     load(out, &apps);
+    streams(out, &apps);
 
     // Messages to unknown applications count as dropped under the name `OTHERS`. The output shows
     // these counters even if they are 0. Otherwise, an alert on an increase would miss the first
@@ -493,6 +494,31 @@ fn load(out: &mut Encoder, apps: &[(&str, &AppStats)]) {
     );
     for (name, app) in apps.iter().filter(|(_, app)| app.handler_times.count() > 0) {
         handled.durations(&[("app", name)], &app.handler_times);
+    }
+}
+
+fn streams(out: &mut Encoder, apps: &[(&str, &AppStats)]) {
+    out.gauge("nodosum_streams_open", "Open streams")
+        .each("app", apps, |app| app.streams.open);
+
+    let mut begun = out.counter("nodosum_streams", "Streams opened and accepted");
+    for (name, app) in apps {
+        for (side, count) in [
+            ("opened", app.streams.opened),
+            ("accepted", app.streams.accepted),
+        ] {
+            begun.sample(&[("app", name), ("side", &side)], count);
+        }
+    }
+
+    let mut bytes = out.counter("nodosum_stream_bytes", "Bytes on streams");
+    for (name, app) in apps {
+        for (direction, count) in [
+            ("sent", app.streams.sent_bytes),
+            ("received", app.streams.received_bytes),
+        ] {
+            bytes.sample(&[("app", name), ("direction", &direction)], count);
+        }
     }
 }
 

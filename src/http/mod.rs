@@ -16,6 +16,7 @@
 //! so that the page can show the last minute. More clients do not need more threads.
 
 mod filter;
+mod guests;
 pub mod head;
 mod health;
 #[doc(hidden)]
@@ -27,9 +28,10 @@ mod peers;
 mod routes;
 mod server;
 mod sparkline;
+mod streams;
 mod tables;
 pub(crate) mod text;
-
+mod trust;
 mod watch;
 
 pub(crate) use self::{server::Server, watch::Watch};

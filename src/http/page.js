@@ -163,7 +163,10 @@
    * @returns {string}
    */
   function textOf(node) {
-    return node instanceof Text ? node.data : [...node.childNodes].map(textOf).join(' ');
+    if (node instanceof Element && !node.classList.contains('addr')) {
+      return [...node.childNodes].map(textOf).join(' ');
+    }
+    return node.textContent ?? '';
   }
 
   /** Shows only the rows that contain every word of the filter. */
@@ -282,6 +285,16 @@
       filter.focus();
     }
   });
+
+  // A link to a part must lead below the header, whose height depends on the width and the names.
+  // On a phone, the header has no box, and only its heading stays on the screen.
+  const header = /** @type {HTMLElement} */ (document.querySelector('header'));
+  const heights = new ResizeObserver(() => {
+    const height = Math.max(header.offsetHeight, find('title').offsetHeight);
+    root.style.setProperty('--header', `${height}px`);
+  });
+  heights.observe(header);
+  heights.observe(find('title'));
 
   // The text after `#` in the address is the id of a part, or a filter. Example: /debug/quic#n4.
   try {

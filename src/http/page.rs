@@ -1,6 +1,7 @@
 //! Creates the page `/debug/quic`. The first part describes problems in sentences. The other parts
-//! show connections, round-trip times, gossip, applications, events, threads, members, guests, and
-//! closed connections.
+//! show connections, round-trip times, gossip, applications, events, threads, members, and closed
+//! connections. Further parts, such as those about streams, guests and denials, appear only while
+//! they have something to say.
 //!
 //! The node writes the complete HTML. So people can read the page without scripts, in a text
 //! browser or from a file. While the page is visible, a short script requests new data every second
@@ -30,14 +31,15 @@ use super::{
     health::{Level, Sentence},
     peers::Peers,
     text::{bytes, clean, clock, count, duration, plural},
-    watch::{Memory, Watch},
+    trust::Trust,
+    watch::{Memory, Rates, Watch},
 };
 use crate::{
     apps::events::Event,
     observe::{
         counts::{AppStats, Durations, Stats},
         problem::{Problem, Severity},
-        rows::{ClosedConnection, ConnectionState, Status, by_peer},
+        rows::{ClosedConnection, MemberStatus, MissingGrant, RelayedStream, Status, by_peer},
     },
     snapshot::Stage,
     sys::process,
@@ -73,6 +75,9 @@ pub(crate) struct Page<'a> {
     pub(super) peers: Peers,
     pub(super) closed: Vec<ClosedConnection>,
     pub(super) events: VecDeque<Arc<Event>>,
+    pub(super) relayed: Vec<RelayedStream>,
+    pub(super) missing_grants: Vec<MissingGrant>,
+    pub(super) trust: Trust,
     pub(super) stats: Stats,
     /// The node's counters from about a minute ago. The page subtracts them from `stats`, to show
     /// what happened in the last minute.
@@ -101,6 +106,9 @@ impl<'a> Page<'a> {
             peers: Peers::of(shared),
             closed: shared.snapshot.closed(),
             events: shared.subscribers.recent(),
+            relayed: shared.relay.streams(),
+            missing_grants: shared.context.refusals.missing_grants(),
+            trust: Trust::of(shared),
             stats: shared.stats(),
             before,
             memory,
@@ -127,36 +135,34 @@ impl<'a> Page<'a> {
     }
 
     fn parts(&self) -> Html {
-        let leases = self.leases();
-        let state = self.shared_state();
-        let guests = self.guests();
+        let mut sections = vec![
+            ("missing", "Missing members", self.missing()),
+            ("connections", "Connections", Some(self.connections())),
+            ("matrix", "Round-trip times", Some(self.matrix())),
+            ("gossip", "Gossip", Some(self.gossip())),
+            ("applications", "Applications", Some(self.applications())),
+            ("streams", "Streams", self.streams()),
+            ("relayed", "Relayed streams", self.relayed()),
+            ("leases", "Leases", self.leases()),
+            ("state", "Shared state", self.shared_state()),
+            ("events", "Events", Some(self.events())),
+            ("threads", "Threads", Some(self.threads())),
+            ("members", "Members", Some(self.members())),
+            ("guests", "Guests", self.guests()),
+            ("refusals", "Missing grants", self.refusals()),
+            ("denials", "Denials", self.denials()),
+            ("replacement", "Replacement of the CA", self.replacement()),
+            ("closed", "Closed connections", Some(self.closed())),
+        ];
+        sections.retain(|(_, _, section)| section.is_some());
+
         html! {
             nav id="jump" class="wide jump" data-part aria-label="Parts of this page" {
-                (link("connections", "Connections"))
-                (link("matrix", "Round-trip times"))
-                (link("gossip", "Gossip"))
-                (link("applications", "Applications"))
-                @if leases.is_some() { (link("leases", "Leases")) }
-                @if state.is_some() { (link("state", "Shared state")) }
-                (link("events", "Events"))
-                (link("threads", "Threads"))
-                (link("members", "Members"))
-                @if guests.is_some() { (link("guests", "Guests")) }
-                (link("closed", "Closed connections"))
+                @for (id, title, _) in &sections { (link(id, title)) }
             }
             (self.health())
             (self.overview())
-            (self.connections())
-            (self.matrix())
-            (self.gossip())
-            (self.applications())
-            (leases.unwrap_or_default())
-            (state.unwrap_or_default())
-            (self.events())
-            (self.threads())
-            (self.members())
-            (guests.unwrap_or_default())
-            (self.closed())
+            @for (_, _, section) in sections { (section.unwrap_or_default()) }
             p id="made" class="wide" data-part {
                 "Made by " (self.status.node) " at " (clock(self.wall)) " UTC."
             }
@@ -220,25 +226,16 @@ impl<'a> Page<'a> {
         let status = &self.status;
         let members = status.members;
         let all = members.alive + members.suspect + members.dead;
-        let wanted = self
-            .peers
-            .members
-            .iter()
-            .filter(|member| !member.is_self && member.status.is_here())
-            .filter(|member| member.connected || !member.on_demand)
-            .count();
         let others = also(&[(members.suspect, "suspect"), (members.dead, "dead")]);
         let guests = self.guests_in_words();
-        let connected = self.peers.count(ConnectionState::Established);
+        let rates = self.total_rates();
 
-        let members_connected = by_peer(&self.peers.connections);
-        let peers = || {
-            members_connected
-                .keys()
-                .copied()
-                .chain(self.peers.guests.keys())
-        };
-        let rates = || peers().map(|peer| self.memory.rates(peer));
+        // A dead member is a peer too, because this node goes on dialling it.
+        let mut peers: Vec<_> = self.peers.members.iter().collect();
+        peers.retain(|member| !member.is_self && member.status != MemberStatus::Left);
+        peers.retain(|member| member.connected || !member.on_demand);
+        let connected = peers.iter().filter(|member| member.connected).count();
+        let wanted = peers.len();
 
         let before = all_requests(self.before.apps.values());
         let requests = all_requests(self.stats.apps.values()).since(&before);
@@ -252,8 +249,8 @@ impl<'a> Page<'a> {
                 div class="tiles" {
                     (tile(format!("{} / {all}", members.alive), format!("members alive{others}{guests}")))
                     (tile(format!("{connected} / {wanted}"), "peers connected"))
-                    (tile(rate(rates().map(|rates| rates.sent).sum()), "sent to peers"))
-                    (tile(rate(rates().map(|rates| rates.received).sum()), "received from peers"))
+                    (tile(rate(rates.sent), "sent to peers"))
+                    (tile(rate(rates.received), "received from peers"))
                     (tile(self.per_second(requests.count()), format!("requests sent{p99}")))
                     (tile(status.health_score, "gossip health score (0 is healthy)"))
                     (tile(status.threads, "threads of this node"))
@@ -263,6 +260,18 @@ impl<'a> Page<'a> {
                 }
             }
         }
+    }
+
+    /// Returns the traffic with all peers together.
+    pub(super) fn total_rates(&self) -> Rates {
+        let members = by_peer(&self.peers.connections);
+        let mut total = Rates::default();
+        for peer in members.into_keys().chain(self.peers.guests.keys()) {
+            let rates = self.memory.rates(peer);
+            total.sent += rates.sent;
+            total.received += rates.received;
+        }
+        total
     }
 
     /// Returns what `nodosum status` adds to its count of the members, such as `; 2 guests`.

@@ -10,18 +10,19 @@ use std::{
 use maud::{Html, html};
 
 use super::{
-    health::{dials, reasons},
+    health::dials,
     json::rfc3339,
     page::{Page, all_requests, also, pill, rate, section, tile},
-    peers::Guest,
     sparkline::sparkline,
     text::{bytes, clock, count, duration, maybe, natural, plural},
 };
 use crate::{
     apps::events::EventKind,
+    grants::{EVERYTHING, Right},
     lease::VoterState,
     names::NodeId,
     observe::{
+        contact::MAX_MISSING_SHOWN,
         counts::{AppStats, RequestOutcome},
         rows::{ConnectionInfo, ConnectionState, MemberInfo, MemberStatus},
     },
@@ -36,14 +37,15 @@ const MAX_ROWS: usize = 200;
 /// remembers.
 const MAX_EVENTS: usize = 60;
 
-/// The maximum number of rows in the table of guests. They can be thousands, and are much alike.
-const MAX_GUESTS: usize = 10;
+/// The maximum number of rows in a table such as that of the guests. They can be thousands, and are
+/// much alike.
+pub(super) const MAX_ALIKE: usize = 10;
 
 /// An event's row shows this much of its payload. `/debug/events` has all of it.
 const MAX_PAYLOAD_CHARS: usize = 120;
 
 /// The title of a column, as HTML.
-enum Heading {
+pub(super) enum Heading {
     Text(&'static str),
     /// Numbers are aligned to the right.
     Number(&'static str),
@@ -149,19 +151,47 @@ impl Page<'_> {
             } @else {
                 @for _ in 0..8 { td class="n" {} }
             }
-            td class="wrap" {
+            td class="wrap" data-l="Last error" {
                 @match &row.last_error {
                     // The peer is connected again, so this error is an old one.
                     Some(error) if is_up => small { "before: " (error) },
                     Some(error) => (error),
                     None => {},
                 }
-                @if !is_up { @if let Some(dials) = dials(row) { " " small { (dials) } } }
+                @if let Some(dials) = dials(row) { " " small { (dials) } }
             }
         }
     }
 
     pub(super) fn gossip(&self) -> Html {
+        let explained = self.memory.explained.iter().map(|explained| {
+            let membership = &explained.membership;
+            html! {
+                th scope="row" { (membership.node) }
+                td { (status_pill(membership.status)) }
+                td class="n" data-l="Known for" { (duration(self.ago(membership.since))) }
+                td class="wrap" { (self.reasons(explained)) }
+            }
+        });
+
+        let columns = [
+            Text("Suspected or dead"),
+            Text("Status"),
+            Number("Known for"),
+            Text("Why"),
+        ];
+
+        let table = self.table(&columns, explained, "Nobody is suspected or dead.");
+        if self.status.is_guest {
+            let remark = "a guest takes no part, and has the word of the members";
+            return section("gossip", "Gossip", remark, &table);
+        }
+        let remark = "the last minute, unless stated otherwise";
+        let content = html! { (self.gossip_tiles()) (table) };
+        section("gossip", "Gossip", remark, &content)
+    }
+
+    fn gossip_tiles(&self) -> Html {
         let now = &self.stats.gossip;
         let before = &self.before.gossip;
         let since = |key: &str| {
@@ -174,24 +204,7 @@ impl Page<'_> {
         let sent = now.sent_bytes.saturating_sub(before.sent_bytes);
         let received = now.received_bytes.saturating_sub(before.received_bytes);
 
-        let explained = self.memory.explained.iter().map(|explained| {
-            let membership = &explained.membership;
-            html! {
-                th scope="row" { (membership.node) }
-                td { (status_pill(membership.status)) }
-                td class="n" data-l="Known for" { (duration(self.ago(membership.since))) }
-                td class="wrap" { (reasons(explained)) }
-            }
-        });
-
-        let columns = [
-            Text("Suspected or dead"),
-            Text("Status"),
-            Number("Known for"),
-            Text("Why"),
-        ];
-
-        let content = html! {
+        html! {
             div class="tiles" {
                 (tile(count(answered), "probes answered"))
                 (tile(count(since("indirect")), "only through helpers"))
@@ -202,10 +215,7 @@ impl Page<'_> {
                 (tile(count(now.suspicions), "suspicions since the start"))
                 (tile(count(now.refutations), "times this node had to refute"))
             }
-            (self.table(&columns, explained, "Nobody is suspected or dead."))
-        };
-        let remark = "the last minute, unless stated otherwise";
-        section("gossip", "Gossip", remark, &content)
+        }
     }
 
     pub(super) fn members(&self) -> Html {
@@ -223,7 +233,7 @@ impl Page<'_> {
                 }
                 td { (member_pill(member)) }
                 td class="full" data-l="Address" {
-                    (member.quic_addr) " " small { "gossip " (member.gossip_addr) }
+                    (address(member.quic_addr)) " " small { "gossip " (address(member.gossip_addr)) }
                 }
                 td class="n" data-l="Incarnation" { (member.incarnation) }
                 td data-l="Version" { (member.version) " " small { "protocol " (member.protocol) } }
@@ -247,45 +257,34 @@ impl Page<'_> {
         )
     }
 
-    /// Returns the section with the guests, unless this node lists none.
-    pub(super) fn guests(&self) -> Option<Html> {
-        if self.peers.guests.is_empty() {
+    /// Returns the section with the members that are on the roll and not listed as living, unless
+    /// there are none.
+    pub(super) fn missing(&self) -> Option<Html> {
+        let mut missing: Vec<_> = self.status.missing.iter().collect();
+        if missing.is_empty() {
             return None;
         }
+        missing.sort_by_cached_key(|member| natural(member.node.as_str()));
 
-        let mut guests: Vec<&Guest> = self.peers.guests.values().collect();
-        guests.sort_by_cached_key(|guest| natural(guest.info.node.as_str()));
-        let remark = plural(guests.len(), "guest");
-
-        let rows = guests.into_iter().map(|Guest { info, connection }| {
-            let connection = connection.as_ref();
-            let rates = self.memory.rates(&info.node);
+        let mut remark = "they count for the majority, and may be cut off".to_owned();
+        if missing.len() == MAX_MISSING_SHOWN {
+            remark += &format!("; the node lists only {MAX_MISSING_SHOWN}");
+        }
+        let rows = missing.into_iter().map(|member| {
             html! {
-                th scope="row" {
-                    (info.node)
-                    @if info.is_self { " " small { "this node" } }
-                    @if let Some(row) = connection { (addresses(info.quic_addr, row)) }
+                th scope="row" { (member.node) }
+                td class="wrap" {
+                    @match member.deadline {
+                        Some(at) => { "in " (duration(at.saturating_duration_since(self.now))) },
+                        None => "only when more members answer, or after 'nodosum force-leave --missing'",
+                    }
                 }
-                td data-l="Version" { (info.version) }
-                td class="n" data-l="RTT" { (maybe(connection.and_then(|it| it.rtt))) }
-                td class="n" data-l="Out" { (rate(rates.sent)) }
-                td class="n" data-l="In" { (rate(rates.received)) }
-                td class="n" data-l="Up" { (maybe(connection.and_then(|it| it.up))) }
-                td class="wrap" { (tags(info)) }
             }
         });
 
-        let columns = [
-            Text("Guest"),
-            Text("Version"),
-            Number("RTT"),
-            Number("Out"),
-            Number("In"),
-            Number("Up"),
-            Text("Tags"),
-        ];
-        let table = self.table_of_at_most(MAX_GUESTS, &columns, rows, "");
-        Some(section("guests", "Guests", &remark, &table))
+        let columns = [Text("Member"), Text("This node gives up on it")];
+        let table = self.table_of_at_most(MAX_ALIKE, &columns, rows, "");
+        Some(section("missing", "Missing members", &remark, &table))
     }
 
     pub(super) fn applications(&self) -> Html {
@@ -315,6 +314,9 @@ impl Page<'_> {
 
     /// Returns the section with the leases that nodes hold, unless this node knows no voters.
     pub(super) fn leases(&self) -> Option<Html> {
+        if let Some(why) = self.not_granted(Right::Watch, EVERYTHING) {
+            return Some(section("leases", "Leases", "", &why));
+        }
         let list = self.memory.leases.as_ref()?;
 
         let rows = list.leases.iter().map(|(lease, holder)| {
@@ -357,6 +359,9 @@ impl Page<'_> {
 
     /// Returns the section with the sizes of shared state, unless no member has any.
     pub(super) fn shared_state(&self) -> Option<Html> {
+        if let Some(why) = self.not_granted(Right::State, EVERYTHING) {
+            return Some(section("state", "Shared state", "", &why));
+        }
         let state = &self.stats.state;
         let has_keys = state.members.values().any(|of| of.keys > 0);
         if !has_keys && state.omitted.is_empty() && state.behind == 0 {
@@ -448,7 +453,7 @@ impl Page<'_> {
             td class="n" data-l="In flight" { (of.in_flight) }
             td class="n" data-l="p50 ≤" { (maybe(requests.quantile(0.5))) }
             td class="n" data-l="p99 ≤" { (maybe(requests.quantile(0.99))) }
-            td class="wrap" {
+            td class="wrap" data-l="Dropped, failed" {
                 @for (why, number) in dropped.chain(failed) {
                     span class="tag" { (count(number)) " " (why.replace('_', " ")) } " "
                 }
@@ -558,14 +563,18 @@ impl Page<'_> {
             html! {
                 th scope="row" {
                     (peer.map_or("not authenticated", NodeId::as_str))
-                    " " small { (closed.side.as_str()) " " (closed.addr) }
+                    " " small { (closed.side.as_str()) " " (address(closed.addr)) }
                 }
                 td data-l="At" { (clock(closed.at)) }
                 td class="wrap" {
                     (closed.reason) @if closed.count != 1 { " " small { (closed.count) " times" } }
                 }
                 td class="n" data-l="Duration" {
-                    (closed.up.map_or_else(|| "handshake failed".to_owned(), duration))
+                    @match closed.up {
+                        Some(up) => (duration(up)),
+                        None if closed.is_fault => "handshake failed",
+                        None => "not needed",
+                    }
                 }
                 td class="n" data-l="Sent" { (bytes(closed.sent_bytes)) }
                 td class="n" data-l="Received" { (bytes(closed.received_bytes)) }
@@ -587,7 +596,7 @@ impl Page<'_> {
         section("closed", "Closed connections", remark, &table)
     }
 
-    fn table(
+    pub(super) fn table(
         &self,
         columns: &[Heading],
         rows: impl ExactSizeIterator<Item = Html>,
@@ -598,7 +607,7 @@ impl Page<'_> {
 
     /// Returns an HTML table, which looks like a list on narrow screens. If there are no rows,
     /// returns the text in `none` instead.
-    fn table_of_at_most(
+    pub(super) fn table_of_at_most(
         &self,
         max_rows: usize,
         columns: &[Heading],
@@ -701,7 +710,7 @@ fn look_of_member(status: MemberStatus) -> Look {
     }
 }
 
-fn member_pill(member: &MemberInfo) -> Html {
+pub(super) fn member_pill(member: &MemberInfo) -> Html {
     if member.stopping && member.status == MemberStatus::Alive {
         return pill("warn", "▼", "stopping");
     }
@@ -710,15 +719,25 @@ fn member_pill(member: &MemberInfo) -> Html {
 
 /// Shows the address by which people know a peer, and that of its connection. They differ if the
 /// peer has dialled.
-fn addresses(advertised: SocketAddr, row: &ConnectionInfo) -> Html {
+pub(super) fn addresses(advertised: SocketAddr, row: &ConnectionInfo) -> Html {
     html! {
-        " " small { (advertised) }
-        @if row.addr != advertised { " " small { "via " (row.addr) } }
+        " " small { (address(advertised)) }
+        @if row.addr != advertised { " " small { "via " (address(row.addr)) } }
+    }
+}
+
+/// Shows an address, which a line can break only between the groups of a long IPv6 address.
+fn address(addr: SocketAddr) -> Html {
+    let text = addr.to_string();
+    let host = text.split_once(']').map_or("", |(host, _)| host);
+    let (groups, rest) = text.split_at(host.rfind(':').map_or(0, |colon| colon + 1));
+    html! {
+        span class="addr" { @for group in groups.split_inclusive(':') { (group) wbr; } (rest) }
     }
 }
 
 /// The spaces separate the tags in a browser without styles.
-fn tags(node: &MemberInfo) -> Html {
+pub(super) fn tags(node: &MemberInfo) -> Html {
     html! { @for (key, value) in &node.tags { span class="tag" { (key) "=" (value) } " " } }
 }
 
@@ -735,6 +754,7 @@ fn is_visit(event: &EventKind, members: &BTreeSet<&NodeId>) -> bool {
         | EventKind::MemberUpdated { node }
         | EventKind::MemberLeft { node, .. }
         | EventKind::Connected { node }
+        | EventKind::MessagesMissed { node, .. }
         | EventKind::Disconnected {
             node,
             unacknowledged: 0,
@@ -765,6 +785,18 @@ fn percent(share: Option<f64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_can_break_an_address_only_between_groups_and_the_filter_finds_it_whole() {
+        for (addr, shown) in [
+            ("127.0.0.1:7946", ">127.0.0.1:7946<"),
+            ("[fd00:1::2]:7946", ">[fd00:<wbr>1:<wbr>:<wbr>2]:7946<"),
+        ] {
+            let html = address(addr.parse().unwrap());
+            assert!(crate::http::filter::Filter::parse(addr).matches(&html));
+            assert!(html.into_string().contains(shown));
+        }
+    }
 
     #[test]
     fn only_a_payload_that_is_cut_ends_with_a_mark() {

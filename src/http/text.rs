@@ -9,18 +9,43 @@ pub use crate::observe::words::{duration, plural};
 /// Replaces deceptive characters with visible escapes, `\u{…}`. Deceptive characters are control
 /// characters, line and paragraph separators, and characters that change the text direction or have
 /// no width. See Unicode UAX #9 §2 and the "Trojan Source" list.
+///
+/// A joiner between two emojis stays, because it turns them into another one that the reader sees.
 pub fn clean(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
-    for c in text.chars() {
-        let is_hidden = matches!(c, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}'
-            | '\u{2060}'..='\u{2069}' | '\u{feff}');
-        if is_hidden || c.is_control() {
+    for (index, c) in text.char_indices() {
+        let is_hidden = match c {
+            JOINER => !joins_emojis(&text[..index], &text[index + c.len_utf8()..]),
+            '\u{61c}'
+            | '\u{200b}'..='\u{200f}'
+            | '\u{2028}'..='\u{202e}'
+            | '\u{2060}'..='\u{2069}'
+            | '\u{feff}' => true,
+            _ => c.is_control(),
+        };
+        if is_hidden {
             clean.extend(c.escape_unicode());
         } else {
             clean.push(c);
         }
     }
     clean
+}
+
+const JOINER: char = '\u{200d}';
+
+/// Asks for the coloured form of the character before it.
+const EMOJI_SELECTOR: char = '\u{fe0f}';
+
+/// Returns true if `before` ends with an emoji, and `after` begins with one.
+fn joins_emojis(before: &str, after: &str) -> bool {
+    let before = before.strip_suffix(EMOJI_SELECTOR).unwrap_or(before);
+    before.ends_with(is_emoji) && after.starts_with(is_emoji)
+}
+
+/// Returns true for the blocks from which Unicode's sequences with a joiner take their parts.
+fn is_emoji(c: char) -> bool {
+    matches!(c, '\u{2194}' | '\u{2195}' | '\u{2600}'..='\u{27bf}' | '\u{2b1b}' | '\u{1f300}'..='\u{1faff}')
 }
 
 /// Returns the time of day in UTC as hours, minutes and seconds.
@@ -84,6 +109,26 @@ mod tests {
             "&lt;script&gt;alert('x')&lt;/script&gt;&quot;&gt;&lt;img onerror=1&gt; a&amp;b \
              \\u{202e}evil\\u{1b}[2J\\u{a}\\u{200b}é"
         );
+    }
+
+    #[test]
+    fn a_joiner_stays_only_between_two_emojis() {
+        for emoji in [
+            "👩🏽\u{200d}💻",
+            "🏳\u{fe0f}\u{200d}🌈",
+            "👨\u{200d}👩\u{200d}👧",
+        ] {
+            assert_eq!(clean(emoji), emoji);
+        }
+        for text in [
+            "a\u{200d}b",
+            "👩\u{200d}",
+            "\u{200d}💻",
+            "a\u{fe0f}\u{200d}💻",
+            "👩\u{200d}\u{200d}💻",
+        ] {
+            assert!(!clean(text).contains(JOINER), "{text:?}");
+        }
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::{
     apps::{leases::LeaseList, rtts::Row},
     names::NodeId,
     observe::{
-        counts::{PeerStats, Stats},
+        counts::{PeerStats, Stats, StreamStats},
         rows::{ConnectionInfo, MemberInfo, MemberStatus, by_peer},
     },
     reactor::{explain::Explanation, shared::Shared},
@@ -73,6 +73,11 @@ pub(crate) struct Sample {
 impl Sample {
     fn of_peer(&self, peer: &NodeId) -> PeerStats {
         self.stats.peers.get(peer).copied().unwrap_or_default()
+    }
+
+    fn streams_of(&self, app: &str) -> StreamStats {
+        let app = self.stats.apps.get(app);
+        app.map(|it| it.streams).unwrap_or_default()
     }
 }
 
@@ -181,24 +186,35 @@ impl Memory {
         let Some(last) = self.samples.back() else {
             return Rates::default();
         };
-        let recent = &self.samples[self.samples.len().saturating_sub(1 + RATE_SAMPLES)];
         let now = last.of_peer(peer);
-        let before = recent.of_peer(peer);
-        let seconds = last
-            .at
-            .saturating_duration_since(recent.at)
-            .as_secs_f64()
-            .max(1e-3);
-
         let minute_ago = self.samples[0].of_peer(peer);
         let sent = now.sent_packets.saturating_sub(minute_ago.sent_packets);
         let lost = now.lost_packets.saturating_sub(minute_ago.lost_packets);
 
         Rates {
-            sent: now.sent_bytes.saturating_sub(before.sent_bytes) as f64 / seconds,
-            received: now.received_bytes.saturating_sub(before.received_bytes) as f64 / seconds,
+            sent: self.growth(|sample| sample.of_peer(peer).sent_bytes),
+            received: self.growth(|sample| sample.of_peer(peer).received_bytes),
             loss: (sent >= MIN_PACKETS).then(|| lost as f64 / sent as f64),
         }
+    }
+
+    /// Returns how fast an application writes to its streams, and reads from them.
+    pub(crate) fn stream_rates(&self, app: &str) -> Rates {
+        Rates {
+            sent: self.growth(|sample| sample.streams_of(app).sent_bytes),
+            received: self.growth(|sample| sample.streams_of(app).received_bytes),
+            loss: None,
+        }
+    }
+
+    /// Returns the growth of a counter per second, over the last [`RATE_SAMPLES`] samples.
+    fn growth(&self, counter: impl Fn(&Sample) -> u64) -> f64 {
+        let Some(last) = self.samples.back() else {
+            return 0.0;
+        };
+        let recent = &self.samples[self.samples.len().saturating_sub(1 + RATE_SAMPLES)];
+        let elapsed = last.at.saturating_duration_since(recent.at);
+        counter(last).saturating_sub(counter(recent)) as f64 / elapsed.as_secs_f64().max(1e-3)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -17,7 +18,7 @@ use crate::{
     wire::{
         close::CloseCode,
         control::{Control, Handshake, Holdings},
-        orders::{Audience, Offer},
+        orders::{Audience, Denied, Offer},
         record::{NodeRole, Signed},
     },
 };
@@ -58,6 +59,18 @@ pub(crate) struct Published {
     pub(crate) has_any: bool,
     pub(crate) denials_digest: u64,
     pub(crate) about_cas: Vec<Signed>,
+    /// The denials in force with their signers, the oldest first.
+    #[cfg_attr(
+        not(feature = "http"),
+        expect(dead_code, reason = "only the status page reads it")
+    )]
+    pub(crate) denials: Arc<[(Denied, CaId)]>,
+    /// See [`Orders::replacements`].
+    #[cfg_attr(
+        not(feature = "http"),
+        expect(dead_code, reason = "only the status page reads it")
+    )]
+    pub(crate) replacements: Vec<(CaId, CaId)>,
 }
 
 impl Ordering {
@@ -392,6 +405,12 @@ impl Reactor {
             has_any: !orders.is_empty(),
             denials_digest: orders.denials_digest(),
             about_cas: orders.about_cas(),
+            denials: orders
+                .in_force()
+                .iter()
+                .map(|it| (it.denial.denied.clone(), it.signer))
+                .collect(),
+            replacements: orders.replacements(),
         };
         *self.shared.orders.lock() = published;
 

@@ -39,7 +39,11 @@ fn is_same_failure(a: &ClosedConnection, b: &ClosedConnection) -> bool {
     if a.side == Side::Dialed && a.addr.port() != b.addr.port() {
         return false;
     }
-    a.peer == b.peer && a.kind == b.kind && a.side == b.side && a.addr.ip() == b.addr.ip()
+    a.peer == b.peer
+        && a.kind == b.kind
+        && a.is_fault == b.is_fault
+        && a.side == b.side
+        && a.addr.ip() == b.addr.ip()
 }
 
 impl Snapshot {
@@ -80,6 +84,7 @@ mod tests {
             received_bytes: 0,
             unacknowledged: 0,
             count: 1,
+            is_fault: true,
         };
         snapshot.note_closed(closed(1, Some(5)));
         for _ in 0..1_000 {

@@ -435,6 +435,7 @@ fn json_is_what_its_document_says() {
     n1.text(&["event", "deploy", "v2"]);
     n1.await_event("user_event", "n1", 1);
     n1.text(&["tags", "--set", "zone=a"]);
+    n1.client(&["stream", "--to", "n2", "--app", "nothing"]);
     n1.client(&["join", "127.0.0.1:1", "--timeout", "100ms"]);
     eventually("n3 is dialled again", || {
         n1.conns()

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Place, Service,
+    accounts::Account,
     legs::{Leg, forward},
 };
 use crate::{
@@ -76,7 +77,10 @@ impl Service {
             "relaying a stream");
         caller.tell(Verdict::Opened);
         caller.own_bytes_written = 1;
-        self.run(&caller, &host, Arc::new(places));
+        let account = self
+            .accounts
+            .open(caller.stream.peer(), header, &self.inbox.stats);
+        self.run(&caller, &host, Arc::new(places), &account);
     }
 
     /// The caller's grants come first, so that it learns nothing about hosts that it may not reach.
@@ -116,18 +120,26 @@ impl Service {
         })
     }
 
-    fn run(&self, caller: &Leg, host: &Leg, places: Arc<Places>) {
+    fn run(&self, caller: &Leg, host: &Leg, places: Arc<Places>, account: &Arc<Account>) {
         let started = self.context.workers.start({
             let source = host.clone();
             let sink = caller.clone();
             let places = Arc::clone(&places);
-            move || forward(&source, &sink, &places.of_member.service.budgets)
+            let account = Arc::clone(account);
+            move || {
+                let budgets = &places.of_member.service.budgets;
+                forward(&source, &sink, budgets, |bytes| {
+                    account.note_to_caller(bytes)
+                });
+            }
         });
         if started.is_err() {
             caller.pipe.reset(RELAY_LOST);
             host.pipe.reset(RELAY_LOST);
             return;
         }
-        forward(caller, host, &self.budgets);
+        forward(caller, host, &self.budgets, |bytes| {
+            account.note_to_host(bytes)
+        });
     }
 }

@@ -108,9 +108,10 @@ enum CopyError {
     Sink,
 }
 
-/// Passes one direction on. Returns when neither end reads any more.
-pub(super) fn forward(source: &Leg, sink: &Leg, budgets: &Budgets) {
-    match copy(source, sink, ChunkBuffer::new(budgets)) {
+/// Passes one direction on, and calls `note` with the size of each piece. Returns when neither end
+/// reads any more.
+pub(super) fn forward(source: &Leg, sink: &Leg, budgets: &Budgets, note: impl Fn(usize)) {
+    match copy(source, sink, ChunkBuffer::new(budgets), note) {
         Ok(()) => sink.stream.finish(),
         Err(CopyError::Source(error)) => {
             let code = reset_code(&error);
@@ -132,7 +133,12 @@ pub(super) fn forward(source: &Leg, sink: &Leg, budgets: &Budgets) {
     pass_done(sink, source, Duration::MAX);
 }
 
-fn copy(source: &Leg, sink: &Leg, mut buffer: ChunkBuffer) -> Result<(), CopyError> {
+fn copy(
+    source: &Leg,
+    sink: &Leg,
+    mut buffer: ChunkBuffer,
+    note: impl Fn(usize),
+) -> Result<(), CopyError> {
     loop {
         let mut chunk = buffer
             .fill(|bytes, timeout| read(source, bytes, timeout))
@@ -146,7 +152,10 @@ fn copy(source: &Leg, sink: &Leg, mut buffer: ChunkBuffer) -> Result<(), CopyErr
                 .pipe
                 .write(Given::Borrowed(chunk), now() + CHECK_INTERVAL)
             {
-                Ok(count) => chunk = &chunk[count..],
+                Ok(count) => {
+                    note(count);
+                    chunk = &chunk[count..];
+                }
                 Err(error) if error.kind() == ErrorKind::TimedOut => {
                     source.pipe.check_not_cut().map_err(CopyError::Source)?;
                     pass_done(source, sink, Duration::ZERO);

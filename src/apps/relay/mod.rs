@@ -17,9 +17,11 @@
 //! - `joining` is the member's part: it checks the grants, and opens the second leg. `legs` then
 //!   copies between the two.
 //! - `hosts` tells a caller whom it can reach.
+//! - `accounts` counts what a member carries.
 //!
 //! A header is read on a thread of its own, because it can be late.
 
+mod accounts;
 pub(super) mod calling;
 mod end;
 mod hosts;
@@ -35,7 +37,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use self::legs::Leg;
+use self::{accounts::Accounts, legs::Leg};
 use super::{app::App, context::AppContext};
 use crate::{
     delivery::{
@@ -48,7 +50,7 @@ use crate::{
     names::NodeId,
     observe::{
         counts::DropReason,
-        rows::{MemberInfo, MemberStatus},
+        rows::{MemberInfo, MemberStatus, RelayedStream},
     },
     schedule::FairPlaces,
     sys::clock::now,
@@ -70,11 +72,15 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps the internal application registered.
-pub(crate) struct Relay(App);
+pub(crate) struct Relay {
+    app: App,
+    accounts: Arc<Accounts>,
+}
 
 impl Relay {
     pub(crate) fn serve(context: &Arc<AppContext>, role: NodeRole, budgets: &Budgets) -> Self {
         let app = App::register_internal(context, InternalApp::Relay);
+        let accounts = Arc::new(Accounts::default());
         let service = Arc::new(Service {
             context: Arc::clone(context),
             inbox: Arc::clone(app.inbox()),
@@ -83,6 +89,7 @@ impl Relay {
             places: Mutex::new(FairPlaces::new(MAX_RELAYED)),
             places_of_hosts: Mutex::default(),
             warned_at: Mutex::default(),
+            accounts: Arc::clone(&accounts),
         });
 
         // The handlers hold what holds them. The node drops them when it stops.
@@ -92,11 +99,20 @@ impl Relay {
             let snapshot = Arc::clone(&context.snapshot);
             app.set_inline_requests(move |request| hosts::list(&snapshot, &request.from));
         }
-        Self(app)
+        Self { app, accounts }
     }
 
     pub(crate) fn hosts(&self, timeout: Duration) -> Result<Vec<MemberInfo>, RequestError> {
-        hosts::ask(&self.0, timeout)
+        hosts::ask(&self.app, timeout)
+    }
+
+    /// Returns the streams that this member relays, the oldest first.
+    #[cfg_attr(
+        not(feature = "http"),
+        expect(dead_code, reason = "only the status page asks")
+    )]
+    pub(crate) fn streams(&self) -> Vec<RelayedStream> {
+        self.accounts.list()
     }
 }
 
@@ -112,6 +128,7 @@ struct Service {
     places_of_hosts: Mutex<BTreeMap<NodeId, FairPlaces<NodeId>>>,
     /// On a host, when it has last warned of a bad warrant.
     warned_at: Mutex<Option<Instant>>,
+    accounts: Arc<Accounts>,
 }
 
 /// The place of a leg that a peer has opened. Dropping it frees the place.

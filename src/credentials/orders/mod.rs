@@ -441,6 +441,15 @@ impl Orders {
             .collect()
     }
 
+    /// Returns each CA that has added another one and is not retired yet, with that other one.
+    pub(crate) fn replacements(&self) -> Vec<(CaId, CaId)> {
+        self.additions()
+            .iter()
+            .filter(|(signer, _)| !self.retired.contains(signer))
+            .map(|(signer, added)| (self.signers[signer].id, added.id))
+            .collect()
+    }
+
     /// Returns the CAs that a retirement by `ca` ends, or has ended.
     pub fn before(&self, ca: &Authority) -> Vec<CaId> {
         let predecessors = self.predecessors(ca.key);

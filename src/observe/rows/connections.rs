@@ -188,6 +188,8 @@ pub struct ClosedConnection {
     /// if they have the same peer, host and reason. If the entry describes a connection that was
     /// open, this number is 1.
     pub count: u64,
+    /// False if the end belongs to normal operation, as that of a duplicate does.
+    pub(crate) is_fault: bool,
 }
 
 /// A connected peer.

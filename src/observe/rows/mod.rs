@@ -5,6 +5,7 @@
 
 mod connections;
 mod counters;
+mod guests;
 mod keys;
 mod members;
 mod seeds;
@@ -20,6 +21,7 @@ pub use counters::Counters;
 pub use counters::{
     ConnectionCounts, DroppedCounts, EventCounts, MemberCounts, RefusedCounts, TransportCounts,
 };
+pub(crate) use guests::{MissingGrant, RelayedStream};
 pub use keys::{KeyInfo, Keys};
 pub use members::{MemberInfo, MemberStatus};
 pub(crate) use seeds::ITSELF;

@@ -1,6 +1,7 @@
 //! The summary of a node.
 
 use std::{
+    collections::BTreeMap,
     net::SocketAddr,
     time::{Duration, SystemTime},
 };
@@ -15,6 +16,7 @@ use crate::{
     observe::{
         certificates::CertificateStatus,
         contact::{Incomplete, MissingMember, NoContact},
+        counts::StreamStats,
     },
 };
 
@@ -81,6 +83,8 @@ pub struct Status {
     pub(crate) dropped: DroppedCounts,
     /// The data that is waiting to be sent, and the data that was not delivered.
     pub transport: TransportCounts,
+    /// The streams of each application that has had any.
+    pub(crate) streams: BTreeMap<String, StreamStats>,
     /// The number of times that this node has saved the list of known members in the state
     /// directory.
     pub roster_saves: u64,

@@ -110,6 +110,7 @@ impl Connections {
             received_bytes: info.received_bytes,
             unacknowledged,
             count: 1,
+            is_fault: reason.is_fault() && !is_stray,
         });
 
         if reason.outdated().is_some() || (is_refusal && !is_expected) {

@@ -156,6 +156,17 @@ impl Browser {
         self.until(&format!("$({selector})?.innerText.includes({text})"));
     }
 
+    /// Waits until a section shows a row that matches a regular expression. In the row's text, one
+    /// space stands for any white space.
+    #[track_caller]
+    pub(super) fn await_row(&self, section: &str, pattern: &str) {
+        let pattern = json!(pattern);
+        self.until(&format!(
+            "[...document.querySelectorAll('{section} tbody tr:not([hidden])')]
+            .some(row => RegExp({pattern}).test(row.innerText.replace(/\\s+/g, ' ').trim()))"
+        ));
+    }
+
     /// Replaces the text of the filter, as if by typing.
     pub(super) fn filter(&self, text: &str) {
         self.eval("$('#filter').focus(); $('#filter').select()");

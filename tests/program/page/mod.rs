@@ -9,11 +9,15 @@
 
 mod browser;
 mod guests;
+mod members;
 mod open;
+mod streams;
+mod trust;
+mod widths;
 
 use std::{net::SocketAddr, thread, time::Duration};
 
-use nodosum::{Identity, Node, ProblemKind, Secret};
+use nodosum::{Builder, Identity, Node, ProblemKind, Profile, Ready, Secret};
 use serde_json::json;
 
 use kit::{
@@ -36,8 +40,8 @@ const LONG: &str = "ip-10-0-12-34-eu-central-1-compute-internal";
 const TOO_WIDE: &str = "[...document.querySelectorAll('.scroll')]
     .filter(box => box.scrollWidth > box.clientWidth).map(box => box.parentElement.id)";
 
-/// Starts `n1` with an HTTP server, and `peers` other nodes: `n2`, `n3` and so on. `n2` has the tag
-/// `tag`. The fourth node has the name [`LONG`] instead of `n4`.
+/// Starts `n1` and `peers` other nodes, `n2`, `n3` and so on, and returns the address of the page
+/// of `n1`. `n2` has the tag `tag`. The fourth node has the name [`LONG`] instead of `n4`.
 fn cluster(lab: &Lab, peers: usize, tag: (&str, &str)) -> (Vec<Node>, SocketAddr) {
     let first = lab.builder("n1").http("127.0.0.1:0".parse().unwrap());
     let first = first.tag("role", "web").start().unwrap();
@@ -46,7 +50,7 @@ fn cluster(lab: &Lab, peers: usize, tag: (&str, &str)) -> (Vec<Node>, SocketAddr
     let mut nodes = vec![first];
     for i in 2..=peers + 1 {
         let name = if i == 4 { LONG } else { &format!("n{i}") };
-        let mut node = lab.builder(name).seed(&seed);
+        let mut node = with_page(lab.builder(name)).seed(&seed);
         node = match i {
             2 => node.tag(tag.0, tag.1),
             _ => node.tag("role", "store").tag("zone", format!("z{}", i % 3)),
@@ -55,6 +59,24 @@ fn cluster(lab: &Lab, peers: usize, tag: (&str, &str)) -> (Vec<Node>, SocketAddr
     }
     full_mesh(&nodes, 3 * TIMEOUT);
     (nodes, http)
+}
+
+/// Prepares a guest with a guest certificate.
+fn limited(lab: &Lab, name: &str, grants: &[&str]) -> Builder {
+    let identity = lab.load(&lab.issue_guest(name, grants));
+    Node::builder(identity).profile(Profile::Local)
+}
+
+/// Starts a guest, and waits until it is connected to all members.
+fn visit(guest: Builder, seed: &Node) -> Node {
+    let builder = guest.guest().seed(seed.quic_addr().to_string());
+    let guest = builder.start().unwrap();
+    guest.wait_ready(Ready::FullMesh, TIMEOUT).unwrap();
+    guest
+}
+
+fn with_page(builder: Builder) -> Builder {
+    builder.http("127.0.0.1:0".parse().unwrap())
 }
 
 fn stop(nodes: Vec<Node>) {
@@ -152,6 +174,23 @@ fn the_page_follows_can_be_filtered_and_shows_hostile_texts_as_texts() {
 }
 
 #[test]
+fn a_joiner_is_shown_as_an_escape_unless_it_is_part_of_an_emoji() {
+    let Some(browser) = Browser::start() else {
+        return;
+    };
+    let lab = Lab::new("joiner");
+    let (nodes, http) = cluster(&lab, 1, ("team", "👩\u{200d}💻 ad\u{200d}min"));
+    browser.open(http, "");
+    browser.await_text("#members", "min");
+    let members = browser.text("#members");
+    assert!(
+        members.contains("team=👩\u{200d}💻 ad\\u{200d}min"),
+        "{members}"
+    );
+    stop(nodes);
+}
+
+#[test]
 fn the_page_of_a_node_alone_says_so() {
     let Some(browser) = Browser::start() else {
         return;
@@ -220,11 +259,9 @@ fn an_application_that_is_not_registered_fits_and_keeps_its_words_whole() {
             }
         }
         broken";
-    // At 900 px, the present rates and delays decide whether the table of connections scrolls.
-    let is_too_wide = format!("{TOO_WIDE}.includes('applications')");
     for width in [900, 1_024, 1_200, DESKTOP, PHONE] {
         browser.resize(width);
-        assert_eq!(browser.eval(&is_too_wide), false, "{width} px");
+        assert_eq!(browser.eval(TOO_WIDE), json!([]), "{width} px");
         assert_eq!(browser.eval(broken_words), json!([]), "{width} px");
     }
     stop(nodes);

@@ -2,7 +2,7 @@
 //!
 //! For each update, the command requests the status, the members and the connections from the node.
 //! To calculate rates, the command compares two updates. The first lines of the screen show the
-//! state of the node. One row for each peer follows.
+//! state of the node. One row for each peer follows, and one for each application with streams.
 //!
 //! A row contains the status of the peer and numbers about the connection. If there is no
 //! connection, the row contains no numbers. In their place, the row shows why there is no
@@ -14,6 +14,7 @@
 //! figures, and the command tries again.
 
 mod sample;
+mod streams;
 
 use std::{cmp::Ordering, sync::Arc, thread, time::Duration};
 
@@ -54,6 +55,7 @@ const KEY_HELP: &str = "
   ?           this help
 
   LOST counts packets of the connection; IN and OUT are UDP bytes per second.
+  For an application, they are the bytes that it reads and writes on streams.
   A health score above 0 means that this node itself is slow, so it gives
   others more time.";
 
@@ -260,7 +262,11 @@ fn page(view: &View, now: &Sample, height: usize) -> Vec<String> {
         let text = table(Layout::default(), &events::COLUMNS[1..], last);
         text.lines().map(str::to_owned).collect()
     } else {
-        peer_lines(&rows, room)
+        // The peers keep most of the screen.
+        let mut streams = streams::lines(&now.apps, room / 3);
+        let mut peers = peer_lines(&rows, room - streams.len());
+        peers.append(&mut streams);
+        peers
     };
     if let Some(titles) = body.first_mut() {
         *titles = Paint::stdout().bold(titles.trim_end());
@@ -559,6 +565,7 @@ mod tests {
             cpu_time: None,
             cpu_share: None,
             peers: sample::peers(&[], &conns, before.map_or(&[], |before| &before.peers)),
+            apps: Vec::new(),
             events: Vec::new(),
         }
     }
@@ -665,6 +672,34 @@ mod tests {
         assert_eq!(short.len(), 7);
         assert!(short[0].contains("no answer") && short[3].contains("gone"));
         assert_eq!(short[6], "and 2 more; f filters");
+    }
+
+    #[test]
+    fn the_streams_follow_the_peers_and_leave_them_most_of_the_screen() {
+        let before = second_look();
+        let mut now = second_look();
+        now.status.uptime_seconds.0 += Duration::from_secs(2);
+        for number in 0..20 {
+            let streams = json!({
+                "app": format!("app{number}"), "open": number, "opened": 20, "accepted": 0,
+                "sent_bytes": 4_096, "received_bytes": 0
+            });
+            now.status
+                .streams
+                .push(serde_json::from_value(streams).unwrap());
+        }
+        now.apps = streams::apps(&now.status, Some(&before.status));
+
+        let lines = page(&view(), &now, 17);
+        assert!(
+            lines[7].starts_with("n4") && lines[8].starts_with("APPLICATION"),
+            "{lines:?}"
+        );
+        let busiest: Vec<&str> = lines[9].split_whitespace().collect();
+        assert_eq!(busiest.join(" "), "app19 19 0 B/s 2.0 KiB/s 0 B 4.0 KiB");
+        assert_eq!(lines[11..], ["and 18 more; 'top --batch' lists all"]);
+        assert_eq!(page(&view(), &now, usize::MAX).len(), 9 + 20);
+        assert_eq!(page(&view(), &now, 8).len(), 8);
     }
 
     #[test]

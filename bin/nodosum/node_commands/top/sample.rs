@@ -16,6 +16,7 @@ use nodosum::{
     },
 };
 
+use super::streams::{self, App};
 use crate::{
     admin::client,
     args::Admin,
@@ -76,6 +77,7 @@ pub(super) struct Sample {
     /// The share of one CPU that the node has used since the previous sample.
     pub(super) cpu_share: Option<f64>,
     pub(super) peers: Vec<Peer>,
+    pub(super) apps: Vec<App>,
     pub(super) events: Vec<Event>,
 }
 
@@ -112,6 +114,7 @@ impl Sample {
             taken_at: clock::now(),
             cpu_time: cpu_time(&status.pid.to_string()),
             cpu_share: None,
+            apps: streams::apps(&status, previous.map(|previous| &previous.status)),
             status,
             peers: peers(&members, &connections, earlier_peers),
             events,
