@@ -197,7 +197,13 @@ impl Pipe for Fallback {
     }
 
     fn read(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
-        self.call(|it| it.read(buffer, deadline), |state, _| state.settle())
+        self.call(
+            |it| it.read(buffer, deadline),
+            |state, count| {
+                state.stream.note_received(*count);
+                state.settle();
+            },
+        )
     }
 
     fn peek(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
@@ -207,7 +213,10 @@ impl Pipe for Fallback {
     fn write(&self, bytes: Given<'_>, deadline: Instant) -> io::Result<usize> {
         self.call(
             |it| it.write(bytes, deadline),
-            |state, count| state.keep(&bytes.as_ref()[..*count]),
+            |state, count| {
+                state.stream.note_sent(*count);
+                state.keep(&bytes.as_ref()[..*count]);
+            },
         )
     }
 
