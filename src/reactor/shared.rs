@@ -38,7 +38,7 @@ use crate::{
     snapshot::Snapshot,
     sys::{clock::deadline_after, fork},
     transport::{Context, holds_lock, is_reactor},
-    trust::{DenyList, Identity},
+    wire::relay::Route,
 };
 
 /// The counters of a node.
@@ -113,12 +113,16 @@ pub(crate) struct Shared {
 }
 
 impl Trust for Shared {
-    fn identity(&self) -> Identity {
-        self.issuing.credentials().identity().clone()
+    fn sign_warrant(&self, route: &Route) -> Option<Vec<u8>> {
+        let own = self.issuing.credentials();
+        own.identity().sign_warrant(route).ok()
     }
 
-    fn denied(&self) -> DenyList {
-        self.context.denied.lock().clone()
+    fn check_warrant(&self, route: &Route, warrant: &[u8]) -> Result<(), String> {
+        let denied = self.context.denied.lock().clone();
+        let own = self.issuing.credentials();
+        own.identity()
+            .check_warrant(route, warrant, &denied, SystemTime::now())
     }
 }
 

@@ -105,7 +105,7 @@ fn header(context: &AppContext, member: &NodeId, host: &NodeId, app: &str) -> Op
         app: app.to_owned(),
     };
     Some(Header {
-        warrant: context.trust()?.identity().sign_warrant(&route).ok()?,
+        warrant: context.trust()?.sign_warrant(&route)?,
         guest: route.host,
         app: route.app,
     })

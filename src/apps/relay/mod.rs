@@ -32,7 +32,7 @@ use std::{
     collections::BTreeMap,
     io,
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
@@ -227,13 +227,7 @@ impl Service {
             host: self.context.node.clone(),
             app: header.app.clone(),
         };
-        let checked = trust.identity().check_warrant(
-            &route,
-            &header.warrant,
-            &trust.denied(),
-            SystemTime::now(),
-        );
-        let Err(why) = checked else {
+        let Err(why) = trust.check_warrant(&route, &header.warrant) else {
             return true;
         };
 

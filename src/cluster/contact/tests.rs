@@ -168,8 +168,17 @@ impl Transcript {
         Some(self.dials.remove(index).0)
     }
 
-    /// Connects a peer, which answers the dial if there is one, and sends its record.
+    /// Connects a peer. If the node has joined, the peer also answers a sync, with nothing new.
     fn connect(&mut self, number: u8, incarnation: u64) -> ConnectionId {
+        let connection = self.connect_without_sync(number, incarnation);
+        if self.cluster.role.contact().unwrap().joining.is_over() {
+            self.sync_counting(connection, &[], &Count::default());
+        }
+        connection
+    }
+
+    /// Connects a peer, which answers the dial if there is one, and sends its record.
+    fn connect_without_sync(&mut self, number: u8, incarnation: u64) -> ConnectionId {
         let (connection, side) = match self.take_dial(number) {
             Some(dial) => (dial, Side::Dialed),
             None => (self.cluster.mesh.allocate(), Side::Accepted),
@@ -471,7 +480,29 @@ fn a_handshake_that_the_peer_then_refuses_is_no_contact() {
     assert_eq!(node.standing().contact, Err(NoContact::Displaced));
 
     node.cluster.handle_record(node.now, again, record(2, 1, 2));
-    assert_eq!(node.standing().contact, Ok(()));
+    let standing = node.sync_counting(again, &[], &Count::default());
+    assert_eq!(standing.contact, Ok(()));
+}
+
+#[test]
+fn a_minority_counts_a_new_peer_only_after_their_sync_even_if_that_breaks() {
+    for has_senior_roll in [true, false] {
+        let (mut node, links) = Transcript::settled(5);
+        for link in &links[1..] {
+            node.close(*link, &CloseReason::Refused);
+        }
+        assert_eq!(node.wait(UNTIL_ALL_ARE_DEAD).contact, minority(2, 5));
+
+        let peer = node.connect_without_sync(3, 2);
+        assert_eq!(node.wait(TICK).contact, minority(2, 5));
+        if has_senior_roll {
+            let standing = node.sync_counting(peer, &[], &roll(&[3, 4, 5], HOUR, false));
+            assert!(standing.contact.is_err());
+        } else {
+            node.cluster.handle_sync_broken(peer);
+            assert_eq!(node.standing().contact, Ok(()));
+        }
+    }
 }
 
 #[test]
