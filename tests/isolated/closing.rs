@@ -265,7 +265,7 @@ fn a_peer_that_vanishes_is_given_up_at_the_idle_time_out() {
         full_mesh(&nodes, TIMEOUT);
         // Only a node that has joined can lose its contact.
         for node in &nodes {
-            node.wait_ready(nodosum::Ready::InContact, TIMEOUT).unwrap();
+            node.wait_ready(Ready::InContact, TIMEOUT).unwrap();
         }
         let events = nodes.each_ref().map(Node::events);
         for path in &paths {

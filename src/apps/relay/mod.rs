@@ -213,10 +213,6 @@ impl Service {
         inbox.deliver_stream(end::stream(leg, header));
     }
 
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "certificates expire by the wall clock"
-    )]
     fn has_warrant(&self, leg: &Leg, header: &Header) -> bool {
         let Some(trust) = self.context.trust() else {
             return false;
