@@ -219,6 +219,22 @@ pub(super) const SMALL_REQUEST_TIME: Metric = Metric {
     key: "small_request_ms",
     title: "A request of 64 bytes beside that stream, ms",
 };
+pub(super) const MESSAGE_TIME: Metric = Metric {
+    key: "message_ms",
+    title: "A message and its answer beside a stream, ms",
+};
+pub(super) const KEYSTROKE_TIME: Metric = Metric {
+    key: "keystroke_ms",
+    title: "A byte and its echo on a second stream, ms",
+};
+pub(super) const PING_TIME: Metric = Metric {
+    key: "ping_ms",
+    title: "A ping beside a stream, ms",
+};
+pub(super) const LEASE_TIME: Metric = Metric {
+    key: "lease_ms",
+    title: "Taking a lease beside a stream from its voter, ms",
+};
 pub(super) const LARGE_REQUEST_TIME: Metric = Metric {
     key: "large_request_ms",
     title: "A request of 8 MiB, ms",
@@ -270,7 +286,9 @@ impl Choice for Workload {
             Self::CallersOnOne => "as `callers`, but those of `tls` share one connection too",
             Self::Flush => "the rate of small messages, if each is confirmed before the next",
             Self::Stream => "the rate of one stream",
-            Self::Mixed => "the rate of one stream, and the time of small requests beside it",
+            Self::Mixed => {
+                "the rate of one stream, and the time of each kind of small call beside it"
+            }
             Self::Request => "the time of the first request of 8 MiB",
             Self::Messages => "the rate of messages of 1 KiB, each sent with its own call",
             Self::Shared => "the share of one stream that competes with a TCP stream",
@@ -293,10 +311,47 @@ impl Workload {
             Self::Callers(_) | Self::CallersOnOne => &[ANSWER_RATE],
             Self::Flush => &[FLUSH_RATE],
             Self::Stream => &[STREAM_RATE],
-            Self::Mixed => &[MIXED_STREAM_RATE, SMALL_REQUEST_TIME],
+            Self::Mixed => &[
+                MIXED_STREAM_RATE,
+                SMALL_REQUEST_TIME,
+                MESSAGE_TIME,
+                KEYSTROKE_TIME,
+                PING_TIME,
+                LEASE_TIME,
+            ],
             Self::Request => &[LARGE_REQUEST_TIME],
             Self::Messages => &[MESSAGE_RATE],
             Self::Shared => &[SHARE],
+        }
+    }
+}
+
+/// What waits beside the stream of [`Workload::Mixed`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SmallThing {
+    Request,
+    Message,
+    Keystroke,
+    Ping,
+    Lease,
+}
+
+impl SmallThing {
+    pub(super) const ALL: [Self; 5] = [
+        Self::Request,
+        Self::Message,
+        Self::Keystroke,
+        Self::Ping,
+        Self::Lease,
+    ];
+
+    pub(super) fn metric(self) -> Metric {
+        match self {
+            Self::Request => SMALL_REQUEST_TIME,
+            Self::Message => MESSAGE_TIME,
+            Self::Keystroke => KEYSTROKE_TIME,
+            Self::Ping => PING_TIME,
+            Self::Lease => LEASE_TIME,
         }
     }
 }

@@ -1,12 +1,20 @@
 //! nodosum with its default settings. Requests, streams and messages share one connection.
 
-use std::{net::Ipv4Addr, path::Path, thread};
+use std::{
+    io::{Read as _, Write as _},
+    net::Ipv4Addr,
+    thread,
+    time::Duration,
+};
 
 use nodosum::{App, Builder, Node, NodeId, Ready};
 
 use super::{
     byte_streams::{read_stream, write_stream},
-    plan::{CLIENT_IP, MESSAGE_BYTES, SERVER_IP, SMALL_REQUEST_BYTES, TIMEOUT},
+    plan::{
+        CLIENT_IP, Job, MESSAGE_BYTES, SERVER_IP, SMALL_REQUEST_BYTES, SmallThing, TIMEOUT,
+        Workload,
+    },
     workloads::{Call, Client, Flow},
 };
 use crate::{
@@ -21,13 +29,24 @@ const SERVER: &str = "server";
 /// The request that makes the server send messages.
 const START_MESSAGES: &[u8] = b"messages";
 
-fn builder(dir: &Path, name: &str, ip: Ipv4Addr) -> Result<Builder> {
-    let identity = read_nodosum_ca(dir)?.identity(&name.parse()?, VALID_FOR)?;
-    Ok(Node::builder(identity).bind((ip, PORT).into()))
+/// The application that returns each message, and each byte of a stream.
+const ECHO_APP: &str = "echo";
+
+/// A voter waits this long after its start, which is over when the leases have their turn.
+const LEASE_TIME: Duration = Duration::from_secs(3);
+
+fn builder(job: &Job, name: &str, ip: Ipv4Addr) -> Result<Builder> {
+    let identity = read_nodosum_ca(&job.dir)?.identity(&name.parse()?, VALID_FOR)?;
+    let builder = Node::builder(identity).bind((ip, PORT).into());
+    if job.workload == Workload::Mixed {
+        return Ok(builder.voters([SERVER]).lease_time(LEASE_TIME));
+    }
+    Ok(builder)
 }
 
-pub(super) fn serve(dir: &Path) -> Result<()> {
-    let node = builder(dir, SERVER, SERVER_IP)?.start()?;
+pub(super) fn serve(job: &Job) -> Result<()> {
+    let node = builder(job, SERVER, SERVER_IP)?.start()?;
+    let echo = serve_echo(&node)?;
     let app = node.register(APP)?;
     app.on_inline_message(drop)?;
 
@@ -46,26 +65,43 @@ pub(super) fn serve(dir: &Path) -> Result<()> {
         for stream in app.streams() {
             thread::spawn(move || write_stream(stream));
         }
-        drop(node);
+        drop((node, echo));
     });
     Ok(())
 }
 
+fn serve_echo(node: &Node) -> Result<App> {
+    let app = node.register(ECHO_APP)?;
+    let sender = app.clone();
+    app.on_message(1, move |message| {
+        let _ = sender.send(&message.from, [1], TIMEOUT);
+    })?;
+    app.on_stream(1, |stream| {
+        let mut byte = [0];
+        loop {
+            stream.read_exact(&mut byte)?;
+            stream.write_all(&byte)?;
+        }
+    })?;
+    Ok(app)
+}
+
 struct Connected {
-    /// The node stops when its last handle is dropped.
-    _node: Node,
+    node: Node,
     app: App,
+    echo: App,
     server: NodeId,
 }
 
-pub(super) fn connect(dir: &Path) -> Result<Box<dyn Client>> {
-    let node = builder(dir, "client", CLIENT_IP)?
+pub(super) fn connect(job: &Job) -> Result<Box<dyn Client>> {
+    let node = builder(job, "client", CLIENT_IP)?
         .seed(format!("{SERVER_IP}:{PORT}"))
         .start()?;
     let app = node.register(APP)?;
     node.wait_ready(Ready::Peers(1), TIMEOUT)?;
     Ok(Box::new(Connected {
-        _node: node,
+        echo: node.register(ECHO_APP)?,
+        node,
         app,
         server: SERVER.parse()?,
     }))
@@ -92,6 +128,36 @@ impl Client for Connected {
         Ok(Box::new(move || {
             Ok(app.send_confirmed(&server, [1; SMALL_REQUEST_BYTES], TIMEOUT)?)
         }))
+    }
+
+    fn small_thing(&mut self, thing: SmallThing) -> Result<Call> {
+        let node = self.node.clone();
+        let echo = self.echo.clone();
+        let server = self.server.clone();
+        match thing {
+            SmallThing::Request => self.caller(),
+            SmallThing::Message => Ok(Box::new(move || {
+                echo.send(&server, [1; SMALL_REQUEST_BYTES], TIMEOUT)?;
+                echo.messages().recv_timeout(TIMEOUT)?;
+                Ok(())
+            })),
+            SmallThing::Keystroke => {
+                let mut stream = echo.open_stream(&server, TIMEOUT)?;
+                stream.set_read_timeout(Some(TIMEOUT));
+                Ok(Box::new(move || {
+                    stream.write_all(&[1])?;
+                    Ok(stream.read_exact(&mut [0])?)
+                }))
+            }
+            SmallThing::Ping => Ok(Box::new(move || {
+                node.ping(&server, TIMEOUT)?;
+                Ok(())
+            })),
+            SmallThing::Lease => Ok(Box::new(move || {
+                drop(node.lease("job", TIMEOUT)?);
+                Ok(())
+            })),
+        }
     }
 
     fn start_stream(&mut self) -> Result<Flow> {

@@ -3,6 +3,10 @@
 
 use std::{
     io,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -14,7 +18,7 @@ use super::{
     plan::{
         ANSWER_RATE, Candidate, EARLIER_REQUESTS, FLUSH_RATE, Job, LARGE_REQUEST_BYTES,
         LARGE_REQUEST_TIME, LONE_REQUEST_TIME, MESSAGE_RATE, MIXED_STREAM_RATE, SHARE,
-        SMALL_REQUEST_BYTES, SMALL_REQUEST_TIME, STREAM_RATE, WARM_UP, Workload,
+        SMALL_REQUEST_BYTES, STREAM_RATE, SmallThing, WARM_UP, Workload,
     },
     with_nodosum, with_quinn, with_shared_tls, with_tcp, with_tls,
 };
@@ -37,6 +41,11 @@ pub(super) trait Client {
     fn caller(&mut self) -> Result<Call>;
     /// Returns the same for a message and its confirmation.
     fn flusher(&mut self) -> Result<Call>;
+    /// Returns the same for a small thing. Without kinds of its own, a candidate would use a
+    /// request for each.
+    fn small_thing(&mut self, _: SmallThing) -> Result<Call> {
+        self.caller()
+    }
     fn start_stream(&mut self) -> Result<Flow>;
     fn start_messages(&mut self) -> Result<Flow>;
 }
@@ -48,7 +57,7 @@ pub(super) fn server_main(words: &[String]) -> Result<()> {
     // The workload `shared` needs TCP beside every candidate.
     with_tcp::serve()?;
     match job.candidate {
-        Candidate::Nodosum => with_nodosum::serve(&job.dir)?,
+        Candidate::Nodosum => with_nodosum::serve(&job)?,
         Candidate::Tls => {
             with_tls::serve(&job.dir)?;
             with_shared_tls::serve(&job.dir)?;
@@ -76,7 +85,7 @@ pub(super) fn client_main(words: &[String]) -> Result<()> {
         Workload::Callers(_) | Workload::CallersOnOne => callers(client, &job),
         Workload::Flush => flushes(client, &job),
         Workload::Stream => stream(client, &job),
-        Workload::Mixed => stream_and_requests(client, &job),
+        Workload::Mixed => stream_and_small_things(client, &job),
         Workload::Request => large_request(client),
         Workload::Messages => messages(client, &job),
         Workload::Shared => stream_beside_tcp(client, &job),
@@ -87,7 +96,7 @@ pub(super) fn client_main(words: &[String]) -> Result<()> {
 
 fn connect(candidate: Candidate, job: &Job) -> Result<Box<dyn Client>> {
     let mut client = match candidate {
-        Candidate::Nodosum => with_nodosum::connect(&job.dir)?,
+        Candidate::Nodosum => with_nodosum::connect(job)?,
         Candidate::Tls => byte_streams::client(with_tls::connect(&job.dir)?)?,
         Candidate::Tcp => byte_streams::client(Box::new(with_tcp::open))?,
         Candidate::Quinn => byte_streams::client(with_quinn::connect(&job.dir)?)?,
@@ -133,18 +142,51 @@ fn stream(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
     Ok(Outcome::default().with(STREAM_RATE.key, join(rate)?))
 }
 
-fn stream_and_requests(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
-    let rate = measure_rate(client.start_stream()?, job.duration);
-    thread::sleep(WARM_UP);
+/// Times one kind after the other, beside the same stream. Each has a warm-up, so that it does not
+/// profit from what the kind before it has done to the connection.
+fn stream_and_small_things(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
+    let mut flow = client.start_stream()?;
+    let streamed_bytes = Arc::new(AtomicUsize::new(0));
+    let reader = thread::spawn({
+        let streamed_bytes = Arc::clone(&streamed_bytes);
+        move || -> Result<()> {
+            loop {
+                streamed_bytes.fetch_add(flow()?, Relaxed);
+            }
+        }
+    });
 
+    let mut outcome = Outcome::default();
+    for thing in SmallThing::ALL {
+        let mut call = client.small_thing(thing)?;
+        time_calls(&mut call, WARM_UP)?;
+
+        let started_at = Instant::now();
+        streamed_bytes.store(0, Relaxed);
+        let times = time_calls(&mut call, job.duration)?;
+        outcome = outcome.with(thing.metric().key, median_seconds(&times)? * 1e3);
+        if thing == SmallThing::Request {
+            let rate = mbit_since(started_at, streamed_bytes.load(Relaxed));
+            outcome = outcome.with(MIXED_STREAM_RATE.key, rate);
+        }
+    }
+
+    if reader.is_finished() {
+        join(reader)?;
+    }
+    Ok(outcome)
+}
+
+fn time_calls(call: &mut Call, duration: Duration) -> Result<Vec<Duration>> {
+    let deadline = Instant::now() + duration;
     let mut times = Vec::new();
-    while !rate.is_finished() {
-        times.push(time_request(client, SMALL_REQUEST_BYTES)?);
+    while Instant::now() < deadline {
+        let started_at = Instant::now();
+        call()?;
+        times.push(started_at.elapsed());
         thread::sleep(REQUEST_PAUSE);
     }
-    Ok(Outcome::default()
-        .with(MIXED_STREAM_RATE.key, join(rate)?)
-        .with(SMALL_REQUEST_TIME.key, median_seconds(&times)? * 1e3))
+    Ok(times)
 }
 
 fn large_request(client: &mut dyn Client) -> Result<Outcome> {
@@ -209,6 +251,10 @@ fn measure_rate(mut flow: Flow, duration: Duration) -> JoinHandle<Result<f64>> {
         while counted_from.elapsed() < duration {
             bytes += flow()?;
         }
-        Ok(bytes as f64 * 8.0 / 1e6 / counted_from.elapsed().as_secs_f64())
+        Ok(mbit_since(counted_from, bytes))
     })
+}
+
+fn mbit_since(started_at: Instant, bytes: usize) -> f64 {
+    bytes as f64 * 8.0 / 1e6 / started_at.elapsed().as_secs_f64()
 }
