@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The candidates by whose figures those of nodosum are divided.
-const BASES: [&str; 3] = [EARLIER, "tls", "tcp"];
+const BASES: [&str; 4] = [EARLIER, "tls", "tcp", "tonic"];
 
 /// One result of a run.
 pub(crate) struct Metric {

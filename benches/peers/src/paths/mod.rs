@@ -1,5 +1,5 @@
-//! Compares nodosum with TLS over TCP, plain TCP and quinn on a switch, and on paths with delay and
-//! loss: `./run bench paths`.
+//! Compares nodosum with TLS over TCP, plain TCP, quinn and gRPC on a switch, and on paths with
+//! delay and loss: `./run bench paths`.
 //!
 //! - `plan` lists the paths, workloads and candidates, and `chart` draws what a stream achieves.
 //! - `run` starts a server and a client, each as a `host` in its own namespace. A `switch` or a
@@ -18,6 +18,7 @@ mod with_quinn;
 mod with_shared_tls;
 mod with_tcp;
 mod with_tls;
+mod with_tonic;
 mod workloads;
 
 use std::{fs, process::ExitCode, time::Duration};

@@ -187,6 +187,7 @@ pub(crate) enum Workload {
     Small,
     Callers(Cpus),
     CallersOnOne,
+    ManyCallers,
     Flush,
     Stream,
     Mixed,
@@ -201,7 +202,7 @@ pub(super) const LONE_REQUEST_TIME: Metric = Metric {
 };
 pub(super) const ANSWER_RATE: Metric = Metric {
     key: "answers_per_second",
-    title: "Answers that four callers get in a second",
+    title: "Answers that all callers get in a second",
 };
 pub(super) const FLUSH_RATE: Metric = Metric {
     key: "flushes_per_second",
@@ -255,6 +256,7 @@ impl Choice for Workload {
         Self::Callers(Cpus::Idle),
         Self::Callers(Cpus::Busy),
         Self::CallersOnOne,
+        Self::ManyCallers,
         Self::Flush,
         Self::Stream,
         Self::Mixed,
@@ -269,6 +271,7 @@ impl Choice for Workload {
             Self::Callers(Cpus::Idle) => "callers",
             Self::Callers(Cpus::Busy) => "callers_busy",
             Self::CallersOnOne => "callers_on_one",
+            Self::ManyCallers => "callers_16",
             Self::Flush => "flush",
             Self::Stream => "stream",
             Self::Mixed => "mixed",
@@ -284,6 +287,7 @@ impl Choice for Workload {
             Self::Callers(Cpus::Idle) => "the rate of small requests from four threads",
             Self::Callers(Cpus::Busy) => "the same, while another process computes on each CPU",
             Self::CallersOnOne => "as `callers`, but those of `tls` share one connection too",
+            Self::ManyCallers => "as `callers`, but from sixteen threads",
             Self::Flush => "the rate of small messages, if each is confirmed before the next",
             Self::Stream => "the rate of one stream",
             Self::Mixed => {
@@ -308,7 +312,7 @@ impl Workload {
     pub(crate) fn metrics(self) -> &'static [Metric] {
         match self {
             Self::Small => &[LONE_REQUEST_TIME],
-            Self::Callers(_) | Self::CallersOnOne => &[ANSWER_RATE],
+            Self::Callers(_) | Self::CallersOnOne | Self::ManyCallers => &[ANSWER_RATE],
             Self::Flush => &[FLUSH_RATE],
             Self::Stream => &[STREAM_RATE],
             Self::Mixed => &[
@@ -362,11 +366,18 @@ pub(crate) enum Candidate {
     Tls,
     Tcp,
     Quinn,
+    Tonic,
 }
 
 impl Choice for Candidate {
     const KIND: &'static str = "candidate";
-    const ALL: &'static [Self] = &[Self::Nodosum, Self::Tls, Self::Tcp, Self::Quinn];
+    const ALL: &'static [Self] = &[
+        Self::Nodosum,
+        Self::Tls,
+        Self::Tcp,
+        Self::Quinn,
+        Self::Tonic,
+    ];
 
     fn name(self) -> &'static str {
         match self {
@@ -374,6 +385,7 @@ impl Choice for Candidate {
             Self::Tls => "tls",
             Self::Tcp => "tcp",
             Self::Quinn => "quinn",
+            Self::Tonic => "tonic",
         }
     }
 
@@ -383,6 +395,7 @@ impl Choice for Candidate {
             Self::Tls => "mutual TLS 1.3 over TCP: rustls with aws-lc",
             Self::Tcp => "plain TCP with the defaults of this kernel, without TLS",
             Self::Quinn => "quinn with its default settings",
+            Self::Tonic => "gRPC with tonic on one channel, with the TLS of `tls`",
         };
         text.to_owned()
     }

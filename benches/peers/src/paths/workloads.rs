@@ -20,7 +20,7 @@ use super::{
         LARGE_REQUEST_TIME, LONE_REQUEST_TIME, MESSAGE_RATE, MIXED_STREAM_RATE, SHARE,
         SMALL_REQUEST_BYTES, STREAM_RATE, SmallThing, WARM_UP, Workload,
     },
-    with_nodosum, with_quinn, with_shared_tls, with_tcp, with_tls,
+    with_nodosum, with_quinn, with_shared_tls, with_tcp, with_tls, with_tonic,
 };
 use crate::{Result, outcome::Outcome, threads::join};
 
@@ -39,7 +39,12 @@ pub(super) trait Client {
     fn request(&mut self, payload: &[u8]) -> Result<()>;
     /// Returns a request that another thread can repeat.
     fn caller(&mut self) -> Result<Call>;
-    /// Returns the same for a message and its confirmation.
+    /// Lets this many callers repeat that request at once, and returns the times of all.
+    fn time_callers(&mut self, count: u8, duration: Duration) -> Result<Vec<Duration>> {
+        let calls = (0..count).map(|_| self.caller()).collect::<Result<_>>()?;
+        time_on_threads(calls, duration)
+    }
+    /// Returns a message and its confirmation, which another thread can repeat.
     fn flusher(&mut self) -> Result<Call>;
     /// Returns the same for a small thing. Without kinds of its own, a candidate would use a
     /// request for each.
@@ -63,6 +68,7 @@ pub(super) fn server_main(words: &[String]) -> Result<()> {
             with_shared_tls::serve(&job.dir)?;
         }
         Candidate::Quinn => with_quinn::serve(&job.dir)?,
+        Candidate::Tonic => with_tonic::serve(&job.dir)?,
         Candidate::Tcp => {}
     }
 
@@ -82,7 +88,8 @@ pub(super) fn client_main(words: &[String]) -> Result<()> {
 
     let outcome = match job.workload {
         Workload::Small => small_requests(client, &job),
-        Workload::Callers(_) | Workload::CallersOnOne => callers(client, &job),
+        Workload::Callers(_) | Workload::CallersOnOne => callers(client, 4, &job),
+        Workload::ManyCallers => callers(client, 16, &job),
         Workload::Flush => flushes(client, &job),
         Workload::Stream => stream(client, &job),
         Workload::Mixed => stream_and_small_things(client, &job),
@@ -100,6 +107,7 @@ fn connect(candidate: Candidate, job: &Job) -> Result<Box<dyn Client>> {
         Candidate::Tls => byte_streams::client(with_tls::connect(&job.dir)?)?,
         Candidate::Tcp => byte_streams::client(Box::new(with_tcp::open))?,
         Candidate::Quinn => byte_streams::client(with_quinn::connect(&job.dir)?)?,
+        Candidate::Tonic => with_tonic::connect(&job.dir)?,
     };
     // After one round trip, both ends have completed the handshake.
     client.request(&[0; SMALL_REQUEST_BYTES])?;
@@ -107,34 +115,23 @@ fn connect(candidate: Candidate, job: &Job) -> Result<Box<dyn Client>> {
 }
 
 fn small_requests(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
-    let started_at = Instant::now();
-    let mut times = Vec::new();
-    while started_at.elapsed() < job.duration {
-        times.push(time_request(client, SMALL_REQUEST_BYTES)?);
-    }
+    let times = client.time_callers(1, job.duration)?;
     Ok(Outcome::default().with(LONE_REQUEST_TIME.key, median_seconds(&times)? * 1e6))
 }
 
-fn callers(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
-    const CALLERS: u8 = 4;
-    let calls = match (job.candidate, job.workload) {
-        (Candidate::Tls, Workload::CallersOnOne) => with_shared_tls::callers(&job.dir, CALLERS)?,
-        _ => (0..CALLERS)
-            .map(|_| client.caller())
-            .collect::<Result<_>>()?,
+fn callers(client: &mut dyn Client, count: u8, job: &Job) -> Result<Outcome> {
+    let times = match (job.candidate, job.workload) {
+        (Candidate::Tls, Workload::CallersOnOne) => {
+            time_on_threads(with_shared_tls::callers(&job.dir, count)?, job.duration)?
+        }
+        _ => client.time_callers(count, job.duration)?,
     };
-    let threads: Vec<_> = calls
-        .into_iter()
-        .map(|call| measure_calls(call, job.duration))
-        .collect();
-
-    let rate = threads.into_iter().map(join).sum::<Result<f64>>()?;
-    Ok(Outcome::default().with(ANSWER_RATE.key, rate))
+    Ok(Outcome::default().with(ANSWER_RATE.key, calls_per_second(&times, job)))
 }
 
 fn flushes(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
-    let rate = measure_calls(client.flusher()?, job.duration);
-    Ok(Outcome::default().with(FLUSH_RATE.key, join(rate)?))
+    let times = time_on_threads(vec![client.flusher()?], job.duration)?;
+    Ok(Outcome::default().with(FLUSH_RATE.key, calls_per_second(&times, job)))
 }
 
 fn stream(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
@@ -159,11 +156,11 @@ fn stream_and_small_things(client: &mut dyn Client, job: &Job) -> Result<Outcome
     let mut outcome = Outcome::default();
     for thing in SmallThing::ALL {
         let mut call = client.small_thing(thing)?;
-        time_calls(&mut call, WARM_UP)?;
+        time_calls(&mut call, WARM_UP, REQUEST_PAUSE)?;
 
         let started_at = Instant::now();
         streamed_bytes.store(0, Relaxed);
-        let times = time_calls(&mut call, job.duration)?;
+        let times = time_calls(&mut call, job.duration, REQUEST_PAUSE)?;
         outcome = outcome.with(thing.metric().key, median_seconds(&times)? * 1e3);
         if thing == SmallThing::Request {
             let rate = mbit_since(started_at, streamed_bytes.load(Relaxed));
@@ -175,18 +172,6 @@ fn stream_and_small_things(client: &mut dyn Client, job: &Job) -> Result<Outcome
         join(reader)?;
     }
     Ok(outcome)
-}
-
-fn time_calls(call: &mut Call, duration: Duration) -> Result<Vec<Duration>> {
-    let deadline = Instant::now() + duration;
-    let mut times = Vec::new();
-    while Instant::now() < deadline {
-        let started_at = Instant::now();
-        call()?;
-        times.push(started_at.elapsed());
-        thread::sleep(REQUEST_PAUSE);
-    }
-    Ok(times)
 }
 
 fn large_request(client: &mut dyn Client) -> Result<Outcome> {
@@ -222,20 +207,45 @@ fn median_seconds(times: &[Duration]) -> Result<f64> {
     Ok(median(seconds).ok_or("no request was sent")?)
 }
 
-/// Starts a thread that repeats `call`, and returns the calls a second.
-fn measure_calls(mut call: Call, duration: Duration) -> JoinHandle<Result<f64>> {
-    thread::spawn(move || {
-        // The first call may have to finish a handshake.
-        call()?;
+fn calls_per_second(times: &[Duration], job: &Job) -> f64 {
+    times.len() as f64 / job.duration.as_secs_f64()
+}
 
+/// Repeats `call` with a pause after each, and returns their times.
+fn time_calls(call: &mut Call, duration: Duration, pause: Duration) -> Result<Vec<Duration>> {
+    let deadline = Instant::now() + duration;
+    let mut times = Vec::new();
+    loop {
         let started_at = Instant::now();
-        let mut calls = 0_u32;
-        while started_at.elapsed() < duration {
-            call()?;
-            calls += 1;
+        if started_at >= deadline {
+            return Ok(times);
         }
-        Ok(f64::from(calls) / started_at.elapsed().as_secs_f64())
-    })
+
+        call()?;
+        times.push(started_at.elapsed());
+        thread::sleep(pause);
+    }
+}
+
+/// Repeats each call on a thread of its own, and returns the times of all.
+fn time_on_threads(mut calls: Vec<Call>, duration: Duration) -> Result<Vec<Duration>> {
+    // The first call may have to finish a handshake.
+    for call in &mut calls {
+        call()?;
+    }
+
+    let mut threads = Vec::new();
+    for mut call in calls {
+        threads.push(thread::spawn(move || {
+            time_calls(&mut call, duration, Duration::ZERO)
+        }));
+    }
+
+    let mut times = Vec::new();
+    for thread in threads {
+        times.extend(join(thread)?);
+    }
+    Ok(times)
 }
 
 /// Starts a thread that reads `flow`, and returns its Mbit/s after the warm-up.
