@@ -27,7 +27,7 @@ of a workload, the checkout has less than 0.9 of the other's speed.
   --seconds S       how long a run counts, after its warm-up (default: 1)
   -o FORMAT         table, json (one object a line) or markdown (default: table)
 
-It needs root and `ip`. With the defaults, it takes five minutes after its builds.
+It needs root and `ip`. With the defaults, it takes six minutes after its builds.
 
 example: ./run bench regressions --against HEAD --workload raft_16 --runs 21
 ";
@@ -121,6 +121,8 @@ enum Workload {
     },
     /// One of `paths`. Only on its switch is the CPU the limit.
     Switch(paths::Workload),
+    /// A stream on the path of this name.
+    Line(&'static str),
     /// The name of one of `peers`, whose result must be a rate.
     Loopback(&'static str),
 }
@@ -148,13 +150,15 @@ impl Choice for Workload {
         Self::Switch(paths::Workload::Callers(Cpus::Busy)),
         Self::Switch(paths::Workload::Flush),
         Self::Switch(paths::Workload::Stream),
+        Self::Line("continents"),
+        Self::Line("lossy"),
         Self::Loopback("messages_64"),
         Self::Loopback("pipelined_64"),
     ];
 
     fn name(self) -> &'static str {
         match self {
-            Self::Raft { name, .. } | Self::Loopback(name) => name,
+            Self::Raft { name, .. } | Self::Line(name) | Self::Loopback(name) => name,
             Self::Switch(workload) => workload.name(),
         }
     }
@@ -165,6 +169,7 @@ impl Choice for Workload {
                 format!("raft --clients {clients} --cpus {}", cpus.name())
             }
             Self::Switch(workload) => format!("paths --path switch --workload {}", workload.name()),
+            Self::Line(name) => format!("paths --path {name} --workload stream"),
             Self::Loopback(name) => format!("peers --workload {name}"),
         }
     }
@@ -179,6 +184,15 @@ impl Workload {
             Self::Switch(workload) => {
                 let path = paths::Path::named("switch")?;
                 paths::play(rounds, workload, path, &[paths::Candidate::Nodosum])
+            }
+            Self::Line(name) => {
+                let path = paths::Path::named(name)?;
+                paths::play(
+                    rounds,
+                    paths::Workload::Stream,
+                    path,
+                    &[paths::Candidate::Nodosum],
+                )
             }
             Self::Loopback(name) => {
                 let workload = loopback::Workload::named(name)?;
@@ -200,6 +214,7 @@ impl Workload {
         match self {
             Self::Raft { .. } => raft::COMMIT_RATE.key,
             Self::Switch(workload) => workload.metrics()[0].key,
+            Self::Line(_) => paths::Workload::Stream.metrics()[0].key,
             Self::Loopback(_) => VALUE,
         }
     }
@@ -210,7 +225,7 @@ impl Workload {
 
     fn unit(self) -> &'static str {
         match self {
-            Self::Switch(paths::Workload::Stream) => "Mbit/s",
+            Self::Switch(paths::Workload::Stream) | Self::Line(_) => "Mbit/s",
             _ if self.is_time() => "µs (lower is better)",
             _ => "a second",
         }
