@@ -205,7 +205,10 @@ fn pour(raw: &mut Raw, hello: Hello) {
     opening.extend(control(Control::Hello(hello.into())));
     opening.extend(control(Control::Ready(true)));
     opening.extend(control(Control::Use(true)));
-    opening.extend(control(Control::Ping(Ping { id: 1 })));
+    opening.extend(control(Control::Ping(Ping {
+        id: 1,
+        is_awaited: false,
+    })));
     raw.push(CONTROL, opening);
     pour_application_data(raw);
 }
@@ -903,7 +906,10 @@ fn nothing_of_an_application_is_read_before_hello_use_and_the_record() {
     let mut opening = preamble(StreamKind::Control, "");
     opening.extend(control(Control::Hello(hello("a0", lab.cluster()).into())));
     opening.extend(control(Control::Ready(true)));
-    opening.extend(control(Control::Ping(Ping { id: 77 })));
+    opening.extend(control(Control::Ping(Ping {
+        id: 77,
+        is_awaited: false,
+    })));
     raw.push(CONTROL, opening);
     let answered = |raw: &mut Raw, wanted: u64| {
         raw.control_frames()
@@ -920,7 +926,13 @@ fn nothing_of_an_application_is_read_before_hello_use_and_the_record() {
     raw.until("the connection is in use", |_| {
         !witness.node.peers().is_empty()
     });
-    raw.push(CONTROL, control(Control::Ping(Ping { id: 78 })));
+    raw.push(
+        CONTROL,
+        control(Control::Ping(Ping {
+            id: 78,
+            is_awaited: false,
+        })),
+    );
     raw.until("pong before the record", |raw| answered(raw, 78));
     assert!(witness.app.messages().is_empty());
     assert_eq!(witness.requests.load(SeqCst), 0);
