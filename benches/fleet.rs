@@ -194,7 +194,7 @@ fn cpu_time_of(member: &Node<'_>) -> Duration {
 fn await_guests(what: &str, member: &Node<'_>, guests: usize) {
     let started_at = Instant::now();
     loop {
-        let listed = &member.json(&["status"])["guests"];
+        let listed = &member.status()["guests"];
         if *listed == guests {
             break;
         }
@@ -215,7 +215,7 @@ fn rest(what: &str, member: &Node<'_>, period: Duration) {
     for_a_while(period);
     let percent = 100.0 * (cpu_time_of(member) - before).div_duration_f64(period);
 
-    let status = member.json(&["status"]);
+    let status = member.status();
     let mebibytes = status["rss_bytes"].as_u64().unwrap() >> 20;
     println!(
         "  {what}: {percent:.1} % of a core, {mebibytes} MiB, {} threads, {} file descriptors, {} guests",

@@ -3,16 +3,13 @@
 use std::io::{self, Write as _};
 
 use kit::{
-    processes::Running,
+    processes::{Running, Socket},
     wait::{TIMEOUT, eventually},
 };
 use nodosum::{App, Node, NodeId};
 use serde_json::json;
 
-use crate::{
-    scene::{Interface, Scene},
-    socket::Socket,
-};
+use crate::scene::{Interface, Scene};
 
 /// Registers an application that returns each request, and discards each message.
 pub(crate) fn serve_echo(node: &Node) -> App {

@@ -95,7 +95,7 @@ pub(crate) fn guests(scene: &Scene<'_>, count: usize) {
 }
 
 fn start_guests(scene: &Scene<'_>, hub: &processes::Node<'_>, count: usize) -> Vec<Node> {
-    let ca = scene.authority();
+    let ca = scene.site.authority();
     let mut guests = Vec::new();
     for number in 0..count {
         let name = format!("edge{number}").parse().unwrap();
@@ -181,7 +181,7 @@ impl Hub<'_, '_> {
 
     fn time_socket(&self, operation: &'static str, request: &Value, last: &str) {
         self.time(operation, Interface::Socket, || {
-            let mut socket = self.scene.socket_of(&self.node, request.clone(), b"");
+            let mut socket = self.node.socket(request.clone(), b"");
             socket.await_reply(last);
         });
     }

@@ -18,7 +18,6 @@ mod cost;
 mod crowd;
 mod leases;
 mod scene;
-mod socket;
 mod state;
 mod trust;
 mod tunnels;

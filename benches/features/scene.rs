@@ -7,16 +7,13 @@ use std::{
 };
 
 use kit::{
-    processes::{self, Running, Site},
+    processes::{self, Running, Site, Socket},
     wait::{TIMEOUT, for_a_while},
 };
-use nodosum::{Builder, Identity, Node, NodeId, Ready, ca::CertificateAuthority};
+use nodosum::{Builder, Identity, Node, NodeId, Ready};
 use serde_json::Value;
 
-use crate::{
-    cost::{self, Cost, Limits, Payers},
-    socket::Socket,
-};
+use crate::cost::{self, Cost, Limits, Payers};
 
 /// The voter waits this long before its first vote.
 const LEASE_TIME: Duration = Duration::from_secs(3);
@@ -99,29 +96,13 @@ impl<'site> Scene<'site> {
         identity(self.site, name)
     }
 
-    pub(crate) fn authority(&self) -> CertificateAuthority {
-        let [certificate, key] =
-            ["ca/ca.pem", "ca/ca.key"].map(|it| fs::read_to_string(self.site.path(it)).unwrap());
-        CertificateAuthority::from_pem(&certificate, &key).unwrap()
-    }
-
     /// Prepares a further node with a process of its own.
     pub(crate) fn process(&self, name: &str) -> processes::Node<'site> {
         process(self.site, name, &self.server)
     }
 
     pub(crate) fn socket(&self, request: Value, payload: &[u8]) -> Socket {
-        self.socket_of(&self.host, request, payload)
-    }
-
-    pub(crate) fn socket_of(
-        &self,
-        node: &processes::Node<'_>,
-        request: Value,
-        payload: &[u8],
-    ) -> Socket {
-        let path = self.site.short_path(&format!("{}.sock", node.name));
-        Socket::open(&path, request, payload)
+        self.host.socket(request, payload)
     }
 
     /// Times an operation. The CPU time of `host` counts only if the operation goes through it,

@@ -29,7 +29,7 @@ pub(crate) fn members(scene: &Scene<'_>, count: usize) {
 }
 
 pub(crate) fn denials(scene: &Scene<'_>, count: usize) {
-    let ca = scene.authority();
+    let ca = scene.site.authority();
     for number in 0..count {
         let denied = Denied::Node(format!("earlier{number}").parse().unwrap());
         scene.client.deny(&ca, denied, TIMEOUT).unwrap();
@@ -43,7 +43,7 @@ fn time_orders(scene: &Scene<'_>) {
     let request = json!({"command": "denials"});
     scene.time_socket("list the denials", &request, "denials");
 
-    let ca = scene.authority();
+    let ca = scene.site.authority();
     let denied = Denied::Node("thief".parse().unwrap());
     scene.at_most(ORDERS, || {
         scene.time("deny and lift", Interface::Library, || {

@@ -91,6 +91,6 @@ pub(crate) fn relays(scene: &Scene<'_>, bytes: usize) {
     });
     scene.add_row("open and download", Interface::Socket, payers, || {
         let request = json!({"command": "stream", "to": "edge", "app": "files"});
-        read_stream(scene.socket_of(&laptop, request, b""));
+        read_stream(laptop.socket(request, b""));
     });
 }

@@ -650,7 +650,7 @@ fn a_node_with_the_name_of_its_seed_says_so_and_one_that_is_its_own_seed_does_no
     let mut first = site.node("n1");
     first.start();
     first.client(&["join", &first.quic]);
-    let seeds = &first.json(&["status"])["seeds"];
+    let seeds = &first.status()["seeds"];
     assert_eq!(seeds[0]["last_error"], "is this node itself");
     nothing_alarming(std::slice::from_ref(&first));
 

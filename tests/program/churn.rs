@@ -171,7 +171,7 @@ fn short_lived_nodes_leave_nothing_behind() {
 }
 
 fn seeds(node: &Node<'_>) -> Vec<(String, bool)> {
-    let status = node.json(&["status"]);
+    let status = node.status();
     let seeds = status["seeds"].as_array().unwrap().iter();
     seeds
         .map(|it| {
@@ -184,7 +184,7 @@ fn seeds(node: &Node<'_>) -> Vec<(String, bool)> {
 }
 
 fn has_seed_problem(node: &Node<'_>) -> bool {
-    let status = node.json(&["status"]);
+    let status = node.status();
     let problems = status["problems"].as_array().unwrap();
     problems.iter().any(|it| it["kind"] == "seed_unreachable")
 }
@@ -227,7 +227,7 @@ fn the_address_of_a_join_is_no_problem_when_its_member_has_left() {
         has_seed_problem(&n3)
     });
     eventually("the address has failed", || {
-        n2.json(&["status"])["seeds"][0]["last_error"].is_string()
+        n2.status()["seeds"][0]["last_error"].is_string()
     });
     assert!(!has_seed_problem(&n2));
 }

@@ -74,10 +74,6 @@ fn new_secret(site: &Site) -> String {
     line.trim().to_owned()
 }
 
-fn authority(site: &Site) -> CertificateAuthority {
-    CertificateAuthority::from_pem(&read(site, "ca/ca.pem"), &read(site, "ca/ca.key")).unwrap()
-}
-
 /// Prepares a node whose directory has no certificate.
 fn bare<'site>(site: &'site Site, name: &str) -> Node<'site> {
     fs::create_dir(site.path(name)).unwrap();
@@ -141,7 +137,7 @@ fn start_all(nodes: &mut [Node<'_>]) {
 }
 
 fn count(node: &Node<'_>, key: &str) -> u64 {
-    node.json(&["status"])[key].as_u64().unwrap()
+    node.status()[key].as_u64().unwrap()
 }
 
 fn await_renewals(nodes: &[Node<'_>], more: u64) {
@@ -160,7 +156,7 @@ fn await_issued(nodes: &[Node<'_>]) {
     for node in nodes {
         poll(
             &format!("{} has a certificate from an issuer", node.name),
-            || node.json(&["status"])["certificate_source"] == "issuer",
+            || node.status()["certificate_source"] == "issuer",
         );
     }
 }
@@ -172,11 +168,7 @@ fn logged(site: &Site, node: &Node<'_>, text: &str) -> usize {
 }
 
 fn metric(node: &Node<'_>, series: &str) -> f64 {
-    let http = node.json(&["status"])["http"]
-        .as_str()
-        .unwrap()
-        .parse()
-        .unwrap();
+    let http = node.status()["http"].as_str().unwrap().parse().unwrap();
     let body = web::get(http, "/metrics").body;
     let value = body.lines().find_map(|line| line.strip_prefix(series));
     value.unwrap().trim().parse().unwrap()
@@ -463,7 +455,7 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
             )
         });
         round(&|node| {
-            let issued = authority(&site).issue(&id(&node.name), HOUR).unwrap();
+            let issued = site.authority().issue(&id(&node.name), HOUR).unwrap();
             write(&site, &format!("{}/node.key", node.name), issued.key_pem);
             write(
                 &site,
@@ -471,7 +463,7 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
                 issued.certificate_pem,
             );
             poll("the node uses it", || {
-                node.json(&["status"])["certificate_source"] == "manual"
+                node.status()["certificate_source"] == "manual"
             });
         });
         round(&|node| {
@@ -482,7 +474,7 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
     });
 
     for node in &nodes {
-        let status = node.json(&["status"]);
+        let status = node.status();
         assert_eq!(status["certificate_source"], "manual");
         assert_eq!(status["trusts_secret"], false);
         assert_eq!(logged(&site, node, "member removed"), 0);
@@ -550,7 +542,7 @@ fn without_issuers_nothing_stops_and_renewals_catch_up() {
 
     nodes[1].kill();
     poll("the certificate expires", || {
-        nodes[2].json(&["status"])["certificate_remaining_seconds"] == 0.0
+        nodes[2].status()["certificate_remaining_seconds"] == 0.0
     });
     poll("status tells", || {
         nodes[2]
@@ -577,7 +569,7 @@ fn without_issuers_nothing_stops_and_renewals_catch_up() {
     nodes[1].start();
     for node in &nodes[2..] {
         poll("the renewal catches up", || {
-            node.json(&["status"])["certificate_remaining_seconds"].as_f64() > Some(3_600.0)
+            node.status()["certificate_remaining_seconds"].as_f64() > Some(3_600.0)
         });
     }
     assert_eq!(
@@ -632,7 +624,7 @@ fn a_denied_node_neither_renews_nor_returns_with_an_earlier_certificate() {
         .iter()
         .map(|node| node.quic.parse().unwrap())
         .collect();
-    let ca = authority(&site);
+    let ca = site.authority();
 
     // Each thief has a hand-made certificate, and collects two renewed ones.
     let thieves = ["by-first", "by-last", "by-name"].map(|name| {
@@ -916,7 +908,7 @@ fn a_postdated_certificate_is_replaced_only_if_an_issuer_has_made_it() {
 /// Gives `job` a certificate with `remaining` of its 100 hours, in a directory of that name.
 /// `origin` makes it one from an issuer.
 fn store_aged(site: &Site, remaining: Duration, origin: Option<Fingerprint>) -> Identity {
-    let (certificate, key) = kit::certificates::issue(&authority(site), "job", |params| {
+    let (certificate, key) = kit::certificates::issue(&site.authority(), "job", |params| {
         let not_after = SystemTime::now() + remaining;
         params.not_before = (not_after - 100 * HOUR).into();
         params.not_after = not_after.into();
@@ -937,7 +929,7 @@ fn store_aged(site: &Site, remaining: Duration, origin: Option<Fingerprint>) -> 
 #[test]
 fn a_job_that_exits_at_once_has_renewed_a_certificate_that_was_due() {
     let site = Site::new(crate::PROGRAM, "short-job");
-    let issuer = issuer(&authority(&site)).start().unwrap();
+    let issuer = issuer(&site.authority()).start().unwrap();
 
     for origin in [None, Some(Fingerprint([7; 32]))] {
         let first = store_aged(&site, 45 * HOUR, origin);
@@ -961,7 +953,7 @@ fn a_job_that_exits_at_once_has_renewed_a_certificate_that_was_due() {
 #[test]
 fn a_start_keeps_a_certificate_that_is_not_due_or_that_nobody_renews() {
     let site = Site::new(crate::PROGRAM, "kept-job");
-    let ca = authority(&site);
+    let ca = site.authority();
     let issuer = issuer(&ca).start().unwrap();
     let member = nodosum::Node::builder(ca.identity(&id("member"), HOUR).unwrap())
         .start()
@@ -985,7 +977,7 @@ fn a_start_keeps_a_certificate_that_is_not_due_or_that_nobody_renews() {
 #[test]
 fn a_start_asks_no_denied_issuer_for_a_renewal_but_any_other() {
     let site = Site::new(crate::PROGRAM, "wary-job");
-    let ca = authority(&site);
+    let ca = site.authority();
     let denied = issuer(&ca).start().unwrap();
     let other = nodosum::Node::builder(ca.identity(&id("other"), 100 * HOUR).unwrap());
     let other = other.issuer(&ca).start().unwrap();
@@ -1040,7 +1032,7 @@ fn an_expired_node_names_the_kept_denial_that_prevents_its_renewal() {
     const KEPT: &str = "keeps 1 denial that the deny-list no longer has: node issuer";
 
     let site = Site::new(crate::PROGRAM, "kept-denial");
-    let issuer = issuer(&authority(&site)).renewal_grace(2 * HOUR);
+    let issuer = issuer(&site.authority()).renewal_grace(2 * HOUR);
     let issuer = issuer.start().unwrap();
     let seed = issuer.quic_addr().to_string();
 
@@ -1358,7 +1350,7 @@ fn nodes_that_start_at_once_with_one_token_get_their_own_names_and_keep_them() {
         begun.elapsed()
     );
 
-    let name_of = |node: &Node<'_>| node.json(&["status"])["node"].as_str().unwrap().to_owned();
+    let name_of = |node: &Node<'_>| node.status()["node"].as_str().unwrap().to_owned();
     let names: BTreeSet<String> = nodes.iter().map(name_of).collect();
     assert_eq!(names.len(), size);
     assert!(
@@ -1538,7 +1530,8 @@ fn the_holder_of_a_token_gets_no_other_name_is_no_member_and_cannot_flood() {
     });
     assert!(refusal(&site, &with_token).contains("on the deny-list"));
 
-    let of_name = authority(&site)
+    let of_name = site
+        .authority()
         .join_token(&TokenScope::Node(id("n4")), HOUR)
         .unwrap();
     let named = Enrollment::new(of_name)

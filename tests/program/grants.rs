@@ -148,7 +148,7 @@ fn the_commands_show_the_grants_and_name_the_missing_one() {
         );
     }
 
-    assert_eq!(member.json(&["status"])["refused"]["not_granted"], 2);
+    assert_eq!(member.status()["refused"]["not_granted"], 2);
     let lines = || {
         member
             .log()
@@ -259,7 +259,7 @@ mod floods {
                 // What the member's socket drops only uses up the window of the connection.
                 thread::sleep(Duration::from_micros(500));
             }
-            member.json(&["status"])["refused"]["guest_floods"].as_u64() >= Some(closed)
+            member.status()["refused"]["guest_floods"].as_u64() >= Some(closed)
         });
     }
 

@@ -63,7 +63,7 @@ fn a_strict_query_of_guests_must_be_told_whom_to_expect() {
 
     tills[1].kill();
     eventually("the server forgets the guest", || {
-        server.json(&["status"])["guests"] == 1
+        server.status()["guests"] == 1
     });
     let error = error_of(&query(&["--strict", "--expect", "2"]), 1);
     assert!(error.contains("only 1 of 2"), "{error}");

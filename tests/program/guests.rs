@@ -39,7 +39,7 @@ fn commands_show_a_guest_as_one_and_a_guest_does_not_speak_for_the_cluster() {
     let table = server.text(&["members", "--status", "guest", "--no-header"]);
     let row: Vec<&str> = table.split_whitespace().take(2).collect();
     assert_eq!(row, ["job", "guest"]);
-    assert_eq!(server.json(&["status"])["guests"], 1);
+    assert_eq!(server.status()["guests"], 1);
     assert!(guest.text(&["status"]).contains("this node is a guest"));
     let wait = ["wait", "--members", "2", "--timeout", "0s"];
     assert_eq!(server.exit_code(&wait), 4);
@@ -90,7 +90,7 @@ fn a_guest_joins_with_a_token_renews_its_certificate_and_can_be_denied() {
     fs::write(site.path("denied"), list).unwrap();
     issuer.text(&["reload"]);
     eventually("the guest is locked out", || {
-        !lists(&issuer, "job") && guest.json(&["status"])["in_contact"] == false
+        !lists(&issuer, "job") && guest.status()["in_contact"] == false
     });
 }
 
@@ -104,11 +104,11 @@ struct Footprint {
 impl Footprint {
     fn at_rest(server: &Node<'_>) -> Self {
         eventually("all guests are gone", || {
-            let status = server.json(&["status"]);
+            let status = server.status();
             status["guests"] == 0 && server.conns().len() == 2
         });
 
-        let status = server.json(&["status"]);
+        let status = server.status();
         Self {
             resident_kb: status["rss_bytes"].as_u64().unwrap() / 1_024,
             threads: status["threads"].as_u64().unwrap(),

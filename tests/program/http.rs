@@ -538,8 +538,9 @@ fn the_program_serves_the_objects_that_its_commands_print() {
     }
     let events = get(http, "/debug/events").json();
     let served = events["events"].as_array().unwrap();
-    let printed = first.events();
-    assert_eq!(shape(&served[0]), shape(&printed[0]));
+    let printed = first.text(&["events", "-o", "jsonl"]);
+    let printed: serde_json::Value = serde_json::from_str(printed.lines().next().unwrap()).unwrap();
+    assert_eq!(shape(&served[0]), shape(&printed));
     for named in ["Host: node.internal:80\r\n", "Host: 198.51.100.7\r\n", ""] {
         let request = format!("GET /livez HTTP/1.0\r\n{named}\r\n");
         assert_eq!(say(http, &request).status, 200, "{named:?}");

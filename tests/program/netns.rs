@@ -219,7 +219,7 @@ fn every_address_of_a_host_is_a_way_in_and_one_that_leads_nowhere_is_named() {
     let mut n2 = network.node(&site, 2, &["--seed", &seed]);
     n2.start();
     n2.wait(2, 1, TIMEOUT);
-    let seeds = &n2.json(&["status"])["seeds"];
+    let seeds = &n2.status()["seeds"];
     assert_eq!(seeds[0]["failures"], 0, "{seeds}");
 
     let mut n3 = network.node(&site, 3, &["--seed", &seed]);
@@ -274,7 +274,7 @@ fn a_node_tells_the_address_that_leads_to_the_others_also_after_a_change() {
     eventually("the new address is known", || {
         told()["quic_addr"] == quic(102) && told()["status"] == "alive"
     });
-    assert_eq!(n2.json(&["status"])["quic_addr"], quic(102));
+    assert_eq!(n2.status()["quic_addr"], quic(102));
 }
 
 #[test]
@@ -743,7 +743,7 @@ fn the_only_seed_being_a_hole_makes_a_node_ready_after_one_dial() {
     assert_eq!(conns[0]["peer"], Value::Null, "its name is not known yet");
     assert_eq!(conns[0]["addr"], hole);
     assert_eq!(node.exit_code(&["wait", "--ready", "--timeout", "30s"]), 0);
-    assert_eq!(node.json(&["status"])["ready"], true);
+    assert_eq!(node.status()["ready"], true);
     let dials = || failed_dials(&node, lines_before, &hole);
     eventually("a second dial fails", || dials().len() >= 2);
     let log = node.log().split_off(lines_before);

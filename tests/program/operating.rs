@@ -149,7 +149,7 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     let mut n2 = site.node("n2").flags(&["--seed", &n1.quic]);
     n2.start();
     n2.wait(2, 1, TIMEOUT);
-    let before = n1.json(&["status"]);
+    let before = n1.status();
     assert!(before["certificate_remaining_seconds"].as_f64().unwrap() <= 20.0);
     assert!(line(&n1, "the certificate expires soon").is_some());
 
@@ -158,7 +158,7 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     eventually("the new certificate is taken over", || {
         line(&n1, "certificates reloaded").is_some()
     });
-    let after = n1.json(&["status"]);
+    let after = n1.status();
     assert!(after["certificate_remaining_seconds"].as_f64().unwrap() > 80_000.0);
     // n1 signs new information with its new key. n2 must accept it.
     n1.text(&["tags", "--set", "renewed=yes"]);
@@ -305,7 +305,7 @@ fn doctor_and_status_describe_the_process_of_the_node() {
 
     // The thread that answers the command exists only meanwhile.
     eventually("all threads are counted", || {
-        let counted = n1.json(&["status"])["threads"].as_u64().unwrap();
+        let counted = n1.status()["threads"].as_u64().unwrap();
         let running = fs::read_dir(format!("/proc/{}/task", n1.pid()))
             .unwrap()
             .count();
@@ -346,7 +346,7 @@ fn a_file_with_seeds_is_watched() {
     let mut n2 = site.node("n2").flags(&["--seeds-file", "seeds"]);
     n2.start();
     n2.text(&["wait", "--ready", "--timeout", "30s"]);
-    assert_eq!(n2.json(&["status"])["members"]["alive"], 1);
+    assert_eq!(n2.status()["members"]["alive"], 1);
     fs::write(site.path("seeds.new"), format!("{} # n1\n", n1.quic)).unwrap();
     fs::rename(site.path("seeds.new"), site.path("seeds")).unwrap();
     n2.wait(2, 1, TIMEOUT);
@@ -428,7 +428,7 @@ fn the_doctor_tells_what_answers_and_what_does_not() {
         examined().to_string().contains("n2 has the largest offset")
     });
     eventually("the roster is not saved", || {
-        n2.json(&["status"])["roster_failures"] != 0
+        n2.status()["roster_failures"] != 0
     });
     eventually("the closed port is noticed", || {
         let view = n2.json(&["doctor"]);

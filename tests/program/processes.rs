@@ -120,7 +120,7 @@ fn the_read_commands_tell_what_is_so(nodes: &[Node<'_>; 3]) {
     assert!(row["received_bytes"].as_u64().unwrap() > 0);
     assert_eq!(row["next_dial_seconds"], Value::Null);
 
-    let status = n2.json(&["status"]);
+    let status = n2.status();
     assert_eq!(status["refused"]["implausible"], 0);
     assert_eq!(status["events"]["emitted"], 0);
     assert_eq!(status["pid"], n2.pid());
@@ -333,9 +333,9 @@ fn a_node_joins_leaves_and_follows_events_on_command() {
     assert_eq!(n1.status_of("n3"), "left");
     n2.await_event("member_left", "n3", 1);
     eventually("n3 goes on alone", || {
-        n3.json(&["status"])["connections"]["established"] == 0
+        n3.status()["connections"]["established"] == 0
     });
-    let alone = n3.json(&["status"]);
+    let alone = n3.status();
     assert_eq!(
         (&alone["ready"], &alone["leaving"]),
         (&json!(false), &json!(true))

@@ -96,7 +96,7 @@ fn a_start_takes_the_rights_of_its_token_and_keeps_its_name() {
     let mut restart_with = |grants: Value| {
         stop(&mut edge);
         start(&mut edge);
-        assert_eq!(edge.json(&["status"])["grants"], grants);
+        assert_eq!(edge.status()["grants"], grants);
         eventually("the member lists the host so", || {
             let members = n1.json(&["members"])["members"].take();
             let mut members = members.as_array().unwrap().iter();
@@ -188,9 +188,7 @@ fn a_running_node_reports_a_token_that_it_does_not_follow() {
     let edge = host(&site, new_token(&site, &[]), &n1);
     let await_problem = |text: &str| {
         eventually(text, || {
-            edge.json(&["status"])["problems"]
-                .to_string()
-                .contains(text)
+            edge.status()["problems"].to_string().contains(text)
         });
     };
 
@@ -246,7 +244,7 @@ fn each_advice_for_an_expired_guest_keeps_its_grants() {
     };
     let printed = |output: std::process::Output| String::from_utf8(output.stdout).unwrap();
 
-    let problems = || guest.json(&["status"])["problems"].to_string();
+    let problems = || guest.status()["problems"].to_string();
     eventually("it expires", || problems().contains("certificate_expired"));
     assert_keeps_grants(&problems());
     assert_keeps_grants(&printed(guest.client(&["doctor"])));

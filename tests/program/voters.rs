@@ -40,7 +40,7 @@ fn is_ready(node: &Node<'_>) -> bool {
 
 /// Returns the message of the node's problem of this kind.
 fn problem(node: &Node<'_>, kind: &str) -> Option<String> {
-    let status = node.json(&["status"]);
+    let status = node.status();
     let mut problems = status["problems"].as_array().unwrap().iter();
     let found = problems.find(|it| it["kind"] == kind)?;
     Some(found["message"].as_str().unwrap().to_owned())

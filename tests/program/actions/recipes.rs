@@ -306,7 +306,7 @@ fn a_load_balancer_fails_no_request_while_nodes_restart_or_its_own_is_cut_off() 
     web.signal(Signal::STOP);
     other.signal(Signal::STOP);
     eventually("all others are dead", || {
-        lb.json(&["status"])["members"]["dead"] == 2
+        lb.status()["members"]["dead"] == 2
     });
     watch.await_note("entries may be missing");
     restart(&mut lb);

@@ -308,7 +308,7 @@ fn a_node_that_is_cut_off_says_so_in_status_waits_and_views() {
     let alone = members.await_json(|view| view["members"][1].is_null());
     assert!(alone["incomplete"].is_string(), "{alone}");
 
-    assert_eq!(n1.json(&["status"])["no_contact_reason"], "minority");
+    assert_eq!(n1.status()["no_contact_reason"], "minority");
     assert!(
         n1.text(&["status"])
             .contains("NO: this node reaches only 1 of 2")

@@ -30,9 +30,7 @@ fn start<'site>(site: &'site Site, flags: &[&str]) -> Node<'site> {
 
 fn terminate(node: &Node<'_>) {
     node.signal(Signal::TERM);
-    eventually("it is stopping", || {
-        node.json(&["status"])["leaving"] == true
-    });
+    eventually("it is stopping", || node.status()["leaving"] == true);
 }
 
 /// Returns a script that leaves one file when it begins, and another when it gets SIGTERM.
@@ -490,7 +488,7 @@ fn the_messages_of_a_worker_that_was_killed_earlier_do_not_fail_a_stop() {
 fn a_worker_that_stops_with_its_node_confirms_the_late_message_that_it_handles() {
     let site = Site::new(crate::PROGRAM, "stopping-both");
     let mut n1 = start(&site, &["--leave-timeout", "10m", "--http", "127.0.0.1:0"]);
-    let http = n1.json(&["status"])["http"].as_str().unwrap().to_owned();
+    let http = n1.status()["http"].as_str().unwrap().to_owned();
     let first_gate = GATE.replace("gate", "first");
     let script = format!("read id; if [ $id -lt 3 ]; then {first_gate}; else {GATE}; fi; echo $id");
     let flags = [

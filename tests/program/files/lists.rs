@@ -31,9 +31,7 @@ fn newcomer<'site>(site: &'site Site, name: &str, seed: &Node<'_>) -> Node<'site
 fn assert_denied(site: &Site, name: &str, seed: &Node<'_>) {
     let node = newcomer(site, name, seed);
     eventually(&format!("{name} is denied"), || {
-        node.json(&["status"])["seeds"]
-            .to_string()
-            .contains("denied")
+        node.status()["seeds"].to_string().contains("denied")
     });
 }
 
@@ -227,7 +225,7 @@ fn assert_waits(node: &Node<'_>, refusal: &str, seeds: usize) {
     assert_says(&node.client(&["reload"]), 5, refusal);
     node.text(&words("wait --ready --timeout 30s"));
 
-    let status = node.json(&["status"]);
+    let status = node.status();
     assert_eq!(status["seeds"].as_array().unwrap().len(), seeds);
     assert_eq!(status["joined"], false);
 }
@@ -245,9 +243,9 @@ fn a_node_that_has_met_nobody_becomes_the_first_only_if_that_is_meant() {
     // A correction needs no mark.
     replace(&site, "seeds", format!("{}\n{other}\n", node.quic));
     node.text(&["reload"]);
-    assert!(!node.json(&["status"])["seeds"].to_string().contains(&wrong));
+    assert!(!node.status()["seeds"].to_string().contains(&wrong));
     eventually("the node has found itself", || {
-        node.json(&["status"])["seeds"].as_array().unwrap().len() == 1
+        node.status()["seeds"].as_array().unwrap().len() == 1
     });
 
     for unfinished in ["", "# from the inventory\n", &node.quic] {
@@ -283,7 +281,7 @@ fn a_node_that_starts_before_its_seeds_are_written_waits_for_them() {
     // A node that has joined takes the file as it is.
     replace(&site, "seeds", "");
     second.text(&["reload"]);
-    assert_eq!(second.json(&["status"])["seeds"], serde_json::json!([]));
+    assert_eq!(second.status()["seeds"], serde_json::json!([]));
 }
 
 #[test]

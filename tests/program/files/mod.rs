@@ -43,7 +43,7 @@ fn check(site: &Site) -> Output {
 
 /// Returns why the node does not use its files as they are.
 fn refusals(node: &Node<'_>) -> String {
-    let status = node.json(&["status"]);
+    let status = node.status();
     status["problems"]
         .as_array()
         .unwrap()

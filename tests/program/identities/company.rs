@@ -356,7 +356,7 @@ fn an_extended_ca_counts_in_rounds_and_for_an_issuer_only_once_the_node_has_it()
     node.text(&["reload"]);
     exited(0, &node.client(&round));
     node.text(&["tls", "renew"]);
-    let remaining = node.json(&["status"])["certificate_remaining_seconds"]
+    let remaining = node.status()["certificate_remaining_seconds"]
         .as_f64()
         .unwrap();
     assert!(remaining > (80 * DAY).as_secs_f64(), "{remaining}");

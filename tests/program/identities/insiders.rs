@@ -23,12 +23,12 @@ fn an_issuer_that_does_not_trust_its_ca_says_so_issues_nothing_and_still_starts(
     node.start();
     await_logged(&site, &node, "this issuer cannot use its CA");
     assert!(exited(1, &node.client(&words("doctor --config n1.toml"))).contains("[fail] issuer"));
-    assert_eq!(node.json(&["status"])["issuers"], serde_json::json!([]));
+    assert_eq!(node.status()["issuers"], serde_json::json!([]));
 
     write(&site, "n1/ca.pem", &both);
     let new = field(&done(&site, "tls inspect new"), "CA id");
     eventually("it certifies itself with the new CA", || {
-        node.json(&["status"])["ca"] == new
+        node.status()["ca"] == new
     });
     done(&site, "config check n1.toml");
 }
@@ -168,11 +168,7 @@ fn a_root_that_expires_before_the_certificate_gets_a_warning_and_a_metric() {
 }
 
 fn metric(node: &Node<'_>, name: &str) -> f64 {
-    let http = node.json(&["status"])["http"]
-        .as_str()
-        .unwrap()
-        .parse()
-        .unwrap();
+    let http = node.status()["http"].as_str().unwrap().parse().unwrap();
     field(&web::get(http, "/metrics").body, name)
         .parse()
         .unwrap()
@@ -241,7 +237,7 @@ fn a_waiting_node_answers_keeps_a_second_start_out_and_notices_a_certificate() {
 
     site.certify("n2");
     node.wait(1, 0, TIMEOUT);
-    assert_eq!(node.json(&["status"])["certificate_source"], "manual");
+    assert_eq!(node.status()["certificate_source"], "manual");
 }
 
 #[test]

@@ -20,7 +20,7 @@ use kit::{
 };
 
 fn problem(node: &Node<'_>, kind: &str) -> Option<Value> {
-    let status = node.json(&["status"]);
+    let status = node.status();
     status["problems"]
         .as_array()
         .unwrap()
@@ -30,11 +30,7 @@ fn problem(node: &Node<'_>, kind: &str) -> Option<Value> {
 }
 
 fn get(node: &Node<'_>, path: &str) -> String {
-    let http = node.json(&["status"])["http"]
-        .as_str()
-        .unwrap()
-        .parse()
-        .unwrap();
+    let http = node.status()["http"].as_str().unwrap().parse().unwrap();
     web::get(http, path).body
 }
 
@@ -112,9 +108,7 @@ fn files_from_pipes_hold_at_the_start_and_after_a_reload() {
     });
     other.wait(2, 1, TIMEOUT);
     eventually("n2 is refused", || {
-        denied.json(&["status"])["seeds"]
-            .to_string()
-            .contains("denied")
+        denied.status()["seeds"].to_string().contains("denied")
     });
 }
 

@@ -215,7 +215,7 @@ fn doctor_points_a_denied_node_to_the_deny_list_until_it_is_let_in() {
     eventually("the denied node gets the hint", || has_hint(&n2));
     assert!(!has_hint(&n1));
     // A member that dials has asked for no certificate.
-    assert_eq!(n1.json(&["status"])["certificate_requests_refused"], 0);
+    assert_eq!(n1.status()["certificate_requests_refused"], 0);
 
     write(&site, "denied", "# end\n");
     n1.text(&["reload"]);
@@ -241,7 +241,7 @@ fn a_closed_token_admits_nobody_and_its_nodes_stay_and_renew() {
     assert!(has_logged(&site, &issuer, words(&entry)[1]));
     write(&site, "denied", entry);
     await_logged(&site, &issuer, "deny-list changed");
-    let refused = || issuer.json(&["status"])["certificate_requests_refused"].as_u64();
+    let refused = || issuer.status()["certificate_requests_refused"].as_u64();
     let before = refused();
     assert!(refusal(&site, &with_token).contains("on the deny-list"));
     eventually("the issuer counts the refusal", || refused() > before);
@@ -319,12 +319,12 @@ fn a_node_without_a_directory_stops_trusting_a_removed_secret() {
     );
     let process = Process(web.command(&words(&line)).spawn().unwrap());
     web.wait(2, 1, TIMEOUT);
-    assert_eq!(web.json(&["status"])["trusts_secret"], true);
+    assert_eq!(web.status()["trusts_secret"], true);
 
     write(&site, "web.toml", "");
     kill_process(Pid::from_child(&process), Signal::HUP).unwrap();
     eventually("the secret is no longer trusted", || {
-        web.json(&["status"])["trusts_secret"] == false
+        web.status()["trusts_secret"] == false
     });
     assert!(web.asks("n1"));
 }

@@ -40,7 +40,7 @@ fn the_page_lists_the_denials_and_the_members_that_lack_some() {
     browser.until("!$('#denials')");
 
     n1.text(&["deny", "stolen", "--ca", "ca"]);
-    let ca = n1.json(&["status"])["ca"].take();
+    let ca = n1.status()["ca"].take();
     browser.await_row(
         "#denials",
         &format!("^node stolen {}", ca.as_str().unwrap()),
@@ -84,7 +84,7 @@ fn the_page_follows_the_replacement_of_the_ca_until_the_old_one_is_retired() {
     let n1 = start(&site, "n1", &["--ca", "issuing"]);
     let flags = ["--seed", &n1.quic, "--http", &http.to_string()];
     let n2 = start(&site, "n2", &flags);
-    let old = n2.json(&["status"])["ca"].take();
+    let old = n2.status()["ca"].take();
     let old = old.as_str().unwrap();
     browser.open(http, "");
     browser.until("!$('#replacement')");
@@ -100,7 +100,7 @@ fn the_page_follows_the_replacement_of_the_ca_until_the_old_one_is_retired() {
     n1.signal(Signal::HUP);
     replace.stderr.iter().for_each(drop);
     assert_eq!(replace.exit_code(), Some(0));
-    let new = n2.json(&["status"])["ca"].take();
+    let new = n2.status()["ca"].take();
     browser.await_text("#replacement", new.as_str().unwrap());
     browser.await_text("#replacement", "'nodosum tls ca retire'");
     browser.until("!$('#replacement table')");

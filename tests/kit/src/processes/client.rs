@@ -1,13 +1,14 @@
-//! Talks to a running node through the command line, as an operator does.
+//! Talks to a running node through the command line, as an operator does, or on its admin socket.
 
 use std::{
+    iter,
     process::{Child, Command, Output, Stdio},
     time::Duration,
 };
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::Node;
+use super::{Node, Socket};
 use crate::wait::eventually;
 
 impl Node<'_> {
@@ -51,9 +52,24 @@ impl Node<'_> {
         serde_json::from_str(&self.text(&[args, &["-o", "json"]].concat())).unwrap()
     }
 
+    /// Sends a request to the admin socket.
+    pub fn socket(&self, request: Value, payload: &[u8]) -> Socket {
+        Socket::open(&self.site.short_path(&self.file("sock")), request, payload)
+    }
+
+    /// Returns the reply to a command of the admin socket that has no keys.
+    fn look_up(&self, command: &str) -> Value {
+        let (_, object) = self.socket(json!({"command": command}), b"").reply();
+        object
+    }
+
+    pub fn status(&self) -> Value {
+        self.look_up("status")
+    }
+
     /// Returns what this node knows about a member, or `null`.
     pub fn member(&self, node: &str) -> Value {
-        let members = self.json(&["members"]);
+        let members = self.look_up("members");
         let rows = members["members"].as_array().unwrap();
         let row = rows.iter().find(|row| row["node"] == node);
         row.cloned().unwrap_or_default()
@@ -65,7 +81,7 @@ impl Node<'_> {
     }
 
     pub fn conns(&self) -> Vec<Value> {
-        self.json(&["conns"])["connections"]
+        self.look_up("conns")["connections"]
             .as_array()
             .unwrap()
             .clone()
@@ -73,7 +89,7 @@ impl Node<'_> {
 
     /// Fails if the node has a problem, other than one that a busy host can cause at any time.
     pub fn assert_no_problems(&self) {
-        let status = self.json(&["status"]);
+        let status = self.status();
         for problem in status["problems"].as_array().unwrap() {
             assert_eq!(problem["kind"], "scheduling_lag", "{problem}");
         }
@@ -81,9 +97,10 @@ impl Node<'_> {
 
     /// Returns the events since the node's last start.
     pub fn events(&self) -> Vec<Value> {
-        let text = self.text(&["events", "-o", "jsonl"]);
-        text.lines()
-            .map(|line| serde_json::from_str(line).unwrap())
+        let mut socket = self.socket(json!({"command": "events"}), b"");
+        iter::repeat_with(|| socket.reply())
+            .take_while(|(kind, _)| kind != "end")
+            .map(|(_, event)| event)
             .collect()
     }
 

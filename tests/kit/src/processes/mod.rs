@@ -1,5 +1,6 @@
-//! Runs the real program in separate processes. `nodosum tls` creates the certificates,
-//! `nodosum run` starts nodes, and tests control them with the command line.
+//! Runs the real program in separate processes. `nodosum run` starts nodes, and tests control them
+//! with the command line. Certificates come from the library, and polls use the admin socket,
+//! because a process for each would take much of the suite's CPU time.
 //!
 //! Systems limit the length of a socket's path. So all processes run in the test's directory and
 //! use relative paths.
@@ -11,6 +12,7 @@ mod process;
 mod running;
 mod signals;
 mod site;
+mod socket;
 #[cfg(target_os = "linux")]
 mod sshd;
 
@@ -31,6 +33,7 @@ pub use self::{
     running::{Running, lines_of},
     signals::send_signal,
     site::{Program, Site},
+    socket::Socket,
 };
 
 /// Waits for the first line that `child` prints. Lines that arrive with it are lost.

@@ -1,16 +1,25 @@
 //! The directory in which the processes of a test run.
 
 use std::{
-    env, fs, mem,
-    os::unix::fs::DirBuilderExt as _,
+    env, fs,
+    io::Write as _,
+    mem,
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
     process::{self, Command, Output, Stdio},
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
     thread,
+    time::Duration,
 };
+
+use nodosum::ca::CertificateAuthority;
 
 use super::{Node, meshed};
 use crate::wait::TIMEOUT;
+
+/// The defaults of `nodosum tls`.
+const CA_VALID_FOR: Duration = Duration::from_hours(3_650 * 24);
+const VALID_FOR: Duration = Duration::from_hours(90 * 24);
 
 /// Where cargo has put the program. Cargo tells this only to the tests and benchmarks of the
 /// package `nodosum`.
@@ -45,7 +54,10 @@ impl Site {
             dir,
             cluster: cluster.to_owned(),
         };
-        site.done(&["tls", "ca", "create", "--cluster", cluster, "--out", "ca"]);
+        let ca = CertificateAuthority::new(&cluster.parse().unwrap(), CA_VALID_FOR).unwrap();
+        site.create_dir("ca");
+        site.write_private("ca/ca.pem", &ca.certificate_pem());
+        site.write_private("ca/ca.key", &ca.key_pem());
         site
     }
 
@@ -75,9 +87,30 @@ impl Site {
 
     /// Creates a certificate for `node` in a directory with the same name.
     pub fn certify(&self, node: &str) {
-        self.done(&[
-            "tls", "cert", "create", "--ca", "ca", "--node", node, "--out", node,
-        ]);
+        let ca = self.authority();
+        let issued = ca.issue(&node.parse().unwrap(), VALID_FOR).unwrap();
+
+        self.create_dir(node);
+        self.write_private(&format!("{node}/ca.pem"), &ca.certificate_pem());
+        self.write_private(&format!("{node}/node.pem"), &issued.certificate_pem);
+        self.write_private(&format!("{node}/node.key"), &issued.key_pem);
+    }
+
+    /// Reads the CA from the directory `ca`.
+    pub fn authority(&self) -> CertificateAuthority {
+        let [certificate, key] =
+            ["ca/ca.pem", "ca/ca.key"].map(|name| fs::read_to_string(self.path(name)).unwrap());
+        CertificateAuthority::from_pem(&certificate, &key).unwrap()
+    }
+
+    /// Writes a new file for this user alone.
+    fn write_private(&self, name: &str, text: &str) {
+        let file = fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(self.path(name));
+        file.unwrap().write_all(text.as_bytes()).unwrap();
     }
 
     /// Prepares a command that runs the program with `args`. `within` contains words to put before
