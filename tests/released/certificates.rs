@@ -487,3 +487,38 @@ mod token_scope {
         let (TokenScope::Prefix(..) | TokenScope::Node(..)) = value;
     }
 }
+
+mod orders {
+    use crate::*;
+
+    fn deny(
+        node: &Node,
+        ca: &CertificateAuthority,
+        denied: Denied,
+        timeout: Duration,
+    ) -> Result<(), OrderError> {
+        Node::deny(node, ca, denied, timeout)
+    }
+
+    fn lift(
+        node: &Node,
+        ca: &CertificateAuthority,
+        denied: &Denied,
+        timeout: Duration,
+    ) -> Result<(), OrderError> {
+        Node::lift(node, ca, denied, timeout)
+    }
+
+    fn shape() {
+        let _ = Denied::Node(any::<NodeId>());
+        let _ = Denied::Key(any::<Fingerprint>());
+        let _ = Denied::Token(any::<Fingerprint>());
+        let _ = Denied::Joins(any::<Fingerprint>());
+
+        let _ = OrderError::Refused(any::<String>());
+        let _ = OrderError::Unconfirmed(any::<BTreeMap<NodeId, String>>());
+        let _ = OrderError::Command(any::<CommandError>());
+
+        let _ = ProblemKind::DenyListDiffers;
+    }
+}

@@ -80,6 +80,7 @@ fn what_is_reported(counts: &RefusedCounts) {
     let _: u64 = counts.not_granted;
     let _: u64 = counts.guest_floods;
 
+    let _ = CloseCode::EXPIRED;
     let _ = CloseCode::HOLDS_TOO_MUCH;
     let _ = CloseCode::NAME_OF_MEMBER;
     let _ = CloseCode::TOO_MANY_GUESTS;

@@ -1,5 +1,7 @@
 //! Leases.
 
+use crate::*;
+
 mod campaign {
     use crate::*;
 
@@ -156,4 +158,17 @@ mod voter_state {
         let _ = VoterState::Unreachable(any::<String>());
         let _ = VoterState::NoAnswer;
     }
+}
+
+fn request_holder(
+    app: &App,
+    lease: &LeaseWatch,
+    payload: impl AsRef<[u8]>,
+    timeout: Duration,
+) -> Result<(NodeId, Vec<u8>), RequestError> {
+    App::request_holder(app, lease, payload, timeout)
+}
+
+fn no_holder(lease: String) -> RequestError {
+    RequestError::NoHolder(lease)
 }

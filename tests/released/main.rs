@@ -24,6 +24,7 @@ mod paths;
 mod state;
 mod stats;
 mod streams;
+mod subscriptions;
 mod testing;
 mod traits;
 
@@ -46,23 +47,24 @@ use nodosum::{
     Answers, App, AppStats, BootId, Builder, Bytes, CaExpiry, CaId, Campaign, CampaignEvent,
     CertificateSource, CertificateStatus, CloseCode, CloseReason, ClosedConnection, ClusterName,
     CommandError, ConnectionCounts, ConnectionInfo, ConnectionState, ConnectionStats,
-    CredentialError, Datagram, DatagramError, Delivery, DropReason, DroppedCounts, Durations,
-    EnrollError, Enrollment, Event, EventCounts, EventError, EventKind, Events, Explanation,
-    Fingerprint, GossipStats, Grants, Identity, IdentityError, InboxStats, Incomplete,
-    InvalidFingerprint, InvalidGrant, InvalidKeyId, InvalidName, IssuerRefusal, JoinOutcome,
-    JoinToken, KeyId, KeyInfo, Keys, Lease, LeaseError, LeaseHolder, LeaseList, LeaseLoss,
-    LeaseState, LeaseWarning, LeaseWatch, LeaveReport, MAX_ANSWER_BYTES, MAX_EVENT_BYTES,
-    MAX_QUERY_TIMEOUT, MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS, MAX_TAG_BYTES,
-    MemberCounts, MemberInfo, MemberState, MemberStatus, Message, MissingMember, Moment, NoContact,
-    Node, NodeId, NotGranted, NotReady, OTHERS, PeerInfo, PeerStats, PendingReply, Problem,
-    ProblemKind, Profile, Query, QueryFilter, QueryHandler, QueryReport, QueryResponder,
-    QueueStats, Ready, Receipt, RefusedCounts, RegisterError, RenewError, ReplyFuture, Request,
-    RequestError, RequestOutcome, Responder, Secret, SeedInfo, SendError, SendErrorKind, Severity,
+    CredentialError, Datagram, DatagramError, Delivery, Denied, DropReason, DroppedCounts,
+    Durations, EnrollError, Enrollment, Event, EventCounts, EventError, EventKind, Events,
+    Explanation, Fingerprint, GossipStats, Grants, Identity, IdentityError, InboxStats, Incomplete,
+    IntoSeed, InvalidFingerprint, InvalidGrant, InvalidKeyId, InvalidName, IssuerRefusal,
+    JoinOutcome, JoinToken, KeyId, KeyInfo, Keys, Lease, LeaseError, LeaseHolder, LeaseList,
+    LeaseLoss, LeaseState, LeaseWarning, LeaseWatch, LeaveReport, MAX_ANSWER_BYTES,
+    MAX_EVENT_BYTES, MAX_QUERY_TIMEOUT, MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS,
+    MAX_TAG_BYTES, MemberChange, MemberCounts, MemberInfo, MemberState, MemberStatus, MemberWatch,
+    Message, MissingMember, Moment, NoContact, Node, NodeId, NotGranted, NotReady, OTHERS,
+    OrderError, PeerInfo, PeerStats, PendingReply, Problem, ProblemKind, Profile, Query,
+    QueryFilter, QueryHandler, QueryReport, QueryResponder, QueueStats, Ready, Receipt,
+    RefusedCounts, RegisterError, RenewError, Replies, ReplyFuture, Request, RequestError,
+    RequestOutcome, Responder, Secret, SeedInfo, SendError, SendErrorKind, Severity,
     ShutdownReport, Side, SomeNodes, StartError, State, StateChange, StateEntry, StateError,
-    StateStats, StateUpdate, StateWatch, Stats, Status, Stream, StreamError, TokenScope,
-    TransportCounts, Unfinished, VoterState, WeakNode,
+    StateStats, StateUpdate, StateWatch, Stats, Status, Stream, StreamError, StreamStats,
+    TokenScope, TransportCounts, Unfinished, VoterState, WeakNode,
     ca::{CaError, CertificateAuthority, Issued},
-    crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError},
+    crossbeam_channel::{Receiver, RecvError, RecvTimeoutError, TryRecvError},
     explain::{
         Accusation, Evidence, FailureSign, Membership, Outcome, OutcomeKind, ProbeReport, Suspicion,
     },

@@ -466,3 +466,30 @@ fn an_error_of_sending_keeps_its_reason_and_its_doubt() {
         assert_eq!(SendError { kind, payload }.may_have_arrived(), is_doubtful);
     }
 }
+
+mod replies {
+    use crate::*;
+
+    type Reply = (NodeId, Result<Vec<u8>, RequestError>);
+
+    fn request_many(
+        app: &App,
+        to: &[NodeId],
+        payload: impl AsRef<[u8]>,
+        timeout: Duration,
+    ) -> Replies {
+        App::request_many(app, to, payload, timeout)
+    }
+
+    fn recv_timeout(this: &mut Replies, timeout: Duration) -> Result<Reply, RecvTimeoutError> {
+        Replies::recv_timeout(this, timeout)
+    }
+
+    fn iterate(this: Replies) -> impl ExactSizeIterator<Item = Reply> {
+        this
+    }
+}
+
+fn not_allowed(peer: NodeId, app: String) -> RequestError {
+    RequestError::NotAllowed { peer, app }
+}

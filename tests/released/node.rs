@@ -697,3 +697,21 @@ fn names(builder: Builder, ids: Vec<NodeId>, cluster: ClusterName) -> Builder {
     let _: [String; 2] = [(&cluster).into(), cluster.into()];
     builder.voters(&ids).voters(ids)
 }
+
+fn seed_by_address(builder: Builder, addr: SocketAddr) -> Builder {
+    builder.seed(addr).seeds([addr])
+}
+
+fn force_leave_missing(node: &Node) -> Result<Vec<NodeId>, CommandError> {
+    Node::force_leave_missing(node)
+}
+
+fn owners_across(
+    node: &Node,
+    tag: &str,
+    key: impl AsRef<[u8]>,
+    count: usize,
+    may_own: impl Fn(&MemberInfo) -> bool,
+) -> Vec<NodeId> {
+    Node::owners_across(node, tag, key, count, may_own)
+}

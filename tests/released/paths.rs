@@ -2,14 +2,14 @@
 
 use nodosum::{
     certificates::{
-        CaExpiry, CaId, CertificateSource, CertificateStatus, Enrollment, Fingerprint, Grants,
-        IssuerRefusal, JoinToken, KeyId, KeyInfo, Keys, TokenScope,
+        CaExpiry, CaId, CertificateSource, CertificateStatus, Denied, Enrollment, Fingerprint,
+        Grants, IssuerRefusal, JoinToken, KeyId, KeyInfo, Keys, TokenScope,
     },
     errors::{
         CommandError, CredentialError, DatagramError, EnrollError, EventError, IdentityError,
         InvalidFingerprint, InvalidGrant, InvalidKeyId, InvalidName, LeaseError, NotGranted,
-        NotReady, RegisterError, RenewError, RequestError, SendError, SendErrorKind, StartError,
-        StateError, StreamError,
+        NotReady, OrderError, RegisterError, RenewError, RequestError, SendError, SendErrorKind,
+        StartError, StateError, StreamError,
     },
     events::{Event, EventKind, Events, MAX_EVENT_BYTES},
     explain::{Explanation, Moment},
@@ -18,13 +18,13 @@ use nodosum::{
         LeaseWatch, VoterState,
     },
     members::{
-        BootId, ClusterName, JoinOutcome, LeaveReport, MAX_TAG_BYTES, MemberInfo, MemberStatus,
-        MissingMember, NoContact, PeerInfo, Profile, ShutdownReport, SomeNodes, Unfinished,
-        WeakNode,
+        BootId, ClusterName, IntoSeed, JoinOutcome, LeaveReport, MAX_TAG_BYTES, MemberChange,
+        MemberInfo, MemberStatus, MemberWatch, MissingMember, NoContact, PeerInfo, Profile,
+        ShutdownReport, SomeNodes, Unfinished, WeakNode,
     },
     messaging::{
         Answers, Datagram, Delivery, MAX_ANSWER_BYTES, MAX_QUERY_TIMEOUT, PendingReply, Query,
-        QueryFilter, QueryHandler, QueryReport, QueryResponder, ReplyFuture, Responder,
+        QueryFilter, QueryHandler, QueryReport, QueryResponder, Replies, ReplyFuture, Responder,
     },
     shared_state::{
         Incomplete, MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS, StateChange, StateEntry,
@@ -34,6 +34,7 @@ use nodosum::{
         AppStats, CloseCode, CloseReason, ClosedConnection, ConnectionCounts, ConnectionInfo,
         ConnectionState, ConnectionStats, DropReason, DroppedCounts, Durations, EventCounts,
         GossipStats, InboxStats, MemberCounts, MemberState, OTHERS, PeerStats, QueueStats,
-        RefusedCounts, RequestOutcome, SeedInfo, Side, StateStats, Stats, Status, TransportCounts,
+        RefusedCounts, RequestOutcome, SeedInfo, Side, StateStats, Stats, Status, StreamStats,
+        TransportCounts,
     },
 };

@@ -87,3 +87,37 @@ mod stream_error {
 fn proxy(app: &App, to: &NodeId, timeout: Duration) -> io::Result<Stream> {
     Ok(app.open_stream(to, timeout)?)
 }
+
+mod relays {
+    use crate::*;
+
+    fn relay(stream: &Stream) -> Option<&NodeId> {
+        Stream::relay(stream)
+    }
+
+    fn reachable_guests(node: &Node, timeout: Duration) -> Result<Vec<MemberInfo>, RequestError> {
+        Node::reachable_guests(node, timeout)
+    }
+
+    fn shape() {
+        let _ = StreamError::RelayLost {
+            peer: any::<NodeId>(),
+            relay: any::<NodeId>(),
+        };
+    }
+}
+
+mod stream_stats {
+    use crate::*;
+
+    fn shape(app: &AppStats) -> [u64; 5] {
+        let value: StreamStats = app.streams;
+        [
+            value.open,
+            value.opened,
+            value.accepted,
+            value.sent_bytes,
+            value.received_bytes,
+        ]
+    }
+}

@@ -1,5 +1,7 @@
 //! The clusters of `nodosum::testing`.
 
+use crate::*;
+
 mod cluster {
     use crate::*;
 
@@ -57,4 +59,12 @@ mod test_kit {
         cluster.crash(name);
         cluster.stop(name);
     }
+}
+
+fn request(from: &str, payload: impl Into<Vec<u8>>, timeout: Duration) -> Request {
+    nodosum::testing::request(from, payload, timeout)
+}
+
+fn is_refused(request: &Request) -> bool {
+    nodosum::testing::is_refused(request)
 }

@@ -223,3 +223,28 @@ implement! {
     [Clone + Copy + Debug + Default + Eq + Send + Sync]
     Unfinished
 }
+
+implement! {
+    [Clone + Debug + Eq + Send + Sync]
+    Denied, MemberChange
+}
+
+implement! {
+    [Clone + Debug + Eq + Error + From<CommandError> + Send + Sync]
+    OrderError
+}
+
+implement! {
+    [Copy + Debug + Default + Eq + Send + Sync]
+    StreamStats
+}
+
+implement! {
+    [Debug + Send + Sync]
+    MemberWatch, Replies
+}
+
+implement! {
+    [From<RequestError> + From<SendError>]
+    io::Error
+}
