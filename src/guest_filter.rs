@@ -249,9 +249,8 @@ impl GuestFilter {
             }
             // An honest guest may pass on what it has heard, so this counts as no refusal.
             Join(_) => false,
-            Keyring(_) | KeysHeld(_) | Unseated(_) | View(_) | Enroll(_) | Enrolled(_) => {
-                self.refuse()
-            }
+            Keyring(_) | KeysHeld(_) | Unseated(_) | Seated(_) | View(_) | Enroll(_)
+            | Enrolled(_) => self.refuse(),
         }
     }
 
@@ -322,7 +321,7 @@ impl GuestFilter {
             Offer(_) | Want(_) | Order(_) | OfferAgain(_) => true,
             UserEvent(signed) => self.gives_event(signed),
             State(_) => self.grants.allows(Right::State, EVERYTHING),
-            Keyring(_) | KeysHeld(_) | Unseated(_) | Enroll(_) | Enrolled(_) => false,
+            Keyring(_) | KeysHeld(_) | Unseated(_) | Seated(_) | Enroll(_) | Enrolled(_) => false,
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! Before a change, this node pings the members, in a *call*. If a majority answers, the missing
 //! members lose their seats, and the new ones that have answered get seats. So a cluster can lose
-//! any number of members, a minority at a time. This node tells its peers who has lost a seat.
-//! Otherwise, a peer that is cut off next could make a second majority with those members.
+//! any number of members, a minority at a time. This node then tells its peers of the
+//! [changes](super::changes).
 //!
 //! Without a majority, a seat goes only by a farewell, a forced leave, or after `give_up_after`.
 //!
@@ -16,11 +16,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{hearing::REPEAT_AFTER, roll::Voice};
+use super::{changes::ANNOUNCE_SEAT_AFTER, hearing::REPEAT_AFTER, roll::Voice};
 use crate::{
-    cluster::{Action, role::AsMember, sync_schedule::SyncCause},
+    cluster::{role::AsMember, sync_schedule::SyncCause},
     names::NodeId,
-    wire::control::Control,
 };
 
 /// For this long, a new member loses its seat by silence, without a verdict. Otherwise, the names
@@ -49,6 +48,8 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_secs(4);
 pub(super) struct Call {
     going: Vec<NodeId>,
     coming: Vec<NodeId>,
+    /// The new seats of which the peers hear, if their members still answer.
+    staying: Vec<NodeId>,
     pings: usize,
 }
 
@@ -56,7 +57,9 @@ pub(super) struct Call {
 pub(in crate::cluster) struct Calls {
     pub(super) running: Option<Call>,
     /// The members that have got their seats within [`PROBATION`], each with the end of that time.
-    probations: BTreeMap<NodeId, Instant>,
+    pub(super) probations: BTreeMap<NodeId, Instant>,
+    /// The new seats of which the peers have not heard yet, each with the time at which they will.
+    pub(super) unannounced: BTreeMap<NodeId, Instant>,
     /// True if distant members may have fallen silent.
     has_doubt: bool,
     /// True if this node has had a majority since it last asked all peers for their rolls.
@@ -90,7 +93,7 @@ impl AsMember<'_> {
             self.unseat_going(now, &mut call);
         }
 
-        let mut is_over = is_confirmed && call.coming.is_empty();
+        let mut is_over = is_confirmed && call.coming.is_empty() && call.staying.is_empty();
         if !is_over && self.swim.is_large() {
             let pings = self.ping_sample(now, &call);
             call.pings += pings;
@@ -104,19 +107,23 @@ impl AsMember<'_> {
         }
 
         self.unseat_going(now, &mut call);
-        self.seat_coming(now, &call);
+        self.announce_seated(call.staying);
+        self.seat_coming(now, &call.coming);
         let pause = PAUSE_PER_PING * call.pings.saturating_sub(FREE_PINGS) as u32;
         self.contact.calls.pauses_until = Some(now + self.swim.lag().longer(pause));
         true
     }
 
     fn begin_call(&mut self, now: Instant) -> bool {
+        let announce_at = self.contact.calls.unannounced.values().min().copied();
+        let has_news = announce_at.is_some() && self.contact.has_reached(now, announce_at);
+
         let voices = self.voices_to_seat();
         let roll = &self.contact.roll;
         let has_change = roll.votes(voices).unseated > 0 || self.going(now).next().is_some();
 
         let calls = &self.contact.calls;
-        let begins_at = match (has_change, calls.has_doubt) {
+        let begins_at = match (has_change || has_news, calls.has_doubt) {
             (true, _) => calls.pauses_until,
             (false, true) => calls.pauses_until.max(calls.retry_at),
             (false, false) => return false,
@@ -137,10 +144,13 @@ impl AsMember<'_> {
         if std::mem::take(&mut calls.has_doubt) {
             calls.retry_at = Some(now + RETRY_AFTER);
         }
+        let due = calls.unannounced.iter().filter(|(_, at)| **at <= now);
+        let staying = due.map(|(node, _)| node.clone()).collect();
         calls.wave_at = None;
         calls.running = Some(Call {
             going,
             coming,
+            staying,
             pings,
         });
         true
@@ -189,17 +199,25 @@ impl AsMember<'_> {
         self.announce_unseated(&unseated);
     }
 
-    fn seat_coming(&mut self, now: Instant, call: &Call) {
+    fn seat_coming(&mut self, now: Instant, coming: &[NodeId]) {
         // New members get their seats only if they run together.
         if self.failing_probation(now).next().is_some() {
             return;
         }
 
-        for node in &call.coming {
-            if self.contact.roll.voice(node) == Some(Voice::Heard) {
-                self.seat(node);
-                let probations = &mut self.contact.calls.probations;
-                probations.insert(node.clone(), now + PROBATION);
+        for node in coming {
+            if self.contact.roll.voice(node) != Some(Voice::Heard) {
+                continue;
+            }
+            self.seat(node);
+
+            let calls = &mut self.contact.calls;
+            calls.probations.insert(node.clone(), now + PROBATION);
+            // In a large cluster, only the neighbours of a member announce it.
+            if self.mesh.connection_to(node).is_some() {
+                calls
+                    .unannounced
+                    .insert(node.clone(), now + ANNOUNCE_SEAT_AFTER);
             }
         }
     }
@@ -332,28 +350,5 @@ impl AsMember<'_> {
             }
         }
         unseated
-    }
-
-    pub(in crate::cluster) fn announce_unseated(&mut self, nodes: &[NodeId]) {
-        if nodes.is_empty() {
-            return;
-        }
-        let frames = Control::unseated(nodes);
-        for (_, connection) in self.mesh.connected_members() {
-            let frames = frames.clone();
-            self.actions.push_back(Action::Tell { connection, frames });
-        }
-    }
-
-    /// Handles the names of members that have lost their seats at a peer. One that answers this
-    /// node gets its seat back in the next call.
-    pub(in crate::cluster) fn on_unseated(&mut self, now: Instant, nodes: Vec<NodeId>) {
-        let mut unseated = self.unseat(now, nodes);
-        self.note_lost_seats(unseated.len());
-        if self.swim.is_large() {
-            // The name of a member that gets its seat back would go round for ever.
-            unseated.retain(|node| !self.voice_of(node).may_answer());
-            self.announce_unseated(&unseated);
-        }
     }
 }

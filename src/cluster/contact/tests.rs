@@ -5,6 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{
     calls::{PROBATION, RETRY_AFTER},
+    changes::ANNOUNCE_SEAT_AFTER,
     roll::RECOVERY,
     *,
 };
@@ -852,6 +853,47 @@ fn a_node_tells_its_peers_who_has_lost_a_seat_and_takes_their_word() {
 
     node.wait(PING_TIMEOUT * 2);
     assert_eq!(node.seats(), names(&[1, 2, 3]), "n3 still answers");
+}
+
+#[test]
+fn a_node_announces_a_new_seat_once_its_member_has_stayed_or_when_it_leaves_itself() {
+    let (mut node, links) = Transcript::settled(3);
+    let has_announced = |node: &Transcript, name: &str| {
+        let frame = Control::Seated(name.to_owned());
+        node.told.contains(&(links[0], frame))
+    };
+
+    let brief = node.connect(4, 1);
+    node.wait(ANNOUNCE_SEAT_AFTER / 2);
+    node.answering.retain(|it| *it != brief);
+    node.wait(PROBATION);
+    assert!(!has_announced(&node, "n4"));
+
+    node.connect(5, 1);
+    node.wait(ANNOUNCE_SEAT_AFTER * 2);
+    assert!(has_announced(&node, "n5"));
+
+    node.connect(6, 1);
+    node.wait(TICK * 4);
+    assert!(!has_announced(&node, "n6"));
+    node.cluster.leave(node.now);
+    node.standing();
+    assert!(has_announced(&node, "n6"));
+}
+
+#[test]
+fn a_member_that_only_a_peer_can_reach_still_counts_when_that_peer_has_left() {
+    let (mut node, links) = Transcript::settled(2);
+    node.sync(links[0], &[(3, MemberStatus::Alive)]);
+    let frame = Control::Seated("n3 stranger".to_owned());
+    node.cluster.handle_frame(node.now, links[0], frame);
+    assert_eq!(node.seats(), names(&[1, 2, 3]));
+
+    let mut farewell = VerifiedRecord::clone(&record(2, 2, 2));
+    farewell.record.left = true;
+    node.cluster
+        .handle_record(node.now, links[0], Arc::new(farewell));
+    assert_eq!(node.wait(UNTIL_ALL_ARE_DEAD).contact, minority(1, 2));
 }
 
 #[test]

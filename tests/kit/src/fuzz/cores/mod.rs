@@ -197,12 +197,13 @@ impl Harness {
 
     fn receive_frame(&mut self, input: &mut Input<'_>, connection: ConnectionId) {
         let seq = u32::from(input.byte());
-        let frame = match input.byte() % 6 {
+        let frame = match input.byte() % 7 {
             0 => Control::LeaveAck(arbitrary::counter(input)),
             1 => Control::Probe(seq),
             2 => Control::ProbeAck(seq),
             3 => Control::GivesWay(true),
             4 => Control::Unseated(arbitrary::node(input).to_string()),
+            5 => Control::Seated(arbitrary::node(input).to_string()),
             _ => {
                 let record = arbitrary::record(input);
                 self.core.handle_record(self.now, connection, record);
