@@ -51,14 +51,21 @@ pub(crate) fn replace(args: &CaReplace) -> Result<Exit, Failure> {
     }
     let new = load_issuer(&args.out)?;
     let id = id_of(&new)?;
-    if !new.cas().ids().contains(&id_of(&old)?) || id == id_of(&old)? {
+    let own = new.authority().ok_or_else(no_signer)?;
+    let old_id = id_of(&old)?;
+
+    // On an issuer, the second step has copied the new CA over the old one.
+    let is_copied = id == old_id && !orders.before(&own).is_empty();
+    let is_successor = id != old_id && new.cas().ids().contains(&old_id);
+    if is_successor {
+        submit(admin, &orders.add(&old, &new)?)?;
+    } else if !is_copied || orders.has_retirement_by(&own) {
         let out = args.out.display();
         return Err(Failure::configuration(format!(
-            "{out} has a CA that this command has not made for --ca"
+            "{out} has a CA that does not replace the one in --ca"
         ))
         .hint("choose an --out that does not exist yet"));
     }
-    submit(admin, &orders.add(&old, &new)?)?;
 
     note(&format!("1/3: the members learn to trust the new CA {id}"));
     let trust = waiting.until(
@@ -185,7 +192,7 @@ fn warn_of_absent_members(admin: &Admin) -> Result<(), Failure> {
     let left: Vec<NodeId> = left.map(|member| member.node).collect();
     if !left.is_empty() {
         note(&format!(
-            "warning: these members have left, and need a new token or certificate if they had not renewed theirs: {}",
+            "warning: these members have left, and need a new certificate, or a new token and empty directories, if they had not renewed theirs: {}",
             join(left, ", ")
         ));
     }

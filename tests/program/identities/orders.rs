@@ -210,6 +210,8 @@ fn a_new_ca_loses_no_request_no_denial_and_no_host_that_was_off() {
             );
         }
         assert!(exited(0, &n1.client(replace)).contains("3 nodes use the CA"));
+        let on_issuer = words("tls ca replace --ca issuing --out ca.new");
+        assert!(exited(0, &n1.client(&on_issuer)).contains("3 nodes use the CA"));
 
         let refused = n1.client(&[&retire[..], &["--timeout", "1s"]].concat());
         assert!(exited(4, &refused).contains("n4: it is dead"));
@@ -221,6 +223,7 @@ fn a_new_ca_loses_no_request_no_denial_and_no_host_that_was_off() {
         });
         exited(0, &n1.client(retire));
         exited(0, &n1.client(retire));
+        assert!(exited(5, &n1.client(&on_issuer)).contains("choose an --out"));
         exited(0, &n1.client(&words("tls status --round 3 --to ca.new")));
 
         // The connections from the time of the old CA end within this time.
